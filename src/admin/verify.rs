@@ -1,24 +1,34 @@
 //! Compares the outbox tables with the topics that their events go to (`pgoutbox verify`). It only reads.
 //!
 //! First comes what the relay says of itself, then the rows, and the topics last: so whatever counted as published by then has to
-//! be there. Where a row belongs is asked of the relay's own routes.
+//! be there. Where a row belongs is asked of the relay's own routes. An event that is not there is judged by its receipts,
+//! because an earlier configuration may have sent it elsewhere.
 
 mod encoding;
 mod sinks;
 mod compared;
+mod setup;
 mod rows;
 mod lanes;
+mod groups;
+mod resend_scope;
+mod elsewhere;
 mod report;
 mod records;
+mod whereabouts;
+mod record_check;
+mod receipts;
 pub mod migration;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use self::compared::{ComparedEvent, ComparedEvents, MOST, identity};
+use self::compared::{ComparedEvent, ComparedEvents, MOST, id_hash, identity};
+pub use self::elsewhere::{EarlierDestination, ElsewhereResult, EventsElsewhere};
 pub(super) use self::encoding::bare_id;
+use self::groups::EventGroups;
 use self::lanes::{ComparedTopic, PartitionTable};
-pub use self::report::{AbsentEvents, Deviation, VerifyExample, VerifyReport};
+pub use self::report::{AbsentEvents, Deviation, MissingCauses, VerifyExample, VerifyReport};
 use self::rows::{ComparedRow, ComparedTable, RelayNotes};
 use self::sinks::{CLIENT, kafka_sinks, literal_topic, topic_logs};
 use super::check::compacted;
@@ -30,6 +40,7 @@ use crate::postgres::client::functions::parse_time;
 use crate::postgres::client::{Settings, SqlSession};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
+use crate::relay::receipt::ReceiptKey;
 use crate::routing::{Destination, EventPlace, Placed, RESENT, Router, TARGET};
 use crate::sink::kafka::log::{TopicLogs, TopicRecord, WantedHeaders};
 use crate::sink::start::literal_destinations;
@@ -56,6 +67,7 @@ struct Comparison<'a> {
     has_row_times: bool,
     partitions: PartitionTable,
     events: ComparedEvents,
+    groups: EventGroups,
     /// Records of which no row is known yet.
     strange: Vec<(ComparedTopic, TopicRecord, u64)>,
     /// Everything is read once more for each further share of the events.
@@ -123,6 +135,7 @@ pub async fn verify(
         has_row_times: has_row_times(config),
         partitions: PartitionTable::default(),
         events: ComparedEvents::new(MOST),
+        groups: EventGroups::default(),
         strange: Vec::new(),
         is_first: true,
         nameless: BTreeSet::new(),
@@ -166,6 +179,7 @@ impl Comparison<'_> {
             for topic in topics {
                 self.read_topic(&topic, tell).await?;
             }
+            Box::pin(self.consult_receipts(tell)).await?;
             let (report, partitions) = (&mut self.report, &self.partitions);
             let is_more = self.events.judge(&partitions.kept, |event, verdict| {
                 report.take(event, verdict, partitions);
@@ -176,6 +190,8 @@ impl Comparison<'_> {
             }
         }
         self.name_examples(tell).await?;
+        let table_names: Vec<_> = self.tables.iter().map(ComparedTable::name).collect();
+        self.report.finish(&self.groups, &table_names);
         self.add_notes();
         Ok(self.report)
     }
@@ -218,17 +234,17 @@ impl Comparison<'_> {
     }
 
     async fn read_rows(&mut self, tell: &mut dyn FnMut(&str, f64)) -> Result<(), Failure> {
-        for table in std::mem::take(&mut self.tables) {
+        for (index, table) in std::mem::take(&mut self.tables).into_iter().enumerate() {
             let what = format!("reading `{}`", table.name());
             let (session, notes) = (self.session, Arc::clone(&self.notes));
-            let take = |row| self.take_row(&row).map(|()| true);
+            let take = |row| self.take_row(index, &row).map(|()| true);
             table.each(session, &notes, &mut |done| tell(&what, done), take).await?;
             self.tables.push(table);
         }
         Ok(())
     }
 
-    fn take_row(&mut self, row: &ComparedRow) -> Result<(), Failure> {
+    fn take_row(&mut self, table: usize, row: &ComparedRow) -> Result<(), Failure> {
         let placed = self.router.place(&row.event, &Transaction::default());
         let (place, topic) = match placed {
             Placed::At(place) => match self.topic(&place) {
@@ -246,14 +262,19 @@ impl Comparison<'_> {
         };
         let Some(logs) = self.logs.get(&topic.sink) else { return Ok(()) };
         let identity = identity_of(&place);
-        let EventPlace { id, key, partition, ordering_key, .. } = place;
+        let EventPlace { id, header_id, key, partition, ordering_key, .. } = place;
         let of_key = || logs.partition_of(&topic.name, key.as_ref().unwrap_or(&id));
         let lane = self.partitions.lane(&topic, partition.unwrap_or_else(of_key), logs);
+        let created = row.written.map(Timestamp::from_micros).or_else(|| row.event.receipt_time());
         let event = ComparedEvent {
             place: row.place,
             written: row.written.unwrap_or(i64::MIN),
             doing: row.doing,
             is_blank: row.is_blank,
+            receipt: ReceiptKey::new(&id, created),
+            id_hash: id_hash(&bare_id(&header_id)),
+            group: self.groups.add(table, &row.event),
+            evidence: row.evidence,
             ..ComparedEvent::new(identity, ordering_key, lane)
         };
         if self.events.add(event) {
@@ -290,10 +311,7 @@ impl Comparison<'_> {
     /// Reads the tables once more for what is only known by a hash.
     async fn name_examples(&mut self, tell: &mut dyn FnMut(&str, f64)) -> Result<(), Failure> {
         let Self { report, router, tables, notes, session, .. } = self;
-        let mut unnamed: HashMap<u64, Vec<&mut VerifyExample>> = HashMap::new();
-        for example in report.unnamed() {
-            unnamed.entry(example.identity).or_default().push(example);
-        }
+        let mut unnamed = report.unnamed();
         for table in tables {
             if unnamed.is_empty() {
                 break;
@@ -303,10 +321,9 @@ impl Comparison<'_> {
                 let Placed::At(place) = router.place(&row.event, &Transaction::default()) else {
                     return Ok(true);
                 };
-                let key = place.key.as_deref();
-                for example in unnamed.remove(&identity_of(&place)).into_iter().flatten() {
-                    example.id = Some(String::from_utf8_lossy(&place.id).into_owned());
-                    example.key = key.map(|key| String::from_utf8_lossy(key).into_owned());
+                let identity = identity_of(&place);
+                if unnamed.remove(&identity) {
+                    report.name(identity, &place);
                 }
                 Ok(!unnamed.is_empty())
             };

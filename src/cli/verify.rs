@@ -1,5 +1,6 @@
 //! `pgoutbox verify`: Kafka topics are read back and compared with the outbox tables.
 
+mod receipts;
 mod lines;
 mod migration;
 
@@ -22,6 +23,8 @@ use crate::primitives::terminal::escape;
 const EXAMPLES: &str = "\
 Kafka only. The command is read-only and safe to use while the relay runs. Tables are scanned in short queries,
 without payloads. Each topic is read from the start of the time range to its latest offset.
+
+An event that an earlier configuration sent elsewhere is recognized by its receipt, and reported separately.
 
 Exit code: 0 if every compared event is present and in order, 1 otherwise.
 

@@ -1,6 +1,6 @@
 //! What the topics must have, in memory, and what came of it. Pure.
 //!
-//! An event takes 64 bytes, whatever its size: it is known by a hash of its topic, key and id. Where there are more events than
+//! An event takes 88 bytes, whatever its size: it is known by a hash of its topic, key and id. Where there are more events than
 //! may be held at once, they are split by a hash of their keys, and each share is compared by itself.
 
 use std::collections::VecDeque;
@@ -8,8 +8,12 @@ use std::hash::BuildHasher as _;
 
 use foldhash::quality::FixedState;
 
+use crate::primitives::timestamp::Timestamp;
+use crate::relay::receipt::ReceiptKey;
+
 /// Events that are held at once: half a gigabyte.
-pub(super) const MOST: usize = 1 << 23;
+pub(super) const MOST: usize = 6_000_000;
+const _: () = assert!(MOST * size_of::<ComparedEvent>() <= 512 << 20);
 
 /// Bits of an identity that come from the key.
 const KEY_BITS: u32 = 8;
@@ -24,6 +28,28 @@ pub(super) enum Doing {
     Waiting,
     Parked,
     GivenUp,
+}
+
+/// What is known about a published event that today's topic lacks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Evidence {
+    NoReceipt,
+    /// It has no receipt, and its row existed when the relay was set up for the table.
+    BeforeSetup,
+    /// It has no receipt, and the table no longer shows whether its row existed then.
+    MaybeBeforeSetup,
+    /// Its only receipt is that of a relay that printed it.
+    Printed,
+    /// Today's cluster acknowledged it for today's topic.
+    LostFromTopic,
+    /// Its receipt names another topic, which does not have it either.
+    LostFromEarlierTopic,
+    /// Kafka acknowledged it, but possibly in another cluster than the one that was read.
+    UncertainCluster,
+    /// Its receipt leads to a record that proves no delivery under an earlier route.
+    Inconclusive,
+    /// Its receipt accounts for its absence, and the report has counted it.
+    Explained,
 }
 
 /// An event that a row of a table stands for.
@@ -48,6 +74,12 @@ pub(super) struct ComparedEvent {
     pub(super) last: i64,
     /// The first record's time, in milliseconds.
     pub(super) recorded: i64,
+    pub(super) receipt: ReceiptKey,
+    /// The [`id_hash`] of its ID header, which identifies its record under any topic and key.
+    pub(super) id_hash: u32,
+    /// The number of its table and aggregate type.
+    pub(super) group: u32,
+    pub(super) evidence: Evidence,
 }
 
 /// Events of some keys: those whose identities begin with these bits.
@@ -105,6 +137,11 @@ pub(super) fn identity(sink: usize, topic: &str, key: Option<&[u8]>, id: &[u8]) 
     key_hash | state.hash_one((sink, topic, key, id)) >> KEY_BITS
 }
 
+#[expect(clippy::cast_possible_truncation, reason = "any 32 bits of the hash will do")]
+pub(super) fn id_hash(id: &[u8]) -> u32 {
+    FixedState::with_seed(0).hash_one(id) as u32
+}
+
 impl ComparedEvent {
     pub(super) fn new(identity: u64, line: Option<u64>, lane: u32) -> Self {
         Self {
@@ -119,7 +156,21 @@ impl ComparedEvent {
             first: -1,
             last: -1,
             recorded: 0,
+            receipt: ReceiptKey::default(),
+            id_hash: 0,
+            group: 0,
+            evidence: Evidence::NoReceipt,
         }
+    }
+
+    /// The creation time of its row.
+    pub(super) fn created(&self) -> Option<Timestamp> {
+        (self.written != i64::MIN).then(|| Timestamp::from_micros(self.written))
+    }
+
+    /// Whether it counts as published, although no record of it was read.
+    fn is_absent(&self) -> bool {
+        self.doing == Doing::Published && self.first < 0
     }
 
     /// Whether it was written before `other`, as far as that is known. Rows that were inserted by transactions at the same time
@@ -205,6 +256,32 @@ impl ComparedEvents {
         rest.get_mut(..count).unwrap_or_default()
     }
 
+    /// Moves the published events without a record to the first indexes, in the order of their tables and creation times, and
+    /// returns their number. No more records can be matched afterwards.
+    pub(super) fn gather_absent(&mut self, table_of: impl Fn(&ComparedEvent) -> usize) -> usize {
+        let count = self.events.iter().filter(|event| event.is_absent()).count();
+        if count > 0 {
+            self.events.sort_unstable_by_key(|event| {
+                (!event.is_absent(), table_of(event), event.written, event.place)
+            });
+        }
+        count
+    }
+
+    pub(super) fn get(&self, index: usize) -> Option<&ComparedEvent> {
+        self.events.get(index)
+    }
+
+    pub(super) fn set_evidence(&mut self, index: usize, evidence: Evidence) {
+        if let Some(event) = self.events.get_mut(index) {
+            event.evidence = evidence;
+        }
+    }
+
+    pub(super) fn remove_explained(&mut self) {
+        self.events.retain(|event| event.evidence != Evidence::Explained);
+    }
+
     /// Says what came of each event, and goes on to the next share; `false` if that was the last.
     pub(super) fn judge(
         &mut self,
@@ -258,6 +335,9 @@ fn judge_key(
 fn absent(event: &ComparedEvent, kept: PartitionRest, newest_there: Option<i64>) -> Verdict {
     let is_old = |until: i64| event.written.div_euclid(1000) <= until;
     match event.doing {
+        Doing::Published if event.evidence == Evidence::BeforeSetup => {
+            Verdict::Absent(Doing::Earlier)
+        }
         Doing::Published if kept.deleted_until.is_some_and(is_old) => Verdict::Deleted,
         Doing::Published if kept.is_compacted && event.is_blank => Verdict::Compacted,
         Doing::Published if kept.is_compacted && newest_there > Some(event.place) => {

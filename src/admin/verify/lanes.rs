@@ -46,6 +46,10 @@ impl PartitionTable {
         topics
     }
 
+    pub(super) fn has(&self, topic: &ComparedTopic) -> bool {
+        self.topics.contains_key(topic)
+    }
+
     pub(super) fn at(&self, lane: u32) -> Option<&(ComparedTopic, u32)> {
         self.partitions.get(lane as usize)
     }

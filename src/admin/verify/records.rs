@@ -19,6 +19,17 @@ const CLOCKS: i64 = 600_000;
 /// Records without a row of that time that are asked about at once.
 const ASKED: usize = 500;
 
+/// Whether the record has the header that `resend` adds.
+pub(super) fn is_resent(record: &TopicRecord) -> bool {
+    record.marks.first().is_some_and(Option::is_some)
+}
+
+/// The identity of the event for which today's routes would write this record. `None` without an ID header.
+pub(super) fn record_identity(topic: &ComparedTopic, record: &TopicRecord) -> Option<u64> {
+    let id = bare_id(record.id.as_deref()?);
+    Some(identity(topic.sink, &topic.name, record.key.as_deref(), &id))
+}
+
 impl Comparison<'_> {
     pub(super) async fn read_topic(
         &mut self,
@@ -85,6 +96,17 @@ impl Comparison<'_> {
             }
             Met::First | Met::Unknown | Met::Other => {}
         }
+    }
+
+    /// Whether the report lists this record as unknown, given that it matches no event under today's routes.
+    pub(super) fn was_counted_as_unknown(
+        &self,
+        topic: &ComparedTopic,
+        record: &TopicRecord,
+    ) -> bool {
+        let was_read = self.partitions.has(topic) && !self.nameless.contains(&topic.name);
+        let is_ordinary = record.marks.iter().all(Option::is_none);
+        was_read && is_ordinary && self.is_in_time(record.time)
     }
 
     /// Whether a record of this time has to have a row.

@@ -7,12 +7,15 @@ use std::time::Duration;
 use postgres_protocol::escape::escape_identifier;
 use tokio_postgres::SimpleQueryRow;
 
-use super::compared::Doing;
+use super::compared::{Doing, Evidence};
+use super::setup;
 use crate::config::{Config, PostgresConfig};
 use crate::outbox::{OutboxEvent, Role, RoleSource, Tuple, Value, types};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::literal;
 use crate::postgres::scan::{BlockScan, Condition, Expression, ScanLimits, TableFile};
+use crate::postgres::store::receipts::ReceiptSource;
+use crate::postgres::store::receipts::schema::ReceiptAccess;
 use crate::postgres::store::{View, parked};
 use crate::postgres::table::page::PINNED as READING;
 use crate::postgres::table::{Progress, Table};
@@ -26,6 +29,9 @@ const LIMITS: ScanLimits = ScanLimits {
     statement_timeout: Duration::from_secs(30),
     max_blocks: 1 << 16,
 };
+
+/// How many expressions a query selects before the table's own columns.
+const COMPUTED_VALUES: usize = 4;
 
 /// What `pgoutbox.relay` and `pgoutbox.parked` say.
 #[derive(Debug)]
@@ -50,6 +56,8 @@ pub(super) struct ComparedTable {
     condition: Condition,
     /// Whether rows are found by their ids without reading all.
     has_id_index: bool,
+    /// Where its receipts are stored. Empty if the role cannot read them.
+    pub(super) receipt_sources: Vec<ReceiptSource>,
 }
 
 #[derive(Debug)]
@@ -60,6 +68,8 @@ pub(super) struct ComparedRow {
     /// In microseconds.
     pub(super) written: Option<i64>,
     pub(super) is_blank: bool,
+    /// What the row alone says, in case the event has neither a record nor a receipt.
+    pub(super) evidence: Evidence,
 }
 
 impl RelayNotes {
@@ -121,21 +131,20 @@ impl ComparedTable {
         (since, until): (Option<Timestamp>, Option<Timestamp>),
     ) -> Result<Vec<Self>, Failure> {
         let mut tables = Vec::new();
-        let Some(View { catalog, .. }) = notes.views.first() else { return Ok(tables) };
-        for table in catalog.readable(&config.source)? {
+        let Some(view) = notes.views.first() else { return Ok(tables) };
+        let receipts = receipt_sources(session, config).await?;
+        for table in view.catalog.readable(&config.source)? {
             let (are_events, doing) = notes.events_and_fate(&table);
             let has_id_index = match id_column(&table) {
                 Some((id, _)) => table.has_index(session, &id).await?,
                 None => false,
             };
-            tables.push(Self::new(
-                table,
-                &are_events,
-                router,
-                &doing,
-                has_id_index,
-                [since, until],
-            ));
+            let setup = setup::expression(session, view, &table, receipts.as_deref()).await?;
+            let all_sources = receipts.as_deref().unwrap_or_default();
+            let receipt_sources = ReceiptSource::of_table(all_sources, &table, &view.state);
+            let compared =
+                Self::new(table, &are_events, router, &doing, &setup, has_id_index, [since, until]);
+            tables.push(Self { receipt_sources, ..compared });
         }
         Ok(tables)
     }
@@ -145,6 +154,7 @@ impl ComparedTable {
         are_events: &str,
         router: &Router,
         doing: &str,
+        setup: &str,
         has_id_index: bool,
         [since, until]: [Option<Timestamp>; 2],
     ) -> Self {
@@ -156,6 +166,7 @@ impl ComparedTable {
         let is_needed = |index: &usize| {
             let column = shape.columns.get(*index);
             shape.created_at == Some(*index)
+                || shape.receipt_time == Some(*index)
                 || column.is_some_and(|column| needed.contains(&column.name))
         };
         let columns: Vec<usize> = (0..shape.columns.len()).filter(is_needed).collect();
@@ -165,7 +176,8 @@ impl ComparedTable {
             RoleSource::Column(payload) => format!("{} IS NULL", name(*payload)),
             _ => "false".to_owned(),
         };
-        let others = [doing.to_owned(), order_sql.unwrap_or("NULL".to_owned()), is_blank];
+        let others: [String; COMPUTED_VALUES] =
+            [doing.to_owned(), order_sql.unwrap_or("NULL".to_owned()), is_blank, setup.to_owned()];
         let values = others.into_iter().chain(columns.iter().map(|it| name(*it)));
         let values = values.map(Expression::from_sql).collect();
         let time = shape.created_at.map(name);
@@ -185,6 +197,7 @@ impl ComparedTable {
             condition: Condition::from_sql(are_events)
                 .and(&Condition::all(bounds.into_iter().flatten())),
             has_id_index,
+            receipt_sources: Vec::new(),
             table,
         }
     }
@@ -221,7 +234,9 @@ impl ComparedTable {
         let shape = &self.table.shape;
         let mut values = vec![Value::Null; shape.columns.len()];
         for (at, column) in self.columns.iter().enumerate() {
-            if let (Some(text), Some(value)) = (row.get(at + 3), values.get_mut(*column)) {
+            if let (Some(text), Some(value)) =
+                (row.get(at + COMPUTED_VALUES), values.get_mut(*column))
+            {
                 *value = Value::Text(text.as_bytes());
             }
         }
@@ -242,6 +257,7 @@ impl ComparedTable {
             place: place.unwrap_or_default(),
             written,
             is_blank: row.get(2) == Some("t"),
+            evidence: setup::evidence(row.get(3)),
             event,
         }
     }
@@ -267,6 +283,18 @@ impl ComparedTable {
         let found = session.texts(&format!("looking up event IDs in `{name}`"), &sql).await?;
         Ok(found.iter().map(|row| self.row(row, notes)).collect())
     }
+}
+
+/// The tables for which the relay has receipts. `None` if the database has no receipts, or the role cannot read them.
+async fn receipt_sources(
+    session: &SqlSession,
+    config: &Config<PostgresConfig>,
+) -> Result<Option<Vec<ReceiptSource>>, Failure> {
+    let Some(relay) = &config.source.sharding.set else { return Ok(None) };
+    if !ReceiptAccess::read(session, None).await?.may_read() {
+        return Ok(None);
+    }
+    ReceiptSource::all(session, relay).await.map(Some)
 }
 
 /// The column with the id, and its type.

@@ -1,8 +1,9 @@
 //! The result as text: a summary, then a line for each verdict with examples and a fix.
 
+use super::receipts;
 use crate::admin::verify::{AbsentEvents, Deviation, VerifyExample, VerifyReport};
 use crate::cli::screen::{StatusLine, Tone};
-use crate::primitives::advice::{PARKED_LIST, RESEND};
+use crate::primitives::advice::PARKED_LIST;
 use crate::primitives::unit::counted;
 
 pub(super) fn of(report: &VerifyReport) -> Vec<StatusLine> {
@@ -15,7 +16,8 @@ pub(super) fn of(report: &VerifyReport) -> Vec<StatusLine> {
         ("none", Tone::Bad),
         format!("{} published but not found in Kafka", events(missing.count)),
     );
-    lines.extend(resend(missing));
+    lines.extend(receipts::missing_causes(&report.missing_causes));
+    lines.extend(fixes(missing));
     add(
         &mut lines,
         "order",
@@ -26,14 +28,14 @@ pub(super) fn of(report: &VerifyReport) -> Vec<StatusLine> {
             counted(out_of_order.count, "event")
         ),
     );
-    lines.extend(resend(out_of_order));
+    lines.extend(fixes(out_of_order));
     if stale.count > 0 {
         let text = format!(
             "{} whose last record is a duplicate of an older event",
             counted(stale.count, "key")
         );
         add(&mut lines, "stale", stale, ("", Tone::Bad), text);
-        lines.extend(resend(stale));
+        lines.extend(fixes(stale));
     }
     let copied = format!(
         "{} (normal after a restart; consumers should deduplicate by ID)",
@@ -41,7 +43,7 @@ pub(super) fn of(report: &VerifyReport) -> Vec<StatusLine> {
     );
     add(&mut lines, "duplicates", copies, ("none", Tone::Plain), copied);
     if *resent > 0 {
-        let text = format!("{} from `{RESEND}`", counted(*resent, "record"));
+        let text = format!("{} from a replay with `pgoutbox resend`", counted(*resent, "record"));
         lines.push(StatusLine::new("resent", text));
     }
     let strange = format!(
@@ -49,6 +51,7 @@ pub(super) fn of(report: &VerifyReport) -> Vec<StatusLine> {
         counted(unknown.count, "record")
     );
     add(&mut lines, "unknown", unknown, ("none", Tone::Warning), strange);
+    lines.extend(receipts::elsewhere(&report.elsewhere));
     lines.extend(absent(&report.absent));
     let not_read = report.not_read.iter().map(|(sink, count)| {
         let count = counted(*count, "event");
@@ -75,14 +78,20 @@ fn summary(report: &VerifyReport) -> StatusLine {
         let problems: Vec<_> = problems.map(|(count, what)| counted(count, what)).collect();
         return line(format!("failed: {}", problems.join(", ")), Tone::Bad);
     }
-    let found = counted(report.events, "event");
-    let (text, tone) = if report.events == 0 {
+    let elsewhere = &report.elsewhere;
+    let found_count = report.events + elsewhere.found;
+    let found = counted(found_count, "event");
+    let (mut text, tone) = if found_count == 0 {
         ("no events were compared".to_owned(), Tone::Warning)
-    } else if report.notes.is_empty() && report.not_read.is_empty() {
+    } else if report.notes.is_empty() && report.not_read.is_empty() && elsewhere.unverified == 0 {
         (format!("ok: {found} found in Kafka, none missing or out of order"), Tone::Good)
     } else {
         (format!("partly verified: {found} found in Kafka, some checks skipped"), Tone::Warning)
     };
+    if elsewhere.count > 0 {
+        let count = counted(elsewhere.count, "event");
+        text.push_str(&format!("; {count} handled under an earlier configuration"));
+    }
     match report.absent.parked {
         0 => line(text, tone),
         parked => line(format!("{text}; {} parked", events(parked)), Tone::Warning),
@@ -132,17 +141,8 @@ fn example(example: &VerifyExample) -> String {
     text
 }
 
-/// All that follows in their keys comes with them, so that the newest event is the last.
-fn resend(found: &Deviation) -> Option<StatusLine> {
-    let ids = found.examples.iter().filter_map(|it| it.id.as_deref());
-    let command = match found.since() {
-        _ if ids.clone().count() as u64 == found.count => {
-            RESEND.with(ids.flat_map(|id| ["--id", id]))
-        }
-        Some(since) => RESEND.with(["--since", &since.to_string()]),
-        None => RESEND.with(["--all"]),
-    };
-    (found.count > 0).then(|| StatusLine::new("", format!("fix: `{command}`")))
+fn fixes(found: &Deviation) -> impl Iterator<Item = StatusLine> {
+    found.fixes.iter().map(|command| StatusLine::new("", format!("fix: `{command}`")))
 }
 
 fn absent(absent: &AbsentEvents) -> Option<StatusLine> {

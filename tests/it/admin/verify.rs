@@ -4,6 +4,10 @@ mod deviations;
 mod tables;
 mod filtered;
 mod migration;
+mod history;
+mod earlier_routes;
+mod losses;
+mod skipped_rows;
 
 use serde_json::Value;
 

@@ -10,6 +10,7 @@ use crate::postgres::store::state::{Registry, State};
 use crate::postgres::table::Table;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
+use crate::relay::receipt::ReceiptBatch;
 
 pub(super) const DOING: &str = "reading `pgoutbox.receipts`";
 
@@ -73,16 +74,51 @@ impl ReceiptSource {
         filter: ReceiptFilter,
         after: Option<ScanPosition>,
     ) -> Result<Vec<(ScanPosition, Vec<u8>)>, Failure> {
+        let rows = self.page(session, "keys", filter, after).await?;
+        Ok(rows.iter().map(|row| (position(row), row.get("keys"))).collect())
+    }
+
+    /// Like [`ReceiptSource::keys`], with the whole receipts.
+    pub async fn batches(
+        &self,
+        session: &SqlSession,
+        filter: ReceiptFilter,
+        after: Option<ScanPosition>,
+    ) -> Result<Vec<(ScanPosition, ReceiptBatch)>, Failure> {
+        let columns = format!("{} AS settled, outcomes, details, keys", micros("settled_from"));
+        let mut batches = Vec::new();
+        for row in self.page(session, &columns, filter, after).await? {
+            let dispositions = serde_json::from_slice(row.get("outcomes"))
+                .map_err(|error| Failure::definite(DOING).cause(error))?;
+            let batch = ReceiptBatch {
+                settled_from: Timestamp::from_micros(row.get("settled")),
+                dispositions,
+                details: row.get("details"),
+                keys: row.get("keys"),
+                ..ReceiptBatch::default()
+            };
+            batches.push((position(&row), batch));
+        }
+        Ok(batches)
+    }
+
+    /// The next stored rows after `after`, each with its [`position`] and these columns.
+    async fn page(
+        &self,
+        session: &SqlSession,
+        columns: &str,
+        filter: ReceiptFilter,
+        after: Option<ScanPosition>,
+    ) -> Result<Vec<Row>, Failure> {
         let after = after.map_or("true".to_owned(), |(time, number)| {
             format!("(written_at, number) > ({}, {number})", time_literal(Some(time)))
         });
         let sql = format!(
-            "SELECT {}, number, keys FROM pgoutbox.receipts WHERE {} AND {after} ORDER BY written_at, number LIMIT {PAGE}",
+            "SELECT {}, number, {columns} FROM pgoutbox.receipts WHERE {} AND {after} ORDER BY written_at, number LIMIT {PAGE}",
             micros("written_at"),
             self.condition(filter)
         );
-        let page = |row: &Row| ((Timestamp::from_micros(row.get(0)), row.get(1)), row.get(2));
-        Ok(session.query(DOING, &sql, &[]).await?.iter().map(page).collect())
+        session.query(DOING, &sql, &[]).await
     }
 
     pub async fn has_expired(
@@ -149,6 +185,10 @@ pub fn may_be_table(oid: u32, name: &str, table: &Table, state: &State) -> bool 
 pub fn is_foreign(oid: u32, name: &str, state: &State) -> bool {
     let Registry { retired, prefixes, .. } = &*state.registry;
     retired.contains_key(&oid) || retired.values().chain(prefixes).any(|it| it == name)
+}
+
+fn position(row: &Row) -> ScanPosition {
+    (Timestamp::from_micros(row.get(0)), row.get(1))
 }
 
 pub(super) fn micros(column: &str) -> String {

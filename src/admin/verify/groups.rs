@@ -1,0 +1,63 @@
+//! Numbers the combinations of table and aggregate type, so that an event in memory needs only four bytes for both.
+
+use std::collections::HashMap;
+
+use crate::outbox::{OutboxEvent, Role, RoleSource, types};
+
+/// With this many groups, events of further aggregate types are grouped by their table alone.
+const MAX_GROUPS: usize = 100_000;
+
+/// PostgreSQL's `FirstNormalObjectId`. Enums and domains have at least this OID.
+const FIRST_USER_TYPE: u32 = 16_384;
+
+/// Events that `pgoutbox resend` can select together.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct EventGroup {
+    /// An index into the compared tables.
+    pub(super) table: usize,
+    pub(super) aggregate_type: Option<String>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct EventGroups {
+    groups: Vec<EventGroup>,
+    numbers: HashMap<EventGroup, u32>,
+}
+
+impl EventGroups {
+    /// The number of the event's group.
+    pub(super) fn add(&mut self, table: usize, event: &OutboxEvent) -> u32 {
+        let mut group = EventGroup { table, aggregate_type: selectable_aggregate_type(event) };
+        if self.groups.len() >= MAX_GROUPS && !self.numbers.contains_key(&group) {
+            group.aggregate_type = None;
+        }
+        if let Some(number) = self.numbers.get(&group) {
+            return *number;
+        }
+        let number = u32::try_from(self.groups.len()).unwrap_or(u32::MAX);
+        self.groups.push(group.clone());
+        self.numbers.insert(group, number);
+        number
+    }
+
+    pub(super) fn table(&self, number: u32) -> usize {
+        self.groups.get(number as usize).map_or(0, |group| group.table)
+    }
+
+    pub(super) fn aggregate_type(&self, number: u32) -> Option<&str> {
+        self.groups.get(number as usize)?.aggregate_type.as_deref()
+    }
+}
+
+/// The event's aggregate type, if `resend --aggregate-type` with this text is sure to select the event.
+fn selectable_aggregate_type(event: &OutboxEvent) -> Option<String> {
+    let RoleSource::Column(index) = event.shape.role(Role::AggregateType) else { return None };
+    // `resend` compares the column's cast to text, which for types such as `char(n)` differs from its output.
+    let type_oid = event.shape.columns.get(*index)?.type_oid;
+    if ![types::TEXT, types::VARCHAR].contains(&type_oid) && type_oid < FIRST_USER_TYPE {
+        return None;
+    }
+    let text = str::from_utf8(event.text(Role::AggregateType)?).ok()?;
+    let survives_printing = !text.starts_with('-') && !text.contains(char::is_control);
+    survives_printing.then(|| text.to_owned())
+}

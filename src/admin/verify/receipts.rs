@@ -1,0 +1,260 @@
+//! Consults the receipts of the published events that today's topics lack, before those events are called missing.
+//!
+//! An event counts as handled only if a receipt names another destination and none names today's. The events are taken in
+//! batches, and the receipts stream past each batch, so memory does not grow with the number of either.
+
+use std::collections::HashSet;
+use std::ops::Range;
+use std::sync::Arc;
+
+use foldhash::HashMap;
+use smallvec::SmallVec;
+
+use super::Comparison;
+use super::compared::{ComparedEvent, Evidence};
+use super::elsewhere::ElsewhereResult;
+use super::lanes::ComparedTopic;
+use super::record_check::{ExpectedRecord, RecordState, check_records};
+use super::records::{is_resent, record_identity};
+use super::whereabouts::{ClusterMatch, ConnectedClusters, Whereabouts};
+use crate::postgres::store::receipts::ReceiptFilter;
+use crate::primitives::failure::Failure;
+use crate::primitives::timestamp::Timestamp;
+use crate::relay::receipt::{Disposition, FinalOutcome, ReceiptKey};
+use crate::sink::RecordOffset;
+use crate::sink::kafka::log::TopicRecord;
+
+/// How many events are looked up together. Each takes about 250 bytes meanwhile.
+const BATCH_EVENTS: usize = 200_000;
+
+/// The receipt by which an event is judged.
+#[derive(Clone, Debug)]
+struct DecidingReceipt {
+    disposition: Arc<Disposition>,
+    record: Option<RecordOffset>,
+    at: Timestamp,
+    whereabouts: Whereabouts,
+    precedence: ReceiptPrecedence,
+}
+
+/// Which of an event's receipts decides. The first kind goes first, and within a kind the oldest receipt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum ReceiptPrecedence {
+    /// No other receipt can excuse the absence of this record.
+    TodaysTopic,
+    Elsewhere,
+    Printed,
+}
+
+/// The deciding receipts, by the index of their event.
+type DecidingReceipts = HashMap<usize, DecidingReceipt>;
+
+impl Comparison<'_> {
+    /// Reports the events that an earlier configuration handled, and records the [`Evidence`] about the other absent ones.
+    pub(super) async fn consult_receipts(
+        &mut self,
+        on_progress: &mut dyn FnMut(&str, f64),
+    ) -> Result<(), Failure> {
+        let groups = &self.groups;
+        let count = self.events.gather_absent(|event| groups.table(event.group));
+        let clusters = ConnectedClusters::new(self.config, &self.logs);
+        for start in (0..count).step_by(BATCH_EVENTS) {
+            #[expect(clippy::cast_precision_loss, reason = "only shown")]
+            on_progress("reading receipts", start as f64 / count as f64);
+            let batch = start..count.min(start + BATCH_EVENTS);
+            let receipts = self.find_receipts(batch, &clusters).await?;
+            self.apply_receipts(&receipts).await?;
+        }
+        self.events.remove_explained();
+        Ok(())
+    }
+
+    async fn find_receipts(
+        &self,
+        batch: Range<usize>,
+        clusters: &ConnectedClusters,
+    ) -> Result<DecidingReceipts, Failure> {
+        let mut deciding = DecidingReceipts::default();
+        let events: Vec<_> = batch.filter_map(|at| Some((at, self.events.get(at)?))).collect();
+        let table_of = |event: &ComparedEvent| self.groups.table(event.group);
+        for of_table in events.chunk_by(|(_, a), (_, b)| table_of(a) == table_of(b)) {
+            self.scan_receipts(of_table, clusters, &mut deciding).await?;
+        }
+        Ok(deciding)
+    }
+
+    /// Reads the receipts of one table. `events` are sorted by creation time, and each has its index.
+    async fn scan_receipts(
+        &self,
+        events: &[(usize, &ComparedEvent)],
+        clusters: &ConnectedClusters,
+        deciding: &mut DecidingReceipts,
+    ) -> Result<(), Failure> {
+        let Some(((_, oldest), (_, newest))) = events.first().zip(events.last()) else {
+            return Ok(());
+        };
+        let Some(table) = self.tables.get(self.groups.table(oldest.group)) else { return Ok(()) };
+        let created = oldest.created().zip(newest.created());
+        let filter = ReceiptFilter { written: (None, None), created };
+
+        let mut wanted: HashMap<u64, SmallVec<[(usize, &ComparedEvent); 1]>> = HashMap::default();
+        for (index, event) in events {
+            wanted.entry(event.receipt.id).or_default().push((*index, *event));
+        }
+        let is_wanted = |key: ReceiptKey| wanted.contains_key(&key.id);
+        let mut dispositions = HashSet::new();
+
+        for source in &table.receipt_sources {
+            let mut after = None;
+            loop {
+                let page = source.batches(self.session, filter, after).await?;
+                let Some((last, _)) = page.last() else { break };
+                after = Some(*last);
+                let useful =
+                    page.iter().filter(|(_, it)| ReceiptKey::unpack(&it.keys).any(is_wanted));
+                for receipt in useful.flat_map(|(_, batch)| batch.receipts()) {
+                    for (index, event) in wanted.get(&receipt.key.id).into_iter().flatten() {
+                        let Some((today, _)) = self.partitions.at(event.lane) else { continue };
+                        if !event.receipt.matches(receipt.key) {
+                            continue;
+                        }
+                        let whereabouts = clusters.locate(&receipt, today);
+                        let candidate = DecidingReceipt {
+                            disposition: intern(&mut dispositions, &receipt.disposition),
+                            record: receipt.record,
+                            at: receipt.at,
+                            whereabouts,
+                            precedence: precedence(whereabouts, today, &receipt.disposition),
+                        };
+                        if deciding.get(index).is_none_or(|known| candidate.precedes(known)) {
+                            deciding.insert(*index, candidate);
+                        }
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn apply_receipts(&mut self, receipts: &DecidingReceipts) -> Result<(), Failure> {
+        let mut expected: HashMap<ComparedTopic, Vec<ExpectedRecord>> = HashMap::default();
+        for (&index, receipt) in receipts {
+            let evidence = match receipt.whereabouts {
+                Whereabouts::Printed => Evidence::Printed,
+                Whereabouts::GivenUp => {
+                    self.report.absent.given_up += 1;
+                    Evidence::Explained
+                }
+                Whereabouts::Dropped => self.explain(receipt, ElsewhereResult::Dropped),
+                Whereabouts::OtherSink => self.explain(receipt, ElsewhereResult::OtherSink),
+                Whereabouts::OtherCluster => self.explain(receipt, ElsewhereResult::OtherCluster),
+                Whereabouts::Kafka { sink, .. } => match (receipt.record, self.events.get(index)) {
+                    (Some(place), Some(event)) => {
+                        let name = receipt.disposition.destination.as_deref().unwrap_or_default();
+                        let record = ExpectedRecord { event: index, place, id_hash: event.id_hash };
+                        let topic = ComparedTopic { sink, name: name.into() };
+                        expected.entry(topic).or_default().push(record);
+                        continue;
+                    }
+                    _ => self.judge_record(receipt, RecordState::Unreadable),
+                },
+            };
+            self.events.set_evidence(index, evidence);
+        }
+
+        for (topic, records) in expected {
+            let Some(logs) = self.logs.get(&topic.sink).cloned() else { continue };
+            let headers = self.headers.clone();
+            let config = self.config;
+            let on_result = |index: usize, state: RecordState<'_>| {
+                let Some(receipt) = receipts.get(&index) else { return };
+                let evidence = match state {
+                    RecordState::Present(record) if !self.claim_record(index, &topic, record) => {
+                        Evidence::Inconclusive
+                    }
+                    state => self.judge_record(receipt, state),
+                };
+                self.events.set_evidence(index, evidence);
+            };
+            Box::pin(check_records(config, &logs, &topic, &headers, records, on_result)).await?;
+        }
+        Ok(())
+    }
+
+    /// Judges an event by what the topic has at the offset in its receipt.
+    fn judge_record(&mut self, receipt: &DecidingReceipt, state: RecordState<'_>) -> Evidence {
+        let is_todays_topic = receipt.precedence == ReceiptPrecedence::TodaysTopic;
+        let is_cluster_uncertain = matches!(
+            receipt.whereabouts,
+            Whereabouts::Kafka { cluster: ClusterMatch::Uncertain, .. }
+        );
+        match state {
+            RecordState::Present(_) => self.explain(receipt, ElsewhereResult::Found),
+            RecordState::Removed if !is_todays_topic => {
+                self.explain(receipt, ElsewhereResult::Removed)
+            }
+            RecordState::Unreadable if !is_todays_topic => {
+                self.explain(receipt, ElsewhereResult::Unreadable)
+            }
+            _ if is_cluster_uncertain => Evidence::UncertainCluster,
+            _ if is_todays_topic => Evidence::LostFromTopic,
+            _ => Evidence::LostFromEarlierTopic,
+        }
+    }
+
+    /// Attributes a record with the event's ID to the event. Returns false if the record does not show an earlier route.
+    fn claim_record(&mut self, index: usize, topic: &ComparedTopic, record: &TopicRecord) -> bool {
+        // `resend` can redirect an event to any topic, also one that the relay never sent.
+        if is_resent(record) {
+            return false;
+        }
+        // The comparison has seen such a record, and has given it to a row of another table with the same ID and key.
+        if record_identity(topic, record) == self.events.get(index).map(|event| event.identity) {
+            return false;
+        }
+        if self.was_counted_as_unknown(topic, record) {
+            self.report.retract_unknown(topic, record);
+        }
+        true
+    }
+
+    /// Reports an event that is not missing.
+    fn explain(&mut self, receipt: &DecidingReceipt, result: ElsewhereResult) -> Evidence {
+        if receipt.disposition.outcome == FinalOutcome::DeadLettered {
+            self.report.absent.given_up += 1;
+        } else {
+            self.report.elsewhere.add(&receipt.disposition, result);
+        }
+        Evidence::Explained
+    }
+}
+
+impl DecidingReceipt {
+    fn precedes(&self, other: &Self) -> bool {
+        (self.precedence, self.at) < (other.precedence, other.at)
+    }
+}
+
+fn precedence(
+    whereabouts: Whereabouts,
+    today: &ComparedTopic,
+    disposition: &Disposition,
+) -> ReceiptPrecedence {
+    if whereabouts.is_in(today, disposition) {
+        ReceiptPrecedence::TodaysTopic
+    } else if whereabouts == Whereabouts::Printed {
+        ReceiptPrecedence::Printed
+    } else {
+        ReceiptPrecedence::Elsewhere
+    }
+}
+
+/// Shares one copy among the many events that have the same disposition.
+fn intern(known: &mut HashSet<Arc<Disposition>>, disposition: &Disposition) -> Arc<Disposition> {
+    if let Some(shared) = known.get(disposition) {
+        return Arc::clone(shared);
+    }
+    let shared = Arc::new(disposition.clone());
+    known.insert(Arc::clone(&shared));
+    shared
+}

@@ -1,0 +1,133 @@
+//! Checks whether a topic has records at the offsets that receipts name.
+
+use std::collections::HashMap;
+
+use super::compared::id_hash;
+use super::encoding::bare_id;
+use super::lanes::ComparedTopic;
+use super::sinks::{CLIENT, kafka_sinks};
+use crate::admin::check::compacted;
+use crate::config::{Config, PostgresConfig};
+use crate::primitives::failure::{Class, Failure};
+use crate::sink::RecordOffset;
+use crate::sink::kafka::log::{PartitionSpan, TopicLogs, TopicRecord, WantedHeaders};
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ExpectedRecord {
+    /// The caller's index of the event.
+    pub(super) event: usize,
+    pub(super) place: RecordOffset,
+    pub(super) id_hash: u32,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum RecordState<'a> {
+    /// The record at the offset has the event's ID.
+    Present(&'a TopicRecord),
+    /// Retention or compaction has removed the offset.
+    Removed,
+    /// The topic does not exist or may not be read, or the record has no ID header.
+    Unreadable,
+    /// The offset holds another event or lies beyond the partition's end, so the topic was recreated or truncated.
+    Lost,
+}
+
+/// Expected records by partition and offset. After a topic was recreated, several receipts can name one offset.
+type RecordsByOffset = HashMap<(u32, i64), Vec<ExpectedRecord>>;
+
+/// Calls `on_result` once for each of `expected`. Reads each partition from the first to the last of their offsets.
+pub(super) async fn check_records(
+    config: &Config<PostgresConfig>,
+    logs: &TopicLogs,
+    topic: &ComparedTopic,
+    headers: &WantedHeaders,
+    expected: Vec<ExpectedRecord>,
+    mut on_result: impl FnMut(usize, RecordState<'_>),
+) -> Result<(), Failure> {
+    if logs.partitions(&topic.name) == 0 {
+        for record in expected {
+            on_result(record.event, RecordState::Unreadable);
+        }
+        return Ok(());
+    }
+
+    let retained = logs.spans(&topic.name, None).await?;
+    let mut pending = RecordsByOffset::new();
+    for record in expected {
+        let RecordOffset { partition, offset } = record.place;
+        let offset = offset.cast_signed();
+        match retained.get(partition as usize) {
+            Some(span) if offset < span.start => on_result(record.event, RecordState::Removed),
+            Some(span) if offset < span.end => {
+                pending.entry((partition, offset)).or_default().push(record);
+            }
+            _ => on_result(record.event, RecordState::Lost),
+        }
+    }
+    if pending.is_empty() {
+        return Ok(());
+    }
+
+    let read = read_pending(logs, topic, headers, &mut pending, &mut on_result).await;
+    let state_of_rest = match read {
+        Ok(()) if pending.is_empty() => return Ok(()),
+        Ok(()) if is_compacted(config, topic).await? => RecordState::Removed,
+        Ok(()) => RecordState::Lost,
+        // The ACLs of a topic that no route uses any more may have been revoked.
+        Err(failure) if failure.class() == Class::Fixable => RecordState::Unreadable,
+        Err(failure) => return Err(failure),
+    };
+    for record in pending.into_values().flatten() {
+        on_result(record.event, state_of_rest);
+    }
+    Ok(())
+}
+
+/// Leaves in `pending` only the offsets at which the topic has no record.
+async fn read_pending(
+    logs: &TopicLogs,
+    topic: &ComparedTopic,
+    headers: &WantedHeaders,
+    pending: &mut RecordsByOffset,
+    on_result: &mut impl FnMut(usize, RecordState<'_>),
+) -> Result<(), Failure> {
+    let mut batches = logs.read(&topic.name, &covering_spans(pending), headers);
+    while let Some(batch) = batches.recv().await {
+        for record in batch? {
+            let Some(expected) = pending.remove(&(record.partition, record.offset)) else {
+                continue;
+            };
+            let found_hash = record.id.as_deref().map(|id| id_hash(&bare_id(id)));
+            for wanted in expected {
+                let state = match found_hash {
+                    Some(hash) if hash == wanted.id_hash => RecordState::Present(&record),
+                    Some(_) => RecordState::Lost,
+                    None => RecordState::Unreadable,
+                };
+                on_result(wanted.event, state);
+            }
+        }
+    }
+    Ok(())
+}
+
+fn covering_spans(pending: &RecordsByOffset) -> Vec<PartitionSpan> {
+    let mut spans = HashMap::new();
+    for &(partition, offset) in pending.keys() {
+        let single = PartitionSpan { partition, start: offset, end: offset + 1, is_cut: false };
+        let span = spans.entry(partition).or_insert(single);
+        span.start = span.start.min(single.start);
+        span.end = span.end.max(single.end);
+    }
+    spans.into_values().collect()
+}
+
+async fn is_compacted(
+    config: &Config<PostgresConfig>,
+    topic: &ComparedTopic,
+) -> Result<bool, Failure> {
+    let Some((_, kafka)) = kafka_sinks(config).find(|(sink, _)| *sink == topic.sink) else {
+        return Ok(false);
+    };
+    Ok(!compacted(kafka, CLIENT, vec![topic.name.to_string()]).await?.is_empty())
+}

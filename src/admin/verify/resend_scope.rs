@@ -1,0 +1,159 @@
+//! Builds the `pgoutbox resend` commands that repair one kind of deviation. They cover every affected event, and as few
+//! others as the command's filters allow.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::compared::ComparedEvent;
+use super::groups::EventGroups;
+use crate::primitives::advice::RESEND;
+use crate::primitives::timestamp::Timestamp;
+
+/// Up to this many events are selected by their IDs.
+const MAX_IDS: usize = 50;
+
+/// The most commands for one kind of deviation. Beyond that, a single wider command covers all events.
+const MAX_COMMANDS: usize = 5;
+
+/// The events to resend.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ResendScope {
+    count: usize,
+    /// All the events, or none if there are more than [`MAX_IDS`].
+    pub(super) listed: Vec<ListedEvent>,
+    /// By the number of the events' group.
+    periods: BTreeMap<u32, CreationPeriod>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct ListedEvent {
+    pub(super) identity: u64,
+    group: u32,
+    /// `None` until the second scan of the tables has found the row.
+    pub(super) id: Option<String>,
+}
+
+/// The creation times of some rows.
+#[derive(Clone, Copy, Debug)]
+enum CreationPeriod {
+    Between {
+        oldest: Timestamp,
+        newest: Timestamp,
+    },
+    /// At least one row has no creation time.
+    Unknown,
+}
+
+/// The filters of a command that does not list IDs.
+struct GroupSelection<'a> {
+    table: Option<&'a str>,
+    aggregate_type: Option<&'a str>,
+    period: CreationPeriod,
+}
+
+impl ResendScope {
+    pub(super) fn add(&mut self, event: &ComparedEvent) {
+        self.count += 1;
+        if self.count <= MAX_IDS {
+            self.listed.push(ListedEvent {
+                identity: event.identity,
+                group: event.group,
+                id: None,
+            });
+        } else {
+            self.listed.clear();
+        }
+
+        let own = match event.created() {
+            Some(time) => CreationPeriod::Between { oldest: time, newest: time },
+            None => CreationPeriod::Unknown,
+        };
+        let period = self.periods.entry(event.group).or_insert(own);
+        *period = period.union(own);
+    }
+
+    /// `tables` are the names of the compared tables.
+    pub(super) fn commands(&self, groups: &EventGroups, tables: &[String]) -> Vec<String> {
+        // A relay with one table needs no `--table`.
+        let table_of = |group: u32| match tables {
+            [_] => None,
+            _ => tables.get(groups.table(group)).map(String::as_str),
+        };
+        if let Some(commands) = self.commands_by_id(table_of) {
+            return commands;
+        }
+
+        let selections = self.periods.iter().map(|(group, period)| GroupSelection {
+            table: table_of(*group),
+            aggregate_type: groups.aggregate_type(*group),
+            period: *period,
+        });
+        if self.periods.len() <= MAX_COMMANDS {
+            return selections.map(|it| it.command()).collect();
+        }
+        selections.reduce(GroupSelection::union).iter().map(GroupSelection::command).collect()
+    }
+
+    /// One command per table, because tables can share IDs. `None` unless every ID is known.
+    fn commands_by_id<'a>(&self, table_of: impl Fn(u32) -> Option<&'a str>) -> Option<Vec<String>> {
+        if self.listed.len() < self.count {
+            return None;
+        }
+        let mut ids_by_table: BTreeMap<Option<&str>, BTreeSet<&str>> = BTreeMap::new();
+        for event in &self.listed {
+            ids_by_table.entry(table_of(event.group)).or_default().insert(event.id.as_deref()?);
+        }
+        if ids_by_table.len() > MAX_COMMANDS {
+            let all_ids = ids_by_table.into_values().flatten().collect();
+            ids_by_table = BTreeMap::from([(None, all_ids)]);
+        }
+
+        let mut commands = Vec::new();
+        for (table, ids) in ids_by_table {
+            let table = table.into_iter().flat_map(|name| ["--table", name]);
+            let ids = ids.into_iter().flat_map(|id| ["--id", id]);
+            commands.push(RESEND.with(table.chain(ids)));
+        }
+        Some(commands)
+    }
+}
+
+impl CreationPeriod {
+    fn union(self, other: Self) -> Self {
+        match (self, other) {
+            (Self::Between { oldest, newest }, Self::Between { oldest: from, newest: to }) => {
+                Self::Between { oldest: oldest.min(from), newest: newest.max(to) }
+            }
+            _ => Self::Unknown,
+        }
+    }
+}
+
+impl GroupSelection<'_> {
+    /// Keeps the filters that both have in common.
+    fn union(self, other: Self) -> Self {
+        Self {
+            table: self.table.filter(|it| Some(*it) == other.table),
+            aggregate_type: self.aggregate_type.filter(|it| Some(*it) == other.aggregate_type),
+            period: self.period.union(other.period),
+        }
+    }
+
+    fn command(&self) -> String {
+        let mut arguments = Vec::new();
+        if let Some(aggregate_type) = self.aggregate_type {
+            arguments.extend(["--aggregate-type".to_owned(), aggregate_type.to_owned()]);
+        }
+        if let CreationPeriod::Between { oldest, newest } = self.period {
+            arguments.extend(["--since".to_owned(), oldest.to_string()]);
+            // `--until` is exclusive.
+            arguments.extend(["--until".to_owned(), newest.plus_micros(1).to_string()]);
+        }
+        if arguments.is_empty() {
+            arguments.push("--all".to_owned());
+        }
+        if let Some(table) = self.table {
+            arguments.extend(["--table".to_owned(), table.to_owned()]);
+        }
+        RESEND.with(arguments)
+    }
+}

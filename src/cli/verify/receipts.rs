@@ -1,0 +1,90 @@
+//! The lines of the report that rest on receipts: why events count as missing, and where an earlier configuration sent others.
+
+use crate::admin::verify::{EarlierDestination, ElsewhereResult, EventsElsewhere, MissingCauses};
+use crate::cli::screen::StatusLine;
+use crate::primitives::unit::counted;
+
+/// The most destinations that the text lists. JSON has more.
+const MAX_DESTINATION_LINES: usize = 10;
+
+/// A line for each cause that applies to a missing event.
+pub(super) fn missing_causes(causes: &MissingCauses) -> Vec<StatusLine> {
+    let explanations = [
+        (
+            causes.lost_from_topic,
+            "acknowledged by this cluster, but no longer in the topic; it may have been recreated or truncated",
+        ),
+        (
+            causes.lost_from_earlier_topic,
+            "delivered to an earlier topic, and no longer there; it may have been recreated or truncated",
+        ),
+        (
+            causes.printed,
+            "only printed, through sink `stdout`; a trial with `pgoutbox run --url` may have taken over from the relay",
+        ),
+        (
+            causes.uncertain_cluster,
+            "acknowledged by Kafka, but the receipt cannot tell a loss from a change of cluster; if the sink has moved, check the former cluster before you resend",
+        ),
+        (
+            causes.maybe_before_setup,
+            "without a receipt, and possibly skipped by `init` or `recover`; the table no longer shows whether the row existed then",
+        ),
+        (
+            causes.no_receipt,
+            "without a receipt; either never sent, or sent at a time for which no receipts are kept, possibly to an earlier destination",
+        ),
+    ];
+    let applicable = explanations.into_iter().filter(|(count, _)| *count > 0);
+    applicable
+        .map(|(count, text)| StatusLine::new("", format!("{}: {text}", counted(count, "event"))))
+        .collect()
+}
+
+pub(super) fn elsewhere(elsewhere: &EventsElsewhere) -> Vec<StatusLine> {
+    if elsewhere.count == 0 {
+        return Vec::new();
+    }
+    let total = counted(elsewhere.count, "event");
+    let heading =
+        format!("{total} handled under an earlier configuration, according to the receipts");
+    let mut lines = vec![StatusLine::new("elsewhere", heading)];
+
+    let mut unlisted = elsewhere.count;
+    for destination in elsewhere.destinations.iter().take(MAX_DESTINATION_LINES) {
+        lines.push(StatusLine::new("", describe(destination)));
+        unlisted = unlisted.saturating_sub(destination.count);
+    }
+    if unlisted > 0 {
+        lines.push(StatusLine::new("", format!("… and {unlisted} more")));
+    }
+    lines
+}
+
+fn describe(earlier: &EarlierDestination) -> String {
+    let sink = earlier.sink.as_deref().unwrap_or_default();
+    let name = earlier.destination.as_deref().unwrap_or_default();
+    let cluster = earlier.cluster_id.as_deref().unwrap_or_default();
+    let outcome = match earlier.result {
+        ElsewhereResult::Found => format!("found in topic `{name}`"),
+        ElsewhereResult::Removed => {
+            format!("delivered to topic `{name}`, and since removed by retention or compaction")
+        }
+        ElsewhereResult::Unreadable => format!(
+            "delivered to topic `{name}` (not checked: the topic is gone, access is denied, or its records have no ID header)"
+        ),
+        ElsewhereResult::OtherCluster => {
+            format!(
+                "delivered to topic `{name}` in another Kafka cluster, `{cluster}` (not checked)"
+            )
+        }
+        ElsewhereResult::OtherSink if name.is_empty() => {
+            format!("delivered through sink `{sink}` (not checked)")
+        }
+        ElsewhereResult::OtherSink => {
+            format!("delivered to `{name}` through sink `{sink}` (not checked)")
+        }
+        ElsewhereResult::Dropped => "dropped by routing".to_owned(),
+    };
+    format!("{} {outcome}", counted(earlier.count, "event"))
+}

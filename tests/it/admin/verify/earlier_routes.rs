@@ -1,0 +1,127 @@
+//! Events that an earlier configuration handled are reported separately, and are not missing.
+
+use rdkafka::admin::AdminOptions;
+use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
+use serde_json::{Value, json};
+
+use super::history::History;
+use crate::support::{PrivateKafka, QueueKind, Rabbit, RabbitVersion, Server, Settings, Topics};
+
+quick!(events_are_found_in_the_topic_that_their_receipts_name);
+on_postgres!(
+    an_earlier_topic_may_have_expired_or_be_gone,
+    events_with_an_earlier_key_are_found,
+    events_that_a_route_dropped_are_not_missing,
+    events_that_rabbitmq_received_are_not_missing,
+    events_in_a_former_cluster_are_not_missing,
+);
+
+/// The result, destination and count of each group of events that are elsewhere.
+fn destinations(report: &Value) -> Value {
+    let listed = report["elsewhere"]["destinations"].as_array().unwrap();
+    listed.iter().map(|it| json!([it["result"], it["destination"], it["count"]])).collect()
+}
+
+async fn events_are_found_in_the_topic_that_their_receipts_name(server: Server) {
+    let history = History::new(server, &["old", "new"]).await;
+    let old = history.route_to("old");
+    let new = history.route_to("new");
+    history.init(&old);
+    history.relay(&old, 1..=3).await;
+    history.relay(&new, 4..=5).await;
+
+    let (report, text) = history.passes(&new).await;
+    let topic = history.topics.name("old");
+    assert_eq!(destinations(&report), json!([["found", topic, 3]]));
+    assert_eq!(report["events"], 2);
+    assert!(text.contains("ok: 5 events found in Kafka"), "{text}");
+    assert!(text.contains(&format!("3 events found in topic `{topic}`")), "{text}");
+}
+
+async fn an_earlier_topic_may_have_expired_or_be_gone(server: Server) {
+    let history = History::new(server, &["old", "new"]).await;
+    let old = history.route_to("old");
+    let new = history.route_to("new");
+    history.init(&old);
+    history.relay(&old, 1..=3).await;
+    history.relay(&new, 4..=4).await;
+    let topic = history.topics.name("old");
+
+    let mut expired = TopicPartitionList::new();
+    expired.add_partition_offset(&topic, 0, Offset::Offset(2)).unwrap();
+    history.topics.admin().delete_records(&expired, &AdminOptions::new()).await.unwrap();
+    let (report, _) = history.passes(&new).await;
+    assert_eq!(destinations(&report), json!([["removed", topic, 2], ["found", topic, 1]]));
+
+    history.topics.delete("old").await;
+    let (report, text) = history.passes(&new).await;
+    assert_eq!(destinations(&report), json!([["unreadable", topic, 3]]));
+    assert!(text.contains("partly verified"), "{text}");
+}
+
+/// Their records are in today's topic, and must not count as records without a row either.
+async fn events_with_an_earlier_key_are_found(server: Server) {
+    let history = History::new(server, &["order"]).await;
+    let by_aggregate = history.route_to("order");
+    let by_id = by_aggregate.clone().with("routes.0.key", "${id}");
+    history.init(&by_aggregate);
+    history.relay(&by_aggregate, 1..=3).await;
+
+    let (report, _) = history.passes(&by_id).await;
+    assert_eq!(destinations(&report), json!([["found", history.topics.name("order"), 3]]));
+}
+
+async fn events_that_a_route_dropped_are_not_missing(server: Server) {
+    let history = History::new(server, &["order"]).await;
+    let delivering = history.route_to("order");
+    let routes = json!([
+        {"match": {"aggregate_type": "order"}, "drop": true},
+        {"sink": "events", "topic": history.topics.name("order")},
+    ]);
+    let dropping = delivering.clone().with("routes", routes);
+    history.init(&dropping);
+    history.relay(&dropping, 1..=3).await;
+
+    let (report, text) = history.passes(&delivering).await;
+    assert_eq!(destinations(&report), json!([["dropped", null, 3]]));
+    assert!(text.contains("3 events dropped by routing"), "{text}");
+}
+
+async fn events_that_rabbitmq_received_are_not_missing(server: Server) {
+    let history = History::new(server, &["order"]).await;
+    let rabbit = Rabbit::create(RabbitVersion::Newest, "history");
+    rabbit.create_layout(QueueKind::Classic);
+    let to_rabbit = Settings::rabbit(&history.database, &rabbit);
+    let to_kafka = history.route_to("order");
+    history.init(&to_rabbit);
+    history.relay(&to_rabbit, 1..=3).await;
+    history.relay(&to_kafka, 4..=4).await;
+
+    let (report, text) = history.passes(&to_kafka).await;
+    assert_eq!(report["elsewhere"]["unverified"], 3, "{text}");
+    assert!(text.contains("through sink `tasks` (not checked)"), "{text}");
+    assert!(text.contains("partly verified"), "{text}");
+}
+
+/// The sink and the topic keep their names, so only the cluster in the receipts tells this from a recreated topic.
+async fn events_in_a_former_cluster_are_not_missing(server: Server) {
+    let history = History::new(server, &["order"]).await;
+    let topic = history.topics.name("order");
+    let former_cluster = PrivateKafka::lent().await;
+    let former_topic = Topics::named(&former_cluster.brokers(), &topic);
+    former_topic.create("", 1, 1, &[]).await;
+    let former = Settings::new(&history.database, &former_topic).with("routes.0.topic", &*topic);
+    let current = history.route_to("order");
+    history.init(&former);
+    history.relay(&former, 1..=3).await;
+    history.relay(&current, 4..=5).await;
+
+    let (report, text) = history.passes(&current).await;
+    assert_eq!(destinations(&report), json!([["other_cluster", topic, 3]]));
+    assert!(text.contains("in another Kafka cluster"), "{text}");
+
+    // The move does not excuse a loss in the new cluster.
+    history.recreate_topic("order").await;
+    let (report, _) = history.misses(&current, 2).await;
+    assert_eq!(report["elsewhere"]["count"], 3);
+}

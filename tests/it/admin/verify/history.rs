@@ -1,0 +1,104 @@
+//! An outbox whose events were relayed under a series of configurations.
+
+use std::ops::RangeInclusive;
+
+use serde_json::Value;
+use tokio::task::block_in_place;
+
+use super::{count_as_published, said, verify};
+use crate::support::{Database, Relay, Server, Settings, Topics, kafka_brokers};
+
+pub(super) struct History {
+    pub(super) database: Database,
+    pub(super) topics: Topics,
+}
+
+impl History {
+    /// Creates the table and these topics, each with one partition. The relay is not set up yet.
+    pub(super) async fn new(server: Server, topic_words: &[&str]) -> Self {
+        let database = Database::create(server, "history").await;
+        database.create_outbox().await;
+        let topics = Topics::new(&kafka_brokers(), "history");
+        for word in topic_words {
+            topics.create(word, 1, 1, &[]).await;
+        }
+        Self { database, topics }
+    }
+
+    /// A configuration that sends every event to this topic.
+    pub(super) fn route_to(&self, word: &str) -> Settings {
+        Settings::new(&self.database, &self.topics).with("routes.0.topic", self.topics.name(word))
+    }
+
+    pub(super) fn init(&self, settings: &Settings) {
+        Relay::init(settings, &self.database.admin_url());
+    }
+
+    /// Writes the events with these numbers, each with a key of its own, in one transaction.
+    pub(super) async fn write(&self, aggregate_type: &str, numbers: RangeInclusive<u32>) {
+        let (first, last) = numbers.into_inner();
+        let insert = format!(
+            "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
+             SELECT '{aggregate_type}', 'key' || n, 'happened', jsonb_build_object('n', n)
+             FROM generate_series({first}, {last}) AS n"
+        );
+        self.database.sql().run(&insert).await;
+    }
+
+    /// Writes these events, and runs a relay until it has stored their receipts.
+    pub(super) async fn relay(&self, settings: &Settings, numbers: RangeInclusive<u32>) {
+        let mut relay = Relay::streaming(settings).await;
+        self.write("order", numbers).await;
+        self.database.wait_confirmed(self.database.wal_end().await).await;
+        assert!(relay.terminate().await.success());
+    }
+
+    /// Moves the slot past the pending events, so that they get neither a record nor a receipt.
+    pub(super) async fn lose_pending(&self) {
+        let slot = self.database.name();
+        let advance =
+            format!("SELECT pg_replication_slot_advance('{slot}', pg_current_wal_insert_lsn())");
+        self.database.sql().run(&advance).await;
+        count_as_published(&self.database).await;
+    }
+
+    pub(super) async fn recreate_topic(&self, word: &str) {
+        self.topics.delete(word).await;
+        self.topics.create(word, 1, 1, &[]).await;
+    }
+
+    /// Runs a relay for as long as these `pgoutbox resend` commands take.
+    pub(super) async fn resend(&self, settings: &Settings, commands: &[String]) {
+        let mut relay = Relay::streaming(settings).await;
+        for command in commands {
+            block_in_place(|| Relay::follow(settings, command));
+        }
+        assert!(relay.terminate().await.success());
+    }
+
+    /// Expects `verify` to succeed without advice. Returns its JSON and its text.
+    pub(super) async fn passes(&self, settings: &Settings) -> (Value, String) {
+        count_as_published(&self.database).await;
+        let (is_good, report) = verify(settings, &[]);
+        let text = said(settings, &[]);
+        assert!(is_good && !text.contains("fix:"), "{text}");
+        assert_eq!(report["unknown"]["count"], 0, "{text}");
+        (report, text)
+    }
+
+    /// Expects `verify` to fail with this many missing events. Returns its JSON and its text.
+    pub(super) async fn misses(&self, settings: &Settings, count: u64) -> (Value, String) {
+        count_as_published(&self.database).await;
+        let (is_good, report) = verify(settings, &[]);
+        let text = said(settings, &[]);
+        assert!(!is_good && text.contains("fix:"), "{text}");
+        assert_eq!(report["missing"]["count"], count, "{text}");
+        (report, text)
+    }
+}
+
+/// The commands that a report advises.
+pub(super) fn fixes(text: &str) -> Vec<String> {
+    let commands = text.lines().filter_map(|line| line.split_once("fix: `")?.1.strip_suffix('`'));
+    commands.map(str::to_owned).collect()
+}

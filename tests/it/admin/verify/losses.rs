@@ -1,0 +1,163 @@
+//! Receipts never hide a real loss, and the advised `resend` covers little besides the lost events.
+
+use serde_json::{Value, json};
+
+use super::history::{History, fixes};
+use crate::support::{Reader, Server, Settings};
+
+on_postgres!(
+    a_recreated_topic_has_lost_its_events,
+    a_recreated_earlier_topic_has_lost_its_events,
+    an_uncertain_cluster_is_reported_as_a_possible_loss,
+    printed_events_are_missing,
+    a_redirected_resend_does_not_hide_a_loss,
+    only_the_lost_events_are_resent_after_a_route_change,
+    many_lost_events_are_selected_by_type_and_time,
+);
+
+/// The causes that apply to any missing event, with their counts.
+pub(super) fn causes(report: &Value) -> Value {
+    let mut causes = report["missing_causes"].as_object().expect("the causes").clone();
+    causes.retain(|_, count| *count != 0);
+    Value::Object(causes)
+}
+
+/// Replaces the stored outcome of every receipt. `outcome` is an SQL expression of the old one, which is called `old`.
+async fn edit_receipts(history: &History, outcome: &str) {
+    let update = format!(
+        "UPDATE pgoutbox.receipts SET outcomes = (
+             SELECT convert_to(jsonb_agg({outcome})::text, 'UTF8')
+             FROM jsonb_array_elements(convert_from(outcomes, 'UTF8')::jsonb) AS old)"
+    );
+    history.database.sql().run(&update).await;
+}
+
+async fn a_recreated_topic_has_lost_its_events(server: Server) {
+    let history = History::new(server, &["order"]).await;
+    let settings = history.route_to("order");
+    history.init(&settings);
+    history.relay(&settings, 1..=3).await;
+    history.recreate_topic("order").await;
+    // This event takes the offset of the first one.
+    history.relay(&settings, 4..=4).await;
+
+    let (report, _) = history.misses(&settings, 3).await;
+    assert_eq!(causes(&report), json!({"lost_from_topic": 3}));
+
+    // Another name or address for the same cluster is not a move.
+    let broker = history.topics.brokers();
+    let renamed = settings
+        .with("sinks", json!({"renamed": {"kafka": {"brokers": [broker, broker]}}}))
+        .with("routes.0.sink", "renamed");
+    let (report, _) = history.misses(&renamed, 3).await;
+    assert_eq!(causes(&report), json!({"lost_from_topic": 3}));
+}
+
+async fn a_recreated_earlier_topic_has_lost_its_events(server: Server) {
+    let history = History::new(server, &["old", "new"]).await;
+    let old = history.route_to("old");
+    history.init(&old);
+    history.relay(&old, 1..=3).await;
+    history.recreate_topic("old").await;
+    history.relay(&old, 4..=4).await;
+
+    let (report, _) = history.misses(&history.route_to("new"), 3).await;
+    assert_eq!(causes(&report), json!({"lost_from_earlier_topic": 3}));
+    assert_eq!(report["elsewhere"]["found"], 1);
+}
+
+async fn an_uncertain_cluster_is_reported_as_a_possible_loss(server: Server) {
+    let history = History::new(server, &["order", "new"]).await;
+    let settings = history.route_to("order");
+    history.init(&settings);
+    history.relay(&settings, 1..=3).await;
+    history.recreate_topic("order").await;
+
+    // The brokers' addresses had another cluster ID, as before an erased cluster was rebuilt.
+    edit_receipts(&history, r#"jsonb_set(old, '{cluster,id}', '"erased"')"#).await;
+    let (report, text) = history.misses(&settings, 3).await;
+    assert_eq!(causes(&report), json!({"uncertain_cluster": 3}));
+    assert!(text.contains("cannot tell a loss from a change of cluster"), "{text}");
+
+    // The receipts of 0.6.0 name no cluster. They still lead to the records that an earlier topic has.
+    history.relay(&settings, 4..=4).await;
+    edit_receipts(&history, "old - 'cluster'").await;
+    for settings in [settings, history.route_to("new")] {
+        let (report, _) = history.misses(&settings, 3).await;
+        assert_eq!(causes(&report), json!({"uncertain_cluster": 3}));
+    }
+}
+
+/// A trial of 0.6.0 that took over from a relay left the same receipts as this configuration does.
+async fn printed_events_are_missing(server: Server) {
+    let history = History::new(server, &["order"]).await;
+    let settings = history.route_to("order");
+    let trial =
+        Settings::stdout(&history.database).with("sinks", json!({"stdout": {"stdout": {}}}));
+    history.init(&settings);
+    history.relay(&trial, 1..=2).await;
+    history.relay(&settings, 3..=3).await;
+
+    let (report, text) = history.misses(&settings, 2).await;
+    assert_eq!(causes(&report), json!({"printed": 2}));
+
+    history.resend(&settings, &fixes(&text)).await;
+    history.passes(&settings).await;
+}
+
+async fn a_redirected_resend_does_not_hide_a_loss(server: Server) {
+    let history = History::new(server, &["order", "rebuild"]).await;
+    let settings = history.route_to("order");
+    history.init(&settings);
+    history.write("order", 1..=1).await;
+    history.lose_pending().await;
+    history.relay(&settings, 2..=3).await;
+    history.recreate_topic("order").await;
+
+    let redirect = format!("pgoutbox resend --all --topic {}", history.topics.name("rebuild"));
+    history.resend(&settings, &[redirect]).await;
+    history.misses(&settings, 3).await;
+}
+
+async fn only_the_lost_events_are_resent_after_a_route_change(server: Server) {
+    let history = History::new(server, &["old", "new"]).await;
+    let old = history.route_to("old");
+    let new = history.route_to("new");
+    history.init(&old);
+    history.write("order", 1..=4).await;
+    history.lose_pending().await;
+    history.relay(&old, 5..=7).await;
+    history.write("order", 8..=11).await;
+    history.lose_pending().await;
+
+    let (report, text) = history.misses(&new, 8).await;
+    assert_eq!(causes(&report), json!({"no_receipt": 8}));
+
+    history.resend(&new, &fixes(&text)).await;
+    let (report, _) = history.passes(&new).await;
+    assert_eq!(report["records"], 8);
+    assert_eq!(report["elsewhere"]["found"], 3);
+
+    let replay = format!("pgoutbox resend --id {}", history.database.id(1).await);
+    history.resend(&new, &[replay]).await;
+    let (_, text) = history.passes(&new).await;
+    assert!(text.contains("1 record from a replay with `pgoutbox resend`\n"), "{text}");
+}
+
+async fn many_lost_events_are_selected_by_type_and_time(server: Server) {
+    let history = History::new(server, &["order", "payment"]).await;
+    let settings = Settings::new(&history.database, &history.topics);
+    history.init(&settings);
+    history.write("payment", 1..=30).await;
+    history.write("order", 31..=40).await;
+    history.write("payment", 41..=70).await;
+    history.relay(&settings, 71..=71).await;
+    history.recreate_topic("payment").await;
+    history.write("payment", 72..=72).await;
+    history.relay(&settings, 73..=73).await;
+
+    let (_, text) = history.misses(&settings, 60).await;
+    history.resend(&settings, &fixes(&text)).await;
+    history.passes(&settings).await;
+    assert_eq!(Reader::new(&history.topics).read_to_end().len(), 73, "{text}");
+}

@@ -1,0 +1,78 @@
+//! Rows that `init --existing skip` excluded are not missing, even if the relay's first snapshot does not show them.
+
+use serde_json::json;
+use tokio::task::block_in_place;
+
+use super::history::History;
+use super::losses::causes;
+use crate::support::{Relay, Server, Settings};
+
+on_each_postgres!(skipped_rows_stay_excluded_after_a_rewrite);
+on_postgres!(
+    skipped_rows_of_an_added_table_are_excluded,
+    rewritten_rows_without_a_creation_time_are_reported_as_uncertain,
+);
+
+/// Gives every row a new `xmin`.
+const REWRITE: &str = "ALTER TABLE outbox ALTER type TYPE varchar(100)";
+
+fn init_and_skip(history: &History, settings: &Settings) {
+    let url = history.database.admin_url();
+    let arguments = ["--url", &url, "--existing", "skip"];
+    let output = block_in_place(|| Relay::command(settings, "init", &arguments));
+    assert!(output.status.success(), "{output:?}");
+}
+
+async fn skipped_rows_stay_excluded_after_a_rewrite(server: Server) {
+    let history = History::new(server, &["order"]).await;
+    let settings = history.route_to("order");
+    history.write("order", 1..=3).await;
+    init_and_skip(&history, &settings);
+    history.relay(&settings, 4..=5).await;
+    history.database.sql().run(REWRITE).await;
+
+    let (report, _) = history.passes(&settings).await;
+    assert_eq!(report["absent"]["earlier"], 3);
+
+    // A row that was written after the setup and lost is still reported after a rewrite.
+    history.write("order", 6..=6).await;
+    history.lose_pending().await;
+    history.database.sql().run(&REWRITE.replace("100", "50")).await;
+    let (report, _) = history.misses(&settings, 1).await;
+    assert_eq!(causes(&report), json!({"no_receipt": 1}));
+}
+
+async fn skipped_rows_of_an_added_table_are_excluded(server: Server) {
+    let history = History::new(server, &["order"]).await;
+    let sql = history.database.sql();
+    let add_row = "INSERT INTO added (aggregate_type, aggregate_id, type, payload)
+                   VALUES ('order', 'a', 'happened', '{}')";
+    history.init(&history.route_to("order"));
+    sql.run("CREATE TABLE added (LIKE outbox INCLUDING ALL)").await;
+    sql.run(add_row).await;
+    let tables = json!(["public.outbox", "public.added"]);
+    let settings = history.route_to("order").with("source.postgres.tables", tables);
+    init_and_skip(&history, &settings);
+    history.relay(&settings, 1..=1).await;
+
+    let (report, _) = history.passes(&settings).await;
+    assert_eq!(report["absent"]["earlier"], 1);
+
+    sql.run(add_row).await;
+    history.lose_pending().await;
+    let (_, text) = history.misses(&settings, 1).await;
+    assert!(text.contains("--table public.added --id "), "{text}");
+}
+
+async fn rewritten_rows_without_a_creation_time_are_reported_as_uncertain(server: Server) {
+    let history = History::new(server, &["order"]).await;
+    let settings = history.route_to("order");
+    history.database.sql().run("ALTER TABLE outbox DROP created_at").await;
+    history.write("order", 1..=3).await;
+    init_and_skip(&history, &settings);
+    history.database.sql().run(REWRITE).await;
+
+    let (report, text) = history.misses(&settings, 3).await;
+    assert_eq!(causes(&report), json!({"maybe_before_setup": 3}));
+    assert!(text.contains("possibly skipped by `init`"), "{text}");
+}
