@@ -46,7 +46,7 @@ pub(super) enum Evidence {
     LostFromEarlierTopic,
     /// Kafka acknowledged it, but possibly in another cluster than the one that was read.
     UncertainCluster,
-    /// Its receipt leads to a record that proves no delivery under an earlier route.
+    /// Its receipt leads to a record that proves nothing, such as a resent copy or one without an ID header.
     Inconclusive,
     /// Its receipt accounts for its absence, and the report has counted it.
     Explained,

@@ -193,9 +193,10 @@ impl Comparison<'_> {
             RecordState::Removed if !is_todays_topic => {
                 self.explain(receipt, ElsewhereResult::Removed)
             }
-            RecordState::Unreadable if !is_todays_topic => {
+            RecordState::Unreadable | RecordState::WithoutId if !is_todays_topic => {
                 self.explain(receipt, ElsewhereResult::Unreadable)
             }
+            RecordState::WithoutId => Evidence::Inconclusive,
             _ if is_cluster_uncertain => Evidence::UncertainCluster,
             _ if is_todays_topic => Evidence::LostFromTopic,
             _ => Evidence::LostFromEarlierTopic,

@@ -26,8 +26,10 @@ pub(super) enum RecordState<'a> {
     Present(&'a TopicRecord),
     /// Retention or compaction has removed the offset.
     Removed,
-    /// The topic does not exist or may not be read, or the record has no ID header.
+    /// The topic does not exist or may not be read.
     Unreadable,
+    /// The record at the offset has no ID header, so it may be any event's.
+    WithoutId,
     /// The offset holds another event or lies beyond the partition's end, so the topic was recreated or truncated.
     Lost,
 }
@@ -102,7 +104,7 @@ async fn read_pending(
                 let state = match found_hash {
                     Some(hash) if hash == wanted.id_hash => RecordState::Present(&record),
                     Some(_) => RecordState::Lost,
-                    None => RecordState::Unreadable,
+                    None => RecordState::WithoutId,
                 };
                 on_result(wanted.event, state);
             }
