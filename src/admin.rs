@@ -9,6 +9,8 @@ pub mod route_test;
 pub mod verify;
 pub mod import;
 pub mod discover;
+mod replication;
+pub mod trial;
 pub mod init;
 pub mod drop;
 pub mod reshard;

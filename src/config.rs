@@ -59,6 +59,7 @@ pub(crate) mod text;
 mod tls;
 mod unbraced;
 mod wildcard;
+mod trial;
 mod yaml;
 #[cfg(feature = "internals")]
 pub mod fuzz;
@@ -133,6 +134,7 @@ pub use target::TargetConfig;
 pub use template::{Filter, TemplatePart, TemplateText};
 pub(crate) use template::{MAX_AMQP_NAME, is_topic};
 pub use tls::TlsFiles;
+pub use trial::{PreviewStart, TrialSource};
 
 /// One relay's whole configuration. Code for one backend narrows `S` to that backend's settings.
 #[derive(Clone, Debug)]

@@ -18,6 +18,7 @@ pub mod progress;
 mod survey;
 pub mod wal;
 pub mod poll;
+pub mod preview;
 pub mod resend;
 pub mod audit;
 pub mod retention;

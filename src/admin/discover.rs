@@ -4,19 +4,21 @@ mod frameworks;
 mod guess;
 
 pub use self::guess::{Guess, has_default_columns};
+use super::trial::describe_relay;
 use crate::config::SourceMode;
 use crate::outbox::Role;
 use crate::postgres::client::{self, Settings, SqlSession};
 use crate::postgres::discovery::{self, FoundOutbox, FoundServer};
 use crate::postgres::preflight::{large_object, suitable_server};
 use crate::postgres::replication::quote::TableName;
-use crate::primitives::failure::Failure;
+use crate::postgres::store::NamedRelay;
+use crate::primitives::failure::{Class, Failure};
 use crate::report::finding::{Finding, Level};
 
 /// The roles that the default route needs.
 pub const STANDARD: [Role; 4] = [Role::Id, Role::AggregateType, Role::AggregateId, Role::Payload];
 
-/// Read-only access to the catalog of a server that supports at least polling.
+/// Read-only access to the catalog of a server that supports at least the preview.
 pub struct Catalog {
     session: SqlSession,
     /// Why logical replication is unavailable, with the fix.
@@ -24,10 +26,12 @@ pub struct Catalog {
 }
 
 impl Catalog {
-    pub async fn open(settings: &Settings) -> Result<Self, Failure> {
+    pub async fn open(settings: &Settings, accepts_standby: bool) -> Result<Self, Failure> {
         let session = client::connect(settings, "pgoutbox").await?;
         let polled = suitable_server(&session, settings, SourceMode::Table).await?;
-        if polled.severity == Level::Error {
+        // Only a standby is a transient problem, because it may be promoted.
+        let is_standby = polled.class == Class::Transient;
+        if polled.severity == Level::Error && !(is_standby && accepts_standby) {
             return Err(polled.failure());
         }
         let streamed = suitable_server(&session, settings, SourceMode::Wal).await?;
@@ -41,6 +45,14 @@ impl Catalog {
 
     pub async fn free_slot(&self, dbname: &str) -> Result<String, Failure> {
         discovery::free_slot(&self.session, dbname).await
+    }
+
+    /// Describes the relay that is stored under `name`, if there is one and the role can see it.
+    pub async fn existing_relay(&self, name: &str) -> Result<Option<String>, Failure> {
+        Ok(match NamedRelay::find(&self.session, name).await? {
+            NamedRelay::Found { deployment, .. } => Some(describe_relay(name, &deployment)),
+            NamedRelay::Absent | NamedRelay::Unreadable(_) => None,
+        })
     }
 
     /// The tables that are most likely outboxes; the usual one comes first.

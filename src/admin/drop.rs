@@ -1,7 +1,10 @@
 //! `pgoutbox drop`: removes what `init` created, unless that would lose events.
 
+mod trial;
+
 use std::collections::BTreeSet;
 
+pub use self::trial::plan_trial;
 use super::connection::{self, administrator};
 use crate::config::{Config, PostgresConfig, Secret, Shard};
 use crate::postgres::client::{Settings, SqlSession};
@@ -20,6 +23,16 @@ pub struct DropOptions {
     pub slot: Option<String>,
     /// Terminates the slot's connection and discards undelivered events.
     pub force: bool,
+    /// Set by [`plan_trial`].
+    pub trial: Option<TrialDrop>,
+}
+
+/// What differs when the relay is that of `run --url`.
+pub struct TrialDrop {
+    /// The database's URL without its password, for the commands that a fix names.
+    url: String,
+    /// The trial only printed, so no consumer is waiting for the events that it has not read.
+    only_prints: bool,
 }
 
 pub struct DropPlan {
@@ -50,6 +63,15 @@ pub async fn plan(
     let settings = Settings::of(config)?;
     let admin = administrator(&settings, options.url.as_ref())?;
     let session = connection::to_primary(config, &admin, "pgoutbox drop").await?;
+    plan_on(session, config, options).await
+}
+
+async fn plan_on(
+    session: SqlSession,
+    config: &Config<PostgresConfig>,
+    options: DropOptions,
+) -> Result<DropPlan, Failure> {
+    let settings = Settings::of(config)?;
     let (source, named) = (&config.source, options.slot.as_deref());
     let set = named.or(source.sharding.set.as_deref());
     let members = match named {
@@ -70,7 +92,11 @@ pub async fn plan(
         all.len() == 1 || it.has_marker && it.membership().is_none_or(|it| !it.is_pending)
     };
     for leaving in all.iter().filter(owes).filter(|_| !options.force) {
-        let found = leaving.refusal(&session, slots.as_ref().unwrap_or(&session)).await;
+        let found = if options.trial.as_ref().is_some_and(|trial| trial.only_prints) {
+            leaving.refusal_while_running(&session).await
+        } else {
+            leaving.refusal(&session, slots.as_ref().unwrap_or(&session)).await
+        };
         refusal = refusal.or(found.map_err(|failure| options.explained(failure))?);
     }
     let mut warnings = stale_keys(&session, set, &all).await;
@@ -182,6 +208,12 @@ impl DropOptions {
         let mut words = Vec::from_iter(self.slot.iter().flat_map(|slot| ["--slot", slot.as_str()]));
         if self.url.is_some() {
             words.extend(["--url", "ADMIN"]);
+        }
+        if let Some(trial) = &self.trial {
+            words.push("--trial");
+            if !more.contains(&"--url") {
+                words.extend(["--url", &trial.url]);
+            }
         }
         words.extend(more);
         DROP.with(words)

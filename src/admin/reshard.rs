@@ -204,7 +204,7 @@ impl ReshardPlan<'_> {
             match step {
                 DropStep::Keep(what, why) => observer.report("kept", &format!("{what}: {why}"))?,
                 DropStep::Drop(what, _)
-                | DropStep::DropTrigger(what, _)
+                | DropStep::DropLocking(what, _)
                 | DropStep::DropSlot(what, _)
                 | DropStep::End(what, _) => {
                     observer.report("dropped", &what)?;

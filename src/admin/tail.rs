@@ -1,14 +1,16 @@
-//! `pgoutbox tail`: streams changes through a temporary slot.
+//! `pgoutbox tail`: reads changes through a temporary slot, or else through the read-only preview.
 
 use std::sync::Arc;
 
 use tokio::sync::mpsc;
 
-use crate::config::{Config, PostgresConfig, SourceMode};
+use super::replication;
+use crate::config::{Config, PostgresConfig, PreviewStart, SourceMode, TrialSource};
 use crate::postgres::backend::{PostgresSource, UncomparedTables};
 use crate::postgres::budget::SlotBudget;
 use crate::postgres::client::Settings;
 use crate::postgres::preflight::{Reading, preflight};
+use crate::postgres::preview::Preview;
 use crate::postgres::store::StateFormat;
 use crate::postgres::wal::{Subscription, Wal};
 use crate::primitives::failure::Failure;
@@ -16,20 +18,46 @@ use crate::primitives::metrics::Metrics;
 use crate::primitives::window::Window;
 use crate::relay::source::Batch;
 
-/// Checks what `run` would, but for slot and marker, and begins to read.
-pub async fn start(
-    config: &Config<PostgresConfig>,
-    unconfirmed: bool,
-) -> Result<(PostgresSource, mpsc::Receiver<Batch>), Failure> {
-    let copied = config.source.slot.clone().filter(|_| unconfirmed);
-    if unconfirmed && copied.is_none() {
+/// An open source, and its changes.
+pub struct Tail {
+    pub source: PostgresSource,
+    pub changes: mpsc::Receiver<Batch>,
+    /// Why logical replication is not used, if the source is the preview.
+    pub preview_reason: Option<Failure>,
+}
+
+/// Begins to read, from the relay's first unconfirmed event or from now on.
+pub async fn start(config: &Config<PostgresConfig>, unconfirmed: bool) -> Result<Tail, Failure> {
+    let relay = config.source.slot.clone().filter(|_| unconfirmed);
+    if unconfirmed && relay.is_none() {
         return Err(Failure::configuration("`--unconfirmed` requires `source.postgres.slot`")
             .fix("omit `--unconfirmed`: without a slot, the relay also reads only new events"));
     }
-    let mut config = config.clone();
-    // What is polled is also in the WAL, where the server allows for that.
-    (config.source.slot, config.source.mode) = (None, SourceMode::Wal);
-    config.source.sharding.set = None;
+    let polls = config.source.mode == SourceMode::Table;
+    let streamed = config.with_source(config.source.without_position(TrialSource::Ordinary));
+    let preview_reason = if polls && unconfirmed {
+        Failure::fixable("a polling relay has no slot to copy")
+    } else if let Some(obstacle) = replication::obstacle(&streamed).await? {
+        obstacle
+    } else {
+        match Box::pin(stream(streamed, relay.clone())).await {
+            // A polling relay usually has no publication.
+            Err(failure) if polls => failure,
+            started => return started,
+        }
+    };
+
+    let start = relay.map_or(PreviewStart::NewRows, PreviewStart::PositionOfRelay);
+    let source = config.source.without_position(TrialSource::Preview(start.clone()));
+    let window = Window::new(source.limits.window_bytes);
+    let (preview, changes) = Preview::start(&config.with_source(source), &start, window).await?;
+    let source = PostgresSource::Preview(preview);
+    Ok(Tail { source, changes, preview_reason: Some(preview_reason) })
+}
+
+/// Checks what `run` would, except for the relay's slot and state, and streams from a temporary
+/// slot. That starts at the position of the slot `copied`, if one is given.
+async fn stream(config: Config<PostgresConfig>, copied: Option<String>) -> Result<Tail, Failure> {
     let settings = Settings::of(&config)?;
     let (report, _) = preflight(&config, &settings, Reading::Old).await?;
     if let Some(failure) = report.first_error() {
@@ -56,5 +84,6 @@ pub async fn start(
     })?;
     let window = Window::new(subscription.source.limits.window_bytes);
     let (wal, changes) = Wal::start(subscription, None, window, Arc::new(metrics)).await?;
-    Ok((PostgresSource::Wal(wal, UncomparedTables::default()), changes))
+    let source = PostgresSource::Wal(wal, UncomparedTables::default());
+    Ok(Tail { source, changes, preview_reason: None })
 }

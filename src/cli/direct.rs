@@ -8,6 +8,7 @@ mod table;
 mod file;
 mod sink;
 mod url;
+mod summary;
 
 use std::io::{self, Write};
 use std::mem;
@@ -20,9 +21,11 @@ use tokio::time::sleep;
 use self::sink::DirectSink;
 use self::table::Layout;
 use self::url::BareUrl;
+use super::init::Existing;
 use super::prompt::{self, Answer};
 use crate::admin::discover::Catalog;
-use crate::config::{Config, PostgresConfig, Secret, SourceMode};
+use crate::admin::trial::{self, TrialOptions, TrialPlan};
+use crate::config::{PostgresConfig, Secret};
 use crate::postgres::client::Settings;
 use crate::postgres::discovery::FoundServer;
 use crate::primitives::failure::Failure;
@@ -52,16 +55,25 @@ pub(super) struct DirectArgs {
     /// Outbox table, as `schema.table` [default: detected from its name or columns]
     #[arg(long, value_name = "TABLE", requires = "direct")]
     table: Option<String>,
-    /// Use a persistent replication slot, which retains events written while the relay is stopped
+    /// Run a lasting relay of this name, which also reads the events written while it is stopped
     #[arg(long, value_name = "NAME", requires = "direct")]
     slot: Option<String>,
-    /// Poll the table instead of using logical replication
+    /// Poll the table instead of using logical replication, and store the position in the database
     #[arg(long, requires = "direct")]
     poll: bool,
 }
 
 pub(super) fn secret(text: &str) -> Result<Secret, String> {
     Ok(Secret::new(text))
+}
+
+/// The command that needs a configuration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// `run --url`
+    Trial,
+    /// `init --example`
+    ExampleFile,
 }
 
 /// The options, and what was found in the database.
@@ -86,6 +98,8 @@ pub(super) struct Direct {
     slot: String,
     layout: Layout,
     payload_warning: Option<Finding>,
+    /// For a file: a description of the relay that is already stored under its `slot`.
+    existing_relay: Option<String>,
 }
 
 impl DirectArgs {
@@ -103,17 +117,29 @@ impl Direct {
         options: DirectArgs,
         url: &Secret,
         creates_table: bool,
+        purpose: Purpose,
     ) -> Result<Self, Failure> {
         let options = options.completed();
         let settings = Settings::parse(url.expose(), None)?;
         let database = BareUrl::new(settings.url(), settings.password.as_ref(), "PGPASSWORD");
         let password = database.password.clone();
-        let settings = Settings { password, may_be_pooled: options.poll, ..settings };
+        // The preview works through a connection pooler and on a standby.
+        let may_preview = purpose == Purpose::Trial && options.slot.is_none();
+        let may_be_pooled = options.poll || may_preview;
+        let settings = Settings { password, may_be_pooled, ..settings };
         let sink = DirectSink::of(&options)?;
-        let catalog = Catalog::open(&settings).await?;
+        let catalog = Catalog::open(&settings, may_preview).await?;
+        let slot = catalog.free_slot(&settings.dbname).await?;
+        let existing_relay = match purpose {
+            Purpose::Trial => None,
+            Purpose::ExampleFile => {
+                catalog.existing_relay(options.slot.as_ref().unwrap_or(&slot)).await?
+            }
+        };
         let mut direct = Self {
             server: catalog.server().await?,
-            slot: catalog.free_slot(&settings.dbname).await?,
+            slot,
+            existing_relay,
             options,
             dbname: settings.dbname.clone(),
             place: settings.to_string(),
@@ -130,83 +156,50 @@ impl Direct {
         Ok(direct)
     }
 
-    /// The configuration to run with. Asks for what the options leave open, if there is somebody to ask.
-    pub(super) fn decide(
-        &mut self,
+    /// Decides how the trial reads. On a terminal, this asks before it creates or guesses a table.
+    pub(super) async fn plan(
+        &self,
         creates_table: bool,
-    ) -> Result<Config<PostgresConfig>, Failure> {
-        if let Some(failure) = self.unreadable.clone().filter(|_| !self.options.poll) {
-            if !user_agrees(&format!("{failure}.\nPoll the table instead?")) {
-                let fix = failure.known_fix().unwrap_or_default().to_owned();
-                let poll = self.run_command(&["--poll"]);
-                return Err(failure.fix(format!("{fix}; or poll the table: `{poll}`")));
-            }
-            self.options.poll = true;
-        }
+        existing: Option<Existing>,
+    ) -> Result<TrialPlan, Failure> {
         self.accept_table(creates_table)?;
-        self.config()
+        let config = self.config()?;
+        require_slot_for_backfill(&config.source, existing)?;
+        let options = TrialOptions {
+            has_named_slot: self.options.slot.is_some(),
+            skips_existing_rows: existing == Some(Existing::Skip),
+        };
+        trial::plan(&config, options).await
     }
 
-    /// For `init --example`. A relay logs this warning itself.
-    pub(super) fn warn_about_payload(&self) {
+    /// Prints the warnings of `init --example`.
+    pub(super) fn warn_about_file(&self) {
         if let Some(Finding { subject, message, fix: Some(fix), .. }) = &self.payload_warning {
             say("warning", &format!("{subject} {message}; {fix}"));
         }
-    }
-
-    /// What there is to know once events flow.
-    pub(super) fn reading(&self, config: &Config<PostgresConfig>) -> String {
-        let table = &self.table;
-        let mut lines = vec![match (&config.source.slot, config.source.mode) {
-            (Some(slot), SourceMode::Wal) => {
-                format!(
-                    "{table} through persistent slot {slot}: events written after exit are \
-                     retained for the next start"
-                )
-            }
-            (None, _) => {
-                format!(
-                    "{table} through a temporary slot: events written after exit are not captured"
-                )
-            }
-            (Some(_), SourceMode::Table) => {
-                format!("{table} by polling: events written after exit are read at the next start")
-            }
-        }];
-        let page = config.http_listen.map(|address| format!("web UI: http://{address}"));
-        lines.extend(page);
-        if self.lacks_table() {
-            lines.push(format!(
-                "to try it: INSERT INTO {table} (aggregate_type, aggregate_id, event_type, payload) \
-                 VALUES ('order', 'ord-17', 'OrderPaid', '{{\"cents\": 4200}}')"
-            ));
+        if let Some(relay) = &self.existing_relay {
+            let consequence = "This file continues from its position. For a separate relay, \
+                               choose another name with `--slot`";
+            say("warning", &format!("{relay}. {consequence}"));
         }
-        lines.join(&format!("\n{:8} ", ""))
     }
 
     /// The broker that events go to, if they go to any.
     pub(super) fn broker(&self) -> Option<String> {
         self.sink.as_ref().map(|sink| sink.address.clone())
     }
+}
 
-    /// How to go on.
-    pub(super) fn next_steps(&self) -> String {
-        let (mut text, slot) = (String::new(), self.options.slot.as_ref());
-        if self.broker().is_none() {
-            let kafka = self.run_command(&["--kafka", "localhost:9092"]);
-            let rabbitmq = self.run_command(&["--rabbitmq", "amqp://localhost"]);
-            text = format!("\nTo send the events to a broker:\n  {kafka}\n  {rabbitmq}\n");
-        }
-        let file = self.example_command();
-        text.push_str(&format!("\nTo generate a configuration file:\n  {file}\n"));
-        text.extend(slot.map(|slot| {
-            format!(
-                "\nThe server retains WAL for slot {slot}. To drop the slot, generate the file \
-                 and run:\n  pgoutbox drop\n"
-            )
-        }));
-        text
+/// Fails for `--existing send` without a stored position, because nothing could track the backfill.
+pub(super) fn require_slot_for_backfill(
+    source: &PostgresConfig,
+    existing: Option<Existing>,
+) -> Result<(), Failure> {
+    if existing == Some(Existing::Send) && source.slot.is_none() {
+        return Err(Failure::configuration("`--existing send` requires a persistent slot")
+            .fix("set `source.postgres.slot`, or `--slot` with `--url`"));
     }
+    Ok(())
 }
 
 /// Asks a question whose default is yes. Without a terminal, the user does not agree.

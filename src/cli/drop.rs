@@ -7,7 +7,7 @@ use clap::Args;
 use super::admin_url::warn_of_other_server;
 use super::screen::{note, print};
 use super::{ConfigArgs, runtime, unwritable};
-use crate::admin::drop::{self, DropOptions};
+use crate::admin::drop::{self, DropOptions, DropPlan};
 use crate::config::{Config, Secret, SourceConfig};
 use crate::primitives::failure::Failure;
 use crate::primitives::terminal::escape_lines;
@@ -25,7 +25,8 @@ Without --force, fails if the slot or group is in use or events are undelivered.
 Examples:
   pgoutbox drop -c orders.yaml --url postgres://postgres@db/shop --dry-run
   pgoutbox drop -c orders.yaml --url postgres://postgres@db/shop
-  pgoutbox drop -c orders.yaml --slot old_orders    # remove another relay from the same database";
+  pgoutbox drop -c orders.yaml --slot old_orders    # remove another relay from the same database
+  pgoutbox drop --trial --url postgres://me@db/shop --slot pgoutbox    # remove the relay of `run --url --poll`";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -38,6 +39,9 @@ pub(super) struct DropArgs {
     /// Remove the relay with this slot from the configured database, instead of the configured relay
     #[arg(long, value_name = "NAME")]
     slot: Option<String>,
+    /// Remove only what `run --url` created in the database at `--url`, and ignore any configuration file
+    #[arg(long, requires = "url")]
+    trial: bool,
     /// Disconnect a running relay and discard undelivered events
     #[arg(long)]
     force: bool,
@@ -50,6 +54,15 @@ pub(super) struct DropArgs {
 }
 
 pub(super) fn run(arguments: DropArgs) -> Result<ExitCode, Failure> {
+    // With a configuration file, `--url` and `--slot` select any relay of that file's database.
+    let is_trial = arguments.trial || arguments.slot.is_some() && arguments.config.is_absent();
+    if is_trial && let Some(url) = &arguments.url {
+        runtime()?.block_on(async {
+            let plan = drop::plan_trial(url, arguments.slot.clone(), arguments.force).await?;
+            carry_out(&plan, arguments.dry_run).await
+        })?;
+        return Ok(ExitCode::SUCCESS);
+    }
     let config = arguments.config.load()?;
     let done = runtime()?.block_on(arguments.drop(&config));
     done.map(|()| ExitCode::SUCCESS)
@@ -57,19 +70,14 @@ pub(super) fn run(arguments: DropArgs) -> Result<ExitCode, Failure> {
 
 impl DropArgs {
     async fn drop(self, config: &Config) -> Result<(), Failure> {
-        let Self { url, slot, force, dry_run, yes, config: file } = self;
-        let options = DropOptions { url, slot, force };
+        let Self { url, slot, force, dry_run, yes, config: file, trial: _ } = self;
+        let options = DropOptions { url, slot, force, trial: None };
         match &config.source {
             SourceConfig::Postgres(source) => {
                 file.refuse_shard("drop")?;
                 let config = config.for_postgres(source);
                 warn_of_other_server(&config, options.url.as_ref(), yes || dry_run).await;
-                let plan = drop::plan(&config, options).await?;
-                plan.warnings.iter().for_each(|it| note(&format!("warning: {it}")));
-                if !dry_run {
-                    drop::apply(&plan).await?;
-                }
-                show(&plan.steps, dry_run).and_then(|()| plan.check())
+                carry_out(&drop::plan(&config, options).await?, dry_run).await
             }
             #[cfg(feature = "cassandra")]
             SourceConfig::Cassandra(source) => {
@@ -87,11 +95,21 @@ impl DropArgs {
     }
 }
 
+async fn carry_out(plan: &DropPlan, dry_run: bool) -> Result<(), Failure> {
+    for warning in &plan.warnings {
+        note(&format!("warning: {warning}"));
+    }
+    if !dry_run {
+        drop::apply(plan).await?;
+    }
+    show(&plan.steps, dry_run).and_then(|()| plan.check())
+}
+
 fn show(steps: &[DropStep], dry_run: bool) -> Result<(), Failure> {
     let [drop, end, keep] =
         if dry_run { ["drop", "stop", "keep"] } else { ["dropped", "stopped", "kept"] };
     let line = |step: &DropStep| match step {
-        DropStep::Drop(what, _) | DropStep::DropSlot(what, _) | DropStep::DropTrigger(what, _) => {
+        DropStep::Drop(what, _) | DropStep::DropSlot(what, _) | DropStep::DropLocking(what, _) => {
             format!("{drop:8} {what}\n")
         }
         DropStep::End(what, _) => format!("{end:8} {what}\n"),

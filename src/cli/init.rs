@@ -9,7 +9,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 
 use super::admin_url::warn_of_other_server;
-use super::direct::{Direct, DirectArgs};
+use super::direct::{Direct, DirectArgs, Purpose};
 use super::prompt::{self, Answer};
 use super::{ConfigArgs, duration, runtime, unwritable};
 use crate::admin::init::{self, InitObserver, InitOptions, inbox};
@@ -161,8 +161,9 @@ pub(super) fn run(arguments: InitArgs) -> Result<ExitCode, Failure> {
         return Ok(ExitCode::SUCCESS);
     }
     if let (true, Some(url)) = (example, &setup.url) {
-        let found = runtime()?.block_on(Direct::find(direct, url, setup.create_table))?;
-        found.warn_about_payload();
+        let finding = Direct::find(direct, url, setup.create_table, Purpose::ExampleFile);
+        let found = runtime()?.block_on(finding)?;
+        found.warn_about_file();
         write(&mut out, &found.file())?;
         return Ok(ExitCode::SUCCESS);
     }

@@ -68,6 +68,7 @@ fn read_answer(
 ///
 /// Call it before the command changes anything or installs a signal handler, because it relies on
 /// SIGINT ending the process.
+#[expect(clippy::disallowed_methods, reason = "the command has nothing else to do meanwhile")]
 pub(super) fn warn_and_count_down(warning: &str, has_yes_option: bool) {
     // A failed write means that no person is reading, which is no reason to stop the command.
     let mut stderr = io::stderr();

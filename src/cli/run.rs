@@ -9,10 +9,11 @@ use clap::{ArgGroup, Args};
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use super::direct::{self, Direct, DirectArgs};
+use super::direct::{self, Direct, DirectArgs, Purpose};
 use super::init::{self, Console, Existing};
-use super::{ConfigArgs, runtime};
+use super::{ConfigArgs, prompt, runtime};
 use crate::admin::init::{InitObserver, InitOptions, SkipNotice};
+use crate::admin::trial::{TrialEffect, TrialPlan, create_missing_table};
 use crate::config::{Config, Secret};
 use crate::primitives::advice;
 use crate::primitives::failure::{Class, Failure};
@@ -33,7 +34,8 @@ SIGTERM and SIGINT stop the relay gracefully, waiting for acknowledgements of in
 SIGHUP reloads the configuration; if the new one is invalid, the current one stays in effect.
 
 With `--url`, no configuration file is needed: events are printed as they are committed, or sent to the
-destination given by `--kafka`, `--rabbitmq`, `--nats` or `--webhook`.
+destination given by `--kafka`, `--rabbitmq`, `--nats` or `--webhook`. Without `--slot` and `--poll`, this updates
+no row and stores no position. It reads a temporary slot, or queries the table if the role has only SELECT.
 
 Examples:
   pgoutbox run --url postgres://me@localhost/shop
@@ -60,6 +62,9 @@ pub(super) struct RunArgs {
     /// With `--init` or `--url`, whether to `send` or `skip` the rows that exist before the relay first reads a table
     #[arg(long, value_name = "WHAT", requires = "prepared", hide_possible_values = true)]
     existing: Option<Existing>,
+    /// With `--url`, do not wait 10 s after a warning on a terminal
+    #[arg(long, requires = "url")]
+    yes: bool,
     /// Skip this event if it is undeliverable; repeatable. Deprecated: use `pgoutbox parked skip`
     #[arg(long, value_name = "ID")]
     skip: Vec<String>,
@@ -72,65 +77,100 @@ impl RunArgs {
     }
 }
 
-pub(super) fn run(arguments: RunArgs) -> Result<ExitCode, Failure> {
-    let RunArgs { config, url, direct, init, create_table, existing, skip } = arguments;
-    let backfill = existing.map(|it| it == Existing::Send);
-    let options = Options { skip, ..Options::default() };
-    let Some(url) = url else {
-        // Operators read a relay's fixes in other working directories.
-        advice::set_config_file(
-            std::path::absolute(&config.config).as_ref().unwrap_or(&config.config),
-        );
-        let config = config.load()?;
-        config.require_shard_index()?;
-        let setup =
-            InitOptions { create_table, backfill, timeout: INIT_TIMEOUT, ..InitOptions::default() };
-        return start(config, options, init.then_some(setup), None);
-    };
-    let mut direct = runtime()?.block_on(Direct::find(direct, &url, create_table))?;
-    let config = direct.decide(create_table)?;
-    // Its publication is only read: whose it is does not matter.
-    let setup = InitOptions {
-        create_table: create_table || direct.lacks_table(),
-        share_publication: true,
-        backfill,
-        is_brief: true,
-        timeout: INIT_TIMEOUT,
-        ..InitOptions::default()
-    };
-    let code = start(config.generic(), options, Some(setup), Some(&direct))?;
-    direct::write(&direct.next_steps());
-    Ok(code)
+/// A relay that `run --url` has set up, and about which it reports in plain lines.
+#[derive(Clone, Copy)]
+struct Trial<'a> {
+    direct: &'a Direct,
+    plan: &'a TrialPlan,
 }
 
-/// Runs a relay to its end, after what `init` does.
+pub(super) fn run(mut arguments: RunArgs) -> Result<ExitCode, Failure> {
+    let options = Options { skip: std::mem::take(&mut arguments.skip), ..Options::default() };
+    match arguments.url.take() {
+        Some(url) => run_trial(arguments, &url, options)?,
+        None => run_configured(&arguments, options)?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn run_configured(arguments: &RunArgs, options: Options) -> Result<(), Failure> {
+    // Operators read a relay's fixes in other working directories.
+    let file = &arguments.config.config;
+    advice::set_config_file(std::path::absolute(file).as_ref().unwrap_or(file));
+    let config = arguments.config.load()?;
+    config.require_shard_index()?;
+    if let Some(source) = config.source.postgres() {
+        direct::require_slot_for_backfill(source, arguments.existing)?;
+    }
+    let setup = arguments.init.then(|| init_options(arguments.create_table, arguments.existing));
+    start(config, options, setup, None)
+}
+
+fn run_trial(arguments: RunArgs, url: &Secret, options: Options) -> Result<(), Failure> {
+    let RunArgs { direct, create_table, existing, yes, .. } = arguments;
+    let planning = runtime()?;
+    let direct = planning.block_on(Direct::find(direct, url, create_table, Purpose::Trial))?;
+    let plan = planning.block_on(direct.plan(create_table, existing))?;
+    if !plan.warnings.is_empty() {
+        prompt::warn_and_count_down(&plan.warnings.join("\nwarning: "), yes);
+    }
+
+    let create_table = create_table || direct.lacks_table();
+    let setup = if matches!(plan.effect, TrialEffect::ReadOnly(_)) {
+        if create_table
+            && let Some(table) = planning.block_on(create_missing_table(&plan.config))?
+        {
+            direct::say("created", &format!("table {table}"));
+        }
+        None
+    } else {
+        // A trial may read another relay's publication.
+        let setup = init_options(create_table, existing);
+        Some(InitOptions { share_publication: true, is_brief: true, ..setup })
+    };
+    drop(planning);
+
+    let has_setup = setup.is_some();
+    let trial = Trial { direct: &direct, plan: &plan };
+    let outcome = start(plan.config.generic(), options, setup, Some(trial));
+    if outcome.is_ok() {
+        direct::write(&direct.next_steps());
+    }
+    // A trial that fails may have created its objects already.
+    if outcome.is_ok() || has_setup {
+        direct::write(&direct.leftovers(&plan));
+    }
+    outcome
+}
+
+fn init_options(create_table: bool, existing: Option<Existing>) -> InitOptions {
+    let backfill = existing.map(|existing| existing == Existing::Send);
+    InitOptions { create_table, backfill, timeout: INIT_TIMEOUT, ..InitOptions::default() }
+}
+
+/// Runs `init` if it has options, and then the relay until it ends.
 fn start(
     mut config: Config,
     options: Options,
     init: Option<InitOptions>,
-    direct: Option<&Direct>,
-) -> Result<ExitCode, Failure> {
-    let backfills = init.as_ref().is_some_and(|it| it.backfill == Some(true));
-    if backfills && config.postgres().is_some_and(|it| it.source.slot.is_none()) {
-        return Err(Failure::configuration("`--existing send` requires a persistent slot")
-            .fix("set `source.postgres.slot`, or `--slot` with `--url`"));
-    }
+    trial: Option<Trial<'_>>,
+) -> Result<(), Failure> {
     let runtime = runtime()?;
-    let outcome = runtime.block_on(run_relay(&mut config, options, init, direct));
+    let outcome = runtime.block_on(run_relay(&mut config, options, init, trial));
     // Nothing that is still running holds the exit up.
     runtime.shutdown_background();
-    outcome.map(|()| ExitCode::SUCCESS)
+    outcome
 }
 
 async fn run_relay(
     config: &mut Config,
     options: Options,
     init: Option<InitOptions>,
-    direct: Option<&Direct>,
+    trial: Option<Trial<'_>>,
 ) -> Result<(), Failure> {
     info!(relay = config.name, version = env!("CARGO_PKG_VERSION"), "starting");
     let mut bound = None;
-    if let (Some(_), Some(first)) = (direct, config.http_listen) {
+    if let (Some(_), Some(first)) = (trial, config.http_listen) {
         bound = http::bind_free(first).await;
         config.http_listen = bound.as_ref().and_then(|listener| listener.local_addr().ok());
     }
@@ -138,7 +178,8 @@ async fn run_relay(
     let service = Service::start(&relay, bound).await?;
     let mut asked = signals::listen(config.file.is_some())?;
     if let Some(setup) = init {
-        let mut init = pin!(init_when_possible(config, &setup, InitLog { direct }));
+        let log = InitLog { direct: trial.map(|trial| trial.direct) };
+        let mut init = pin!(init_when_possible(config, &setup, log));
         loop {
             tokio::select! {
                 ask = asked.recv() => if ask == Some(SignalAsk::Stop) {
@@ -148,8 +189,9 @@ async fn run_relay(
             }
         }
     }
-    if let Some((direct, config)) = direct.zip(config.postgres()) {
-        tokio::spawn(direct::tell(relay.status(), direct.reading(&config), direct.broker()));
+    if let Some(Trial { direct, plan }) = trial {
+        let reading = direct.reading(plan, config.http_listen);
+        tokio::spawn(direct::tell(relay.status(), reading, direct.broker()));
     }
     service.run(relay, asked).await
 }

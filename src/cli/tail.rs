@@ -1,7 +1,7 @@
 //! `pgoutbox tail`: what the relay would send, without sending it.
 //!
-//! Events come through a temporary slot of its own and are routed as `run` routes them. No broker is
-//! connected to, and the relay's slot and marker stay as they are.
+//! Events come through a temporary slot or the read-only preview, and are routed as `run` routes them.
+//! The command connects to no broker, and changes neither the relay's slot nor its state.
 
 mod event;
 
@@ -15,7 +15,7 @@ use tracing::info;
 use self::event::{Seen, Wanted};
 use super::screen::{Screen, print};
 use super::{ConfigArgs, duration, runtime, unwritable};
-use crate::admin::tail::start;
+use crate::admin::tail::{Tail, start};
 use crate::config::{Config, PostgresConfig};
 use crate::net::registry;
 use crate::outbox::Transaction;
@@ -26,7 +26,8 @@ use crate::routing::Router;
 
 const EXAMPLES: &str = "\
 Reads through a temporary slot, which retains WAL until the command exits. It does not affect the relay, its
-slot or the brokers, and works whether or not the relay is running.
+slot or the brokers, and works whether or not the relay is running. Where logical replication is not available,
+it queries the tables instead, which needs only SELECT.
 
 Examples:
   pgoutbox tail -c orders.yaml
@@ -79,7 +80,11 @@ pub(super) fn run(arguments: TailArgs) -> Result<ExitCode, Failure> {
 async fn tail(mut config: Config<PostgresConfig>, arguments: TailArgs) -> Result<(), Failure> {
     let TailArgs { unconfirmed, count, filter, json, .. } = arguments;
     Box::pin(registry::load(&mut config.routes, registry::LoadPurpose::Command)).await?;
-    let (mut source, mut changes) = start(&config, unconfirmed).await?;
+    let Tail { mut source, mut changes, preview_reason } =
+        Box::pin(start(&config, unconfirmed)).await?;
+    if let Some(reason) = preview_reason {
+        info!(%reason, "reading the tables as a read-only preview, which can miss rows that are deleted quickly");
+    }
     let (mut router, mut screen) = (Router::new(&config), Screen::new(false));
     let (mut transaction, mut left) = (Transaction::default(), count.unwrap_or(u64::MAX));
     while left > 0 {

@@ -6,7 +6,7 @@ use super::field::{Field, Fields, switch};
 use super::password::password_or_iam;
 use super::{
     ConfigError, LogicalConfig, PasswordSource, Secret, Sharding, SizeLimits, TableConfig,
-    TablePattern, logical, shard, table,
+    TablePattern, TrialSource, logical, shard, table,
 };
 
 /// While events gather nothing else of the slot is looked after.
@@ -83,6 +83,8 @@ pub struct PostgresConfig {
     pub audit_budget: usize,
     /// A route has converters, so shapes must carry their column declarations.
     pub needs_declarations: bool,
+    /// `None` for a relay with a configuration file.
+    pub trial: Option<TrialSource>,
 }
 
 /// Where events are read.
@@ -149,6 +151,7 @@ pub(super) fn postgres(field: &Field<'_>) -> Result<PostgresConfig, ConfigError>
     let gather = fields.read_or("gather", "auto", gather)?;
     let source = PostgresConfig {
         needs_declarations: false,
+        trial: None,
         sharding: Sharding { set: slot.clone(), publication: publication.clone(), ..sharding },
         url: fields
             .require("url", "postgres://unset@unset/unset", Field::filled_text)
@@ -243,6 +246,25 @@ fn gather(field: &Field<'_>) -> Result<Option<Duration>, ConfigError> {
 }
 
 impl PostgresConfig {
+    /// The same tables, read through `trial` without the relay's slot or stored state.
+    #[must_use]
+    pub fn without_position(&self, trial: TrialSource) -> Self {
+        let mut source = self.clone();
+        source.mode = match trial {
+            TrialSource::Preview(_) => SourceMode::Table,
+            TrialSource::Ordinary | TrialSource::CopyOfSlot(_) => SourceMode::Wal,
+        };
+        source.slot = None;
+        source.sharding.set = None;
+        source.trial = Some(trial);
+        source
+    }
+
+    /// Whether the tables are read by the read-only preview.
+    pub fn is_preview(&self) -> bool {
+        matches!(self.trial, Some(TrialSource::Preview(_)))
+    }
+
     /// The configuration of this table, if it is one of the outbox tables.
     pub fn table(&self, schema: &str, table: &str) -> Option<TableConfig> {
         let like = self.kind(schema, table)?.clone();

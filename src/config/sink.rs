@@ -1,6 +1,6 @@
 //! `sinks`, and what the kinds of sinks differ in as far as the configuration goes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use tracing::warn;
@@ -14,7 +14,7 @@ use super::nats::{SUBJECT, nats};
 use super::password::secret_and_file;
 use super::rabbitmq::rabbitmq;
 use super::{
-    CloudEventsBinding, ConfigError, CreateTopics, HttpSinkConfig, KafkaTokens, NameRules,
+    AmqpUrl, CloudEventsBinding, ConfigError, CreateTopics, HttpSinkConfig, KafkaTokens, NameRules,
     NatsConfig, RabbitMqConfig, Secret, is_plain, kafka_token,
 };
 
@@ -106,6 +106,20 @@ impl SinkConfig {
         match self {
             Self::Http(_) | Self::Nats(_) => true,
             Self::Kafka(_) | Self::RabbitMq(_) | Self::Stdout | Self::Null => false,
+        }
+    }
+
+    /// The addresses of the servers that the sink connects to, without credentials.
+    pub fn server_addresses(&self) -> BTreeSet<String> {
+        match self {
+            Self::Kafka(kafka) => kafka.brokers.iter().cloned().collect(),
+            Self::RabbitMq(rabbitmq) => {
+                let address = |url: &AmqpUrl| format!("{}:{}/{}", url.host, url.port, url.vhost);
+                rabbitmq.servers.iter().map(address).collect()
+            }
+            Self::Http(http) => BTreeSet::from([http.endpoint.address.clone()]),
+            Self::Nats(nats) => nats.servers.iter().cloned().collect(),
+            Self::Stdout | Self::Null => BTreeSet::new(),
         }
     }
 

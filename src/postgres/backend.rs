@@ -18,17 +18,20 @@ use self::receipts::SessionReceipts;
 pub use self::source::PostgresSource;
 use self::standby::Standby;
 use self::take::Overlap;
-use crate::config::{Config, PostgresConfig, SourceMode};
+use crate::config::{Config, PostgresConfig, PreviewStart, SourceMode, TrialSource};
 use crate::outbox::Position;
 use crate::postgres::client::{self, Settings, SqlSession, functions};
 use crate::postgres::preflight::{Preflight, Reading, preflight};
+use crate::postgres::preview::Preview;
 use crate::postgres::replication::publication;
 use crate::postgres::store::state::Action;
-use crate::postgres::store::{Decision, Edit, Owner, Unsent, View};
+use crate::postgres::store::{Decision, Edit, Owner, Stored, Unsent, View, deployment};
 use crate::postgres::{budget, recovery, resend, store};
 use crate::primitives::failure::{Class, Failure};
 use crate::primitives::lsn::Lsn;
-use crate::relay::backend::{Backend, Notice, OpenContext, Opened, Setback, Settled, Storage};
+use crate::relay::backend::{
+    Backend, Notice, OpenContext, Opened, Setback, Settled, Storage, Stream,
+};
 use crate::relay::report::journal::Tone;
 use crate::relay::resend::Resender;
 use crate::relay::store::{SessionStart, Store, StoreContent};
@@ -57,6 +60,10 @@ impl Backend for Postgres {
     async fn preflight(&self, config: &Config) -> Result<Vec<Notice>, Failure> {
         let config = &config.for_postgres(&self.source);
 
+        // A preview makes its own checks when it opens.
+        if config.source.is_preview() {
+            return Ok(Vec::new());
+        }
         let report = checked(config, &self.settings).await?;
         let text = |finding: &Finding| format!("{}: {}", finding.subject, finding.message);
         let warnings =
@@ -75,6 +82,9 @@ impl Backend for Postgres {
     async fn open(&mut self, context: OpenContext<'_>) -> Result<Opened<PostgresSource>, Failure> {
         let config = Box::new(context.config.for_postgres(&self.source));
         let context = context.with_config(&config);
+        if let Some(TrialSource::Preview(start)) = &config.source.trial {
+            return open_preview(context, start).await;
+        }
         self.setback.take_if(|_| !context.has_setback);
         let mut report = self.checked_and_free(context).await?;
         self.receipts.store_unrecorded(&self.settings, &context.config.source).await?;
@@ -173,11 +183,16 @@ impl Postgres {
             let report = checked(context.config, &self.settings).await?;
             let Some(slot) = &context.config.source.slot else { return Ok(report) };
             let needs_slot = !matches!(report.decision, Some(Decision::RunFromTables));
+            let is_in_use = report.lease_holder.is_some()
+                || needs_slot && report.slot.as_ref().is_some_and(|slot| slot.holder.is_some());
+            if is_in_use && let Some(view) = &report.view {
+                Box::pin(self.settle_ownership(context.config, &view.stored)).await?;
+            }
             if report.is_pending(&context.config.source) {
                 standby::wait_for_handover(context, &self.settings).await?;
             } else if report.lease_holder.is_some() {
                 standby::wait_for_lease(context, &self.settings, slot).await?;
-            } else if needs_slot && report.slot.as_ref().is_some_and(|slot| slot.holder.is_some()) {
+            } else if is_in_use {
                 self.tell_what_a_failover_lost(None, context.journal).await;
                 self.standby.wait_for_slot(context, &self.settings, slot).await?;
             } else if report.recovers_slot {
@@ -192,6 +207,18 @@ impl Postgres {
                 return Ok(report);
             }
         }
+    }
+
+    /// Call this before standing by. A printing trial must not become the standby of a relay that
+    /// delivers, and such a relay must not wait for a printing trial.
+    async fn settle_ownership(
+        &self,
+        config: &Config<PostgresConfig>,
+        stored: &Stored,
+    ) -> Result<(), Failure> {
+        let session = client::connect(&self.settings, "pgoutbox check").await?;
+        deployment::refuse_foreign_state(&session, config, stored).await?;
+        deployment::claim_from_printing_trial(&session, config, stored).await
     }
 
     /// An invalidation can end a stream with an error that would halt the relay. Another replica may have recovered it already.
@@ -295,6 +322,21 @@ impl Postgres {
         };
         explained.await.unwrap_or_else(|_| failure.clone())
     }
+}
+
+async fn open_preview(
+    context: OpenContext<'_, PostgresConfig>,
+    start: &PreviewStart,
+) -> Result<Opened<PostgresSource>, Failure> {
+    let (preview, batches) = Preview::start(context.config, start, context.window.clone()).await?;
+    Ok(Opened::Stream(Box::new(Stream {
+        source: PostgresSource::Preview(preview),
+        batches,
+        start: Position::default(),
+        store: None,
+        storage: Storage::Ephemeral(Failure::fixable("a read-only preview cannot park events")),
+        resender: None,
+    })))
 }
 
 /// Everything that `run` needs of PostgreSQL, or the first thing that is missing.

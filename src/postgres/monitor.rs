@@ -189,6 +189,7 @@ impl Monitor {
         loop {
             // Its connection is closed by now: a server in smart shutdown waits for it.
             let looked = match job.config.source.mode {
+                _ if job.config.source.is_preview() => self.report_no_backlog(job).await,
                 SourceMode::Wal => self.look_on(job, &mut failures).await,
                 SourceMode::Table => self.count_on(job, &mut failures).await,
             };
@@ -232,7 +233,15 @@ impl Monitor {
         }
     }
 
-    /// The same for tables that are polled.
+    /// A preview has neither a slot nor a position, so there is nothing to ask the server.
+    async fn report_no_backlog(&self, job: &Job) -> Result<(), Failure> {
+        let lag = LagReport { looked_at: Some(Timestamp::now()), ..LagReport::default() };
+        self.reports.send_replace(SlotReport { lag, is_preview: true, ..SlotReport::default() });
+        sleep(job.config.monitor.interval).await;
+        Ok(())
+    }
+
+    /// The same as [`Self::look_on`] for tables that are polled.
     async fn count_on(&mut self, job: &Job, failures: &mut u32) -> Result<(), Failure> {
         let (config, source) = (&job.config, &job.config.source);
         let session = connect(&job.settings, &format!("pgoutbox:{} monitor", config.name)).await?;

@@ -37,6 +37,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 pub use self::backlog::{Backlog, BacklogCounter};
 use self::feed::Feed;
+pub(super) use self::feed::changes_of_page;
 use self::ledger::Ledger;
 use self::poller::Poller;
 pub use self::row_marker::RowMarker;

@@ -5,7 +5,9 @@ pub mod table;
 pub mod large_object;
 mod slot;
 pub mod polling;
+mod publication_need;
 
+pub use publication_need::PublicationNeed;
 pub use server::suitable_server;
 pub use slot::{judge, wrong_kind};
 pub use table::{Reading, coverage, endangered};

@@ -25,11 +25,13 @@ pub mod members;
 pub mod resend_job;
 mod session;
 pub mod receipts;
+pub mod deployment;
 pub mod worker;
 
 pub use access::state_failure;
 pub use committed::CommittedRows;
 pub use decision::{Decision, judge};
+pub use deployment::NamedRelay;
 pub use format::StateFormat;
 pub use inactive::LeftBehind;
 pub use own_transactions::OwnTransactions;

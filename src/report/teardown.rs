@@ -6,7 +6,7 @@ pub enum DropStep {
     /// What, and its statement.
     Drop(String, String),
     /// The same for an object whose removal locks one of the application's tables.
-    DropTrigger(String, String),
+    DropLocking(String, String),
     /// The same for a slot, which needs the REPLICATION privilege.
     DropSlot(String, String),
     /// A connection that holds the slot.

@@ -5,3 +5,4 @@ mod import;
 mod mistakes;
 mod starters;
 pub(crate) mod tail;
+mod trial;

@@ -194,12 +194,7 @@ impl Init<'_> {
             let created = live::publish(session, config, &doing, &sql, &[]).await;
             created.map_err(|failure| match (failure.peer_code(), &config.file) {
                 // Without a file, `init --print` has nothing to print.
-                (Some("42501"), None) => {
-                    let statement =
-                        sql.find("CREATE").and_then(|at| sql.get(at..)?.split_once(";\n"));
-                    let statement = statement.map_or(&*sql, |(statement, _)| statement);
-                    failure.fix(format!("as an administrator: `{statement}`"))
-                }
+                (Some("42501"), None) => failure.fix(publication::create_as_administrator(&sql)),
                 _ => failure,
             })?;
             self.say("created", &format!("publication {name}"))?;

@@ -4,7 +4,7 @@ use super::sink::DirectSink;
 use super::table::{Layout, PROCESSED_AT};
 use super::{Direct, mapping};
 use crate::admin::import::yaml::{Mapping, Node, comment, render, with_suggested_retention};
-use crate::config::{Config, PostgresConfig, SourceMode, literal};
+use crate::config::{Config, PostgresConfig, SourceMode, TrialSource, literal};
 use crate::primitives::failure::Failure;
 use crate::primitives::shell;
 
@@ -142,8 +142,9 @@ impl Direct {
         })?;
         let mut config =
             config.postgres().ok_or_else(|| Failure::configuration("`--url` needs PostgreSQL"))?;
+        config.source.trial = Some(TrialSource::Ordinary);
         if self.options.slot.is_none() && config.source.mode == SourceMode::Wal {
-            config.source.slot = None;
+            config.source = config.source.without_position(TrialSource::Ordinary);
         }
         Ok(config)
     }

@@ -64,6 +64,16 @@ impl DirectSink {
         self.option == SinkOption::Kafka
     }
 
+    /// What the sink creates in its broker if it is missing.
+    pub(super) fn created_objects(&self) -> Option<&'static str> {
+        match self.option {
+            SinkOption::Kafka => Some("topics"),
+            SinkOption::RabbitMq => Some("exchanges and queues"),
+            SinkOption::Nats => Some("streams"),
+            SinkOption::Webhook => None,
+        }
+    }
+
     /// The option as shell text.
     pub(super) fn argument(&self) -> String {
         let flag = match self.option {

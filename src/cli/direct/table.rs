@@ -99,6 +99,8 @@ impl Direct {
     /// answer, or `--table`.
     pub(super) fn accept_table(&self, creates_table: bool) -> Result<(), Failure> {
         let (table, file) = (&self.table, self.example_command());
+        // Any other trial previews a table that polling would update.
+        let is_lasting = self.sink.is_some() || self.options.slot.is_some();
         let nonstandard = || {
             let columns = self.columns.join("`, `");
             Failure::fixable(format!(
@@ -109,7 +111,7 @@ impl Direct {
             Layout::Unmapped => {
                 Err(nonstandard().fix(format!("map the columns in a configuration file: `{file}`")))
             }
-            Layout::Guessed(_) if self.would_mark() => Err(Failure::fixable(format!(
+            Layout::Guessed(_) if self.would_mark() && is_lasting => Err(Failure::fixable(format!(
                 "polling may update `{PROCESSED_AT}` in `{table}`, whose mapping is only a guess"
             ))
             .fix(format!("review the mapping in a configuration file: `{file}`"))),

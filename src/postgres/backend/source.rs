@@ -1,10 +1,11 @@
-//! An open stream of either mode.
+//! An open stream of any kind: the slot, polling or the read-only preview.
 
 use std::time::Duration;
 
 use super::comparison::UncomparedTables;
 use crate::outbox::Position;
 use crate::postgres::poll::TableSource;
+use crate::postgres::preview::Preview;
 use crate::postgres::wal::{Remains, Wal};
 use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
@@ -14,6 +15,7 @@ use crate::relay::source::{Health, Source};
 pub enum PostgresSource {
     Wal(Wal, UncomparedTables),
     Table(TableSource, UncomparedTables),
+    Preview(Preview),
 }
 
 impl Source for PostgresSource {
@@ -21,6 +23,7 @@ impl Source for PostgresSource {
         match self {
             Self::Wal(wal, _) => wal.confirm(position),
             Self::Table(table, _) => table.confirm(position),
+            Self::Preview(_) => {}
         }
     }
 
@@ -28,6 +31,7 @@ impl Source for PostgresSource {
         let (health, uncompared) = match self {
             Self::Wal(wal, uncompared) => (wal.health(), uncompared),
             Self::Table(table, uncompared) => (table.health(), uncompared),
+            Self::Preview(preview) => return preview.health(),
         };
         Health { needs_reopen: health.needs_reopen || uncompared.has_recovered(), ..health }
     }
@@ -36,6 +40,7 @@ impl Source for PostgresSource {
         match self {
             Self::Wal(wal, _) => wal.owned_until(),
             Self::Table(table, _) => table.owned_until(),
+            Self::Preview(_) => None,
         }
     }
 
@@ -43,7 +48,7 @@ impl Source for PostgresSource {
         match self {
             Self::Wal(wal, _) => wal.server_stops(grace).await,
             // It ends ordinary connections by itself.
-            Self::Table(..) => std::future::pending().await,
+            Self::Table(..) | Self::Preview(_) => std::future::pending().await,
         }
         Failure::transient("the server is shutting down").code("57P03")
     }
@@ -52,13 +57,14 @@ impl Source for PostgresSource {
         match self {
             Self::Wal(wal, _) => wal.ended().await,
             Self::Table(table, _) => table.ended().await,
+            Self::Preview(preview) => preview.ended().await,
         }
     }
 
     async fn close(&mut self) -> Option<Position> {
         match self {
             Self::Wal(wal, _) => wal.close().await,
-            Self::Table(..) => None,
+            Self::Table(..) | Self::Preview(_) => None,
         }
     }
 
@@ -66,6 +72,7 @@ impl Source for PostgresSource {
         match self {
             Self::Wal(wal, _) => wal.finish().await,
             Self::Table(table, _) => table.finish().await,
+            Self::Preview(_) => Ok(()),
         }
     }
 
@@ -80,6 +87,7 @@ impl PostgresSource {
         match self {
             Self::Wal(wal, _) => wal.abandon().await,
             Self::Table(table, _) => table.abandon().await,
+            Self::Preview(_) => Remains::default(),
         }
     }
 }

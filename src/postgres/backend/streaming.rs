@@ -10,7 +10,7 @@ use super::Postgres;
 use super::source::PostgresSource;
 use super::standby::SLOT_ACTIVE;
 use super::take::Takeover;
-use crate::config::{Config, PostgresConfig};
+use crate::config::{Config, PostgresConfig, TrialSource};
 use crate::outbox::Position;
 use crate::postgres::budget::SlotBudget;
 use crate::postgres::client::{self, SqlSession};
@@ -86,7 +86,10 @@ impl Postgres {
             settings: self.settings.clone(),
             application_name: name,
             source,
-            copied: None,
+            copied: match &config.source.trial {
+                Some(TrialSource::CopyOfSlot(slot)) => Some(slot.clone()),
+                _ => None,
+            },
             needed: report.needed.clone(),
             partitions: coverage.map(|it| it.partitions.clone()).unwrap_or_default(),
             interval: config.monitor.interval,

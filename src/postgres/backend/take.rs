@@ -16,7 +16,7 @@ use crate::postgres::replication::Identity;
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::store::lease::{self, LEASE};
 use crate::postgres::store::state::{Action, Source};
-use crate::postgres::store::{Edit, Owner, View, parked};
+use crate::postgres::store::{Edit, Owner, View, deployment, parked};
 use crate::postgres::table::{Catalog, Incarnation};
 use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
@@ -71,6 +71,8 @@ impl Postgres {
         if !(is_free && view.stored.is_trusted && plan(source, &mut view) == action) {
             return Err(changed());
         }
+        deployment::refuse_foreign_state(session, context.config, &view.stored).await?;
+        deployment::record_takeover(session, context.config, &view.stored, &mut view.state).await?;
         let checkpoint = &mut view.state.checkpoint;
         let has_overlap = checkpoint.position < checkpoint.overlap_until;
         checkpoint.overlap_until = match walsender {

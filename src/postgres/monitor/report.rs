@@ -66,6 +66,9 @@ pub struct SlotReport {
     /// Rows that are not sent yet, where tables are polled; there is no slot then.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unsent_events: Option<u64>,
+    /// The relay is a read-only preview, which has neither a slot nor a stored position.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_preview: bool,
     /// Tables with rows that the source will not deliver without a backfill.
     pub gaps: Vec<TableGap>,
     #[serde(skip_serializing_if = "Option::is_none")]

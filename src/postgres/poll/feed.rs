@@ -87,7 +87,7 @@ impl Feed {
         rows.retain(|row| !stored.take(&row.event));
         let digested = rows.iter().filter(|_| self.ledger.wants_digests());
         let digests = digested.map(|row| digest(&row.event)).collect();
-        let (changes, end) = changes(rows, self.next_place());
+        let (changes, end) = changes_of_page(rows, self.next_place());
         permit.send(Batch { changes, share });
         self.health.lock().heard = end;
         self.ledger.dispatched(end, marked, digests);
@@ -132,7 +132,8 @@ impl Feed {
     }
 }
 
-fn changes(
+/// The changes that carry a page of rows to the relay, and the position at their end.
+pub fn changes_of_page(
     rows: Vec<PolledRow>,
     Place { commit_lsn, mut ordinal }: Place,
 ) -> (Vec<Change>, Position) {

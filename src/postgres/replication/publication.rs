@@ -83,6 +83,14 @@ pub fn create_sql(source: &PostgresConfig, tables: &[TableConfig], filters: &Row
     )
 }
 
+/// The fix for a role that may not run `create_sql`, which is the result of [`create_sql`].
+pub fn create_as_administrator(create_sql: &str) -> String {
+    let without_comments = create_sql.find("CREATE").and_then(|at| create_sql.get(at..));
+    let first = without_comments.and_then(|sql| sql.split_once(";\n"));
+    let statement = first.map_or(create_sql, |(statement, _)| statement);
+    format!("as an administrator: `{statement}`")
+}
+
 /// The tables whose policy waits for a change that is no insert, each with that.
 fn waiting(source: &PostgresConfig) -> impl Iterator<Item = (&TableConfig, Operation)> {
     let of = |table| Operation::ALL.into_iter().map(move |operation| (table, operation));

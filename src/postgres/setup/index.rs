@@ -8,12 +8,23 @@ use std::time::Duration;
 use serde::Deserialize;
 
 use crate::postgres::client::{CANCELED, LIMIT_EXCEEDED, LOCKED, Settings, SqlSession, connect};
+use crate::postgres::replication::quote::literal;
 use crate::postgres::table::{Index, Table};
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 
 const DOING: &str = "creating an index";
 const DROP_INVALID: &str = "drop the index that this attempt left: `SELECT indexrelid::regclass FROM pg_index WHERE NOT indisvalid` lists it";
+
+/// The comment by which `drop` knows that it may remove an index.
+pub const TRIAL_INDEX_COMMENT: &str = "pgoutbox: created by `run --url`, and removed by `drop`";
+
+/// The table's newest index that starts with a column, or has it in its predicate.
+const NEWEST: &str = "\
+SELECT indexrelid::regclass::text FROM pg_index JOIN pg_attribute ON attrelid = indrelid AND attname = $2
+WHERE indrelid = $1 AND NOT indisunique
+  AND coalesce(strpos(indpred::text, ':varattno ' || attnum || ' ') > 0, attnum = indkey[0])
+ORDER BY indexrelid DESC LIMIT 1";
 
 /// The table's indexes that lack a partition's index.
 const INCOMPLETE: &str = "\
@@ -108,6 +119,14 @@ impl IndexBuilder {
             }
         }
         Ok(())
+    }
+
+    /// Labels the index that [`Self::build`] has just built with [`TRIAL_INDEX_COMMENT`].
+    pub async fn label_as_trial(&self, table: &Table, index: &Index) -> Result<(), Failure> {
+        let row = self.session.query_one(DOING, NEWEST, &[&table.oid, &index.column]).await?;
+        let name: &str = row.get(0);
+        let comment = format!("COMMENT ON INDEX {name} IS {}", literal(TRIAL_INDEX_COMMENT));
+        self.session.ddl(DOING, &comment, self.timeout).await
     }
 
     async fn incomplete(&self, table: &Table, index: &Index) -> Result<Option<i64>, Failure> {

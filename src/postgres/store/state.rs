@@ -2,6 +2,7 @@
 //! read of its table proves otherwise. Pure.
 
 mod checkpoint;
+mod deployment;
 mod registry;
 mod horizon;
 mod exemption;
@@ -17,6 +18,7 @@ use std::sync::Arc;
 
 pub use self::action::Action;
 pub use self::checkpoint::{BackfillCursor, Checkpoint, Phase, RoundCursor, Source};
+pub use self::deployment::{Deployment, DeploymentKind};
 pub use self::exemption::{CLOCK_SKEW, CreatedRange, Exemption, LossCause, ReceiptLoss};
 pub use self::horizon::{Horizon, ReceiptPeriod, TableHorizon};
 pub use self::registry::{

@@ -1,13 +1,14 @@
 //! Names what `drop` leaves on the application's tables: indexes, daily partitions and the privileges of the relay's role.
 //!
 //! `init` does not record what it has built or granted, and the application may have come to rely on it. So `drop`
-//! only prints the statements that remove these things.
+//! only prints the statements that remove these things. The exception is the labeled index of a trial, which it drops.
 
 use serde::Deserialize;
 
 use super::leaving::Leaving;
 use super::privileges::Privileges;
 use crate::postgres::client::SqlSession;
+use crate::postgres::setup::index::TRIAL_INDEX_COMMENT;
 use crate::postgres::setup::live;
 use crate::postgres::store::Stored;
 use crate::postgres::table::{Catalog, Mark, Table};
@@ -17,7 +18,7 @@ use crate::report::teardown::DropStep;
 /// The indexes of table `$1` that `init` may have built for one of the columns `$2`. `init` lets PostgreSQL choose the
 /// name, which is predictable unless it is truncated or the index has an expression.
 const INDEXES: &str = "\
-SELECT format('%I.%I', nspname, index.relname) AS name
+SELECT format('%I.%I', nspname, index.relname) AS name, obj_description(indexrelid, 'pg_class') AS comment
 FROM pg_index
 JOIN pg_class AS index ON index.oid = indexrelid
 JOIN pg_class AS outbox ON outbox.oid = indrelid
@@ -50,6 +51,7 @@ pub(super) struct LeftoverSearch<'a> {
 struct FoundIndex {
     /// Qualified and quoted for SQL.
     name: String,
+    comment: Option<String>,
 }
 
 impl LeftoverSearch<'_> {
@@ -105,7 +107,13 @@ impl LeftoverSearch<'_> {
             true => (", which locks the table", "SET lock_timeout = '500ms'; DROP INDEX"),
             false => ("", "DROP INDEX CONCURRENTLY"),
         };
-        let step = |FoundIndex { name }| {
+        let step = |FoundIndex { name, comment }| {
+            if comment.as_deref() == Some(TRIAL_INDEX_COMMENT) && !dropped.is_empty() {
+                return DropStep::DropLocking(
+                    format!("index {name}"),
+                    format!("DROP INDEX {name}"),
+                );
+            }
             let advice = format!(
                 "it matches an index that `init` builds; if the application does not need it, drop it{caution}:"
             );

@@ -52,19 +52,19 @@ impl DropStep {
             Self::Drop(_, sql) | Self::DropSlot(_, sql) | Self::End(_, sql) => {
                 Some(format!("{sql}; "))
             }
-            Self::DropTrigger(..) | Self::Keep(..) => None,
+            Self::DropLocking(..) | Self::Keep(..) => None,
         }
     }
 }
 
-/// Drops each trigger in its own transaction, and then everything else in one. `slots` drops the slots, if `session` may not.
+/// Drops each trigger and index in its own transaction, and then everything else in one. `slots` drops the slots, if `session` may not.
 pub async fn execute(
     session: &SqlSession,
     slots: Option<&SqlSession>,
     steps: &[DropStep],
 ) -> Result<(), Failure> {
     for step in steps {
-        if let DropStep::DropTrigger(what, sql) = step {
+        if let DropStep::DropLocking(what, sql) = step {
             session.ddl(&format!("dropping {what}"), sql, LOCK_RETRIES).await?;
         }
     }
@@ -134,7 +134,7 @@ pub async fn steps(
 async fn triggers(session: &SqlSession, trigger: &WakeupTrigger) -> Result<Vec<DropStep>, Failure> {
     let step = |table: &TableName| {
         let what = format!("trigger {} on table {table}", trigger.name());
-        DropStep::DropTrigger(what, trigger.drop_sql(table))
+        DropStep::DropLocking(what, trigger.drop_sql(table))
     };
     Ok(trigger.tables(session).await?.iter().map(step).collect())
 }

@@ -26,6 +26,21 @@ impl Leaving {
         slots: &SqlSession,
     ) -> Result<Option<Failure>, Failure> {
         let Some(name) = &self.name else { return Ok(None) };
+        if let Some(refusal) = self.refusal_while_running(session).await? {
+            return Ok(Some(refusal));
+        }
+        let lost = self.undelivered(session, slots, name).await?;
+        Ok(lost.map(|(lost, fix)| {
+            Failure::fixable(format!("the relay with slot `{name}` {lost}")).fix(fix)
+        }))
+    }
+
+    /// The part of [`Self::refusal`] that is about a process that still uses the relay.
+    pub async fn refusal_while_running(
+        &self,
+        session: &SqlSession,
+    ) -> Result<Option<Failure>, Failure> {
+        let Some(name) = &self.name else { return Ok(None) };
         if let Some(holder) =
             self.slot.as_ref().filter(|slot| slot.is_here).and_then(|slot| slot.holder.as_ref())
         {
@@ -45,10 +60,7 @@ impl Leaving {
                 Failure::fixable(message).fix("stop that relay first, or remove its state anyway:"),
             ));
         }
-        let lost = self.undelivered(session, slots, name).await?;
-        Ok(lost.map(|(lost, fix)| {
-            Failure::fixable(format!("the relay with slot `{name}` {lost}")).fix(fix)
-        }))
+        Ok(None)
     }
 
     /// The relay process that holds the polling lease, as `pid 7 on web-1`.

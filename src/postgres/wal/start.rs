@@ -36,7 +36,7 @@ pub(super) fn start(
     let slot = match &source.slot {
         Some(slot) => slot.clone(),
         None => {
-            if resume.is_some() {
+            if resume.is_some() && subscription.copied.is_none() {
                 warn!(
                     "events committed while disconnected are not captured because `slot` is not \
                      set"

@@ -144,7 +144,9 @@ async fn a_guessed_table_is_not_polled_through_its_status_column(server: Server)
     let database = Database::create(server, "direct").await;
     database.sql().run(GUESSED).await;
     let options = format!("--url '{}' --table LoanOutbox --poll", database.admin_url());
-    let mut relay = Relay::typed(&format!("pgoutbox run {options}"));
+    let mut preview = Relay::typed(&format!("pgoutbox run {options}"));
+    preview.wait_for_log(&["reading", "read-only preview"]).await;
+    let mut relay = Relay::typed(&format!("pgoutbox run {options} --slot loans"));
     relay.wait_for_log(&["polling may update `processed_at`"]).await;
     assert_eq!(relay.wait_exit().await.code(), Some(1));
     let mut command = Relay::typed(&format!("pgoutbox init --example {options}"));
@@ -173,17 +175,27 @@ async fn other_drivers_connection_strings_connect(server: Server) {
 
 /// Most servers that nobody has set up for it.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_without_logical_wal_is_polled_by_the_line_that_the_error_names() {
+async fn a_server_without_logical_wal_is_previewed_with_the_statement_that_enables_it() {
     let postgres = PrivatePostgres::start(Server::Oldest, &[("wal_level", "replica")]).await;
     let database = Database::create_on(&postgres.cluster(), "direct").await;
-    let mut relay = Relay::typed(&format!("pgoutbox run --url '{}'", database.admin_url()));
-    assert_eq!(relay.wait_exit().await.code(), Some(1));
-    let log = relay.whole_log();
-    assert!(log.contains("ALTER SYSTEM SET wal_level = logical"), "{log}");
-    let fix = typed(&log).into_iter().find(|it| it.contains("--poll")).expect(&log);
-    let mut relay = Relay::typed(&format!("{} --create-table", with_password(&fix, &database)));
+    let line = format!("pgoutbox run --url '{}' --create-table", database.admin_url());
+    let mut relay = Relay::typed(&line);
     try_it(&mut relay, &database).await;
     relay.wait_printed(1).await;
+    assert!(relay.log().contains("ALTER SYSTEM SET wal_level = logical"), "{}", relay.log());
+
+    // A preview never stands in for a lasting relay to a broker.
+    let mut lasting = Relay::typed(&format!("{line} --slot orders --kafka {}", kafka_brokers()));
+    assert_eq!(lasting.wait_exit().await.code(), Some(1));
+    assert!(lasting.whole_log().contains("ALTER SYSTEM SET wal_level = logical"));
+
+    let mut polling = Relay::typed(&format!("{line} --poll"));
+    polling.wait_for_log(&["reading", "by polling"]).await;
+    database
+        .sql()
+        .run("INSERT INTO outbox (aggregate_type, aggregate_id, event_type) VALUES ('a', 'b', 'c')")
+        .await;
+    polling.wait_printed(1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -102,8 +102,12 @@ impl Init<'_> {
         if table.has_index(self.context.session, &index.column).await? {
             return Ok(());
         }
-        let builder = IndexBuilder::connect(self.admin, APPLICATION_NAME, self.options.timeout);
-        builder.await?.build(table, &index).await?;
+        let builder =
+            IndexBuilder::connect(self.admin, APPLICATION_NAME, self.options.timeout).await?;
+        builder.build(table, &index).await?;
+        if self.context.config.source.trial.is_some() {
+            builder.label_as_trial(table, &index).await?;
+        }
         let how = if table.is_partitioned { "" } else { " CONCURRENTLY" };
         self.say(
             "created",

@@ -10,9 +10,9 @@ use crate::postgres::client::{self, SqlSession, functions};
 use crate::postgres::preflight::{self, Context};
 use crate::postgres::replication::slot;
 use crate::postgres::store::receipts::current_horizon;
-use crate::postgres::store::state::{Membership, Source, State};
+use crate::postgres::store::state::{Deployment, Membership, Source, State};
 use crate::postgres::store::{
-    self, Decision, Edit, SkipNotice, StateFormat, Stored, Unsent, View, relays,
+    self, Decision, Edit, SkipNotice, StateFormat, Stored, Unsent, View, deployment, relays,
 };
 use crate::postgres::table::{Catalog, Progress};
 use crate::primitives::advice::{INIT, RECOVER};
@@ -36,6 +36,9 @@ impl Init<'_> {
         let source = &config.source;
         if StateFormat::read(session, name).await? == StateFormat::V0 {
             return Ok(());
+        }
+        if let Some(stored) = Stored::read(session, name).await? {
+            deployment::claim_from_printing_trial(session, config, &stored).await?;
         }
         let Some(View { stored, catalog, .. }) =
             View::read(session, source).await?.filter(|it| it.stored.is_trusted)
@@ -247,6 +250,10 @@ impl Init<'_> {
         let Context { config, session, .. } = self.context;
         let (source, mut state) = (&config.source, State::default());
         state.registry_mut().shard = Membership::of(source, false).filter(|it| it.of > 1);
+        state.registry_mut().deployment = Some(match start {
+            Start::AdoptedSlot(_) => Deployment::of(config).on_adopted_slot(),
+            Start::Tables | Start::NewSlot(_) => Deployment::of(config),
+        });
         let origin = if existing.sends { Progress::default() } else { existing.now.clone() };
         match start {
             Start::Tables => state.checkpoint.source = Source::Tables,

@@ -5,8 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use regex::Regex;
 use serde::{Deserialize, Serialize};
 
-use super::ClosedGap;
-use super::{Exemption, ReceiptPeriod, TableHorizon};
+use super::{ClosedGap, Deployment, Exemption, ReceiptPeriod, TableHorizon};
 use crate::config::{PostgresConfig, Shard};
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::table::{Leftovers, Mark, Progress, ShardKey, Table};
@@ -32,6 +31,9 @@ pub struct Registry {
     /// The OIDs and names of dropped and pruned tables, until their receipts have expired.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub retired: BTreeMap<u32, String>,
+    /// `None` if an earlier release wrote the registry last.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub deployment: Option<Deployment>,
 }
 
 /// A relay's place in a set of shards.

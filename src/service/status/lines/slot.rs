@@ -31,6 +31,9 @@ pub(super) fn lines(status: &StatusAnswer) -> Vec<StatusLine> {
             [StatusLine::new("group", format!("{group}, {late}")), StatusLine::new("lag", lag)];
         return lines.into_iter().chain(monitor_itself(monitor)).collect();
     }
+    if monitor.is_preview {
+        return vec![StatusLine::new("tables", "read-only preview, without a slot or a position")];
+    }
     if let Some(unsent) = monitor.unsent_events {
         let oldest = figure(monitor.lag.lag_seconds, show_seconds);
         let text =

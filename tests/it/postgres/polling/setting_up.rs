@@ -47,7 +47,7 @@ async fn the_printed_sql_is_all_that_polling_needs(server: Server) {
 
 /// Only `y` sends them.
 async fn init_asks_on_a_terminal_what_becomes_of_rows_that_are_there(server: Server) {
-    for (answer, sent) in [("n", 1), ("y", 3)] {
+    for (answer, sent) in [("n", 1), ("perhaps\nYes", 3)] {
         let database = Database::create(server, "pollask").await;
         let topics = Topics::new(&kafka_brokers(), "pollask");
         database.create_outbox().await;

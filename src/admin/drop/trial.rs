@@ -1,0 +1,89 @@
+//! `pgoutbox drop --trial`: removes what `run --url` created, without a configuration file.
+//!
+//! A trial and a production relay can both be called `pgoutbox`, and the command may be pasted long
+//! after the trial. So this form removes only state that is known to be a trial's.
+
+use super::{DropOptions, DropPlan, TrialDrop, connection};
+use crate::admin::trial::describe_relay;
+use crate::config::{Config, PostgresConfig, Secret, Shard};
+use crate::postgres::client::Settings;
+use crate::postgres::replication::slot;
+use crate::postgres::store::state::{Deployment, DeploymentKind, Source};
+use crate::postgres::store::{NamedRelay, Stored};
+use crate::postgres::teardown::Leaving;
+use crate::primitives::failure::Failure;
+use crate::primitives::shell;
+
+/// Plans the removal of the trial's relay `slot`. Without a name, it removes only the publication
+/// that a trial with a temporary slot created.
+pub async fn plan_trial(
+    url: &Secret,
+    slot: Option<String>,
+    force: bool,
+) -> Result<DropPlan, Failure> {
+    let mut config = default_config(url)?;
+    let settings = Settings { may_be_pooled: true, ..Settings::of(&config)? };
+    let session = connection::to_primary(&config, &settings, "pgoutbox drop").await?;
+    let mut trial = TrialDrop { url: settings.url(), only_prints: false };
+
+    let Some(name) = slot else {
+        let no_relay = Leaving::find(&session, &config.source, None).await?;
+        let steps = Vec::from_iter(no_relay.publication(&session).await?);
+        let options = DropOptions { url: None, slot: None, force, trial: Some(trial) };
+        return Ok(DropPlan {
+            session,
+            slots: None,
+            options,
+            refusal: None,
+            steps,
+            warnings: vec![],
+        });
+    };
+    match NamedRelay::find(&session, &name).await? {
+        NamedRelay::Found { deployment, .. } if deployment.kind == DeploymentKind::Trial => {
+            trial.only_prints = deployment.is_printing_trial();
+        }
+        NamedRelay::Found { stored, deployment } => {
+            return Err(not_a_trial(&name, &stored, &deployment, &trial.url));
+        }
+        NamedRelay::Unreadable(failure) => {
+            return Err(failure.fix("connect as the role that ran the trial, or as a superuser"));
+        }
+        // A trial that failed early may have created the publication and the schema. Treating the
+        // name as configured removes those. A slot without state is never ours to drop.
+        NamedRelay::Absent if slot::describe(&session, &name).await?.is_none() => {
+            config.source.sharding.set = Some(name.clone());
+            config.source = config.source.for_shard(Shard::WHOLE);
+        }
+        NamedRelay::Absent => {}
+    }
+    let options = DropOptions { url: None, slot: Some(name), force, trial: Some(trial) };
+    super::plan_on(session, &config, options).await
+}
+
+/// A configuration with nothing but the database's URL.
+fn default_config(url: &Secret) -> Result<Config<PostgresConfig>, Failure> {
+    let text = "source: {postgres: {url: '${env:URL}'}}";
+    let environment = |name: &str| (name == "URL").then(|| url.expose().to_owned());
+    let config = Config::parse(text, None, &environment)?;
+    config.postgres().ok_or_else(|| Failure::configuration("`--url` needs PostgreSQL"))
+}
+
+fn not_a_trial(name: &str, stored: &Stored, owner: &Deployment, url: &str) -> Failure {
+    let message = format!(
+        "nothing was dropped, because it is not known to be a trial: {}",
+        describe_relay(name, owner)
+    );
+    let mut fix = "to remove it, name its configuration file: `pgoutbox drop -c FILE`".to_owned();
+    if owner.kind == DeploymentKind::Unknown {
+        let mut example = vec!["pgoutbox", "init", "--example", "--url", url, "--slot", name];
+        if stored.source() == Source::Tables {
+            example.push("--poll");
+        }
+        fix += &format!(
+            "; if it has none: `{} > trial.yaml`, `pgoutbox drop -c trial.yaml`",
+            shell::command(example)
+        );
+    }
+    Failure::fixable(message).fix(fix)
+}

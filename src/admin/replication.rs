@@ -1,0 +1,36 @@
+//! Finds out whether a role can use logical replication, so that `run --url` and `tail` can fall
+//! back to the read-only preview before they have created anything.
+
+use super::check;
+use crate::config::{Config, PostgresConfig, SourceMode};
+use crate::postgres::client::{self, Settings};
+use crate::postgres::preflight::{self, Context};
+use crate::primitives::failure::Failure;
+use crate::report::finding::{Finding, Level, Remedy};
+
+/// Returns why the role of `config` cannot stream from a new slot, with the fix, or `None` if it
+/// can. `config` must be in WAL mode.
+pub(super) async fn obstacle(config: &Config<PostgresConfig>) -> Result<Option<Failure>, Failure> {
+    let settings = Settings::of(config)?;
+    // In WAL mode, connecting fails if the address is that of a connection pooler.
+    let session = match client::connect(&settings, "pgoutbox check").await {
+        Ok(session) => session,
+        Err(failure) => return Ok(Some(failure)),
+    };
+    let context = Context { config, settings: &settings, session: &session };
+    let is_error = |finding: &Finding| finding.severity == Level::Error;
+
+    let mut findings =
+        vec![preflight::suitable_server(&session, &settings, SourceMode::Wal).await?];
+    if !findings.iter().any(is_error) {
+        findings.extend(preflight::server::settings(&context, None).await?);
+        let mut login = check::replication_connection(&context).await;
+        if matches!(login.remedy, Some(Remedy::GrantReplication(_))) {
+            login.subject = format!("role `{}`", settings.user);
+            login.message = "lacks the REPLICATION privilege".to_owned();
+        }
+        findings.push(login);
+    }
+    preflight::reword(&mut findings, &session).await;
+    Ok(findings.iter().find(|finding| is_error(finding)).map(Finding::failure))
+}

@@ -1,0 +1,331 @@
+//! Decides how `run --url` reads the database. It changes nothing itself.
+//!
+//! People try a relay on the database that has their events, which is often production. So:
+//!
+//! 1. A trial that only prints never advances the position of a relay that delivers.
+//! 2. A trial updates no row of the application, unless the user has asked for a lasting relay.
+//! 3. A trial says what it leaves behind, and how to remove it.
+//!
+//! | Options | Source |
+//! |---|---|
+//! | Neither `--slot` nor `--poll` | A temporary slot, or else the preview |
+//! | `--slot` or `--poll`, with a broker | A lasting relay, after a warning if that affects others |
+//! | `--slot` or `--poll`, printing | The same, but read-only where it would break rule 1 or 2 |
+
+use std::sync::Arc;
+
+use super::replication;
+use crate::config::{Config, PostgresConfig, PreviewStart, SourceMode, TrialSource};
+use crate::postgres::client::{self, Settings, SqlSession};
+use crate::postgres::preflight::{self, Context, PublicationNeed};
+use crate::postgres::replication::quote::TableName;
+use crate::postgres::replication::slot::{self, SlotInfo};
+use crate::postgres::setup::live;
+use crate::postgres::store::state::{Deployment, DeploymentKind};
+use crate::postgres::store::{NamedRelay, Stored};
+use crate::postgres::table::{Catalog, Table};
+use crate::primitives::failure::{Class, Failure};
+use crate::report::finding::Level;
+
+const APPLICATION_NAME: &str = "pgoutbox check";
+
+/// The options of `run --url` that its configuration does not show.
+#[derive(Clone, Copy, Debug)]
+pub struct TrialOptions {
+    /// `--slot` was given. With `--poll` alone, the relay has a default name.
+    pub has_named_slot: bool,
+    /// `--existing skip` was given.
+    pub skips_existing_rows: bool,
+}
+
+#[derive(Debug)]
+pub struct TrialPlan {
+    /// The configuration to run.
+    pub config: Config<PostgresConfig>,
+    pub effect: TrialEffect,
+    /// What the user should have time to read before the trial starts.
+    pub warnings: Vec<String>,
+}
+
+/// What a trial does to the database.
+#[derive(Debug)]
+pub enum TrialEffect {
+    /// It previews the tables or reads a copy of a slot. The failure says why.
+    ReadOnly(Failure),
+    /// It reads a temporary slot through a publication that it finds ready.
+    TemporarySlot,
+    /// The same, but it first creates the publication or adds to it.
+    TemporarySlotAndPublication,
+    /// It stores a position under this name, for a relay that is its own.
+    OwnRelay(String),
+    /// It advances a relay or a slot that may be another deployment's.
+    ExistingRelay,
+}
+
+/// Chooses the source for `config`, which has a slot name if the user gave `--slot` or `--poll`.
+pub async fn plan(
+    config: &Config<PostgresConfig>,
+    options: TrialOptions,
+) -> Result<TrialPlan, Failure> {
+    let settings = Settings { may_be_pooled: true, ..Settings::of(config)? };
+    let session = client::connect(&settings, APPLICATION_NAME).await?;
+    let planner = Planner {
+        context: Context { config, settings: &settings, session: &session },
+        own: Deployment::of(config),
+        options,
+    };
+    match &config.source.slot {
+        None => Box::pin(planner.without_position()).await,
+        Some(name) => Box::pin(planner.with_position(name)).await,
+    }
+}
+
+/// Creates the outbox table for a read-only trial, which does not run `init`. Returns its name if
+/// it was missing.
+pub async fn create_missing_table(
+    config: &Config<PostgresConfig>,
+) -> Result<Option<TableName>, Failure> {
+    let session = client::connect(&Settings::of(config)?, APPLICATION_NAME).await?;
+    let Some(table) = config.source.tables.first() else { return Ok(None) };
+    if Catalog::table(&session, &config.source, table).await?.is_some() {
+        return Ok(None);
+    }
+    live::create_table(&session, table, false).await?;
+    Ok(Some(TableName::from(table)))
+}
+
+struct Planner<'a> {
+    context: Context<'a>,
+    own: Deployment,
+    options: TrialOptions,
+}
+
+impl Planner<'_> {
+    /// Plans a trial without `--slot` and `--poll`.
+    async fn without_position(&self) -> Result<TrialPlan, Failure> {
+        if let Some(obstacle) = replication::obstacle(self.context.config).await? {
+            return Ok(self.preview(self.default_start(), obstacle));
+        }
+        Ok(match PublicationNeed::find(&self.context).await? {
+            PublicationNeed::Nothing => self.ordinary(TrialEffect::TemporarySlot),
+            PublicationNeed::Change => self.ordinary(TrialEffect::TemporarySlotAndPublication),
+            PublicationNeed::SharedChange(obstacle) | PublicationNeed::Denied(obstacle) => {
+                self.preview(self.default_start(), obstacle)
+            }
+        })
+    }
+
+    /// Plans a trial that would store its position as the relay `name`.
+    async fn with_position(&self, name: &str) -> Result<TrialPlan, Failure> {
+        let Context { config, settings, session } = self.context;
+        let server = preflight::suitable_server(session, settings, SourceMode::Table).await?;
+        if server.severity == Level::Error {
+            return Err(server.failure());
+        }
+        let (plan, stored) = match NamedRelay::find(session, name).await? {
+            NamedRelay::Absent => (self.new_relay(name).await?, None),
+            NamedRelay::Unreadable(failure) if self.own.delivers() => return Err(failure),
+            NamedRelay::Unreadable(failure) => {
+                return Ok(self.preview(self.default_start(), failure));
+            }
+            NamedRelay::Found { stored, deployment } => {
+                (self.existing_relay(name, &stored, &deployment).await?, Some(stored))
+            }
+        };
+        let is_read_only = matches!(plan.effect, TrialEffect::ReadOnly(_));
+        if config.source.mode == SourceMode::Wal || is_read_only {
+            return Ok(plan);
+        }
+        self.protect_status_columns(plan, stored.as_deref()).await
+    }
+
+    /// Plans a trial for a name that has no stored state.
+    async fn new_relay(&self, name: &str) -> Result<TrialPlan, Failure> {
+        let own_relay = self.ordinary(TrialEffect::OwnRelay(name.to_owned()));
+        if self.context.config.source.mode == SourceMode::Table {
+            return Ok(own_relay);
+        }
+        if usable_slot(self.context.session, name).await?.is_some() {
+            return self.foreign_slot(name).await;
+        }
+        let obstacle = match replication::obstacle(self.context.config).await? {
+            Some(obstacle) => obstacle,
+            None => match PublicationNeed::find(&self.context).await? {
+                PublicationNeed::Denied(obstacle) => obstacle,
+                _ => return Ok(own_relay),
+            },
+        };
+        if obstacle.class() == Class::Transient {
+            // The relay waits until the obstacle is gone.
+            Ok(own_relay)
+        } else if self.own.delivers() {
+            // The user relies on a lasting relay, which a preview is not.
+            Err(obstacle)
+        } else {
+            Ok(self.preview(self.default_start(), obstacle))
+        }
+    }
+
+    /// Plans a trial for a slot that another client, such as Debezium, has created.
+    async fn foreign_slot(&self, name: &str) -> Result<TrialPlan, Failure> {
+        if self.own.delivers() {
+            let mut plan = self.ordinary(TrialEffect::ExistingRelay);
+            plan.warnings.push(format!(
+                "slot `{name}` was created by another client, which will miss the events that this \
+                 command sends to {}",
+                self.own.describe_sinks()
+            ));
+            return Ok(plan);
+        }
+        let reason = Failure::fixable(format!("slot `{name}` was created by another client"))
+            .fix("to store a position, choose another name with `--slot`");
+        let publication = &self.context.config.source.publication;
+        Ok(match self.copy_of_slot(name, publication).await? {
+            Some(config) => read_only(config, reason),
+            None => self.preview(self.default_start(), reason),
+        })
+    }
+
+    /// Plans a trial for a name whose stored state belongs to `owner`.
+    async fn existing_relay(
+        &self,
+        name: &str,
+        stored: &Stored,
+        owner: &Deployment,
+    ) -> Result<TrialPlan, Failure> {
+        let description = describe_relay(name, owner);
+        if !self.own.delivers() && !owner.is_printing_trial() {
+            let reason = Failure::fixable(description).fix(
+                "to store a position, choose another name with `--slot`; to advance this relay, \
+                 run it with a configuration file",
+            );
+            let publication = stored.publication(self.context.session).await?;
+            if let Some(publication) = publication
+                && stored.may_own_slot()
+                && let Some(config) = self.copy_of_slot(name, &publication).await?
+            {
+                return Ok(read_only(config, reason));
+            }
+            return Ok(self.preview(PreviewStart::PositionOfRelay(name.to_owned()), reason));
+        }
+
+        let mut plan = self.ordinary(match owner.kind {
+            DeploymentKind::Trial => TrialEffect::OwnRelay(name.to_owned()),
+            DeploymentKind::Configured | DeploymentKind::Unknown => TrialEffect::ExistingRelay,
+        });
+        // A configured relay has its own routes, so even its own brokers would get other topics.
+        let continues_itself =
+            owner.kind != DeploymentKind::Configured && owner.has_same_sinks(&self.own);
+        if !continues_itself && !owner.is_printing_trial() {
+            plan.warnings.push(format!(
+                "{description}. This command takes over its position, and sends its events to {} \
+                 with the default routes instead. For a separate relay, choose another name with \
+                 `--slot`",
+                self.own.describe_sinks()
+            ));
+        }
+        Ok(plan)
+    }
+
+    /// Changes a polling `plan` that would start to set a status column: it gets a warning if the
+    /// user has asked for a lasting relay, and becomes a preview otherwise.
+    async fn protect_status_columns(
+        &self,
+        mut plan: TrialPlan,
+        stored: Option<&Stored>,
+    ) -> Result<TrialPlan, Failure> {
+        let Context { config, session, .. } = self.context;
+        let catalog = Catalog::read(session, &config.source, Vec::new()).await?;
+        let Some((table, column)) = first_new_status_column(&catalog, stored)? else {
+            return Ok(plan);
+        };
+        let update = format!("set `{column}` in the rows of `{}`", table.name);
+        if self.own.delivers() || self.options.has_named_slot {
+            plan.warnings.push(format!(
+                "this relay will {update} that it reads, including the pending ones. Another \
+                 poller will no longer see those rows, and will not send them"
+            ));
+            return Ok(plan);
+        }
+        let reason = Failure::fixable(format!("polling would {update}"))
+            .fix("to run a relay that does, name it with `--slot`");
+        Ok(self.preview(self.default_start(), reason))
+    }
+
+    /// The configuration that reads a temporary copy of the slot `name`, if that is possible.
+    async fn copy_of_slot(
+        &self,
+        name: &str,
+        publication: &str,
+    ) -> Result<Option<Config<PostgresConfig>>, Failure> {
+        let Context { config, session, .. } = self.context;
+        if config.source.mode != SourceMode::Wal || usable_slot(session, name).await?.is_none() {
+            return Ok(None);
+        }
+        let mut copy = config.clone();
+        copy.source = config.source.without_position(TrialSource::CopyOfSlot(name.to_owned()));
+        publication.clone_into(&mut copy.source.publication);
+        let is_possible = replication::obstacle(&copy).await?.is_none()
+            && preflight::coverage(session, &copy).await?.gaps.is_empty();
+        Ok(is_possible.then_some(copy))
+    }
+
+    /// A broker gets only new rows, because another poller may be about to send the unsent ones.
+    fn default_start(&self) -> PreviewStart {
+        if self.own.delivers() || self.options.skips_existing_rows {
+            PreviewStart::NewRows
+        } else {
+            PreviewStart::UnsentRows
+        }
+    }
+
+    fn preview(&self, start: PreviewStart, reason: Failure) -> TrialPlan {
+        let mut config = self.context.config.clone();
+        config.source = config.source.without_position(TrialSource::Preview(start));
+        read_only(config, reason)
+    }
+
+    fn ordinary(&self, effect: TrialEffect) -> TrialPlan {
+        TrialPlan { config: self.context.config.clone(), effect, warnings: Vec::new() }
+    }
+}
+
+fn read_only(config: Config<PostgresConfig>, reason: Failure) -> TrialPlan {
+    TrialPlan { config, effect: TrialEffect::ReadOnly(reason), warnings: Vec::new() }
+}
+
+/// The `pgoutput` slot of this name in this database, unless it is invalidated.
+async fn usable_slot(session: &SqlSession, name: &str) -> Result<Option<SlotInfo>, Failure> {
+    let found = slot::describe(session, name).await?;
+    Ok(found.filter(|slot| slot.is_local() && !slot.is_lost()))
+}
+
+/// The first table, and its column, that polling would mark although the relay has not done so yet.
+/// Fails if a table cannot be polled at all, which `init` would find only after creating the schema.
+fn first_new_status_column<'a>(
+    catalog: &'a Catalog,
+    stored: Option<&Stored>,
+) -> Result<Option<(&'a Arc<Table>, String)>, Failure> {
+    for table in catalog.tables.values() {
+        let status_column = match table.polling_mark() {
+            Ok(Some(status_column)) => status_column,
+            Err(failure) if table.is_named => return Err(failure),
+            Ok(None) | Err(_) => continue,
+        };
+        let entry = stored.and_then(|stored| stored.entry(table));
+        if entry.is_none_or(|entry| entry.mark.is_none()) {
+            return Ok(Some((table, status_column.column)));
+        }
+    }
+    Ok(None)
+}
+
+/// Says whose relay this is, as in "relay `orders` has a configuration file, and delivers to …".
+pub(super) fn describe_relay(name: &str, owner: &Deployment) -> String {
+    let origin = match owner.kind {
+        DeploymentKind::Configured => "has a configuration file",
+        DeploymentKind::Trial => "was started with `run --url`",
+        DeploymentKind::Unknown => "may have a configuration file",
+    };
+    format!("relay `{name}` {origin}, and delivers to {}", owner.describe_sinks())
+}

@@ -1,0 +1,110 @@
+//! What a trial says when it starts to read, and when it ends.
+
+use std::net::SocketAddr;
+
+use super::Direct;
+use crate::admin::trial::{TrialEffect, TrialPlan};
+use crate::config::{PostgresConfig, PreviewStart, SourceMode, TrialSource};
+use crate::primitives::shell;
+
+impl Direct {
+    /// The lines that say how the trial reads, what it can miss, and where its web UI is.
+    pub(in crate::cli) fn reading(&self, plan: &TrialPlan, web_ui: Option<SocketAddr>) -> String {
+        let mut lines = vec![format!("{} {}", self.table, how_it_reads(&plan.config.source))];
+        if let TrialEffect::ReadOnly(reason) = &plan.effect {
+            lines.push(format!("why: {reason}"));
+            lines.extend(reason.known_fix().map(|fix| format!("fix: {fix}")));
+            if self.sink.is_some() {
+                lines.push("only new rows are sent, and none that are written after exit".into());
+            }
+        }
+        lines.extend(web_ui.map(|address| format!("web UI: http://{address}")));
+        if self.lacks_table() {
+            lines.push(format!(
+                "to try it: INSERT INTO {} (aggregate_type, aggregate_id, event_type, payload) \
+                 VALUES ('order', 'ord-17', 'OrderPaid', '{{\"cents\": 4200}}')",
+                self.table
+            ));
+        }
+        lines.join(&format!("\n{:8} ", ""))
+    }
+
+    /// The commands that a user is likely to want after a trial.
+    pub(in crate::cli) fn next_steps(&self) -> String {
+        let mut text = String::new();
+        if self.sink.is_none() {
+            let kafka = self.run_command(&["--kafka", "localhost:9092"]);
+            let rabbitmq = self.run_command(&["--rabbitmq", "amqp://localhost"]);
+            text = format!("\nTo send the events to a broker:\n  {kafka}\n  {rabbitmq}\n");
+        }
+        text + &format!("\nTo generate a configuration file:\n  {}\n", self.example_command())
+    }
+
+    /// What the trial leaves behind, and the command that removes it.
+    pub(in crate::cli) fn leftovers(&self, plan: &TrialPlan) -> String {
+        let source = &plan.config.source;
+        let mut text = match &plan.effect {
+            TrialEffect::ReadOnly(_) | TrialEffect::TemporarySlot => {
+                "\nThis trial leaves no slot, publication or stored position behind.\n".to_owned()
+            }
+            TrialEffect::TemporarySlotAndPublication => format!(
+                "\nThis trial leaves publication {} in the database. To remove it:\n  {}\n",
+                source.publication,
+                self.drop_command(None)
+            ),
+            TrialEffect::OwnRelay(name) => {
+                let cost = match source.mode {
+                    SourceMode::Wal => "The server retains WAL for its slot",
+                    SourceMode::Table => "No other relay's retention deletes its unread rows",
+                };
+                format!(
+                    "\nThis trial leaves relay {name} in the database, so that it can continue. \
+                     {cost}.\nTo remove it, with everything that was created for it:\n  {}\n",
+                    self.drop_command(Some(name))
+                )
+            }
+            TrialEffect::ExistingRelay => format!(
+                "\nRelay {} existed before this command, and stays in the database.\n",
+                source.slot.as_deref().unwrap_or_default()
+            ),
+        };
+        if self.lacks_table() {
+            text += &format!("Table {} stays until you drop it.\n", self.table);
+        }
+        if let Some(objects) = self.sink.as_ref().and_then(|sink| sink.created_objects()) {
+            text += &format!("Any {objects} that it created stay in the broker.\n");
+        }
+        text
+    }
+
+    fn drop_command(&self, relay: Option<&str>) -> String {
+        let mut words = vec!["pgoutbox", "drop", "--trial", "--url", &self.database.url];
+        if let Some(name) = relay {
+            words.extend(["--slot", name]);
+        }
+        self.database.assignment() + &shell::command(words)
+    }
+}
+
+fn how_it_reads(source: &PostgresConfig) -> String {
+    const PREVIEW: &str =
+        "as a read-only preview: it changes nothing, and can miss rows that are deleted quickly";
+    match (&source.trial, &source.slot, source.mode) {
+        (Some(TrialSource::Preview(PreviewStart::PositionOfRelay(name))), ..) => {
+            format!("from the position of relay {name}, {PREVIEW}")
+        }
+        (Some(TrialSource::Preview(_)), ..) => PREVIEW.to_owned(),
+        (Some(TrialSource::CopyOfSlot(slot)), ..) => {
+            format!("through a temporary copy of slot {slot}, which itself does not advance")
+        }
+        (_, None, _) => {
+            "through a temporary slot: events written after exit are not captured".into()
+        }
+        (_, Some(slot), SourceMode::Wal) => format!(
+            "through persistent slot {slot}: events written after exit are retained for the next start"
+        ),
+        (_, Some(_), SourceMode::Table) => {
+            "by polling: events written after exit are read at the next start".to_owned()
+        }
+    }
+}

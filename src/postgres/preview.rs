@@ -1,0 +1,81 @@
+//! A read-only source that needs nothing but `SELECT`, for `run --url` and `tail`.
+//!
+//! The preview stores nothing and updates no row, so it is safe beside any other reader of the
+//! outbox, and it also works on a standby. In return it is not a durable relay: it misses the rows
+//! that are written while it is stopped, and those that are deleted between two queries.
+//!
+//! | Module | Responsibility |
+//! |---|---|
+//! | `known_rows` | Tells a new row from an old one that was updated, in bounded memory |
+//! | `watched_table` | The queries that find and fetch the new rows of one table |
+//! | `reader` | The task that repeats those queries, paces them, and sends the rows to the relay |
+
+mod known_rows;
+mod watched_table;
+mod reader;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use self::reader::{Output, PreviewReader};
+use crate::config::{Config, PostgresConfig, PreviewStart};
+use crate::primitives::failure::Failure;
+use crate::primitives::window::Window;
+use crate::relay::source::{Batch, Health};
+
+/// How many batches may wait for the relay.
+const CHANNEL_CAPACITY: usize = 4;
+
+/// How often the source shows the liveness probe that it is running.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A running preview. Dropping it ends the task and closes its connection.
+#[derive(Debug)]
+pub struct Preview {
+    health: Arc<Mutex<Health>>,
+    task: JoinSet<Failure>,
+}
+
+impl Preview {
+    /// Notes which rows exist, and starts to read. Every row that commits after this returns is new.
+    pub async fn start(
+        config: &Config<PostgresConfig>,
+        start: &PreviewStart,
+        window: Window,
+    ) -> Result<(Self, mpsc::Receiver<Batch>), Failure> {
+        let (sender, batches) = mpsc::channel(CHANNEL_CAPACITY);
+        let health = Arc::new(Mutex::new(Health::default()));
+        let output = Output::new(sender, window, Arc::clone(&health));
+        let reader = Box::pin(PreviewReader::open(config, start, output)).await?;
+
+        let mut task = JoinSet::new();
+        task.spawn(Box::pin(reader.run()));
+        task.spawn(report_liveness(Arc::clone(&health)));
+        Ok((Self { health, task }, batches))
+    }
+
+    pub fn health(&self) -> Health {
+        self.health.lock().clone()
+    }
+
+    /// Waits for the failure that ends the preview. Safe to cancel.
+    pub async fn ended(&mut self) -> Failure {
+        match self.task.join_next().await {
+            Some(Ok(failure)) => failure,
+            _ => Failure::transient("the preview stopped unexpectedly"),
+        }
+    }
+}
+
+/// Never returns. Every query has its own deadline, so a long scan must not fail the probe.
+async fn report_liveness(health: Arc<Mutex<Health>>) -> Failure {
+    loop {
+        health.lock().turns += 1;
+        sleep(HEARTBEAT_INTERVAL).await;
+    }
+}

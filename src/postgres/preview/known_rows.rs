@@ -1,0 +1,159 @@
+//! The rows of one table that the preview must not show, because it has shown them already or they
+//! existed before it started.
+//!
+//! A query by `xmin` finds every row version that a recent transaction wrote, and SQL cannot tell
+//! whether that was an `INSERT` or an `UPDATE`. So the preview remembers a digest of each row. To
+//! bound its memory, it ranks rows by their identity column or creation time, and remembers only
+//! the newest ones. Every row whose rank is below the *floor* counts as known.
+
+use std::collections::BTreeSet;
+
+use foldhash::HashSet;
+
+/// How many of the newest rows stay above the floor. This margin covers a row that gets its rank
+/// before its transaction gets an ID, for example from a clock in the application.
+pub(super) const ROWS_ABOVE_FLOOR: usize = 50_000;
+
+/// With more ranked rows than this, the floor rises without waiting for open transactions.
+const MAX_RANKED_ROWS: usize = 2_000_000;
+
+/// Identifies a row across updates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct RowKey {
+    /// `None` if the table has no column to rank by, or that column is NULL.
+    pub(super) rank: Option<i64>,
+    pub(super) digest: i64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct KnownRows {
+    floor: Option<i64>,
+    /// The rank and the digest of each known row at or above the floor.
+    ranked: BTreeSet<(i64, i64)>,
+    /// The digests of the known rows without a rank. No floor applies to them.
+    unranked: HashSet<i64>,
+    next_floor: Option<NextFloor>,
+}
+
+/// A floor that applies once the transactions that could commit a row below it have ended.
+#[derive(Clone, Copy, Debug)]
+struct NextFloor {
+    rank: i64,
+    /// Those transactions all have a lower ID than this one.
+    waits_for_xids_before: u64,
+}
+
+impl KnownRows {
+    pub(super) fn with_floor(floor: Option<i64>) -> Self {
+        Self { floor, ..Self::default() }
+    }
+
+    pub(super) fn floor(&self) -> Option<i64> {
+        self.floor
+    }
+
+    pub(super) fn contains(&self, RowKey { rank, digest }: RowKey) -> bool {
+        match rank {
+            Some(rank) => self.is_below_floor(rank) || self.ranked.contains(&(rank, digest)),
+            None => self.unranked.contains(&digest),
+        }
+    }
+
+    pub(super) fn insert(&mut self, RowKey { rank, digest }: RowKey) {
+        match rank {
+            Some(rank) if self.is_below_floor(rank) => {}
+            Some(rank) => {
+                self.ranked.insert((rank, digest));
+            }
+            None => {
+                self.unranked.insert(digest);
+            }
+        }
+    }
+
+    pub(super) fn unranked_count(&self) -> usize {
+        self.unranked.len()
+    }
+
+    /// Raises the floor when that is safe, and forgets the rows below it.
+    ///
+    /// The preview has shown every row of the transactions before `shown_before_xid`. `next_xid` is
+    /// the next ID that the server will assign, read after the last call of [`Self::insert`].
+    pub(super) fn raise_floor(&mut self, shown_before_xid: u64, next_xid: u64) {
+        let is_over_limit = self.ranked.len() > MAX_RANKED_ROWS;
+        let is_due =
+            |next: &mut NextFloor| is_over_limit || next.waits_for_xids_before <= shown_before_xid;
+        if let Some(NextFloor { rank, .. }) = self.next_floor.take_if(is_due) {
+            self.ranked = self.ranked.split_off(&(rank, i64::MIN));
+            self.floor = Some(rank);
+        }
+
+        if self.next_floor.is_none()
+            && self.ranked.len() > 2 * ROWS_ABOVE_FLOOR
+            && let Some(&(rank, _)) = self.ranked.iter().nth_back(ROWS_ABOVE_FLOOR)
+        {
+            self.next_floor = Some(NextFloor { rank, waits_for_xids_before: next_xid });
+        }
+    }
+
+    fn is_below_floor(&self, rank: i64) -> bool {
+        self.floor.is_some_and(|floor| rank < floor)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LATE_ROW: RowKey = RowKey { rank: Some(1), digest: 1 };
+
+    fn row(rank: i64) -> RowKey {
+        RowKey { rank: Some(rank), digest: rank }
+    }
+
+    /// Enough rows for the floor to rise, all ranked after [`LATE_ROW`].
+    fn many_rows() -> KnownRows {
+        let mut known = KnownRows::default();
+        for rank in 2..120_000 {
+            known.insert(row(rank));
+        }
+        known
+    }
+
+    #[test]
+    fn the_floor_waits_for_a_transaction_that_was_open() {
+        let mut known = many_rows();
+        known.raise_floor(7, 100);
+        known.raise_floor(7, 200);
+        assert!(!known.contains(LATE_ROW));
+
+        known.raise_floor(100, 300);
+        assert!(known.contains(LATE_ROW));
+    }
+
+    #[test]
+    fn forgotten_rows_still_count_as_known() {
+        let mut known = many_rows();
+        known.raise_floor(100, 100);
+        known.raise_floor(100, 100);
+        assert_eq!(known.ranked.len(), ROWS_ABOVE_FLOOR + 1);
+        assert!((2..120_000).all(|rank| known.contains(row(rank))));
+        assert!(!known.contains(row(120_000)));
+    }
+
+    #[test]
+    fn a_new_row_may_share_its_rank_with_the_floor() {
+        let mut known = KnownRows::with_floor(Some(5));
+        known.insert(row(5));
+        assert!(!known.contains(RowKey { rank: Some(5), digest: 6 }));
+    }
+
+    #[test]
+    fn the_floor_does_not_apply_to_rows_without_a_rank() {
+        let mut known = KnownRows::with_floor(Some(5));
+        let unranked = RowKey { rank: None, digest: 1 };
+        assert!(!known.contains(unranked));
+        known.insert(unranked);
+        assert!(known.contains(unranked));
+    }
+}

@@ -1,0 +1,312 @@
+//! The preview's task. It reads every table in rounds, and rests between them so that it uses less
+//! than a tenth of a server core, even where each round scans a large table.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
+use tracing::warn;
+
+use super::watched_table::WatchedTable;
+use crate::config::{Config, PostgresConfig, PreviewStart};
+use crate::outbox::{Place, Position};
+use crate::postgres::client::{Settings, SqlSession, renew_after};
+use crate::postgres::poll::changes_of_page;
+use crate::postgres::store::{RenewedSession, Stored};
+use crate::postgres::table::page::{PageLimits, PolledRow};
+use crate::postgres::table::{Catalog, Mark, Table};
+use crate::primitives::failure::{Class, Failure};
+use crate::primitives::lsn::Lsn;
+use crate::primitives::timestamp::Timestamp;
+use crate::primitives::window::{Share, Window};
+use crate::relay::source::{Batch, Change, Health};
+use crate::routing::Router;
+
+/// The pause after a round is this many times as long as its queries on the tables took.
+const PAUSE_PER_QUERY_TIME: u32 = 11;
+const MIN_PAUSE: Duration = Duration::from_millis(200);
+
+/// The time of a failed query may be a network timeout, so it does not extend this pause.
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
+
+const MAX_PAGE_ROWS: usize = 1000;
+const MAX_PAGE_BYTES: usize = 4 << 20;
+
+// A standby's snapshot does not list the running transactions, so there the replay position shows
+// that one has ended. `age` counts from the next transaction ID.
+const TRANSACTIONS: &str = "\
+SELECT concat(snapshot, ' ', pg_last_wal_replay_lsn()),
+       pg_snapshot_xmin(snapshot)::text::bigint,
+       pg_snapshot_xmax(snapshot)::text::bigint + age(pg_snapshot_xmax(snapshot)::xid)
+FROM pg_current_snapshot() AS snapshot";
+
+pub(super) struct PreviewReader {
+    session: RenewedSession,
+    tables: WatchedTables,
+    output: Output,
+}
+
+/// The tables, and how far they have been read.
+struct WatchedTables {
+    config: Config<PostgresConfig>,
+    role: String,
+    /// `None` if the catalog must be read before the next round.
+    catalog: Option<Catalog>,
+    by_oid: BTreeMap<u32, WatchedTable>,
+    /// The [`Transactions::signature`] before the last round, if that round showed every new row.
+    caught_up_at: Option<String>,
+    /// The time spent in queries on the tables since the last pause.
+    query_time: Duration,
+}
+
+/// The state of the server's transactions at one moment.
+struct Transactions {
+    /// This text changes whenever a transaction ends.
+    signature: String,
+    oldest_running_xid: u64,
+    next_xid: u64,
+}
+
+/// The channel to the relay.
+pub(super) struct Output {
+    batches: mpsc::Sender<Batch>,
+    window: Window,
+    health: Arc<Mutex<Health>>,
+    /// The preview has no position in the WAL, so it numbers its pages instead.
+    last_page: Lsn,
+}
+
+impl PreviewReader {
+    /// Checks that the tables can be read, and notes their existing rows.
+    pub(super) async fn open(
+        config: &Config<PostgresConfig>,
+        start: &PreviewStart,
+        output: Output,
+    ) -> Result<Self, Failure> {
+        let settings = Settings { may_be_pooled: true, ..Settings::of(config)? };
+        let mut tables = WatchedTables {
+            config: config.clone(),
+            role: settings.user.clone(),
+            catalog: None,
+            by_oid: BTreeMap::new(),
+            caught_up_at: None,
+            query_time: Duration::ZERO,
+        };
+        let mut session =
+            RenewedSession::new(settings, "pgoutbox preview".to_owned(), renew_after(None));
+        tables.read_catalog(session.get().await?, start).await?;
+        Ok(Self { session, tables, output })
+    }
+
+    /// Reads until a failure needs an operator. A lost connection costs no row.
+    pub(super) async fn run(mut self) -> Failure {
+        self.output.report_start();
+        loop {
+            let query_time = std::mem::take(&mut self.tables.query_time);
+            sleep(MIN_PAUSE.max(query_time * PAUSE_PER_QUERY_TIME)).await;
+
+            match self.round().await {
+                Ok(()) => self.output.health.lock().stall = None,
+                Err(failure) if failure.class() == Class::Transient => {
+                    let previous = self.output.health.lock().stall.replace(failure.clone());
+                    if previous.is_none() {
+                        warn!(%failure, "the preview cannot read; retrying");
+                    }
+                    // A migration may have caused the failure.
+                    self.tables.catalog = None;
+                    sleep(RETRY_PAUSE).await;
+                }
+                Err(failure) => return failure,
+            }
+        }
+    }
+
+    async fn round(&mut self) -> Result<(), Failure> {
+        let session = self.session.get().await?;
+        self.tables.show_new_rows(session, &mut self.output).await
+    }
+}
+
+impl WatchedTables {
+    async fn show_new_rows(
+        &mut self,
+        session: &SqlSession,
+        output: &mut Output,
+    ) -> Result<(), Failure> {
+        let transactions = Transactions::read(session).await?;
+        if self.caught_up_at.as_ref() == Some(&transactions.signature) {
+            return Ok(());
+        }
+        let is_catalog_stale = match &self.catalog {
+            Some(catalog) => catalog.is_stale(session, &self.config.source).await?,
+            None => true,
+        };
+        if is_catalog_stale {
+            self.read_catalog(session, &PreviewStart::NewRows).await?;
+        }
+
+        let limits = self.page_limits();
+        let mut is_caught_up = true;
+        for table in self.by_oid.values_mut() {
+            let began = Instant::now();
+            table.forget_old_rows(session, transactions.next_xid).await?;
+            let mut listing = table.list_new_rows(session).await?;
+            self.query_time += began.elapsed();
+
+            while listing.has_rows() {
+                let began = Instant::now();
+                let rows = table.fetch_page(session, &mut listing, limits).await?;
+                self.query_time += began.elapsed();
+                if rows.is_empty() {
+                    break;
+                }
+                output.send(rows).await;
+            }
+            if listing.is_complete() {
+                table.complete_round(transactions.oldest_running_xid);
+            } else {
+                is_caught_up = false;
+            }
+        }
+        self.caught_up_at = is_caught_up.then_some(transactions.signature);
+        Ok(())
+    }
+
+    /// Describes the tables, and starts to watch those that are not watched yet.
+    async fn read_catalog(
+        &mut self,
+        session: &SqlSession,
+        start: &PreviewStart,
+    ) -> Result<(), Failure> {
+        let source = &self.config.source;
+        let transactions = Transactions::read(session).await?;
+        let catalog = Catalog::read(session, source, Vec::new()).await?;
+        let tables = catalog.readable(source)?;
+        let mut backlogs = backlog_conditions(session, source, &tables, start).await?;
+
+        self.by_oid.retain(|oid, _| tables.iter().any(|table| table.oid == *oid));
+        for table in tables {
+            self.check_readable(&table)?;
+            let oid = table.oid;
+            let watched = self.by_oid.remove(&oid).and_then(|old| old.with_description(&table));
+            let watched = match watched {
+                Some(watched) => watched,
+                None => {
+                    let began = Instant::now();
+                    let backlog = backlogs.remove(&oid);
+                    let oldest = transactions.oldest_running_xid;
+                    let opened = WatchedTable::open(session, table, backlog, oldest).await?;
+                    self.query_time += began.elapsed();
+                    opened
+                }
+            };
+            self.by_oid.insert(oid, watched);
+        }
+        self.catalog = Some(catalog);
+        Ok(())
+    }
+
+    fn check_readable(&self, table: &Table) -> Result<(), Failure> {
+        if !table.may_select() {
+            let message = format!("role `{}` cannot read every row of `{}`", self.role, table.name);
+            return Err(Failure::fixable(message).fix(table.select_fix(&self.role)));
+        }
+        Ok(Router::new(&self.config).check_columns(&table.shape)?)
+    }
+
+    fn page_limits(&self) -> PageLimits {
+        let limits = &self.config.source.limits;
+        PageLimits {
+            rows: MAX_PAGE_ROWS.min(limits.window_events),
+            bytes: MAX_PAGE_BYTES.min(limits.window_bytes / 4),
+            event: limits.max_event_size,
+        }
+    }
+}
+
+/// For each table that has them, an SQL condition for the existing rows that `start` selects.
+async fn backlog_conditions(
+    session: &SqlSession,
+    source: &PostgresConfig,
+    tables: &[Arc<Table>],
+    start: &PreviewStart,
+) -> Result<BTreeMap<u32, String>, Failure> {
+    let mut conditions = BTreeMap::new();
+    match start {
+        PreviewStart::NewRows => {}
+        PreviewStart::UnsentRows => {
+            for table in tables {
+                if let Some(status_column) = Mark::of(table)? {
+                    conditions.insert(table.oid, status_column.is_unsent());
+                }
+            }
+        }
+        PreviewStart::PositionOfRelay(name) => {
+            let Some(stored) = Stored::read(session, name).await? else { return Ok(conditions) };
+            let catalog = Catalog::read(session, source, stored.oids()).await?;
+            let state = stored.state(&catalog, Some(source));
+            for table in tables.iter().filter(|table| state.entry(table.oid).is_some()) {
+                conditions.insert(table.oid, state.pending(table));
+            }
+        }
+    }
+    Ok(conditions)
+}
+
+impl Transactions {
+    async fn read(session: &SqlSession) -> Result<Self, Failure> {
+        let row = session.query_one("reading a snapshot", TRANSACTIONS, &[]).await?;
+        Ok(Self {
+            signature: row.get(0),
+            oldest_running_xid: row.get::<_, i64>(1).unsigned_abs(),
+            next_xid: row.get::<_, i64>(2).unsigned_abs(),
+        })
+    }
+}
+
+impl Output {
+    pub(super) fn new(
+        batches: mpsc::Sender<Batch>,
+        window: Window,
+        health: Arc<Mutex<Health>>,
+    ) -> Self {
+        Self { batches, window, health, last_page: Lsn::new(1) }
+    }
+
+    /// Shows the relay that reading works, which clears the failure of an earlier preview.
+    fn report_start(&self) {
+        let changes = vec![Change::Progress(Position::from(self.last_page))];
+        // The channel is still empty, so this fails only if the relay is stopping.
+        self.batches.try_send(Batch { changes, share: Share::default() }).ok();
+    }
+
+    /// Waits until the relay has room for the rows, and sends them.
+    async fn send(&mut self, rows: Vec<PolledRow>) {
+        let bytes = rows.iter().map(|row| row.event.tuple.size()).sum();
+        let share = loop {
+            match self.window.try_take(bytes) {
+                Some(share) => break share,
+                None => self.window.has_room(bytes).await,
+            }
+        };
+
+        self.last_page = self.last_page.plus(1);
+        let (mut changes, end) =
+            changes_of_page(rows, Place { commit_lsn: self.last_page, ordinal: 0 });
+        // The creation time stands in for the commit time. A `timestamp` column east of UTC lies
+        // in the future, and Kafka rejects such records.
+        let now = Timestamp::now().as_micros();
+        for change in &mut changes {
+            if let Change::Begin(transaction, _) = change {
+                transaction.commit_time_micros = transaction.commit_time_micros.min(now);
+            }
+        }
+
+        self.health.lock().heard = end;
+        // If the relay has closed the channel, it is about to drop this task.
+        self.batches.send(Batch { changes, share }).await.ok();
+    }
+}

@@ -1,0 +1,355 @@
+//! The queries by which the preview finds and fetches the new rows of one table.
+//!
+//! A round first lists the locations of the new rows in one scan, and then fetches their values in
+//! pages. No transaction stays open in between, so a slow sink holds neither a lock nor a snapshot.
+//!
+//! The scan selects the row versions whose `xmin` is not older than the oldest transaction that
+//! was running before the previous scan. That includes late commits. It also includes savepoints,
+//! whose IDs are higher than their parent's, but which a snapshot does not list as running.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use foldhash::HashSet;
+use postgres_protocol::escape::escape_identifier;
+use tokio_postgres::SimpleQueryRow;
+
+use super::known_rows::{KnownRows, ROWS_ABOVE_FLOOR, RowKey};
+use crate::postgres::client::SqlSession;
+use crate::postgres::replication::quote::{literal, text_array};
+use crate::postgres::table::Table;
+use crate::postgres::table::page::{self, LONG_READ, PageLimits, PageQuery, PolledRow};
+use crate::primitives::failure::Failure;
+
+/// How many new rows one scan keeps in memory. The next round lists the rest.
+const MAX_LISTED_ROWS: usize = 50_000;
+
+/// The digests of this many rows without a rank take about 150 MiB.
+const MAX_UNRANKED_ROWS: usize = 10_000_000;
+
+/// After this many new rows without a rank, the digests of deleted rows are dropped.
+const UNRANKED_ROWS_BETWEEN_CLEANUPS: usize = 1_000_000;
+
+/// The reader paces itself by the time that a query takes, which holds only for one process.
+const NO_PARALLEL_WORKERS: &str = "SET LOCAL max_parallel_workers_per_gather = 0;";
+
+/// An SQL expression for a row's partition and physical position.
+const LOCATION: &str = "concat(tableoid, ' ', ctid)";
+
+#[derive(Debug)]
+pub(super) struct WatchedTable {
+    table: Arc<Table>,
+    known: KnownRows,
+    /// How many rows without a rank were known after the last full listing.
+    unranked_after_cleanup: usize,
+    /// Every row of the transactions before this one is known.
+    shown_before_xid: u64,
+    /// `None` once the existing rows that the preview starts with have been shown.
+    backlog: Option<Backlog>,
+}
+
+#[derive(Debug)]
+struct Backlog {
+    /// An SQL condition for the rows.
+    condition: String,
+    /// The digests of the rows that were shown. Many of them may be below the floor.
+    shown: HashSet<i64>,
+}
+
+/// The new rows that one scan found, in the order in which they are shown.
+#[derive(Debug, Default)]
+pub(super) struct Listing {
+    rows: VecDeque<ListedRow>,
+    /// The scan found more than [`MAX_LISTED_ROWS`].
+    is_truncated: bool,
+}
+
+#[derive(Debug)]
+struct ListedRow {
+    /// The value of [`LOCATION`].
+    location: String,
+    key: RowKey,
+}
+
+/// The column that ranks a table's rows, quoted for SQL.
+#[derive(Debug, PartialEq, Eq)]
+enum RankColumn {
+    Identity(String),
+    CreationTime(String),
+}
+
+impl WatchedTable {
+    /// Notes the rows that exist, so that only later ones and those of `backlog` are shown.
+    /// `oldest_running_xid` must have been read before this call.
+    pub(super) async fn open(
+        session: &SqlSession,
+        table: Arc<Table>,
+        backlog: Option<String>,
+        oldest_running_xid: u64,
+    ) -> Result<Self, Failure> {
+        let mut watched = Self {
+            known: KnownRows::with_floor(initial_floor(session, &table).await?),
+            table,
+            unranked_after_cleanup: 0,
+            shown_before_xid: oldest_running_xid,
+            backlog: backlog.map(|condition| Backlog { condition, shown: HashSet::default() }),
+        };
+        watched.known = watched.read_keys(session, |_| true).await?;
+        watched.unranked_after_cleanup = watched.known.unranked_count();
+        Ok(watched)
+    }
+
+    /// Switches to a new description of the table. Returns `None` if that identifies rows
+    /// differently, so that the remembered digests are useless.
+    pub(super) fn with_description(self, table: &Arc<Table>) -> Option<Self> {
+        let has_same_keys = digest_sql(table) == digest_sql(&self.table)
+            && RankColumn::of(table) == RankColumn::of(&self.table);
+        has_same_keys.then(|| Self { table: Arc::clone(table), ..self })
+    }
+
+    /// Frees the memory of rows that no longer need a digest. See [`KnownRows::raise_floor`].
+    pub(super) async fn forget_old_rows(
+        &mut self,
+        session: &SqlSession,
+        next_xid: u64,
+    ) -> Result<(), Failure> {
+        self.known.raise_floor(self.shown_before_xid, next_xid);
+        let cleanup_at = self.unranked_after_cleanup + UNRANKED_ROWS_BETWEEN_CLEANUPS;
+        if self.known.unranked_count() >= cleanup_at {
+            self.known = self.read_keys(session, |key| self.known.contains(key)).await?;
+            self.unranked_after_cleanup = self.known.unranked_count();
+        }
+        Ok(())
+    }
+
+    /// Scans the table for rows that have not been shown.
+    pub(super) async fn list_new_rows(&self, session: &SqlSession) -> Result<Listing, Failure> {
+        let table = &self.table;
+        let in_backlog = self.backlog.as_ref().map_or("false", |backlog| &backlog.condition);
+        // The lower bound excludes most frozen rows whose `xmin` has wrapped around.
+        let is_recent =
+            format!("age(xmin) BETWEEN 1 AND (SELECT age('{}'::xid8::xid))", self.shown_before_xid);
+        let sql = format!(
+            "{LONG_READ}{NO_PARALLEL_WORKERS}
+             SELECT {}, {LOCATION}, ({in_backlog}) IS TRUE FROM {}
+             WHERE (({in_backlog}) OR {} AND {is_recent}) AND ({})
+             ORDER BY {}",
+            key_columns_sql(table),
+            table.name.sql(),
+            self.is_above_floor_sql(),
+            table.filter.as_deref().unwrap_or("true"),
+            order_sql(table)
+        );
+
+        let mut listing = Listing::default();
+        let add_if_new = |row: &SimpleQueryRow| {
+            let key = parse_key(row)?;
+            let is_new = match &self.backlog {
+                Some(backlog) if row.get(3) == Some("t") => !backlog.shown.contains(&key.digest),
+                _ => !self.known.contains(key),
+            };
+            if is_new {
+                listing.push(ListedRow { location: row.get(2).unwrap_or_default().into(), key });
+            }
+            Ok(())
+        };
+        session.each_text(&doing(table), &sql, add_if_new).await?;
+        Ok(listing)
+    }
+
+    /// Fetches the first rows of `listing`, removes them from it, and counts them as shown.
+    ///
+    /// The page ends before a row that was updated or deleted after the scan, so it may be empty.
+    /// The next scan finds an updated row again, which keeps it ahead of the later ones.
+    pub(super) async fn fetch_page(
+        &mut self,
+        session: &SqlSession,
+        listing: &mut Listing,
+        limits: PageLimits,
+    ) -> Result<Vec<PolledRow>, Failure> {
+        let wanted: Vec<&ListedRow> = listing.rows.iter().take(limits.rows).collect();
+        let query = PageQuery::new(fetch_sql(&self.table, &wanted));
+        let page = query.read(session, &self.table, None, limits).await?;
+
+        let mut rows = Vec::new();
+        for (index, row) in (0..).zip(page.rows) {
+            let Some(&ListedRow { key, .. }) = listing.rows.front() else { break };
+            if row.place != index || row.identity != Some(key.digest.to_string()) {
+                break;
+            }
+            listing.rows.pop_front();
+            self.known.insert(key);
+            if let Some(backlog) = &mut self.backlog {
+                backlog.shown.insert(key.digest);
+            }
+            rows.push(row);
+        }
+        Ok(rows)
+    }
+
+    /// Records that a complete listing was shown. `oldest_running_xid` was read before its scan.
+    pub(super) fn complete_round(&mut self, oldest_running_xid: u64) {
+        self.shown_before_xid = oldest_running_xid;
+        self.backlog = None;
+    }
+
+    /// Reads the keys of the table's rows above the floor, and keeps those that pass `is_known`.
+    async fn read_keys(
+        &self,
+        session: &SqlSession,
+        is_known: impl Fn(RowKey) -> bool,
+    ) -> Result<KnownRows, Failure> {
+        let table = &self.table;
+        let sql = format!(
+            "{LONG_READ}{NO_PARALLEL_WORKERS} SELECT {} FROM {} WHERE {}",
+            key_columns_sql(table),
+            table.name.sql(),
+            self.is_above_floor_sql()
+        );
+        let mut known = KnownRows::with_floor(self.known.floor());
+        let add = |row: &SimpleQueryRow| {
+            let key = parse_key(row)?;
+            if is_known(key) {
+                known.insert(key);
+            }
+            if known.unranked_count() > MAX_UNRANKED_ROWS {
+                return Err(too_many_unranked_rows(table));
+            }
+            Ok(())
+        };
+        session.each_text(&doing(table), &sql, add).await?;
+        Ok(known)
+    }
+
+    /// An SQL condition for the rows that the floor does not exclude. It can use an index.
+    fn is_above_floor_sql(&self) -> String {
+        match (RankColumn::of(&self.table), self.known.floor()) {
+            (Some(RankColumn::Identity(column)), Some(floor)) => {
+                format!("({column} >= {floor} OR {column} IS NULL)")
+            }
+            (Some(RankColumn::CreationTime(column)), Some(floor)) => format!(
+                "({column} >= timestamptz 'epoch' + interval '{floor} microseconds' OR {column} IS NULL)"
+            ),
+            _ => "true".to_owned(),
+        }
+    }
+}
+
+impl Listing {
+    pub(super) fn has_rows(&self) -> bool {
+        !self.rows.is_empty()
+    }
+
+    /// Whether every new row that the scan found has been fetched.
+    pub(super) fn is_complete(&self) -> bool {
+        self.rows.is_empty() && !self.is_truncated
+    }
+
+    fn push(&mut self, row: ListedRow) {
+        if self.rows.len() < MAX_LISTED_ROWS {
+            self.rows.push_back(row);
+        } else {
+            self.is_truncated = true;
+        }
+    }
+}
+
+impl RankColumn {
+    fn of(table: &Table) -> Option<Self> {
+        match table.order_sql() {
+            Some(column) if table.unordered_sequence.is_none() => Some(Self::Identity(column)),
+            _ => table.created_at_sql().map(Self::CreationTime),
+        }
+    }
+
+    /// An SQL expression for the rank as a `bigint`.
+    fn rank_sql(&self) -> String {
+        match self {
+            Self::Identity(column) => format!("{column}::bigint"),
+            Self::CreationTime(column) => format!(
+                "CASE WHEN isfinite({column}) THEN (extract(epoch FROM {column}) * 1000000)::bigint END"
+            ),
+        }
+    }
+}
+
+/// The rank that leaves about [`ROWS_ABOVE_FLOOR`] existing rows above it.
+async fn initial_floor(session: &SqlSession, table: &Table) -> Result<Option<i64>, Failure> {
+    let Some(rank_column) = RankColumn::of(table) else { return Ok(None) };
+    let name = table.name.sql();
+    let query = match &rank_column {
+        RankColumn::Identity(column) => {
+            format!("SELECT max({column})::numeric - {ROWS_ABOVE_FLOOR} FROM {name}")
+        }
+        RankColumn::CreationTime(column) => format!(
+            "SELECT {} FROM (SELECT {column} FROM {name} WHERE {column} IS NOT NULL
+                             ORDER BY {column} DESC OFFSET {ROWS_ABOVE_FLOOR} LIMIT 1) AS floor",
+            rank_column.rank_sql()
+        ),
+    };
+    let sql = format!("{LONG_READ}{NO_PARALLEL_WORKERS} {query}");
+    let rows = session.texts(&doing(table), &sql).await?;
+    Ok(rows.first().and_then(|row| row.get(0)?.parse().ok()))
+}
+
+/// The two columns that [`parse_key`] reads. Their aliases keep `ORDER BY` from referring to them.
+fn key_columns_sql(table: &Table) -> String {
+    let rank = RankColumn::of(table).map_or("NULL".to_owned(), |column| column.rank_sql());
+    format!("{rank} AS pgoutbox_rank, {} AS pgoutbox_digest", digest_sql(table))
+}
+
+fn parse_key(row: &SimpleQueryRow) -> Result<RowKey, Failure> {
+    let number = |column: usize| row.get(column).and_then(|text| text.parse().ok());
+    let digest = number(1).ok_or_else(|| Failure::definite("unexpected query result"))?;
+    Ok(RowKey { rank: number(0), digest })
+}
+
+/// An SQL expression for a row's digest, as text. It omits the payload, which a poller may clear.
+fn digest_sql(table: &Table) -> String {
+    if !table.has_column(&table.id) {
+        return table.event_hash();
+    }
+    let columns = [Some(escape_identifier(&table.id)), table.order_sql(), table.created_at_sql()];
+    let columns: Vec<String> = columns.into_iter().flatten().collect();
+    format!("hashtextextended(ROW({})::text, 0)::text", columns.join(", "))
+}
+
+/// The `ORDER BY` list: the order of polling, or else that of the writing transactions.
+fn order_sql(table: &Table) -> String {
+    if table.order.is_some() || table.created_at_sql().is_some() {
+        table.mark_order()
+    } else {
+        format!("age(xmin) DESC, {}", table.tie_order())
+    }
+}
+
+/// A query for the `wanted` rows by their physical position. Each row's place is its index.
+fn fetch_sql(table: &Table, wanted: &[&ListedRow]) -> String {
+    let mut indexes = serde_json::Map::new();
+    let mut ctids = Vec::new();
+    for (index, ListedRow { location, .. }) in wanted.iter().enumerate() {
+        indexes.insert(location.clone(), index.into());
+        ctids.extend(location.split_once(' ').map(|(_, ctid)| ctid));
+    }
+    let indexes = literal(&serde_json::Value::Object(indexes).to_string());
+    let place = format!("({indexes}::jsonb ->> {LOCATION})::integer");
+    // Several partitions can have a row at the same position.
+    format!(
+        "SELECT * FROM ({} WHERE ctid = ANY ({}::tid[])) AS candidates WHERE place IS NOT NULL",
+        page::select(table, &place, Some(&digest_sql(table))),
+        text_array(ctids)
+    )
+}
+
+fn doing(table: &Table) -> String {
+    format!("previewing `{}`", table.name)
+}
+
+fn too_many_unranked_rows(table: &Table) -> Failure {
+    let message = format!(
+        "table `{}` has over {MAX_UNRANKED_ROWS} rows without an identity value or a `created_at`, \
+         so the preview cannot tell new rows from updated ones",
+        table.name
+    );
+    Failure::fixable(message).fix("use logical replication, or delete the rows that were sent")
+}

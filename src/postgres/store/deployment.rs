@@ -1,0 +1,141 @@
+//! Finds out which [`Deployment`] a stored relay belongs to, and keeps printing trials away from
+//! the position of a relay that delivers.
+//!
+//! `run --url` makes its choice before it starts, but a production relay of the same name can be
+//! set up later. So every session checks again, while it holds the lock on the relay's row.
+
+use tokio_postgres::error::SqlState;
+use tracing::warn;
+
+use super::receipts::latest_sink_names;
+use super::receipts::schema::ReceiptAccess;
+use super::state::{Deployment, DeploymentKind, State};
+use super::{Edit, Stored, View};
+use crate::config::{Config, PostgresConfig};
+use crate::postgres::client::SqlSession;
+use crate::primitives::failure::Failure;
+
+impl Stored {
+    /// The recorded deployment. For the state of an earlier release, it is inferred from receipts.
+    pub async fn deployment(&self, session: &SqlSession) -> Result<Deployment, Failure> {
+        if let Some(recorded) = self.recorded_deployment() {
+            return Ok(recorded.clone());
+        }
+        let sink_names = match ReceiptAccess::read(session, None).await? {
+            ReceiptAccess::Missing | ReceiptAccess::Denied => Default::default(),
+            ReceiptAccess::ReadOnly | ReceiptAccess::Ready => {
+                latest_sink_names(session, self.set()).await?
+            }
+        };
+        Ok(Deployment::inferred_from_receipts(sink_names))
+    }
+
+    fn recorded_deployment(&self) -> Option<&Deployment> {
+        self.documents.as_ref()?.registry.deployment.as_ref()
+    }
+}
+
+/// Fails if this process is a printing trial, and the stored relay belongs to any other deployment.
+pub async fn refuse_foreign_state(
+    session: &SqlSession,
+    config: &Config<PostgresConfig>,
+    stored: &Stored,
+) -> Result<(), Failure> {
+    if !Deployment::of(config).is_printing_trial() {
+        return Ok(());
+    }
+    let owner = stored.deployment(session).await?;
+    if owner.is_printing_trial() {
+        return Ok(());
+    }
+    let message = format!(
+        "relay `{}` now delivers to {}, so this trial must not advance its position",
+        stored.row.slot,
+        owner.describe_sinks()
+    );
+    Err(Failure::fixable(message)
+        .fix("stop this command and run it again, which shows the events without consuming them"))
+}
+
+/// Records in `state` that this process takes the relay over, and logs a change of the sinks.
+pub async fn record_takeover(
+    session: &SqlSession,
+    config: &Config<PostgresConfig>,
+    stored: &Stored,
+    state: &mut State,
+) -> Result<(), Failure> {
+    let mut own = Deployment::of(config);
+    if let Some(previous) = stored.recorded_deployment()
+        && !previous.has_same_sinks(&own)
+    {
+        warn!(
+            previous = previous.describe_sinks(),
+            current = own.describe_sinks(),
+            "the relay's sinks or their addresses have changed; it continues from its stored position"
+        );
+    }
+    if own.kind == DeploymentKind::Trial {
+        own = own.after_takeover_from(&stored.deployment(session).await?);
+    }
+    state.registry_mut().deployment = Some(own);
+    Ok(())
+}
+
+/// Takes the relay away from a printing trial, if this process delivers to a broker.
+///
+/// Raising the epoch stops a trial that is still running. Otherwise this relay would wait as its
+/// standby, while the trial consumed the events.
+pub async fn claim_from_printing_trial(
+    session: &SqlSession,
+    config: &Config<PostgresConfig>,
+    stored: &Stored,
+) -> Result<(), Failure> {
+    if !Deployment::of(config).delivers() || !is_claimable(session, stored).await? {
+        return Ok(());
+    }
+    let mut edit = Edit::begin(session, &stored.row.slot).await?;
+    let View { stored, catalog, .. } = View::require(session, &config.source).await?;
+    // Another replica may have claimed it before the row was locked.
+    if !is_claimable(session, &stored).await? {
+        return edit.end().await;
+    }
+    let mut state = stored.state(&catalog, Some(&config.source));
+    record_takeover(session, config, &stored, &mut state).await?;
+    edit.take(&mut state, &catalog).await?;
+    edit.commit(&state).await
+}
+
+async fn is_claimable(session: &SqlSession, stored: &Stored) -> Result<bool, Failure> {
+    let can_be_rewritten = stored.is_trusted && stored.current().is_some();
+    Ok(can_be_rewritten && stored.deployment(session).await?.is_printing_trial())
+}
+
+/// What a role can find out about the relay of one name.
+#[derive(Debug)]
+pub enum NamedRelay {
+    Absent,
+    /// The role may not read `pgoutbox.relay`.
+    Unreadable(Failure),
+    /// For a set of shards, `stored` is its first member.
+    Found {
+        stored: Box<Stored>,
+        deployment: Deployment,
+    },
+}
+
+impl NamedRelay {
+    pub async fn find(session: &SqlSession, name: &str) -> Result<Self, Failure> {
+        let relays = match Stored::all(session).await {
+            Err(failure)
+                if failure.peer_code() == Some(SqlState::INSUFFICIENT_PRIVILEGE.code()) =>
+            {
+                return Ok(Self::Unreadable(failure));
+            }
+            relays => relays?,
+        };
+        let has_name = |relay: &Stored| relay.row.slot == name || relay.set() == name;
+        let Some(stored) = relays.into_iter().find(has_name) else { return Ok(Self::Absent) };
+        let deployment = stored.deployment(session).await?;
+        Ok(Self::Found { stored: Box::new(stored), deployment })
+    }
+}

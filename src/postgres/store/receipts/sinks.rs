@@ -1,0 +1,34 @@
+//! Finds the sinks that a relay has delivered to lately, for state that does not record them.
+
+use std::collections::BTreeSet;
+
+use super::read::{DOING, ReceiptFilter, ReceiptSource};
+use crate::postgres::client::SqlSession;
+use crate::primitives::failure::Failure;
+use crate::relay::receipt::Disposition;
+
+/// How many of a table's newest receipt batches are read. The very last ones may come from a
+/// trial of an earlier release that took the relay over by accident.
+const BATCHES_PER_TABLE: usize = 1000;
+
+/// The sink names in the newest receipts of each table of `relay`.
+pub async fn latest_sink_names(
+    session: &SqlSession,
+    relay: &str,
+) -> Result<BTreeSet<String>, Failure> {
+    let mut names = BTreeSet::new();
+    for source in ReceiptSource::all(session, relay).await? {
+        let sql = format!(
+            "SELECT DISTINCT outcomes FROM (
+                 SELECT outcomes FROM pgoutbox.receipts WHERE {}
+                 ORDER BY written_at DESC, number DESC LIMIT {BATCHES_PER_TABLE}) AS newest",
+            source.condition(ReceiptFilter::default())
+        );
+        for row in session.query(DOING, &sql, &[]).await? {
+            let outcomes: Vec<Disposition> = serde_json::from_slice(row.get(0))
+                .map_err(|error| Failure::definite(DOING).cause(error))?;
+            names.extend(outcomes.into_iter().filter_map(|outcome| outcome.sink));
+        }
+    }
+    Ok(names)
+}

@@ -1,0 +1,94 @@
+//! A trial prints one command that removes what it has created, and nothing else.
+
+use super::{OUTBOX_WITH_XID, count, database_with, start_trial, stop};
+use crate::support::{Database, Relay, Server, Settings, kafka_brokers, typed, wait_until};
+
+on_postgres!(
+    the_printed_command_removes_everything_that_a_printing_trial_created,
+    the_printed_command_keeps_a_broker_trials_undelivered_events_until_it_is_forced,
+    the_printed_command_refuses_once_a_configured_relay_has_the_name,
+    a_trial_that_cannot_poll_creates_nothing,
+);
+
+/// Everything that a trial can create in the database.
+const OBJECTS: &str = "(
+    SELECT FROM pg_publication
+    UNION ALL SELECT FROM pg_namespace WHERE nspname = 'pgoutbox'
+    UNION ALL SELECT FROM pg_replication_slots WHERE database = current_database()
+    UNION ALL SELECT FROM pg_indexes WHERE tablename = 'outbox' AND indexname <> 'outbox_pkey') AS objects";
+
+/// Runs a trial, and returns the `drop` command that it prints.
+async fn drop_command_of_trial(database: &Database, options: &str) -> String {
+    let output = stop(start_trial(database, options).await).await;
+    let active_slots = "pg_replication_slots WHERE active AND database = current_database()";
+    let is_released = async || (count(database, active_slots).await == 0).then_some(());
+    wait_until("the trial's slot to be released", is_released).await;
+    let command = output.lines().find(|line| line.contains("pgoutbox drop")).expect(&output);
+    command.trim().trim_start_matches("PGPASSWORD=… ").to_owned()
+}
+
+/// Runs a printed command, and returns whether it succeeded, and its output. The environment names
+/// a configuration file that does not exist, which the command must ignore.
+async fn run(database: &Database, command: &str) -> (bool, String) {
+    let url = database.admin_url();
+    let password = url.split_once('@').unwrap().0.rsplit_once(':').unwrap().1;
+    let mut process =
+        Relay::typed(&format!("PGOUTBOX_CONFIG=/no/such/file PGPASSWORD={password} {command}"));
+    let has_succeeded = process.wait_exit().await.success();
+    (has_succeeded, process.whole_log())
+}
+
+async fn the_printed_command_removes_everything_that_a_printing_trial_created(server: Server) {
+    let database = database_with(server, OUTBOX_WITH_XID).await;
+    for options in ["", "--poll", &format!("--slot {}", database.name())] {
+        let command = drop_command_of_trial(&database, options).await;
+        assert!(count(&database, OBJECTS).await > 0);
+        // On a live database, there are always newer events than those that were printed.
+        database.insert("order", "a", 1).await;
+
+        for _ in 0..2 {
+            let (has_succeeded, output) = run(&database, &command).await;
+            assert!(has_succeeded, "{command}: {output}");
+            assert_eq!(count(&database, OBJECTS).await, 0, "{command}: {output}");
+        }
+    }
+}
+
+async fn the_printed_command_keeps_a_broker_trials_undelivered_events_until_it_is_forced(
+    server: Server,
+) {
+    let database = database_with(server, OUTBOX_WITH_XID).await;
+    let options = format!("--slot {} --kafka {}", database.name(), kafka_brokers());
+    let command = drop_command_of_trial(&database, &options).await;
+    database.insert("order", "a", 1).await;
+
+    let (has_succeeded, output) = run(&database, &command).await;
+    assert!(!has_succeeded, "{output}");
+    let forced = typed(&output).into_iter().find(|fix| fix.contains("--force")).expect(&output);
+    let (has_succeeded, output) = run(&database, &forced).await;
+    assert!(has_succeeded, "{output}");
+    assert_eq!(count(&database, OBJECTS).await, 0);
+}
+
+async fn the_printed_command_refuses_once_a_configured_relay_has_the_name(server: Server) {
+    let database = database_with(server, OUTBOX_WITH_XID).await;
+    let command =
+        drop_command_of_trial(&database, &format!("--poll --slot {}", database.name())).await;
+    let settings = Settings::stdout(&database).with("source.postgres.mode", "table");
+    Relay::init(&settings, &database.admin_url());
+    assert!(Relay::streaming(&settings).await.terminate().await.success());
+
+    let (has_succeeded, output) = run(&database, &format!("{command} --force")).await;
+    assert!(!has_succeeded && output.contains("has a configuration file"), "{output}");
+    assert_eq!(count(&database, "pgoutbox.relay").await, 2);
+}
+
+async fn a_trial_that_cannot_poll_creates_nothing(server: Server) {
+    let outbox = "CREATE TABLE outbox (id uuid PRIMARY KEY, aggregate_type text, aggregate_id text,
+                                       type text, payload jsonb)";
+    let database = database_with(server, outbox).await;
+    let mut trial = Relay::typed(&format!("pgoutbox run --url {} --poll", database.admin_url()));
+    assert_eq!(trial.wait_exit().await.code(), Some(1));
+    assert!(trial.whole_log().contains("cannot be polled"));
+    assert_eq!(count(&database, OBJECTS).await, 0);
+}

@@ -1,0 +1,204 @@
+//! A trial that has the name of another relay, or would set another poller's status column.
+
+use super::{
+    OUTBOX_WITH_STATUS, OUTBOX_WITH_XID, READING, count, database_with, number_in, printed_through,
+    start_trial, stop,
+};
+use crate::support::{
+    Database, Reader, Relay, Server, Settings, Topics, first_texts, kafka_brokers, wait_until,
+};
+
+on_postgres!(
+    printing_reads_a_copy_of_a_configured_relays_slot,
+    printing_reads_a_copy_of_another_clients_slot,
+    a_configured_relay_stops_a_printing_trial_that_has_its_name,
+    a_broker_trial_takes_a_configured_relay_over_only_after_a_warning,
+    a_lasting_relay_warns_before_it_first_sets_a_status_column,
+    a_printing_pipeline_of_an_earlier_release_continues,
+    state_of_an_earlier_release_without_receipts_is_previewed_from_its_position,
+    a_trial_does_not_add_a_table_to_a_relays_publication,
+    an_example_file_warns_that_it_continues_an_existing_relay,
+);
+
+/// A configured relay to Kafka. Its name is that of the database.
+struct Production {
+    database: Database,
+    topics: Topics,
+    settings: Settings,
+}
+
+impl Production {
+    /// Creates the outbox, but does not run `init`.
+    async fn configure(server: Server, mode: &str) -> Self {
+        let database = database_with(server, OUTBOX_WITH_XID).await;
+        let topics = Topics::new(&kafka_brokers(), "trial");
+        let settings = Settings::new(&database, &topics).with("source.postgres.mode", mode);
+        Self { database, topics, settings }
+    }
+
+    async fn initialized(server: Server, mode: &str) -> Self {
+        let production = Self::configure(server, mode).await;
+        Relay::init(&production.settings, &production.database.admin_url());
+        production
+    }
+
+    fn slot_option(&self) -> String {
+        format!("--slot {}", self.database.name())
+    }
+
+    /// Waits for `expected` events in Kafka, and returns the numbers of all that are there.
+    fn delivered(&self, expected: usize) -> Vec<u32> {
+        let mut reader = Reader::new(&self.topics);
+        reader.read_count(expected);
+        first_texts(reader.read_to_end()).into_iter().map(number_in).collect()
+    }
+}
+
+/// Removes the record that tells a trial from a configured relay, which 0.6.0 did not write.
+async fn make_state_look_like_an_earlier_release(database: &Database) {
+    let sql = "UPDATE pgoutbox.relay SET resend = resend - 'deployment', epoch = pg_current_xact_id()::text::bigint
+               WHERE slot LIKE '%/state'";
+    database.sql().run(sql).await;
+}
+
+async fn printing_reads_a_copy_of_a_configured_relays_slot(server: Server) {
+    let production = Production::initialized(server, "wal").await;
+    let database = &production.database;
+    database.insert("order", "a", 1).await;
+    let position = database.confirmed().await;
+
+    let mut trial = start_trial(database, &production.slot_option()).await;
+    database.insert("order", "a", 2).await;
+    assert_eq!(printed_through(&mut trial, 2).await, [1, 2]);
+    let output = stop(trial).await;
+    assert!(output.contains("temporary copy of slot") && output.contains("(kafka)"), "{output}");
+    assert_eq!(database.confirmed().await, position);
+
+    let _relay = Relay::streaming(&production.settings).await;
+    assert_eq!(production.delivered(2), [1, 2]);
+}
+
+async fn printing_reads_a_copy_of_another_clients_slot(server: Server) {
+    let database = Database::create(server, "trial").await;
+    database.create_outbox().await;
+    let slot = database.name();
+    database
+        .sql()
+        .run(&format!("SELECT pg_create_logical_replication_slot('{slot}', 'pgoutput')"))
+        .await;
+    database.insert("order", "a", 1).await;
+    let position = database.confirmed().await;
+
+    let mut trial = start_trial(&database, &format!("--slot {slot}")).await;
+    assert_eq!(printed_through(&mut trial, 1).await, [1]);
+    assert!(stop(trial).await.contains("was created by another client"));
+    assert_eq!(database.confirmed().await, position);
+    assert_eq!(count(&database, "pg_namespace WHERE nspname = 'pgoutbox'").await, 0);
+}
+
+/// The trial comes first, and is still running when production is set up under the same name.
+async fn a_configured_relay_stops_a_printing_trial_that_has_its_name(server: Server) {
+    let production = Production::configure(server, "table").await;
+    let database = &production.database;
+    let mut trial = start_trial(database, &format!("--poll {}", production.slot_option())).await;
+
+    Relay::init(&production.settings, &database.admin_url());
+    database.insert("order", "a", 1).await;
+    trial.wait_for_log(&["halted", "must not advance its position"]).await;
+    stop(trial).await;
+
+    let _relay = Relay::streaming(&production.settings).await;
+    assert_eq!(production.delivered(1), [1]);
+}
+
+async fn a_broker_trial_takes_a_configured_relay_over_only_after_a_warning(server: Server) {
+    let production = Production::initialized(server, "table").await;
+    let database = &production.database;
+    database.insert(database.name(), "a", 1).await;
+    let options = format!("--poll {} --kafka {}", production.slot_option(), kafka_brokers());
+    let line = format!("exec pgoutbox run --url {} {options}", database.admin_url());
+    let state = "SELECT jsonb_agg(relay ORDER BY slot) FROM pgoutbox.relay";
+    let state_before = database.sql().value(state).await;
+
+    let mut cancelled = Relay::typed_on_a_terminal(&line, "");
+    cancelled.wait_for_log(&["warning", "has a configuration file", "takes over"]).await;
+    cancelled.interrupt();
+    cancelled.wait_exit().await;
+    assert!(!cancelled.whole_log().contains(READING));
+    assert_eq!(database.sql().value(state).await, state_before);
+
+    let mut confirmed = Relay::typed_on_a_terminal(&format!("{line} --yes"), "");
+    confirmed.wait_for_log(&["sent", "1 event"]).await;
+    confirmed.interrupt();
+    confirmed.wait_exit().await;
+    let output = confirmed.whole_log();
+    assert!(!output.contains("Continuing in") && !output.contains("pgoutbox drop"), "{output}");
+}
+
+async fn a_lasting_relay_warns_before_it_first_sets_a_status_column(server: Server) {
+    let database = database_with(server, OUTBOX_WITH_STATUS).await;
+    database.insert("order", "a", 1).await;
+    let options = format!("--poll --slot {}", database.name());
+    let warning = "Another poller will no longer see those rows";
+
+    let trial = start_trial(&database, &options).await;
+    let is_marked =
+        async || (count(&database, "outbox WHERE processed_at IS NULL").await == 0).then_some(());
+    wait_until("the row to be marked", is_marked).await;
+    assert!(stop(trial).await.contains(warning));
+
+    assert!(!stop(start_trial(&database, &options).await).await.contains(warning));
+}
+
+async fn a_printing_pipeline_of_an_earlier_release_continues(server: Server) {
+    let database = database_with(server, OUTBOX_WITH_XID).await;
+    let options = format!("--poll --slot {}", database.name());
+    for n in 1..=3 {
+        let mut trial = start_trial(&database, &options).await;
+        database.insert("order", "a", n).await;
+        assert_eq!(printed_through(&mut trial, n).await, [n]);
+        assert!(stop(trial).await.contains("by polling"));
+        make_state_look_like_an_earlier_release(&database).await;
+    }
+}
+
+async fn state_of_an_earlier_release_without_receipts_is_previewed_from_its_position(
+    server: Server,
+) {
+    let production = Production::configure(server, "table").await;
+    let database = &production.database;
+    database.insert("order", "a", 1).await;
+    Relay::init(&production.settings, &database.admin_url());
+    make_state_look_like_an_earlier_release(database).await;
+    database.insert("order", "a", 2).await;
+
+    let mut trial = start_trial(database, &format!("--poll {}", production.slot_option())).await;
+    database.insert("order", "a", 3).await;
+    assert_eq!(printed_through(&mut trial, 3).await, [2, 3]);
+    assert!(stop(trial).await.contains("may have a configuration file"));
+
+    let _relay = Relay::streaming(&production.settings).await;
+    assert_eq!(production.delivered(2), [2, 3]);
+}
+
+async fn a_trial_does_not_add_a_table_to_a_relays_publication(server: Server) {
+    let database = database_with(server, OUTBOX_WITH_XID).await;
+    database.sql().run("CREATE TABLE billing_events (LIKE outbox INCLUDING ALL)").await;
+    let settings = Settings::stdout(&database)
+        .with("source.postgres.publication", "pgoutbox")
+        .with("source.postgres.tables", ["public.billing_events"]);
+    Relay::init(&settings, &database.admin_url());
+
+    let output = stop(start_trial(&database, "").await).await;
+    assert!(output.contains("read-only preview"), "{output}");
+    assert_eq!(count(&database, "pg_publication_tables WHERE tablename = 'outbox'").await, 0);
+}
+
+async fn an_example_file_warns_that_it_continues_an_existing_relay(server: Server) {
+    let production = Production::initialized(server, "table").await;
+    let url = production.database.admin_url();
+    let line = format!("pgoutbox init --example --url {url} --poll {}", production.slot_option());
+    let mut command = Relay::typed(&line);
+    assert!(command.wait_exit().await.success());
+    assert!(command.whole_log().contains("This file continues from its position"));
+}

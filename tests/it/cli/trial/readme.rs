@@ -1,0 +1,158 @@
+//! Every form of the README's first command, at a terminal and in a pipe, under each `wal_level`.
+
+use super::{OUTBOX_WITH_STATUS, OUTBOX_WITH_XID, READING, count, number_in};
+use crate::support::{
+    Database, PrivatePostgres, Rabbit, RabbitVersion, Reader, Relay, Server, Settings, Topics,
+    first_texts, kafka_brokers,
+};
+
+/// The options of the trials that these tests run. The first is the bare command.
+const OPTIONS: [&str; 4] = ["", "--poll", "--kafka", "--rabbitmq"];
+
+#[test]
+fn these_tests_cover_every_trial_in_the_readme() {
+    let readme = include_str!("../../../../README.md");
+    let trials: Vec<_> =
+        readme.lines().filter_map(|line| line.strip_prefix("pgoutbox run --url ")).collect();
+    assert!(!trials.is_empty());
+    for trial in trials {
+        let words = trial.split('#').next().unwrap().split_whitespace();
+        for option in words.filter(|word| word.starts_with("--")) {
+            assert!(OPTIONS.contains(&option), "no test runs a trial with {option}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn trials_are_harmless_under_wal_level_logical() {
+    try_beside_other_readers(&[("wal_level", "logical")], "wal").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn trials_are_harmless_under_wal_level_replica() {
+    try_beside_other_readers(&[("wal_level", "replica")], "table").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn trials_are_harmless_under_wal_level_minimal() {
+    try_beside_other_readers(&[("wal_level", "minimal"), ("max_wal_senders", "0")], "table").await;
+}
+
+async fn try_beside_other_readers(server_settings: &[(&str, &str)], relay_mode: &str) {
+    let postgres = PrivatePostgres::start(Server::Oldest, server_settings).await;
+    let rabbit = Rabbit::create(RabbitVersion::Newest, "trial");
+    rabbit.allow_everything();
+    let trials = Trial::all(&rabbit);
+    beside_another_poller(&postgres, &trials).await;
+    beside_a_configured_relay(&postgres, &trials, relay_mode).await;
+}
+
+/// The team's poller has not sent any row yet, so every row must stay pending and unchanged.
+async fn beside_another_poller(postgres: &PrivatePostgres, trials: &[Trial]) {
+    let database = Database::create_on(&postgres.cluster(), "trial").await;
+    database.sql().run(OUTBOX_WITH_STATUS).await;
+    database.insert(database.name(), "a", 0).await;
+    fail_on_updates_and_deletes(&database).await;
+
+    for (n, trial) in (1..).zip(trials) {
+        let running = trial.start(&database).await;
+        database.insert(database.name(), "a", n).await;
+        trial.stop_after_event(running, n).await;
+    }
+    assert_eq!(
+        count(&database, "outbox WHERE processed_at IS NULL").await as usize,
+        trials.len() + 1
+    );
+    assert_eq!(count(&database, "pg_indexes WHERE tablename = 'outbox'").await, 1);
+    assert_eq!(count(&database, "pg_namespace WHERE nspname = 'pgoutbox'").await, 0);
+}
+
+/// The relay has the default name, and is restarted during each trial, which could then take over.
+async fn beside_a_configured_relay(postgres: &PrivatePostgres, trials: &[Trial], mode: &str) {
+    let database = Database::create_on(&postgres.cluster(), "trial").await;
+    database.sql().run(OUTBOX_WITH_XID).await;
+    fail_on_updates_and_deletes(&database).await;
+    let topics = Topics::new(&kafka_brokers(), "trial");
+    let settings = Settings::new(&database, &topics)
+        .with("source.postgres.slot", "pgoutbox")
+        .with("source.postgres.publication", "pgoutbox")
+        .with("source.postgres.mode", mode);
+    Relay::init(&settings, &database.admin_url());
+
+    let mut relay = Relay::streaming(&settings).await;
+    let mut written = Vec::new();
+    for (n, trial) in (1..).zip(trials) {
+        let running = trial.start(&database).await;
+        assert!(relay.terminate().await.success());
+        database.insert(database.name(), "a", n).await;
+        written.push(n);
+        trial.stop_after_event(running, n).await;
+        relay = Relay::streaming(&settings).await;
+    }
+
+    let mut reader = Reader::new(&topics);
+    reader.read_count(written.len());
+    let delivered: Vec<u32> =
+        first_texts(reader.read_to_end()).into_iter().map(number_in).collect();
+    assert_eq!(delivered, written);
+}
+
+async fn fail_on_updates_and_deletes(database: &Database) {
+    let trigger = "
+        CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN RAISE 'changed'; END$$;
+        CREATE TRIGGER refuse BEFORE UPDATE OR DELETE ON outbox FOR EACH ROW EXECUTE FUNCTION refuse()";
+    database.sql().run(trigger).await;
+}
+
+struct Trial {
+    options: String,
+    prints: bool,
+    is_on_terminal: bool,
+}
+
+impl Trial {
+    fn all(rabbit: &Rabbit) -> Vec<Self> {
+        let mut trials = Vec::new();
+        for option in OPTIONS {
+            let broker = match option {
+                "--kafka" => kafka_brokers(),
+                "--rabbitmq" => rabbit.relay_url(),
+                _ => String::new(),
+            };
+            for is_on_terminal in [true, false] {
+                let options = format!("{option} {broker}");
+                trials.push(Self { options, prints: broker.is_empty(), is_on_terminal });
+            }
+        }
+        trials
+    }
+
+    /// At the terminal, the user presses Enter, which accepts the default of any question.
+    async fn start(&self, database: &Database) -> Relay {
+        let line = format!("pgoutbox run --url {} {}", database.admin_url(), self.options);
+        let mut running = if self.is_on_terminal {
+            Relay::typed_on_a_terminal(&format!("exec {line}"), "\n")
+        } else {
+            Relay::typed(&line)
+        };
+        running.wait_for_log(&[READING]).await;
+        running
+    }
+
+    /// Waits until the trial has printed or sent the event `n`, and stops it as a user would.
+    async fn stop_after_event(&self, mut running: Relay, n: u32) {
+        if self.prints {
+            running.wait_for_log(&["happened", &format!(r#"": {n}}}"#)]).await;
+        } else {
+            running.wait_for_log(&["sent", "1 event"]).await;
+        }
+        if self.is_on_terminal {
+            running.interrupt();
+        } else {
+            running.signal("INT");
+        }
+        assert!(running.wait_exit().await.success(), "{}", running.log());
+        let output = running.whole_log();
+        assert!(output.contains("This trial leaves") && !output.contains("[Y/n]"), "{output}");
+    }
+}
