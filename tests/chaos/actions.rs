@@ -18,6 +18,7 @@ mod servers;
 mod shards;
 mod state;
 mod tables;
+mod trial;
 mod writes;
 
 use crate::walk::Walk;

@@ -3,6 +3,7 @@
 use rand::Rng;
 use rustix::process::Signal;
 
+use super::trial::print_events_of_stopped_relay;
 use crate::Result;
 use crate::faults::{Fault, POSTGRES_LINK};
 use crate::walk::Walk;
@@ -19,6 +20,7 @@ pub fn kill(walk: &mut Walk, relay: usize) -> Result<bool> {
     let Some(index) = signal(walk, relay, Signal::KILL) else { return Ok(false) };
     walk.relays[relay].instances.remove(index);
     if walk.rng.random_bool(0.3) {
+        print_events_of_stopped_relay(walk, relay)?;
         walk.hold(Fault::Down { relay });
     }
     Ok(true)
@@ -36,6 +38,7 @@ pub fn stop(walk: &mut Walk, relay: usize) -> Result<bool> {
         return Ok(false);
     }
     walk.stop(relay);
+    print_events_of_stopped_relay(walk, relay)?;
     walk.hold(Fault::Down { relay });
     Ok(true)
 }

@@ -22,6 +22,7 @@ mod backfill;
 mod receipts;
 mod schedule;
 mod takeover;
+mod trial;
 
 use super::deployment::{Deployment, SHIPMENTS, stop};
 use super::release::{Mode, Release};

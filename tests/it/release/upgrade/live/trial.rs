@@ -1,0 +1,91 @@
+//! Pipelines that 0.6.0 started with `run --url`, and so without a configuration file.
+
+use crate::release::upgrade::release::Release;
+use crate::support::{Database, Reader, Relay, Server, Topics, first_texts, kafka_brokers};
+
+const VERSION_0_6_0: Release = Release("3f6b1437");
+
+/// The last two tables are polled by `xid` and by a status column.
+const CASES: [(&str, &str); 3] = [
+    ("--slot NAME", "seq bigserial"),
+    ("--poll", "seq bigserial, ADD COLUMN xid xid8 NOT NULL DEFAULT pg_current_xact_id()"),
+    ("--poll", "seq bigserial, ADD COLUMN processed_at timestamptz"),
+];
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the released binaries: make test-upgrade"]
+async fn printing_pipelines_continue_without_a_gap() {
+    for (options, columns) in CASES {
+        let pipeline = Pipeline::new(options, columns).await;
+        let mut printed = Vec::new();
+        for (n, program) in (1..).step_by(2).zip(programs()) {
+            let mut process = pipeline.start(&program, "").await;
+            pipeline.insert(n).await;
+            process.wait_for_log(&[&format!(r#"{{\"n\": {n}}}"#)]).await;
+            assert!(process.terminate().await.success());
+            printed.extend(process.printed().iter().map(|event| event["payload"].clone()));
+            pipeline.insert(n + 1).await;
+        }
+        assert_eq!(printed, payloads_through(7), "{options} with {columns}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the released binaries: make test-upgrade"]
+async fn kafka_pipelines_continue_without_a_gap() {
+    for (options, columns) in CASES {
+        let pipeline = Pipeline::new(options, columns).await;
+        let topic = format!("outbox.event.{}", pipeline.database.name());
+        let mut reader = Reader::new(&Topics::named(&kafka_brokers(), &topic));
+        for (n, program) in (1..).step_by(2).zip(programs()) {
+            let mut process =
+                pipeline.start(&program, &format!("--kafka {}", kafka_brokers())).await;
+            pipeline.insert(n).await;
+            reader.read_count(n as usize);
+            assert!(process.terminate().await.success());
+            pipeline.insert(n + 1).await;
+        }
+        assert_eq!(
+            first_texts(reader.read_to_end()),
+            payloads_through(7),
+            "{options} with {columns}"
+        );
+    }
+}
+
+/// The release, an upgrade, a rollback and a second upgrade.
+fn programs() -> [String; 4] {
+    let released = VERSION_0_6_0.binary().display().to_string();
+    [released.clone(), "pgoutbox".to_owned(), released, "pgoutbox".to_owned()]
+}
+
+fn payloads_through(last: u32) -> Vec<String> {
+    (1..=last).map(|n| format!(r#"{{"n": {n}}}"#)).collect()
+}
+
+struct Pipeline {
+    database: Database,
+    options: String,
+}
+
+impl Pipeline {
+    async fn new(options: &str, columns: &str) -> Self {
+        let database = Database::create(Server::Newest, "pipeline").await;
+        database.create_outbox().await;
+        database.sql().run(&format!("ALTER TABLE outbox ADD COLUMN {columns}")).await;
+        Self { options: options.replace("NAME", database.name()), database }
+    }
+
+    async fn start(&self, program: &str, broker: &str) -> Relay {
+        let url = self.database.admin_url();
+        let mut process =
+            Relay::typed(&format!("{program} run --url {url} {} {broker}", self.options));
+        let line = process.wait_for_log(&["reading  public.outbox"]).await;
+        assert!(line.contains("by polling") || line.contains("persistent slot"), "{line}");
+        process
+    }
+
+    async fn insert(&self, n: u32) {
+        self.database.insert(self.database.name(), "a", n).await;
+    }
+}
