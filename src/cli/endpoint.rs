@@ -32,8 +32,8 @@ fn checked(url: &str) -> Result<String, Failure> {
     if ["http://", "https://"].iter().any(|scheme| url.starts_with(scheme)) {
         return Ok(url.trim_end_matches('/').to_owned());
     }
-    let message = format!("`--url {url}` does not begin with `http://` or `https://`");
-    Err(Failure::configuration(message)
+    // The URL is not repeated, because it may be that of a database, with a password.
+    Err(Failure::configuration("`--url` does not begin with `http://` or `https://`")
         .fix("use a full URL, such as `--url http://127.0.0.1:7432`"))
 }
 

@@ -144,7 +144,7 @@ enum Caller {
 
 pub(super) fn run(arguments: ResendArgs) -> Result<ExitCode, Failure> {
     let config = arguments.config.load()?;
-    arguments.check_urls(&config)?;
+    arguments.warn_of_database_url(&config);
     let done = runtime()?.block_on(arguments.resend(&config));
     done.map(|()| ExitCode::SUCCESS)
 }
@@ -255,14 +255,14 @@ impl ResendArgs {
         }
     }
 
-    /// Other commands take a database as `--url`. Here, the request would be stored in the configured one.
-    fn check_urls(&self, config: &Config) -> Result<(), Failure> {
-        if self.url.is_empty() || RelayLine::new(config, &self.url).is_ok() {
-            return Ok(());
+    /// Other commands take a database as `--url`, but here the request is always stored in the configured one.
+    fn warn_of_database_url(&self, config: &Config) {
+        if !self.url.is_empty() && RelayLine::new(config, &self.url).is_err() {
+            // The URL is not repeated, because a database URL can contain a password.
+            let warning = "`--url` is ignored, because it is not the relay's HTTP address. This \
+                           command uses the database of the configuration, which `-c FILE` selects";
+            warn_and_count_down(warning, self.yes || self.dry_run);
         }
-        // The URL is not repeated, because a database URL can contain a password.
-        Err(Failure::configuration("`--url` must begin with `http://` or `https://`")
-            .fix("select the relay and its database with `-c FILE`; `--url` is its `http.listen` address"))
     }
 
     fn options(&self) -> ResendOptions {

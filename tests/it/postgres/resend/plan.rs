@@ -13,7 +13,7 @@ on_postgres!(
     a_resend_fails_if_the_broker_rejects_every_event,
     events_that_fit_no_route_or_redirect_fail_with_their_cause,
     a_repeated_resend_is_pointed_out,
-    a_database_url_or_an_invalid_time_stores_no_request,
+    a_database_url_and_an_invalid_time_are_explained,
 );
 
 async fn the_plan_counts_matches_and_later_events_per_destination(server: Server) {
@@ -148,12 +148,12 @@ async fn a_repeated_resend_is_pointed_out(server: Server) {
     assert!(!other.contains(note), "{other}");
 }
 
-async fn a_database_url_or_an_invalid_time_stores_no_request(server: Server) {
+async fn a_database_url_and_an_invalid_time_are_explained(server: Server) {
     let scene = Scene::new(server, "misuse").await;
     scene.write("order", "a", 1..=1).await;
 
-    let arguments = "--all --url postgres://me:hunter2@127.0.0.1/staging";
-    let output = assert_resend(&scene.settings, arguments, 2, &["`-c FILE`"]);
+    let arguments = "--all --dry-run --url postgres://me:hunter2@127.0.0.1/staging";
+    let output = assert_resend(&scene.settings, arguments, 0, &["is ignored", "`-c FILE`"]);
     assert!(!output.contains("hunter2"), "{output}");
     assert_resend(&scene.settings, "--since lately", 1, &["`lately` is not a time", "--since 2h"]);
     let requests = "SELECT 1 FROM pgoutbox.relay WHERE resend -> 'asked_at' IS NOT NULL";
