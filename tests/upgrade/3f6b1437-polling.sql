@@ -155,14 +155,14 @@ INSERT INTO pgoutbox.parked OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate
         "code": "MSG_SIZE_TOO_LARGE",
         "fate": "parked",
         "sink": "events",
-        "size": 363,
+        "size": 365,
         "slot": "${name}",
         "class": "poison",
         "reason": "an event of 139 bytes exceeds the size limit of 64 bytes for topic `${topics}payment` (`max.message.bytes`)",
         "id_hash": 6127599902831605187,
         "ordinal": 110,
         "attempts": 1,
-        "parked_at": "${yesterday}T05:24:07.337675+00:00",
+        "parked_at": "${yesterday}T05:38:34.609313+00:00",
         "unit_hash": 3571840309034999964,
         "commit_lsn": "0/2",
         "event_type": "seeded",
@@ -193,7 +193,7 @@ INSERT INTO pgoutbox.parked OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate
             20,
             5069
         ],
-        "committed_at": "2026-12-29T05:23:56.52307+00:00",
+        "committed_at": "2026-12-29T05:38:24.130952+00:00",
         "table_schema": "public",
         "column_values": [
             "00000000-0000-0000-0000-000000000111",
@@ -201,13 +201,13 @@ INSERT INTO pgoutbox.parked OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate
             "a-2",
             "seeded",
             "{\"n\": 111}",
-            "2026-12-29 05:23:56.52307+00",
+            "2026-12-29 05:38:24.130952+00",
             "111",
             "${seed_xid}"
         ],
-        "last_tried_at": "${yesterday}T05:23:57.118352+00:00",
+        "last_tried_at": "${yesterday}T05:38:24.423871+00:00",
         "column_lengths": null,
-        "first_tried_at": "${yesterday}T05:23:57.118352+00:00"
+        "first_tried_at": "${yesterday}T05:38:24.423871+00:00"
     },
     {
         "id": "00000000-0000-0000-0000-000000000113",
@@ -220,14 +220,14 @@ INSERT INTO pgoutbox.parked OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate
         "code": null,
         "fate": "parked",
         "sink": "events",
-        "size": 363,
+        "size": 365,
         "slot": "${name}",
         "class": null,
         "reason": null,
         "id_hash": -5119971997523293666,
         "ordinal": 112,
         "attempts": 0,
-        "parked_at": "${yesterday}T05:24:07.337675+00:00",
+        "parked_at": "${yesterday}T05:38:34.609313+00:00",
         "unit_hash": 3571840309034999964,
         "commit_lsn": "0/2",
         "event_type": "seeded",
@@ -258,7 +258,7 @@ INSERT INTO pgoutbox.parked OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate
             20,
             5069
         ],
-        "committed_at": "2026-12-29T05:23:56.52307+00:00",
+        "committed_at": "2026-12-29T05:38:24.130952+00:00",
         "table_schema": "public",
         "column_values": [
             "00000000-0000-0000-0000-000000000113",
@@ -266,7 +266,7 @@ INSERT INTO pgoutbox.parked OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate
             "a-2",
             "seeded",
             "{\"n\": 113}",
-            "2026-12-29 05:23:56.52307+00",
+            "2026-12-29 05:38:24.130952+00",
             "113",
             "${seed_xid}"
         ],
@@ -285,14 +285,14 @@ INSERT INTO pgoutbox.parked OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate
         "code": "MSG_SIZE_TOO_LARGE",
         "fate": "parked",
         "sink": "events",
-        "size": 363,
+        "size": 365,
         "slot": "${name}",
         "class": "poison",
         "reason": "an event of 139 bytes exceeds the size limit of 64 bytes for topic `${topics}payment` (`max.message.bytes`)",
         "id_hash": 7045990321347540052,
         "ordinal": 111,
         "attempts": 1,
-        "parked_at": "${yesterday}T05:24:07.337675+00:00",
+        "parked_at": "${yesterday}T05:38:34.609313+00:00",
         "unit_hash": 3567586582936165985,
         "commit_lsn": "0/2",
         "event_type": "seeded",
@@ -323,7 +323,7 @@ INSERT INTO pgoutbox.parked OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate
             20,
             5069
         ],
-        "committed_at": "2026-12-29T05:23:56.52307+00:00",
+        "committed_at": "2026-12-29T05:38:24.130952+00:00",
         "table_schema": "public",
         "column_values": [
             "00000000-0000-0000-0000-000000000112",
@@ -331,13 +331,13 @@ INSERT INTO pgoutbox.parked OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate
             "a-1",
             "seeded",
             "{\"n\": 112}",
-            "2026-12-29 05:23:56.52307+00",
+            "2026-12-29 05:38:24.130952+00",
             "112",
             "${seed_xid}"
         ],
-        "last_tried_at": "${yesterday}T05:23:57.123101+00:00",
+        "last_tried_at": "${yesterday}T05:38:24.42459+00:00",
         "column_lengths": null,
-        "first_tried_at": "${yesterday}T05:23:57.123101+00:00"
+        "first_tried_at": "${yesterday}T05:38:24.42459+00:00"
     },
     {
         "id": "00000000-0000-0000-0000-000000000116",
@@ -347,14 +347,14 @@ INSERT INTO pgoutbox.parked OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate
         "code": "HTTP_503",
         "fate": "parked",
         "sink": "hooks",
-        "size": 357,
+        "size": 359,
         "slot": "${name}",
-        "class": "transient {\"attempts\":1,\"code\":\"HTTP_422\",\"destination\":\"/dead\",\"reason\":\"`http://127.0.0.1:32875` responded with 422 Unprocessable Entity (HTTP_422)\"}",
-        "reason": "`http://127.0.0.1:32875` responded with 503 Service Unavailable",
+        "class": "transient {\"attempts\":1,\"code\":\"HTTP_422\",\"destination\":\"/dead\",\"reason\":\"`http://127.0.0.1:43759` responded with 422 Unprocessable Entity (HTTP_422)\"}",
+        "reason": "`http://127.0.0.1:43759` responded with 503 Service Unavailable",
         "id_hash": -9167712744088086134,
         "ordinal": 115,
         "attempts": 12,
-        "parked_at": "${yesterday}T05:24:06.817426+00:00",
+        "parked_at": "${yesterday}T05:38:34.360746+00:00",
         "unit_hash": -7352476081146125965,
         "commit_lsn": "0/2",
         "event_type": "leftover",
@@ -385,7 +385,7 @@ INSERT INTO pgoutbox.parked OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate
             20,
             5069
         ],
-        "committed_at": "2026-12-29T05:23:56.52307+00:00",
+        "committed_at": "2026-12-29T05:38:24.130952+00:00",
         "table_schema": "public",
         "column_values": [
             "00000000-0000-0000-0000-000000000116",
@@ -393,132 +393,275 @@ INSERT INTO pgoutbox.parked OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate
             "r-1",
             "leftover",
             "{\"n\": 116}",
-            "2026-12-29 05:23:56.52307+00",
+            "2026-12-29 05:38:24.130952+00",
             "116",
             "${seed_xid}"
         ],
-        "last_tried_at": "${yesterday}T05:24:10.119169+00:00",
+        "last_tried_at": "${yesterday}T05:38:36.116466+00:00",
         "column_lengths": null,
-        "first_tried_at": "${yesterday}T05:23:56.789792+00:00"
+        "first_tried_at": "${yesterday}T05:38:24.168485+00:00"
     }
 ]$rows$);
 INSERT INTO pgoutbox.receipts OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate_recordset(NULL::pgoutbox.receipts, $rows$[
     {
-        "keys": "\\x54e67fd1913dfcc343fe",
+        "keys": "\\x54e67fd1913dfcc33fb8",
         "relay": "${name}",
         "number": 1,
         "details": "\\x000000",
         "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a22686f6f6b73222c2264657374696e6174696f6e223a222f726566756e6473227d5d",
         "table_oid": ${outbox_oid},
         "table_name": "public.outbox",
-        "written_at": "${yesterday}T05:23:56.881633+00:00",
-        "settled_from": "${yesterday}T05:23:56.789792+00:00",
-        "newest_created": "2026-12-29T05:23:56.52307+00:00",
-        "oldest_created": "2026-12-29T05:23:56.52307+00:00"
+        "written_at": "${yesterday}T05:38:24.192126+00:00",
+        "settled_from": "${yesterday}T05:38:24.166455+00:00",
+        "newest_created": "2026-12-29T05:38:24.130952+00:00",
+        "oldest_created": "2026-12-29T05:38:24.130952+00:00"
     },
     {
-        "keys": "\\x45548504023dd9b043fe90537a5b5233cdda43fe7ae0d8212c2246d343fe3e95db2e876dae3143fe773937731d4f15cd43fe6ba607f597bd972e43feb74dc8c7105783ef43fedbc0e0daea64e0ec43fe48ea933b836059de43fe773fc5d6e14c7eb743fefb28a3ace044d94343fe8055f4d1b2f3936b43fea5a3e96be8ec574643feba569f8f9ed9c44c43fe0851aebf6f5c12e643fe01a85f65523c872a43fe139f5790327e70da43fe070f96f3ecc6cbb043feb76baed3a7013cd043fe5f25df0d2ae5ad7543fe5634b6b55b3b682e43fecd168d54e8df656f43fe5fc7a51033e65b5c43fe399da729a4e19fdd43feae493d4b69d3cad143feedd797f82e8b288b43fec4a033afc781b9d043fe03eada28dcffc5ea43fe2892dbddee59380a43fe904821f7b3a9a29d43fef403259804a9e6f543fe8767f08947903a5e43fef2204a6e67131be743fee2067c0fc723a92843fe02ba7c90e0afcb5543fe6d99a1d0d0cf60cb43fea975dec7f71cde3443fe7c4dc595b251fefe43fece5b258fd23649f443fe444eab2f671ab96443fe0ea16d4835f8577443fead9735c7a2ee761d43fe9671d9304859163843fec3fe27250f84f99743feb9aad04dc9dd170d43fe3c2eea98a033188743fe52d4eb7207be863443fe7255d449294ed10243fe6f1f49ff86b3010143fe3fee092f3245657b43fef7e3a03de185efdd43fe44329e068c943eb843fe2dd302d791e3918643fe8d8095710d57bdd243fe880a106d43e941c143fec3bf892f022113d143fe025959a5bb18140b43fec357c162c2429c0643fe2eea03d5db03e9a343fe2e5d5aac0f6101b743fe59e0b79ad839464343fe5870a6b48ba95e1c43fe9ef8175b479a3d1843febbd34b762b8beaf243fe5b6cdab8698766c843fe587b17fad3bf17ec43fe15a78263cad68be343fedd6e7d45d72c6c5c43fecf501761cb0c51dc43fed35cf008e1be210443fe9953dc827666987f43fe9e681057485ca4c743fee21a25d477f937da43fe5988d016d02439f443fe7f68a1d68dfd771143fe6ef689ffb4cef78f43fed749d3cf688cf98a43fe1166ba70d9b92a3443fe80de40a420633a8f43fe03f4c4dd582b917d43fe27ae4e6742421a7743fec6cefbe9915dad5f43fe80d7a483240d9fa343fee3c2b1fee64b783f43fe7be4a81a288c83fb43fe1c8ca0f2e3e7b4d843fe916c19d2772d148943fed2af84d97762d8a943fe3bdbb3295dd559d143fe4fc7f30e7e44a71743fee3a51ec19e0cecb443feac8c845abe7e5d5943fee378d0d8f1147f5043fef3a17111d520ebe043fe92b8b3b97526ead343fe9f997feaee4c73d443fe84b546dbaca289b643fe7db5849663bd9cc543fe39e6e3f1b03e6e3843fe3f4ba380ed45c88643fe3a387e1c0358247c43fec100870130178c1243fefeed75bab2e9b7e143fe",
+        "keys": "\\x90537a5b5233cdda3fb845548504023dd9b03fb8",
         "relay": "${name}",
         "number": 2,
-        "details": "\\x000001000109000019010100190102001901030019010400190105001901060019010700190108001901090019010a0019010b0019010c0019010d0019010e0019010f001901100019011100190112001901130019011400190115001901160019011700190118001901190019011a0019011b0019011c0019011d0019011e0019011f001901200019012100190122001901230019012400190125001901260019012700190128001901290019012a0019012b0019012c0019012d0019012e0019012f001901300019013100190132001901330019013400190135001901360019013700190138001901390019013a0019013b0019013c0019013d0019013e0019013f001901400019014100190142001901430019014400190145001901460019014700190148001901490019014a0019014b0019014c0019014d0019014e0019014f001901500019015100190152001901530019015400190155001901560019015700190158001901590019015a0019015b0019015c0019015d0019015e0019015f001901600019016100190162001901630236020002360300",
-        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e32616633383534382e736869706d656e74227d2c7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a22686f6f6b73222c2264657374696e6174696f6e223a222f726566756e6473227d2c7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e32616633383534382e6f72646572227d5d",
+        "details": "\\x00000001060100",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a22686f6f6b73222c2264657374696e6174696f6e223a222f726566756e6473227d2c7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e32626138613132362e736869706d656e74227d5d",
         "table_oid": ${outbox_oid},
         "table_name": "public.outbox",
-        "written_at": "${yesterday}T05:23:56.891189+00:00",
-        "settled_from": "${yesterday}T05:23:56.826185+00:00",
-        "newest_created": "2026-12-29T05:23:56.52307+00:00",
-        "oldest_created": "2026-12-29T05:23:56.52307+00:00"
+        "written_at": "${yesterday}T05:38:24.199798+00:00",
+        "settled_from": "${yesterday}T05:38:24.180478+00:00",
+        "newest_created": "2026-12-29T05:38:24.130952+00:00",
+        "oldest_created": "2026-12-29T05:38:24.130952+00:00"
     },
     {
-        "keys": "\\xda8f9e30a55baedd43fe78d9dc1fa9e09fcf43fe",
+        "keys": "\\x7ae0d8212c2246d33fb83e95db2e876dae313fb8773937731d4f15cd3fb86ba607f597bd972e3fb8b74dc8c7105783ef3fb8dbc0e0daea64e0ec3fb848ea933b836059de3fb8773fc5d6e14c7eb73fb8fb28a3ace044d9433fb88055f4d1b2f3936b3fb8a5a3e96be8ec57463fb8ba569f8f9ed9c44c3fb80851aebf6f5c12e63fb801a85f65523c872a3fb8139f5790327e70da3fb8070f96f3ecc6cbb03fb8b76baed3a7013cd03fb85f25df0d2ae5ad753fb85634b6b55b3b682e3fb8cd168d54e8df656f3fb85fc7a51033e65b5c3fb8399da729a4e19fdd3fb8ae493d4b69d3cad13fb8edd797f82e8b288b3fb8c4a033afc781b9d03fb803eada28dcffc5ea3fb82892dbddee59380a3fb8904821f7b3a9a29d3fb8f403259804a9e6f53fb88767f08947903a5e3fb8f2204a6e67131be73fb8e2067c0fc723a9283fb802ba7c90e0afcb553fb86d99a1d0d0cf60cb3fb8a975dec7f71cde343fb87c4dc595b251fefe3fb8ce5b258fd23649f43fb8444eab2f671ab9643fb80ea16d4835f857743fb8ad9735c7a2ee761d3fb89671d930485916383fb8c3fe27250f84f9973fb8b9aad04dc9dd170d3fb83c2eea98a03318873fb852d4eb7207be86343fb87255d449294ed1023fb86f1f49ff86b301013fb83fee092f3245657b3fb8f7e3a03de185efdd3fb844329e068c943eb83fb82dd302d791e391863fb88d8095710d57bdd23fb8880a106d43e941c13fb8c3bf892f022113d13fb8025959a5bb18140b3fb8c357c162c2429c063fb82eea03d5db03e9a33fb82e5d5aac0f6101b73fb859e0b79ad83946433fb85870a6b48ba95e1c3fb89ef8175b479a3d183fb8bbd34b762b8beaf23fb85b6cdab8698766c83fb8587b17fad3bf17ec3fb815a78263cad68be33fb8dd6e7d45d72c6c5c3fb8cf501761cb0c51dc3fb8d35cf008e1be21043fb89953dc827666987f3fb89e681057485ca4c73fb8e21a25d477f937da3fb85988d016d02439f43fb87f68a1d68dfd77113fb86ef689ffb4cef78f3fb8d749d3cf688cf98a3fb81166ba70d9b92a343fb880de40a420633a8f3fb803f4c4dd582b917d3fb827ae4e6742421a773fb8c6cefbe9915dad5f3fb880d7a483240d9fa33fb8e3c2b1fee64b783f3fb87be4a81a288c83fb3fb81c8ca0f2e3e7b4d83fb8916c19d2772d14893fb8d2af84d97762d8a93fb83bdbb3295dd559d13fb84fc7f30e7e44a7173fb8e3a51ec19e0cecb43fb8ac8c845abe7e5d593fb8e378d0d8f1147f503fb8f3a17111d520ebe03fb892b8b3b97526ead33fb89f997feaee4c73d43fb884b546dbaca289b63fb87db5849663bd9cc53fb839e6e3f1b03e6e383fb83f4ba380ed45c8863fb83a387e1c0358247c3fb8c100870130178c123fb8feed75bab2e9b7e13fb8da8f9e30a55baedd3fb8be0f09f10c9cd0013fb8550c5aa1f21c713c3fb8db94878bf627ab903fb878d9dc1fa9e09fcf3fb8a7ca045ae421c99e3fb884cee21f9615a63c3fb8f82f62850b81a76e3fb8",
         "relay": "${name}",
         "number": 3,
-        "details": "\\x0000020100000301",
-        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e32616633383534382e6f72646572227d5d",
+        "details": "\\x0000010100000102000001030000010400000105000001060000010700000108000001090000010a0000010b0000010c0000010d0000010e0000010f000001100000011100000112000001130000011400000115000001160000011700000118000001190000011a0000011b0000011c0000011d0000011e0000011f000001200000012100000122000001230000012400000125000001260000012700000128000001290000012a0000012b0000012c0000012d0000012e0000012f000001300000013100000132000001330000013400000135000001360000013700000138000001390000013a0000013b0000013c0000013d0000013e0000013f000001400000014100000142000001430000014400000145000001460000014700000148000001490000014a0000014b0000014c0000014d0000014e0000014f000001500000015100000152000001530000015400000155000001560000015700000158000001590000015a0000015b0000015c0000015d0000015e0000015f00000160000001610000016200000163010b0200010b0300010f0201010f0202010f0203010f0204010f0301010f0302010f0303010f0304",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e32626138613132362e736869706d656e74227d2c7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e32626138613132362e6f72646572227d5d",
         "table_oid": ${outbox_oid},
         "table_name": "public.outbox",
-        "written_at": "${yesterday}T05:23:57.004836+00:00",
-        "settled_from": "${yesterday}T05:23:56.998556+00:00",
-        "newest_created": "2026-12-29T05:23:56.52307+00:00",
-        "oldest_created": "2026-12-29T05:23:56.52307+00:00"
+        "written_at": "${yesterday}T05:38:24.221189+00:00",
+        "settled_from": "${yesterday}T05:38:24.197622+00:00",
+        "newest_created": "2026-12-29T05:38:24.130952+00:00",
+        "oldest_created": "2026-12-29T05:38:24.130952+00:00"
     },
     {
-        "keys": "\\xa7ca045ae421c99e43febe0f09f10c9cd00143fe550c5aa1f21c713c43fe84cee21f9615a63c43fedb94878bf627ab9043fef82f62850b81a76e43fe",
+        "keys": "\\x54e67fd1913dfcc33fb8",
         "relay": "${name}",
         "number": 4,
-        "details": "\\x000003020003020200030203000303030003020400030304",
-        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e32616633383534382e6f72646572227d5d",
-        "table_oid": ${outbox_oid},
-        "table_name": "public.outbox",
-        "written_at": "${yesterday}T05:23:57.0328+00:00",
-        "settled_from": "${yesterday}T05:23:57.008458+00:00",
-        "newest_created": "2026-12-29T05:23:56.52307+00:00",
-        "oldest_created": "2026-12-29T05:23:56.52307+00:00"
-    },
-    {
-        "keys": "\\x54e67fd1913dfcc343fe",
-        "relay": "${name}",
-        "number": 5,
         "details": "\\x000000",
         "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a22686f6f6b73222c2264657374696e6174696f6e223a222f726566756e6473227d5d",
         "table_oid": ${outbox_oid},
         "table_name": "public.outbox",
-        "written_at": "${yesterday}T05:24:09.730544+00:00",
-        "settled_from": "${yesterday}T05:24:09.723095+00:00",
-        "newest_created": "2026-12-29T05:23:56.52307+00:00",
-        "oldest_created": "2026-12-29T05:23:56.52307+00:00"
+        "written_at": "${yesterday}T05:38:34.955961+00:00",
+        "settled_from": "${yesterday}T05:38:34.954119+00:00",
+        "newest_created": "2026-12-29T05:38:24.130952+00:00",
+        "oldest_created": "2026-12-29T05:38:24.130952+00:00"
     },
     {
-        "keys": "\\xfb28a3ace044d94343fe",
+        "keys": "\\xfb28a3ace044d9433fb8",
+        "relay": "${name}",
+        "number": 5,
+        "details": "\\x00000164",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e32626138613132362e736869706d656e74227d5d",
+        "table_oid": ${outbox_oid},
+        "table_name": "public.outbox",
+        "written_at": "${yesterday}T05:38:36.281915+00:00",
+        "settled_from": "${yesterday}T05:38:36.276312+00:00",
+        "newest_created": "2026-12-29T05:38:24.130952+00:00",
+        "oldest_created": "2026-12-29T05:38:24.130952+00:00"
+    },
+    {
+        "keys": "\\x5634b6b55b3b682e3fb8f403259804a9e6f53fb80ea16d4835f857743fb8f7e3a03de185efdd3fb859e0b79ad83946433fb8",
         "relay": "${name}",
         "number": 6,
-        "details": "\\x00000164",
-        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e32616633383534382e736869706d656e74227d5d",
+        "details": "\\x0000016500000166000001670005016800050169",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e32626138613132362e736869706d656e74227d5d",
         "table_oid": ${outbox_oid},
         "table_name": "public.outbox",
-        "written_at": "${yesterday}T05:24:11.07032+00:00",
-        "settled_from": "${yesterday}T05:24:11.065829+00:00",
-        "newest_created": "2026-12-29T05:23:56.52307+00:00",
-        "oldest_created": "2026-12-29T05:23:56.52307+00:00"
+        "written_at": "${yesterday}T05:38:36.312372+00:00",
+        "settled_from": "${yesterday}T05:38:36.286143+00:00",
+        "newest_created": "2026-12-29T05:38:24.130952+00:00",
+        "oldest_created": "2026-12-29T05:38:24.130952+00:00"
     },
     {
-        "keys": "\\x5634b6b55b3b682e43fef403259804a9e6f543fe0ea16d4835f8577443fef7e3a03de185efdd43fe59e0b79ad839464343fe",
+        "keys": "\\x9953dc827666987f3fb8",
         "relay": "${name}",
         "number": 7,
-        "details": "\\x0000016500000166000101670007016800070169",
-        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e32616633383534382e736869706d656e74227d5d",
+        "details": "\\x0000016a",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e32626138613132362e736869706d656e74227d5d",
         "table_oid": ${outbox_oid},
         "table_name": "public.outbox",
-        "written_at": "${yesterday}T05:24:11.104908+00:00",
-        "settled_from": "${yesterday}T05:24:11.080597+00:00",
-        "newest_created": "2026-12-29T05:23:56.52307+00:00",
-        "oldest_created": "2026-12-29T05:23:56.52307+00:00"
+        "written_at": "${yesterday}T05:38:36.546768+00:00",
+        "settled_from": "${yesterday}T05:38:36.54388+00:00",
+        "newest_created": "2026-12-29T05:38:24.130952+00:00",
+        "oldest_created": "2026-12-29T05:38:24.130952+00:00"
     },
     {
-        "keys": "\\x9953dc827666987f43fe",
+        "keys": "\\x27ae4e6742421a773fb8e3a51ec19e0cecb43fb83a387e1c0358247c3fb83e95db2e876dae313fb8ba569f8f9ed9c44c3fb8",
         "relay": "${name}",
         "number": 8,
-        "details": "\\x0000016a",
-        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e32616633383534382e736869706d656e74227d5d",
+        "details": "\\x0000016b0000016c0000016d0000016e0000016f",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e32626138613132362e736869706d656e74227d5d",
         "table_oid": ${outbox_oid},
         "table_name": "public.outbox",
-        "written_at": "${yesterday}T05:24:11.340328+00:00",
-        "settled_from": "${yesterday}T05:24:11.332475+00:00",
-        "newest_created": "2026-12-29T05:23:56.52307+00:00",
-        "oldest_created": "2026-12-29T05:23:56.52307+00:00"
+        "written_at": "${yesterday}T05:38:36.587349+00:00",
+        "settled_from": "${yesterday}T05:38:36.554337+00:00",
+        "newest_created": "2026-12-29T05:38:24.130952+00:00",
+        "oldest_created": "2026-12-29T05:38:24.130952+00:00"
     },
     {
-        "keys": "\\x27ae4e6742421a7743fee3a51ec19e0cecb443fe3a387e1c0358247c43fe3e95db2e876dae3143feba569f8f9ed9c44c43fe",
+        "keys": "\\x399da729a4e19fdd3fb8e2067c0fc723a9283fb8c3fe27250f84f9973fb88d8095710d57bdd23fb8bbd34b762b8beaf23fb85988d016d02439f43fb8",
         "relay": "${name}",
         "number": 9,
-        "details": "\\x0000016b0000016c0000016d0000016e0000016f",
-        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e32616633383534382e736869706d656e74227d5d",
+        "details": "\\x000001700000017100000172000001730000017400000175",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e32626138613132362e736869706d656e74227d5d",
         "table_oid": ${outbox_oid},
         "table_name": "public.outbox",
-        "written_at": "${yesterday}T05:24:11.380795+00:00",
-        "settled_from": "${yesterday}T05:24:11.343103+00:00",
-        "newest_created": "2026-12-29T05:23:56.52307+00:00",
-        "oldest_created": "2026-12-29T05:23:56.52307+00:00"
+        "written_at": "${yesterday}T05:38:36.788139+00:00",
+        "settled_from": "${yesterday}T05:38:36.785662+00:00",
+        "newest_created": "2026-12-29T05:38:24.130952+00:00",
+        "oldest_created": "2026-12-29T05:38:24.130952+00:00"
+    },
+    {
+        "keys": "\\xe3c2b1fee64b783f3fb8f3a17111d520ebe03fb86ba607f597bd972e3fb801a85f65523c872a3fb8edd797f82e8b288b3fb86d99a1d0d0cf60cb3fb8",
+        "relay": "${name}",
+        "number": 10,
+        "details": "\\x000001760000017700000178000001790000017a0000017b",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e32626138613132362e736869706d656e74227d5d",
+        "table_oid": ${outbox_oid},
+        "table_name": "public.outbox",
+        "written_at": "${yesterday}T05:38:37.047602+00:00",
+        "settled_from": "${yesterday}T05:38:37.041782+00:00",
+        "newest_created": "2026-12-29T05:38:24.130952+00:00",
+        "oldest_created": "2026-12-29T05:38:24.130952+00:00"
+    },
+    {
+        "keys": "\\x3c2eea98a03318873fb8c3bf892f022113d13fb8587b17fad3bf17ec3fb86ef689ffb4cef78f3fb81c8ca0f2e3e7b4d83fb89f997feaee4c73d43fb8",
+        "relay": "${name}",
+        "number": 11,
+        "details": "\\x0000017c0000017d0000017e0000017f00000180010000018101",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e32626138613132362e736869706d656e74227d5d",
+        "table_oid": ${outbox_oid},
+        "table_name": "public.outbox",
+        "written_at": "${yesterday}T05:38:37.29062+00:00",
+        "settled_from": "${yesterday}T05:38:37.287197+00:00",
+        "newest_created": "2026-12-29T05:38:24.130952+00:00",
+        "oldest_created": "2026-12-29T05:38:24.130952+00:00"
+    },
+    {
+        "keys": "\\x7ae0d8212c2246d33fb8a5a3e96be8ec57463fb8",
+        "relay": "${name}",
+        "number": 12,
+        "details": "\\x00000182010000018301",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e32626138613132362e736869706d656e74227d5d",
+        "table_oid": ${outbox_oid},
+        "table_name": "public.outbox",
+        "written_at": "${yesterday}T05:38:37.552708+00:00",
+        "settled_from": "${yesterday}T05:38:37.543945+00:00",
+        "newest_created": "2026-12-29T05:38:24.130952+00:00",
+        "oldest_created": "2026-12-29T05:38:24.130952+00:00"
+    },
+    {
+        "keys": "\\x5fc7a51033e65b5c3fb8f2204a6e67131be73fb89671d930485916383fb82dd302d791e391863fb8",
+        "relay": "${name}",
+        "number": 13,
+        "details": "\\x0000018401000001850100000186010000018701",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e32626138613132362e736869706d656e74227d5d",
+        "table_oid": ${outbox_oid},
+        "table_name": "public.outbox",
+        "written_at": "${yesterday}T05:38:37.622014+00:00",
+        "settled_from": "${yesterday}T05:38:37.549331+00:00",
+        "newest_created": "2026-12-29T05:38:24.130952+00:00",
+        "oldest_created": "2026-12-29T05:38:24.130952+00:00"
+    },
+    {
+        "keys": "\\x9ef8175b479a3d183fb8",
+        "relay": "${name}",
+        "number": 14,
+        "details": "\\x0000018801",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e32626138613132362e736869706d656e74227d5d",
+        "table_oid": ${outbox_oid},
+        "table_name": "public.outbox",
+        "written_at": "${yesterday}T05:38:37.810179+00:00",
+        "settled_from": "${yesterday}T05:38:37.806032+00:00",
+        "newest_created": "2026-12-29T05:38:24.130952+00:00",
+        "oldest_created": "2026-12-29T05:38:24.130952+00:00"
+    },
+    {
+        "keys": "\\xe21a25d477f937da3fb880d7a483240d9fa33fb8e378d0d8f1147f503fb8b74dc8c7105783ef3fb8139f5790327e70da3fb8",
+        "relay": "${name}",
+        "number": 15,
+        "details": "\\x00000189010000018a010000018b010005018c010005018d01",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e32626138613132362e736869706d656e74227d5d",
+        "table_oid": ${outbox_oid},
+        "table_name": "public.outbox",
+        "written_at": "${yesterday}T05:38:37.905246+00:00",
+        "settled_from": "${yesterday}T05:38:37.810971+00:00",
+        "newest_created": "2026-12-29T05:38:24.130952+00:00",
+        "oldest_created": "2026-12-29T05:38:24.130952+00:00"
+    },
+    {
+        "keys": "\\xc4a033afc781b9d03fb8a975dec7f71cde343fb852d4eb7207be86343fb8025959a5bb18140b3fb815a78263cad68be33fb8d749d3cf688cf98a3fb8",
+        "relay": "${name}",
+        "number": 16,
+        "details": "\\x0000018e010000018f010000019001000001910100000192010000019301",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e32626138613132362e736869706d656e74227d5d",
+        "table_oid": ${outbox_oid},
+        "table_name": "public.outbox",
+        "written_at": "${yesterday}T05:38:38.065566+00:00",
+        "settled_from": "${yesterday}T05:38:38.056227+00:00",
+        "newest_created": "2026-12-29T05:38:24.130952+00:00",
+        "oldest_created": "2026-12-29T05:38:24.130952+00:00"
+    },
+    {
+        "keys": "\\x916c19d2772d14893fb8",
+        "relay": "${name}",
+        "number": 17,
+        "details": "\\x0000019401",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e32626138613132362e736869706d656e74227d5d",
+        "table_oid": ${outbox_oid},
+        "table_name": "public.outbox",
+        "written_at": "${yesterday}T05:38:38.306026+00:00",
+        "settled_from": "${yesterday}T05:38:38.299942+00:00",
+        "newest_created": "2026-12-29T05:38:24.130952+00:00",
+        "oldest_created": "2026-12-29T05:38:24.130952+00:00"
+    },
+    {
+        "keys": "\\x84b546dbaca289b63fb8773937731d4f15cd3fb80851aebf6f5c12e63fb8ae493d4b69d3cad13fb802ba7c90e0afcb553fb8",
+        "relay": "${name}",
+        "number": 18,
+        "details": "\\x00000195010000019601000001970100000198010000019901",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e32626138613132362e736869706d656e74227d5d",
+        "table_oid": ${outbox_oid},
+        "table_name": "public.outbox",
+        "written_at": "${yesterday}T05:38:38.437975+00:00",
+        "settled_from": "${yesterday}T05:38:38.306516+00:00",
+        "newest_created": "2026-12-29T05:38:24.130952+00:00",
+        "oldest_created": "2026-12-29T05:38:24.130952+00:00"
+    },
+    {
+        "keys": "\\xb9aad04dc9dd170d3fb8880a106d43e941c13fb85b6cdab8698766c83fb87f68a1d68dfd77113fb87be4a81a288c83fb3fb892b8b3b97526ead33fb8",
+        "relay": "${name}",
+        "number": 19,
+        "details": "\\x0000019a010000019b010000019c010000019d010000019e010000019f01",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e32626138613132362e736869706d656e74227d5d",
+        "table_oid": ${outbox_oid},
+        "table_name": "public.outbox",
+        "written_at": "${yesterday}T05:38:38.590823+00:00",
+        "settled_from": "${yesterday}T05:38:38.55698+00:00",
+        "newest_created": "2026-12-29T05:38:24.130952+00:00",
+        "oldest_created": "2026-12-29T05:38:24.130952+00:00"
+    },
+    {
+        "keys": "\\x48ea933b836059de3fb8b76baed3a7013cd03fb82892dbddee59380a3fb8ce5b258fd23649f43fb86f1f49ff86b301013fb82eea03d5db03e9a33fb8",
+        "relay": "${name}",
+        "number": 20,
+        "details": "\\x000001a001000001a101000001a201000001a301000001a401000001a501",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e32626138613132362e736869706d656e74227d5d",
+        "table_oid": ${outbox_oid},
+        "table_name": "public.outbox",
+        "written_at": "${yesterday}T05:38:38.829749+00:00",
+        "settled_from": "${yesterday}T05:38:38.821243+00:00",
+        "newest_created": "2026-12-29T05:38:24.130952+00:00",
+        "oldest_created": "2026-12-29T05:38:24.130952+00:00"
     }
 ]$rows$);
 INSERT INTO pgoutbox.relay OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate_recordset(NULL::pgoutbox.relay, $rows$[
@@ -527,14 +670,14 @@ INSERT INTO pgoutbox.relay OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate_
         "slot": "${name}/keys/state",
         "epoch": ${writer},
         "format": 1,
-        "polled": "[{\"table\":{\"schema\":\"public\",\"table\":\"outbox\"},\"oid\":${outbox_oid},\"database\":\"${system_identifier}/${relay_oid}\",\"slot\":\"${name}\",\"asked_at\":\"${yesterday}T05:24:09.551492Z\",\"to\":null,\"key\":{\"parts\":[\"refund\",\"r-1\"],\"number\":-5276397348720515354},\"destination\":\"/refunds\",\"event\":\"00000000-0000-0000-0000-000000000115\",\"place\":115,\"cause\":\"rejected\"}]",
+        "polled": "[{\"table\":{\"schema\":\"public\",\"table\":\"outbox\"},\"oid\":${outbox_oid},\"database\":\"${system_identifier}/${relay_oid}\",\"slot\":\"${name}\",\"asked_at\":\"${yesterday}T05:38:34.829640Z\",\"to\":null,\"key\":{\"parts\":[\"refund\",\"r-1\"],\"number\":-5276397348720515354},\"destination\":\"/refunds\",\"event\":\"00000000-0000-0000-0000-000000000115\",\"place\":115,\"cause\":\"rejected\"}]",
         "resend": null,
         "held_by": null,
         "timeline": 0,
         "created_at": null,
         "held_until": null,
         "slot_limit": null,
-        "updated_at": "${yesterday}T05:24:09.733532+00:00",
+        "updated_at": "${yesterday}T05:38:34.957964+00:00",
         "created_lsn": "0/0",
         "probe_epoch": null,
         "published_at": null,
@@ -548,7 +691,7 @@ INSERT INTO pgoutbox.relay OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate_
         "slot": "${name}/state",
         "epoch": ${writer},
         "format": 1,
-        "polled": "{\"version\":2,\"epoch\":2,\"source\":\"tables\",\"position\":\"0/2\",\"progress\":{\"snapshot\":\"${after_seed}\",\"horizon\":${before_seed_xid}},\"at\":\"${yesterday} 05:24:11.405045+00\",\"round\":null,\"backfill\":null,\"owns_slot\":false,\"discards_slot\":false,\"replace_before\":\"0/0\",\"overlap_until\":\"FFFFFFFF/FFFFFFFF\",\"replaced_at\":null}",
+        "polled": "{\"version\":2,\"epoch\":2,\"source\":\"tables\",\"position\":\"0/2\",\"progress\":{\"snapshot\":\"${after_seed}\",\"horizon\":${before_seed_xid}},\"at\":\"${yesterday} 05:38:38.573647+00\",\"round\":null,\"backfill\":null,\"owns_slot\":false,\"discards_slot\":false,\"replace_before\":\"0/0\",\"overlap_until\":\"FFFFFFFF/FFFFFFFF\",\"replaced_at\":null}",
         "resend": {
             "names": [
                 {
@@ -568,7 +711,7 @@ INSERT INTO pgoutbox.relay OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate_
                         "columns": "id:2950/created_at:1184:6",
                         "horizon": {
                             "xid": ${before_seed_xid},
-                            "time": "${yesterday}T05:23:54.201346Z"
+                            "time": "${yesterday}T05:38:23.745041Z"
                         }
                     },
                     "progress": {
@@ -585,7 +728,7 @@ INSERT INTO pgoutbox.relay OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate_
             "receipts": {
                 "horizon": {
                     "xid": ${before_seed_xid},
-                    "time": "${yesterday}T05:23:54.201346Z"
+                    "time": "${yesterday}T05:38:23.745041Z"
                 },
                 "timeline": null
             },
@@ -596,7 +739,7 @@ INSERT INTO pgoutbox.relay OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate_
         "created_at": null,
         "held_until": null,
         "slot_limit": null,
-        "updated_at": "${yesterday}T05:24:11.561788+00:00",
+        "updated_at": "${yesterday}T05:38:38.942856+00:00",
         "created_lsn": "0/0",
         "probe_epoch": null,
         "published_at": null,
@@ -613,15 +756,15 @@ INSERT INTO pgoutbox.relay OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate_
         "polled": "{\"held\":{},\"lsn\":\"0/3\",\"once\":null,\"rows\":0}",
         "resend": {
             "to": null,
-            "lsn": "${lsn:-12432}",
+            "lsn": "${lsn:-41376}",
             "keys": 10,
             "only": false,
             "rate": 25,
-            "sent": 6,
+            "sent": 60,
             "waits": null,
             "cursor": {
-                "key": -7956739636212640945,
-                "place": 69,
+                "key": -1236407867888592266,
+                "place": 9223372036854775807,
                 "table": "\"public\".\"outbox\""
             },
             "events": 100,
@@ -635,13 +778,7 @@ INSERT INTO pgoutbox.relay OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate_
                 "aggregate_type": "shipment"
             },
             "layout": {
-                "key": {
-                    "parts": [
-                        "shipment",
-                        "a-1"
-                    ],
-                    "number": -7956739636212640945
-                },
+                "key": null,
                 "table": {
                     "oid": ${outbox_oid},
                     "name": {
@@ -651,8 +788,8 @@ INSERT INTO pgoutbox.relay OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate_
                     "signature": "CASE num_nonnulls(\"aggregate_id\") WHEN 0 THEN hashtextextended(CASE num_nulls(\"id\") WHEN 0 THEN concat(\"id\") END, 1) ELSE hashtextextended(ROW(\"aggregate_type\", \"aggregate_id\")::text, 0) END, coalesce(\"seq\"::bigint, 0)"
                 },
                 "cursor": {
-                    "key": -7956739636212640945,
-                    "place": 69,
+                    "key": -1236407867888592266,
+                    "place": 9223372036854775807,
                     "table": "\"public\".\"outbox\""
                 },
                 "routes": [],
@@ -660,7 +797,7 @@ INSERT INTO pgoutbox.relay OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate_
                 ],
                 "started": [
                     "\"public\".\"outbox\"",
-                    -7523684078193082142
+                    125921714832867342
                 ],
                 "database": "${system_identifier}/${relay_oid}",
                 "rejected": [
@@ -674,9 +811,9 @@ INSERT INTO pgoutbox.relay OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate_
             ],
             "started": [
                 "\"public\".\"outbox\"",
-                -7523684078193082142
+                125921714832867342
             ],
-            "asked_at": "${yesterday}T05:24:10.828976Z",
+            "asked_at": "${yesterday}T05:38:36.115257Z",
             "ended_at": null,
             "left_out": 0,
             "not_sent": 0,
@@ -684,13 +821,13 @@ INSERT INTO pgoutbox.relay OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate_
         },
         "held_by": null,
         "timeline": 1,
-        "created_at": "${yesterday}T05:23:54.080318+00:00",
-        "held_until": "${yesterday}T05:24:11.563029+00:00",
+        "created_at": "${yesterday}T05:38:23.723532+00:00",
+        "held_until": "${yesterday}T05:38:38.944428+00:00",
         "slot_limit": null,
-        "updated_at": "${yesterday}T05:24:11.561788+00:00",
+        "updated_at": "${yesterday}T05:38:38.942856+00:00",
         "created_lsn": "0/0",
         "probe_epoch": null,
-        "published_at": "${yesterday}T05:24:11.405045+00:00",
+        "published_at": "${yesterday}T05:38:38.573647+00:00",
         "published_of": "{}",
         "published_to": "${after_seed}",
         "published_from": "${before_seed}",
@@ -699,4 +836,4 @@ INSERT INTO pgoutbox.relay OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate_
 ]$rows$);
 INSERT INTO pgoutbox.unaccounted OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate_recordset(NULL::pgoutbox.unaccounted, $rows$[]$rows$);
 
--- Already resent: [3,10,13,20,30,40,50,60,70,80,90,100]
+-- Already resent: [2,3,4,5,6,8,10,12,13,14,15,16,18,20,22,23,24,25,26,28,30,32,33,34,35,36,38,40,42,43,44,45,46,48,50,52,53,54,55,56,58,60,62,63,64,65,66,70,72,73,74,75,76,80,82,83,84,85,86,90,92,93,94,95,96,100]

@@ -157,16 +157,16 @@ INSERT INTO pgoutbox.parked OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate
         "code": "MSG_SIZE_TOO_LARGE",
         "fate": "parked",
         "sink": "events",
-        "size": 364,
+        "size": 365,
         "slot": "${name}",
         "class": "poison",
         "reason": "an event of 139 bytes exceeds the size limit of 64 bytes for topic `${topics}payment` (`max.message.bytes`)",
         "id_hash": 6127599902831605187,
         "ordinal": 110,
         "attempts": 1,
-        "parked_at": "${yesterday}T05:24:07.081981+00:00",
+        "parked_at": "${yesterday}T05:38:34.631168+00:00",
         "unit_hash": 3571840309034999964,
-        "commit_lsn": "${lsn:-372200}",
+        "commit_lsn": "${lsn:-76536}",
         "event_type": "seeded",
         "is_escaped": false,
         "skipped_at": null,
@@ -195,7 +195,7 @@ INSERT INTO pgoutbox.parked OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate
             20,
             5069
         ],
-        "committed_at": "${yesterday}T05:23:56.300622+00:00",
+        "committed_at": "${yesterday}T05:38:24.138633+00:00",
         "table_schema": "public",
         "column_values": [
             "00000000-0000-0000-0000-000000000111",
@@ -203,13 +203,13 @@ INSERT INTO pgoutbox.parked OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate
             "a-2",
             "seeded",
             "{\"n\": 111}",
-            "2026-12-29 05:23:56.289484+00",
+            "2026-12-29 05:38:24.135809+00",
             "111",
             "${seed_xid}"
         ],
-        "last_tried_at": "${yesterday}T05:23:56.862093+00:00",
+        "last_tried_at": "${yesterday}T05:38:24.417492+00:00",
         "column_lengths": null,
-        "first_tried_at": "${yesterday}T05:23:56.862093+00:00"
+        "first_tried_at": "${yesterday}T05:38:24.417492+00:00"
     },
     {
         "id": "00000000-0000-0000-0000-000000000113",
@@ -222,16 +222,16 @@ INSERT INTO pgoutbox.parked OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate
         "code": null,
         "fate": "parked",
         "sink": "events",
-        "size": 364,
+        "size": 365,
         "slot": "${name}",
         "class": null,
         "reason": null,
         "id_hash": -5119971997523293666,
         "ordinal": 112,
         "attempts": 0,
-        "parked_at": "${yesterday}T05:24:07.081981+00:00",
+        "parked_at": "${yesterday}T05:38:34.631168+00:00",
         "unit_hash": 3571840309034999964,
-        "commit_lsn": "${lsn:-372200}",
+        "commit_lsn": "${lsn:-76536}",
         "event_type": "seeded",
         "is_escaped": false,
         "skipped_at": null,
@@ -260,7 +260,7 @@ INSERT INTO pgoutbox.parked OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate
             20,
             5069
         ],
-        "committed_at": "${yesterday}T05:23:56.300622+00:00",
+        "committed_at": "${yesterday}T05:38:24.138633+00:00",
         "table_schema": "public",
         "column_values": [
             "00000000-0000-0000-0000-000000000113",
@@ -268,7 +268,7 @@ INSERT INTO pgoutbox.parked OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate
             "a-2",
             "seeded",
             "{\"n\": 113}",
-            "2026-12-29 05:23:56.289484+00",
+            "2026-12-29 05:38:24.135809+00",
             "113",
             "${seed_xid}"
         ],
@@ -287,16 +287,16 @@ INSERT INTO pgoutbox.parked OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate
         "code": "MSG_SIZE_TOO_LARGE",
         "fate": "parked",
         "sink": "events",
-        "size": 364,
+        "size": 365,
         "slot": "${name}",
         "class": "poison",
         "reason": "an event of 139 bytes exceeds the size limit of 64 bytes for topic `${topics}payment` (`max.message.bytes`)",
         "id_hash": 7045990321347540052,
         "ordinal": 111,
         "attempts": 1,
-        "parked_at": "${yesterday}T05:24:07.081981+00:00",
+        "parked_at": "${yesterday}T05:38:34.631168+00:00",
         "unit_hash": 3567586582936165985,
-        "commit_lsn": "${lsn:-372200}",
+        "commit_lsn": "${lsn:-76536}",
         "event_type": "seeded",
         "is_escaped": false,
         "skipped_at": null,
@@ -325,7 +325,7 @@ INSERT INTO pgoutbox.parked OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate
             20,
             5069
         ],
-        "committed_at": "${yesterday}T05:23:56.300622+00:00",
+        "committed_at": "${yesterday}T05:38:24.138633+00:00",
         "table_schema": "public",
         "column_values": [
             "00000000-0000-0000-0000-000000000112",
@@ -333,13 +333,13 @@ INSERT INTO pgoutbox.parked OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate
             "a-1",
             "seeded",
             "{\"n\": 112}",
-            "2026-12-29 05:23:56.289484+00",
+            "2026-12-29 05:38:24.135809+00",
             "112",
             "${seed_xid}"
         ],
-        "last_tried_at": "${yesterday}T05:23:56.862967+00:00",
+        "last_tried_at": "${yesterday}T05:38:24.419017+00:00",
         "column_lengths": null,
-        "first_tried_at": "${yesterday}T05:23:56.862967+00:00"
+        "first_tried_at": "${yesterday}T05:38:24.419017+00:00"
     },
     {
         "id": "00000000-0000-0000-0000-000000000116",
@@ -349,16 +349,16 @@ INSERT INTO pgoutbox.parked OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate
         "code": "HTTP_503",
         "fate": "parked",
         "sink": "hooks",
-        "size": 358,
+        "size": 359,
         "slot": "${name}",
-        "class": "transient {\"attempts\":1,\"code\":\"HTTP_422\",\"destination\":\"/dead\",\"reason\":\"`http://127.0.0.1:33395` responded with 422 Unprocessable Entity (HTTP_422)\"}",
-        "reason": "`http://127.0.0.1:33395` responded with 503 Service Unavailable",
+        "class": "transient {\"attempts\":1,\"code\":\"HTTP_422\",\"destination\":\"/dead\",\"reason\":\"`http://127.0.0.1:33277` responded with 422 Unprocessable Entity (HTTP_422)\"}",
+        "reason": "`http://127.0.0.1:33277` responded with 503 Service Unavailable",
         "id_hash": -9167712744088086134,
         "ordinal": 115,
         "attempts": 12,
-        "parked_at": "${yesterday}T05:24:06.575725+00:00",
-        "unit_hash": 1732409636259080021,
-        "commit_lsn": "${lsn:-372200}",
+        "parked_at": "${yesterday}T05:38:34.380711+00:00",
+        "unit_hash": -3124301058969356830,
+        "commit_lsn": "${lsn:-76536}",
         "event_type": "leftover",
         "is_escaped": false,
         "skipped_at": null,
@@ -387,7 +387,7 @@ INSERT INTO pgoutbox.parked OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate
             20,
             5069
         ],
-        "committed_at": "${yesterday}T05:23:56.300622+00:00",
+        "committed_at": "${yesterday}T05:38:24.138633+00:00",
         "table_schema": "public",
         "column_values": [
             "00000000-0000-0000-0000-000000000116",
@@ -395,232 +395,175 @@ INSERT INTO pgoutbox.parked OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate
             "r-1",
             "leftover",
             "{\"n\": 116}",
-            "2026-12-29 05:23:56.289484+00",
+            "2026-12-29 05:38:24.135809+00",
             "116",
             "${seed_xid}"
         ],
-        "last_tried_at": "${yesterday}T05:24:07.871502+00:00",
+        "last_tried_at": "${yesterday}T05:38:36.636684+00:00",
         "column_lengths": null,
-        "first_tried_at": "${yesterday}T05:23:56.491958+00:00"
+        "first_tried_at": "${yesterday}T05:38:24.171927+00:00"
     }
 ]$rows$);
 INSERT INTO pgoutbox.receipts OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate_recordset(NULL::pgoutbox.receipts, $rows$[
     {
-        "keys": "\\x45548504023dd9b02da554e67fd1913dfcc32da5",
+        "keys": "\\x54e67fd1913dfcc30a3d",
         "relay": "${name}",
         "number": 1,
-        "details": "\\x00000100010000",
-        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e39643339353837342e736869706d656e74227d2c7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a22686f6f6b73222c2264657374696e6174696f6e223a222f726566756e6473227d5d",
-        "table_oid": ${outbox_oid},
-        "table_name": "public.outbox",
-        "written_at": "${yesterday}T05:23:56.565255+00:00",
-        "settled_from": "${yesterday}T05:23:56.472804+00:00",
-        "newest_created": "2026-12-29T05:23:56.289484+00:00",
-        "oldest_created": "2026-12-29T05:23:56.289484+00:00"
-    },
-    {
-        "keys": "\\x90537a5b5233cdda2da57ae0d8212c2246d32da53e95db2e876dae312da5773937731d4f15cd2da56ba607f597bd972e2da5b74dc8c7105783ef2da5dbc0e0daea64e0ec2da548ea933b836059de2da5773fc5d6e14c7eb72da5fb28a3ace044d9432da58055f4d1b2f3936b2da5a5a3e96be8ec57462da5ba569f8f9ed9c44c2da50851aebf6f5c12e62da501a85f65523c872a2da5139f5790327e70da2da5070f96f3ecc6cbb02da5b76baed3a7013cd02da55f25df0d2ae5ad752da55634b6b55b3b682e2da5cd168d54e8df656f2da55fc7a51033e65b5c2da5399da729a4e19fdd2da5ae493d4b69d3cad12da5edd797f82e8b288b2da5c4a033afc781b9d02da503eada28dcffc5ea2da52892dbddee59380a2da5904821f7b3a9a29d2da5f403259804a9e6f52da58767f08947903a5e2da5f2204a6e67131be72da5e2067c0fc723a9282da502ba7c90e0afcb552da56d99a1d0d0cf60cb2da5a975dec7f71cde342da57c4dc595b251fefe2da5ce5b258fd23649f42da5444eab2f671ab9642da50ea16d4835f857742da5ad9735c7a2ee761d2da59671d930485916382da5c3fe27250f84f9972da5b9aad04dc9dd170d2da53c2eea98a03318872da552d4eb7207be86342da57255d449294ed1022da56f1f49ff86b301012da53fee092f3245657b2da5f7e3a03de185efdd2da544329e068c943eb82da52dd302d791e391862da58d8095710d57bdd22da5880a106d43e941c12da5c3bf892f022113d12da5025959a5bb18140b2da5c357c162c2429c062da52eea03d5db03e9a32da52e5d5aac0f6101b72da559e0b79ad83946432da55870a6b48ba95e1c2da59ef8175b479a3d182da5bbd34b762b8beaf22da55b6cdab8698766c82da5587b17fad3bf17ec2da515a78263cad68be32da5dd6e7d45d72c6c5c2da5cf501761cb0c51dc2da5d35cf008e1be21042da59953dc827666987f2da59e681057485ca4c72da5e21a25d477f937da2da55988d016d02439f42da57f68a1d68dfd77112da56ef689ffb4cef78f2da5d749d3cf688cf98a2da51166ba70d9b92a342da580de40a420633a8f2da503f4c4dd582b917d2da527ae4e6742421a772da5c6cefbe9915dad5f2da580d7a483240d9fa32da5e3c2b1fee64b783f2da57be4a81a288c83fb2da51c8ca0f2e3e7b4d82da5916c19d2772d14892da5d2af84d97762d8a92da53bdbb3295dd559d12da54fc7f30e7e44a7172da5e3a51ec19e0cecb42da5ac8c845abe7e5d592da5e378d0d8f1147f502da5f3a17111d520ebe02da592b8b3b97526ead32da59f997feaee4c73d42da584b546dbaca289b62da57db5849663bd9cc52da539e6e3f1b03e6e382da53f4ba380ed45c8862da53a387e1c0358247c2da5c100870130178c122da5feed75bab2e9b7e12da5da8f9e30a55baedd2da5be0f09f10c9cd0012da5550c5aa1f21c713c2da5db94878bf627ab902da578d9dc1fa9e09fcf2da5a7ca045ae421c99e2da584cee21f9615a63c2da5f82f62850b81a76e2da5",
-        "relay": "${name}",
-        "number": 2,
-        "details": "\\x0000000107010101070102010701030107010401070105010701060107010701070108010701090107010a0107010b0107010c0107010d0107010e0107010f010701100107011101070112010701130107011401070115010701160107011701070118010701190107011a0107011b0107011c0107011d0107011e0107011f010701200107012101070122010701230107012401070125010701260107012701070128010701290107012a0107012b0107012c0107012d0107012e0107012f010701300107013101070132010701330107013401070135010701360107013701070138010701390107013a0107013b0107013c0107013d0107013e0107013f010701400107014101070142010701430107014401070145010701460107014701070148010701490107014a0107014b0107014c0107014d0107014e0107014f010701500107015101070152010701530107015401070155010701560107015701070158010701590107015a0107015b0107015c0107015d0107015e0107015f0107016001070161010701620107016302390200023903000248020102480202024802030248020402500301025003020250030302500304",
-        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a22686f6f6b73222c2264657374696e6174696f6e223a222f726566756e6473227d2c7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e39643339353837342e736869706d656e74227d2c7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e39643339353837342e6f72646572227d5d",
-        "table_oid": ${outbox_oid},
-        "table_name": "public.outbox",
-        "written_at": "${yesterday}T05:23:56.587563+00:00",
-        "settled_from": "${yesterday}T05:23:56.50093+00:00",
-        "newest_created": "2026-12-29T05:23:56.289484+00:00",
-        "oldest_created": "2026-12-29T05:23:56.289484+00:00"
-    },
-    {
-        "keys": "\\x54e67fd1913dfcc32da5",
-        "relay": "${name}",
-        "number": 3,
         "details": "\\x000000",
         "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a22686f6f6b73222c2264657374696e6174696f6e223a222f726566756e6473227d5d",
         "table_oid": ${outbox_oid},
         "table_name": "public.outbox",
-        "written_at": "${yesterday}T05:24:07.936887+00:00",
-        "settled_from": "${yesterday}T05:24:07.922416+00:00",
-        "newest_created": "2026-12-29T05:23:56.289484+00:00",
-        "oldest_created": "2026-12-29T05:23:56.289484+00:00"
+        "written_at": "${yesterday}T05:38:24.205972+00:00",
+        "settled_from": "${yesterday}T05:38:24.171927+00:00",
+        "newest_created": "2026-12-29T05:38:24.135809+00:00",
+        "oldest_created": "2026-12-29T05:38:24.135809+00:00"
     },
     {
-        "keys": "\\xfb28a3ace044d9432da5",
+        "keys": "\\x45548504023dd9b00a3d90537a5b5233cdda0a3d7ae0d8212c2246d30a3d3e95db2e876dae310a3d773937731d4f15cd0a3d6ba607f597bd972e0a3db74dc8c7105783ef0a3ddbc0e0daea64e0ec0a3d48ea933b836059de0a3d773fc5d6e14c7eb70a3dfb28a3ace044d9430a3d8055f4d1b2f3936b0a3da5a3e96be8ec57460a3dba569f8f9ed9c44c0a3d0851aebf6f5c12e60a3d01a85f65523c872a0a3d139f5790327e70da0a3d070f96f3ecc6cbb00a3db76baed3a7013cd00a3d5f25df0d2ae5ad750a3d5634b6b55b3b682e0a3dcd168d54e8df656f0a3d5fc7a51033e65b5c0a3d399da729a4e19fdd0a3dae493d4b69d3cad10a3dedd797f82e8b288b0a3dc4a033afc781b9d00a3d03eada28dcffc5ea0a3d2892dbddee59380a0a3d904821f7b3a9a29d0a3df403259804a9e6f50a3d8767f08947903a5e0a3df2204a6e67131be70a3de2067c0fc723a9280a3d02ba7c90e0afcb550a3d6d99a1d0d0cf60cb0a3da975dec7f71cde340a3d7c4dc595b251fefe0a3dce5b258fd23649f40a3d444eab2f671ab9640a3d0ea16d4835f857740a3dad9735c7a2ee761d0a3d9671d930485916380a3dc3fe27250f84f9970a3db9aad04dc9dd170d0a3d3c2eea98a03318870a3d52d4eb7207be86340a3d7255d449294ed1020a3d6f1f49ff86b301010a3d3fee092f3245657b0a3df7e3a03de185efdd0a3d44329e068c943eb80a3d2dd302d791e391860a3d8d8095710d57bdd20a3d880a106d43e941c10a3dc3bf892f022113d10a3d025959a5bb18140b0a3dc357c162c2429c060a3d2eea03d5db03e9a30a3d2e5d5aac0f6101b70a3d59e0b79ad83946430a3d5870a6b48ba95e1c0a3d9ef8175b479a3d180a3dbbd34b762b8beaf20a3d5b6cdab8698766c80a3d587b17fad3bf17ec0a3d15a78263cad68be30a3ddd6e7d45d72c6c5c0a3dcf501761cb0c51dc0a3dd35cf008e1be21040a3d9953dc827666987f0a3d9e681057485ca4c70a3de21a25d477f937da0a3d5988d016d02439f40a3d7f68a1d68dfd77110a3d6ef689ffb4cef78f0a3dd749d3cf688cf98a0a3d1166ba70d9b92a340a3d80de40a420633a8f0a3d03f4c4dd582b917d0a3d27ae4e6742421a770a3dc6cefbe9915dad5f0a3d80d7a483240d9fa30a3de3c2b1fee64b783f0a3d7be4a81a288c83fb0a3d1c8ca0f2e3e7b4d80a3d916c19d2772d14890a3dd2af84d97762d8a90a3d3bdbb3295dd559d10a3d4fc7f30e7e44a7170a3de3a51ec19e0cecb40a3dac8c845abe7e5d590a3de378d0d8f1147f500a3df3a17111d520ebe00a3d92b8b3b97526ead30a3d9f997feaee4c73d40a3d84b546dbaca289b60a3d7db5849663bd9cc50a3d39e6e3f1b03e6e380a3d3f4ba380ed45c8860a3d3a387e1c0358247c0a3d",
+        "relay": "${name}",
+        "number": 2,
+        "details": "\\x000001000107000009010100090102000901030009010400090105000901060009010700090108000901090009010a0009010b0009010c0009010d0009010e0009010f000901100009011100090112000901130009011400090115000901160009011700090118000901190009011a0009011b0009011c0009011d0009011e0009011f000901200009012100090122000901230009012400090125000901260009012700090128000901290009012a0009012b0009012c0009012d0009012e0009012f000901300009013100090132000901330009013400090135000901360009013700090138000901390009013a0009013b0009013c0009013d0009013e0009013f000901400009014100090142000901430009014400090145000901460009014700090148000901490009014a0009014b0009014c0009014d0009014e0009014f000901500009015100090152000901530009015400090155000901560009015700090158000901590009015a0009015b0009015c0009015d0009015e0009015f00090160000901610009016200090163",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e63633733383135612e736869706d656e74227d2c7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a22686f6f6b73222c2264657374696e6174696f6e223a222f726566756e6473227d5d",
+        "table_oid": ${outbox_oid},
+        "table_name": "public.outbox",
+        "written_at": "${yesterday}T05:38:24.208306+00:00",
+        "settled_from": "${yesterday}T05:38:24.186305+00:00",
+        "newest_created": "2026-12-29T05:38:24.135809+00:00",
+        "oldest_created": "2026-12-29T05:38:24.135809+00:00"
+    },
+    {
+        "keys": "\\xc100870130178c120a3dfeed75bab2e9b7e10a3dda8f9e30a55baedd0a3dbe0f09f10c9cd0010a3d550c5aa1f21c713c0a3ddb94878bf627ab900a3d",
+        "relay": "${name}",
+        "number": 3,
+        "details": "\\x000002000006030000060201000602020006020300060204",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e63633733383135612e6f72646572227d5d",
+        "table_oid": ${outbox_oid},
+        "table_name": "public.outbox",
+        "written_at": "${yesterday}T05:38:24.231967+00:00",
+        "settled_from": "${yesterday}T05:38:24.208962+00:00",
+        "newest_created": "2026-12-29T05:38:24.135809+00:00",
+        "oldest_created": "2026-12-29T05:38:24.135809+00:00"
+    },
+    {
+        "keys": "\\x78d9dc1fa9e09fcf0a3d",
         "relay": "${name}",
         "number": 4,
-        "details": "\\x00000164",
-        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e39643339353837342e736869706d656e74227d5d",
+        "details": "\\x00000301",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e63633733383135612e6f72646572227d5d",
         "table_oid": ${outbox_oid},
         "table_name": "public.outbox",
-        "written_at": "${yesterday}T05:24:09.330564+00:00",
-        "settled_from": "${yesterday}T05:24:09.327244+00:00",
-        "newest_created": "2026-12-29T05:23:56.289484+00:00",
-        "oldest_created": "2026-12-29T05:23:56.289484+00:00"
+        "written_at": "${yesterday}T05:38:24.418826+00:00",
+        "settled_from": "${yesterday}T05:38:24.416492+00:00",
+        "newest_created": "2026-12-29T05:38:24.135809+00:00",
+        "oldest_created": "2026-12-29T05:38:24.135809+00:00"
     },
     {
-        "keys": "\\x5634b6b55b3b682e2da5f403259804a9e6f52da50ea16d4835f857742da5f7e3a03de185efdd2da559e0b79ad83946432da5",
+        "keys": "\\xa7ca045ae421c99e0a3d84cee21f9615a63c0a3df82f62850b81a76e0a3d",
         "relay": "${name}",
         "number": 5,
-        "details": "\\x00000165000001660005016700050168000f0169",
-        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e39643339353837342e736869706d656e74227d5d",
+        "details": "\\x000003020000030300000304",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e63633733383135612e6f72646572227d5d",
         "table_oid": ${outbox_oid},
         "table_name": "public.outbox",
-        "written_at": "${yesterday}T05:24:09.358176+00:00",
-        "settled_from": "${yesterday}T05:24:09.333201+00:00",
-        "newest_created": "2026-12-29T05:23:56.289484+00:00",
-        "oldest_created": "2026-12-29T05:23:56.289484+00:00"
+        "written_at": "${yesterday}T05:38:24.447283+00:00",
+        "settled_from": "${yesterday}T05:38:24.422321+00:00",
+        "newest_created": "2026-12-29T05:38:24.135809+00:00",
+        "oldest_created": "2026-12-29T05:38:24.135809+00:00"
     },
     {
-        "keys": "\\x9953dc827666987f2da527ae4e6742421a772da5e3a51ec19e0cecb42da53a387e1c0358247c2da53e95db2e876dae312da5ba569f8f9ed9c44c2da5",
+        "keys": "\\x54e67fd1913dfcc30a3d",
         "relay": "${name}",
         "number": 6,
-        "details": "\\x0000016a0000016b0000016c0000016d0000016e0000016f",
-        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e39643339353837342e736869706d656e74227d5d",
+        "details": "\\x000000",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a22686f6f6b73222c2264657374696e6174696f6e223a222f726566756e6473227d5d",
         "table_oid": ${outbox_oid},
         "table_name": "public.outbox",
-        "written_at": "${yesterday}T05:24:09.588681+00:00",
-        "settled_from": "${yesterday}T05:24:09.580418+00:00",
-        "newest_created": "2026-12-29T05:23:56.289484+00:00",
-        "oldest_created": "2026-12-29T05:23:56.289484+00:00"
+        "written_at": "${yesterday}T05:38:36.509991+00:00",
+        "settled_from": "${yesterday}T05:38:36.507826+00:00",
+        "newest_created": "2026-12-29T05:38:24.135809+00:00",
+        "oldest_created": "2026-12-29T05:38:24.135809+00:00"
     },
     {
-        "keys": "\\x399da729a4e19fdd2da5",
+        "keys": "\\xfb28a3ace044d9430a3d",
         "relay": "${name}",
         "number": 7,
-        "details": "\\x00000170",
-        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e39643339353837342e736869706d656e74227d5d",
+        "details": "\\x00000164",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e63633733383135612e736869706d656e74227d5d",
         "table_oid": ${outbox_oid},
         "table_name": "public.outbox",
-        "written_at": "${yesterday}T05:24:09.82894+00:00",
-        "settled_from": "${yesterday}T05:24:09.826793+00:00",
-        "newest_created": "2026-12-29T05:23:56.289484+00:00",
-        "oldest_created": "2026-12-29T05:23:56.289484+00:00"
+        "written_at": "${yesterday}T05:38:37.878733+00:00",
+        "settled_from": "${yesterday}T05:38:37.874866+00:00",
+        "newest_created": "2026-12-29T05:38:24.135809+00:00",
+        "oldest_created": "2026-12-29T05:38:24.135809+00:00"
     },
     {
-        "keys": "\\xe2067c0fc723a9282da5c3fe27250f84f9972da58d8095710d57bdd22da5bbd34b762b8beaf22da55988d016d02439f42da5",
+        "keys": "\\x5634b6b55b3b682e0a3df403259804a9e6f50a3d0ea16d4835f857740a3df7e3a03de185efdd0a3d59e0b79ad83946430a3d",
         "relay": "${name}",
         "number": 8,
-        "details": "\\x0000017100000172000001730000017400000175",
-        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e39643339353837342e736869706d656e74227d5d",
+        "details": "\\x0000016500000166000001670000016800000169",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e63633733383135612e736869706d656e74227d5d",
         "table_oid": ${outbox_oid},
         "table_name": "public.outbox",
-        "written_at": "${yesterday}T05:24:09.881059+00:00",
-        "settled_from": "${yesterday}T05:24:09.831601+00:00",
-        "newest_created": "2026-12-29T05:23:56.289484+00:00",
-        "oldest_created": "2026-12-29T05:23:56.289484+00:00"
+        "written_at": "${yesterday}T05:38:37.918691+00:00",
+        "settled_from": "${yesterday}T05:38:37.890959+00:00",
+        "newest_created": "2026-12-29T05:38:24.135809+00:00",
+        "oldest_created": "2026-12-29T05:38:24.135809+00:00"
     },
     {
-        "keys": "\\xe3c2b1fee64b783f2da5f3a17111d520ebe02da56ba607f597bd972e2da501a85f65523c872a2da5",
+        "keys": "\\x9953dc827666987f0a3d27ae4e6742421a770a3de3a51ec19e0cecb40a3d",
         "relay": "${name}",
         "number": 9,
-        "details": "\\x00000176000001770000017800000179",
-        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e39643339353837342e736869706d656e74227d5d",
+        "details": "\\x0000016a0000016b0000016c",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e63633733383135612e736869706d656e74227d5d",
         "table_oid": ${outbox_oid},
         "table_name": "public.outbox",
-        "written_at": "${yesterday}T05:24:10.086056+00:00",
-        "settled_from": "${yesterday}T05:24:10.082469+00:00",
-        "newest_created": "2026-12-29T05:23:56.289484+00:00",
-        "oldest_created": "2026-12-29T05:23:56.289484+00:00"
+        "written_at": "${yesterday}T05:38:38.153839+00:00",
+        "settled_from": "${yesterday}T05:38:38.148022+00:00",
+        "newest_created": "2026-12-29T05:38:24.135809+00:00",
+        "oldest_created": "2026-12-29T05:38:24.135809+00:00"
     },
     {
-        "keys": "\\xedd797f82e8b288b2da56d99a1d0d0cf60cb2da5",
+        "keys": "\\x3a387e1c0358247c0a3d3e95db2e876dae310a3dba569f8f9ed9c44c0a3d",
         "relay": "${name}",
         "number": 10,
-        "details": "\\x0000017a0000017b",
-        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e39643339353837342e736869706d656e74227d5d",
+        "details": "\\x0000016d0000016e0000016f",
+        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e63633733383135612e736869706d656e74227d5d",
         "table_oid": ${outbox_oid},
         "table_name": "public.outbox",
-        "written_at": "${yesterday}T05:24:10.136357+00:00",
-        "settled_from": "${yesterday}T05:24:10.087806+00:00",
-        "newest_created": "2026-12-29T05:23:56.289484+00:00",
-        "oldest_created": "2026-12-29T05:23:56.289484+00:00"
-    },
-    {
-        "keys": "\\x3c2eea98a03318872da5c3bf892f022113d12da5587b17fad3bf17ec2da56ef689ffb4cef78f2da5",
-        "relay": "${name}",
-        "number": 11,
-        "details": "\\x0000017c0000017d0000017e0000017f",
-        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e39643339353837342e736869706d656e74227d5d",
-        "table_oid": ${outbox_oid},
-        "table_name": "public.outbox",
-        "written_at": "${yesterday}T05:24:10.331652+00:00",
-        "settled_from": "${yesterday}T05:24:10.329038+00:00",
-        "newest_created": "2026-12-29T05:23:56.289484+00:00",
-        "oldest_created": "2026-12-29T05:23:56.289484+00:00"
-    },
-    {
-        "keys": "\\x1c8ca0f2e3e7b4d82da59f997feaee4c73d42da5",
-        "relay": "${name}",
-        "number": 12,
-        "details": "\\x00000180010000018101",
-        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e39643339353837342e736869706d656e74227d5d",
-        "table_oid": ${outbox_oid},
-        "table_name": "public.outbox",
-        "written_at": "${yesterday}T05:24:10.397932+00:00",
-        "settled_from": "${yesterday}T05:24:10.334151+00:00",
-        "newest_created": "2026-12-29T05:23:56.289484+00:00",
-        "oldest_created": "2026-12-29T05:23:56.289484+00:00"
-    },
-    {
-        "keys": "\\x7ae0d8212c2246d32da5a5a3e96be8ec57462da55fc7a51033e65b5c2da5f2204a6e67131be72da5",
-        "relay": "${name}",
-        "number": 13,
-        "details": "\\x0000018201000001830100000184010000018501",
-        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e39643339353837342e736869706d656e74227d5d",
-        "table_oid": ${outbox_oid},
-        "table_name": "public.outbox",
-        "written_at": "${yesterday}T05:24:10.577262+00:00",
-        "settled_from": "${yesterday}T05:24:10.5756+00:00",
-        "newest_created": "2026-12-29T05:23:56.289484+00:00",
-        "oldest_created": "2026-12-29T05:23:56.289484+00:00"
-    },
-    {
-        "keys": "\\x9671d930485916382da52dd302d791e391862da5",
-        "relay": "${name}",
-        "number": 14,
-        "details": "\\x00000186010000018701",
-        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e39643339353837342e736869706d656e74227d5d",
-        "table_oid": ${outbox_oid},
-        "table_name": "public.outbox",
-        "written_at": "${yesterday}T05:24:10.664861+00:00",
-        "settled_from": "${yesterday}T05:24:10.58067+00:00",
-        "newest_created": "2026-12-29T05:23:56.289484+00:00",
-        "oldest_created": "2026-12-29T05:23:56.289484+00:00"
-    },
-    {
-        "keys": "\\x9ef8175b479a3d182da5e21a25d477f937da2da580d7a483240d9fa32da5e378d0d8f1147f502da5b74dc8c7105783ef2da5",
-        "relay": "${name}",
-        "number": 15,
-        "details": "\\x000001880100000189010000018a010000018b010000018c01",
-        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e39643339353837342e736869706d656e74227d5d",
-        "table_oid": ${outbox_oid},
-        "table_name": "public.outbox",
-        "written_at": "${yesterday}T05:24:10.882353+00:00",
-        "settled_from": "${yesterday}T05:24:10.8803+00:00",
-        "newest_created": "2026-12-29T05:23:56.289484+00:00",
-        "oldest_created": "2026-12-29T05:23:56.289484+00:00"
-    },
-    {
-        "keys": "\\x139f5790327e70da2da5",
-        "relay": "${name}",
-        "number": 16,
-        "details": "\\x0000018d01",
-        "outcomes": "\\x5b7b226f7574636f6d65223a2264656c697665726564222c2273696e6b223a226576656e7473222c2264657374696e6174696f6e223a2269742e757067726164652e39643339353837342e736869706d656e74227d5d",
-        "table_oid": ${outbox_oid},
-        "table_name": "public.outbox",
-        "written_at": "${yesterday}T05:24:10.919293+00:00",
-        "settled_from": "${yesterday}T05:24:10.884241+00:00",
-        "newest_created": "2026-12-29T05:23:56.289484+00:00",
-        "oldest_created": "2026-12-29T05:23:56.289484+00:00"
+        "written_at": "${yesterday}T05:38:38.183782+00:00",
+        "settled_from": "${yesterday}T05:38:38.155371+00:00",
+        "newest_created": "2026-12-29T05:38:24.135809+00:00",
+        "oldest_created": "2026-12-29T05:38:24.135809+00:00"
     }
 ]$rows$);
 INSERT INTO pgoutbox.relay OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate_recordset(NULL::pgoutbox.relay, $rows$[
     {
         "home": null,
+        "slot": "${name}/keys/state",
+        "epoch": ${writer},
+        "format": 1,
+        "polled": "[{\"table\":{\"schema\":\"public\",\"table\":\"outbox\"},\"oid\":${outbox_oid},\"database\":\"${system_identifier}/${relay_oid}\",\"slot\":\"${name}\",\"asked_at\":\"${yesterday}T05:38:36.362372Z\",\"to\":null,\"key\":{\"parts\":[\"refund\",\"r-1\"],\"number\":-5276397348720515354},\"destination\":\"/refunds\",\"event\":\"00000000-0000-0000-0000-000000000115\",\"place\":115,\"cause\":\"rejected\"}]",
+        "resend": null,
+        "held_by": null,
+        "timeline": 0,
+        "created_at": null,
+        "held_until": null,
+        "slot_limit": null,
+        "updated_at": "${yesterday}T05:38:36.533743+00:00",
+        "created_lsn": "0/0",
+        "probe_epoch": null,
+        "published_at": null,
+        "published_of": null,
+        "published_to": null,
+        "published_from": null,
+        "system_identifier": ""
+    },
+    {
+        "home": null,
         "slot": "${name}/state",
         "epoch": ${writer},
         "format": 1,
-        "polled": "{\"version\":2,\"epoch\":2,\"source\":\"slot\",\"position\":\"${lsn:-37744}\",\"progress\":{\"snapshot\":\"${after_seed}\",\"horizon\":${after_seed_xid}},\"at\":\"${yesterday} 05:23:57.272219+00\",\"round\":null,\"backfill\":null,\"owns_slot\":false,\"discards_slot\":false,\"replace_before\":\"0/0\",\"overlap_until\":\"0/0\",\"replaced_at\":null}",
+        "polled": "{\"version\":2,\"epoch\":2,\"source\":\"slot\",\"position\":\"${lsn:-36136}\",\"progress\":{\"snapshot\":\"${after_seed}\",\"horizon\":${after_seed_xid}},\"at\":\"${yesterday} 05:38:25.378169+00\",\"round\":null,\"backfill\":null,\"owns_slot\":false,\"discards_slot\":false,\"replace_before\":\"0/0\",\"overlap_until\":\"0/0\",\"replaced_at\":null}",
         "resend": {
             "names": [
                 {
@@ -640,7 +583,7 @@ INSERT INTO pgoutbox.relay OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate_
                         "columns": "id:2950/created_at:1184:6",
                         "horizon": {
                             "xid": ${before_seed_xid},
-                            "time": "${yesterday}T05:23:53.220625Z"
+                            "time": "${yesterday}T05:38:23.531940Z"
                         }
                     },
                     "progress": {
@@ -658,7 +601,7 @@ INSERT INTO pgoutbox.relay OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate_
             "receipts": {
                 "horizon": {
                     "xid": ${before_seed_xid},
-                    "time": "${yesterday}T05:23:53.220625Z"
+                    "time": "${yesterday}T05:38:23.531940Z"
                 },
                 "timeline": 1
             },
@@ -669,28 +612,7 @@ INSERT INTO pgoutbox.relay OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate_
         "created_at": null,
         "held_until": null,
         "slot_limit": null,
-        "updated_at": "${yesterday}T05:24:07.525911+00:00",
-        "created_lsn": "0/0",
-        "probe_epoch": null,
-        "published_at": null,
-        "published_of": null,
-        "published_to": null,
-        "published_from": null,
-        "system_identifier": ""
-    },
-    {
-        "home": null,
-        "slot": "${name}/keys/state",
-        "epoch": ${writer},
-        "format": 1,
-        "polled": "[{\"table\":{\"schema\":\"public\",\"table\":\"outbox\"},\"oid\":${outbox_oid},\"database\":\"${system_identifier}/${relay_oid}\",\"slot\":\"${name}\",\"asked_at\":\"${yesterday}T05:24:07.649935Z\",\"to\":null,\"key\":{\"parts\":[\"refund\",\"r-1\"],\"number\":-5276397348720515354},\"destination\":\"/refunds\",\"event\":\"00000000-0000-0000-0000-000000000115\",\"place\":115,\"cause\":\"rejected\"}]",
-        "resend": null,
-        "held_by": null,
-        "timeline": 0,
-        "created_at": null,
-        "held_until": null,
-        "slot_limit": null,
-        "updated_at": "${yesterday}T05:24:07.946219+00:00",
+        "updated_at": "${yesterday}T05:38:35.130855+00:00",
         "created_lsn": "0/0",
         "probe_epoch": null,
         "published_at": null,
@@ -707,15 +629,15 @@ INSERT INTO pgoutbox.relay OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate_
         "polled": null,
         "resend": {
             "to": null,
-            "lsn": "${lsn:-26192}",
+            "lsn": "${lsn:-11728}",
             "keys": 10,
             "only": false,
             "rate": 25,
-            "sent": 36,
+            "sent": 6,
             "waits": null,
             "cursor": {
-                "key": -6350716097733082287,
-                "place": 61,
+                "key": -7956739636212640945,
+                "place": 69,
                 "table": "\"public\".\"outbox\""
             },
             "events": 100,
@@ -732,9 +654,9 @@ INSERT INTO pgoutbox.relay OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate_
                 "key": {
                     "parts": [
                         "shipment",
-                        "a-3"
+                        "a-1"
                     ],
-                    "number": -6350716097733082287
+                    "number": -7956739636212640945
                 },
                 "table": {
                     "oid": ${outbox_oid},
@@ -745,8 +667,8 @@ INSERT INTO pgoutbox.relay OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate_
                     "signature": "CASE num_nonnulls(\"aggregate_id\") WHEN 0 THEN hashtextextended(CASE num_nulls(\"id\") WHEN 0 THEN concat(\"id\") END, 1) ELSE hashtextextended(ROW(\"aggregate_type\", \"aggregate_id\")::text, 0) END, coalesce(\"seq\"::bigint, 0)"
                 },
                 "cursor": {
-                    "key": -6350716097733082287,
-                    "place": 61,
+                    "key": -7956739636212640945,
+                    "place": 69,
                     "table": "\"public\".\"outbox\""
                 },
                 "routes": [],
@@ -754,7 +676,7 @@ INSERT INTO pgoutbox.relay OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate_
                 ],
                 "started": [
                     "\"public\".\"outbox\"",
-                    -1236407867888592266
+                    -7523684078193082142
                 ],
                 "database": "${system_identifier}/${relay_oid}",
                 "rejected": [
@@ -768,9 +690,9 @@ INSERT INTO pgoutbox.relay OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate_
             ],
             "started": [
                 "\"public\".\"outbox\"",
-                -1236407867888592266
+                -7523684078193082142
             ],
-            "asked_at": "${yesterday}T05:24:09.102755Z",
+            "asked_at": "${yesterday}T05:38:37.685498Z",
             "ended_at": null,
             "left_out": 0,
             "not_sent": 0,
@@ -778,13 +700,13 @@ INSERT INTO pgoutbox.relay OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate_
         },
         "held_by": null,
         "timeline": 1,
-        "created_at": "${yesterday}T05:23:53.161803+00:00",
-        "held_until": "${yesterday}T05:24:07.527102+00:00",
+        "created_at": "${yesterday}T05:38:23.511408+00:00",
+        "held_until": "${yesterday}T05:38:35.132303+00:00",
         "slot_limit": null,
-        "updated_at": "${yesterday}T05:24:07.525911+00:00",
-        "created_lsn": "${lsn:-809464}",
+        "updated_at": "${yesterday}T05:38:35.130855+00:00",
+        "created_lsn": "${lsn:-349312}",
         "probe_epoch": null,
-        "published_at": "${yesterday}T05:23:57.272219+00:00",
+        "published_at": "${yesterday}T05:38:25.378169+00:00",
         "published_of": "{\"public.outbox\":\"${outbox_oid}/${publication_oid}/${publication_xmin}/${publication_rel_oid}\"}",
         "published_to": "${after_seed}",
         "published_from": "${before_seed}",
@@ -793,4 +715,4 @@ INSERT INTO pgoutbox.relay OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate_
 ]$rows$);
 INSERT INTO pgoutbox.unaccounted OVERRIDING SYSTEM VALUE SELECT * FROM jsonb_populate_recordset(NULL::pgoutbox.unaccounted, $rows$[]$rows$);
 
--- Already resent: [2,3,5,6,10,12,13,15,16,20,22,23,25,30,32,33,35,40,42,43,45,50,52,53,55,60,62,63,65,70,72,73,75,80,82,83,85,90,92,93,95,100]
+-- Already resent: [3,10,13,20,30,40,50,60,70,80,90,100]
