@@ -78,7 +78,11 @@ async fn plan_on(
         Some(set) => Members::read(&session, set).await?,
         None => shards::verify_count(&session, source).await?,
     };
-    let (all, mut refusal) = (leaving(&session, source, named, &members).await?, None);
+    let mut all = leaving(&session, source, named, &members).await?;
+    if options.trial.is_some() {
+        all.iter_mut().for_each(Leaving::keep_what_no_trial_created);
+    }
+    let mut refusal = None;
     // Another relay may have another role, and `run --url` grants nothing.
     let is_configured_relay = set == source.sharding.set.as_deref() && config.file.is_some();
     let role = is_configured_relay.then_some(settings.user.as_str());

@@ -28,8 +28,8 @@ pub struct Tail {
 
 /// Begins to read, from the relay's first unconfirmed event or from now on.
 pub async fn start(config: &Config<PostgresConfig>, unconfirmed: bool) -> Result<Tail, Failure> {
-    let relay = config.source.slot.clone().filter(|_| unconfirmed);
-    if unconfirmed && relay.is_none() {
+    let relay_to_follow = config.source.slot.clone().filter(|_| unconfirmed);
+    if unconfirmed && relay_to_follow.is_none() {
         return Err(Failure::configuration("`--unconfirmed` requires `source.postgres.slot`")
             .fix("omit `--unconfirmed`: without a slot, the relay also reads only new events"));
     }
@@ -40,14 +40,14 @@ pub async fn start(config: &Config<PostgresConfig>, unconfirmed: bool) -> Result
     } else if let Some(obstacle) = replication::obstacle(&streamed).await? {
         obstacle
     } else {
-        match Box::pin(stream(streamed, relay.clone())).await {
+        match Box::pin(stream(streamed, relay_to_follow.clone())).await {
             // A polling relay usually has no publication.
             Err(failure) if polls => failure,
             started => return started,
         }
     };
 
-    let start = relay.map_or(PreviewStart::NewRows, PreviewStart::PositionOfRelay);
+    let start = relay_to_follow.map_or(PreviewStart::NewRows, PreviewStart::PositionOfRelay);
     let source = config.source.without_position(TrialSource::Preview(start.clone()));
     let window = Window::new(source.limits.window_bytes);
     let (preview, changes) = Preview::start(&config.with_source(source), &start, window).await?;

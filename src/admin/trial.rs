@@ -71,7 +71,7 @@ pub async fn plan(
     let session = client::connect(&settings, APPLICATION_NAME).await?;
     let planner = Planner {
         context: Context { config, settings: &settings, session: &session },
-        own: Deployment::of(config),
+        deployment: Deployment::of(config),
         options,
     };
     match &config.source.slot {
@@ -96,7 +96,8 @@ pub async fn create_missing_table(
 
 struct Planner<'a> {
     context: Context<'a>,
-    own: Deployment,
+    /// The trial that is being planned.
+    deployment: Deployment,
     options: TrialOptions,
 }
 
@@ -107,8 +108,8 @@ impl Planner<'_> {
             return Ok(self.preview(self.default_start(), obstacle));
         }
         Ok(match PublicationNeed::find(&self.context).await? {
-            PublicationNeed::Nothing => self.ordinary(TrialEffect::TemporarySlot),
-            PublicationNeed::Change => self.ordinary(TrialEffect::TemporarySlotAndPublication),
+            PublicationNeed::Nothing => self.as_requested(TrialEffect::TemporarySlot),
+            PublicationNeed::Change => self.as_requested(TrialEffect::TemporarySlotAndPublication),
             PublicationNeed::SharedChange(obstacle) | PublicationNeed::Denied(obstacle) => {
                 self.preview(self.default_start(), obstacle)
             }
@@ -124,7 +125,7 @@ impl Planner<'_> {
         }
         let (plan, stored) = match NamedRelay::find(session, name).await? {
             NamedRelay::Absent => (self.new_relay(name).await?, None),
-            NamedRelay::Unreadable(failure) if self.own.delivers() => return Err(failure),
+            NamedRelay::Unreadable(failure) if self.deployment.delivers() => return Err(failure),
             NamedRelay::Unreadable(failure) => {
                 return Ok(self.preview(self.default_start(), failure));
             }
@@ -132,16 +133,18 @@ impl Planner<'_> {
                 (self.existing_relay(name, &stored, &deployment).await?, Some(stored))
             }
         };
-        let is_read_only = matches!(plan.effect, TrialEffect::ReadOnly(_));
-        if config.source.mode == SourceMode::Wal || is_read_only {
+        if matches!(plan.effect, TrialEffect::ReadOnly(_)) {
             return Ok(plan);
         }
-        self.protect_status_columns(plan, stored.as_deref()).await
+        match config.source.mode {
+            SourceMode::Wal => self.protect_publication(plan, stored.as_deref()).await,
+            SourceMode::Table => self.protect_status_columns(plan, stored.as_deref()).await,
+        }
     }
 
     /// Plans a trial for a name that has no stored state.
     async fn new_relay(&self, name: &str) -> Result<TrialPlan, Failure> {
-        let own_relay = self.ordinary(TrialEffect::OwnRelay(name.to_owned()));
+        let own_relay = self.as_requested(TrialEffect::OwnRelay(name.to_owned()));
         if self.context.config.source.mode == SourceMode::Table {
             return Ok(own_relay);
         }
@@ -158,7 +161,7 @@ impl Planner<'_> {
         if obstacle.class() == Class::Transient {
             // The relay waits until the obstacle is gone.
             Ok(own_relay)
-        } else if self.own.delivers() {
+        } else if self.deployment.delivers() {
             // The user relies on a lasting relay, which a preview is not.
             Err(obstacle)
         } else {
@@ -168,12 +171,12 @@ impl Planner<'_> {
 
     /// Plans a trial for a slot that another client, such as Debezium, has created.
     async fn foreign_slot(&self, name: &str) -> Result<TrialPlan, Failure> {
-        if self.own.delivers() {
-            let mut plan = self.ordinary(TrialEffect::ExistingRelay);
+        if self.deployment.delivers() {
+            let mut plan = self.as_requested(TrialEffect::ExistingRelay);
             plan.warnings.push(format!(
                 "slot `{name}` was created by another client, which will miss the events that this \
                  command sends to {}",
-                self.own.describe_sinks()
+                self.deployment.describe_sinks()
             ));
             return Ok(plan);
         }
@@ -194,7 +197,7 @@ impl Planner<'_> {
         owner: &Deployment,
     ) -> Result<TrialPlan, Failure> {
         let description = describe_relay(name, owner);
-        if !self.own.delivers() && !owner.is_printing_trial() {
+        if !self.deployment.delivers() && !owner.is_printing_trial() {
             let reason = Failure::fixable(description).fix(
                 "to store a position, choose another name with `--slot`; to advance this relay, \
                  run it with a configuration file",
@@ -206,24 +209,48 @@ impl Planner<'_> {
             {
                 return Ok(read_only(config, reason));
             }
-            return Ok(self.preview(PreviewStart::PositionOfRelay(name.to_owned()), reason));
+            // A set of shards has no single position.
+            let start = if stored.row.slot == name {
+                PreviewStart::PositionOfRelay(name.to_owned())
+            } else {
+                self.default_start()
+            };
+            return Ok(self.preview(start, reason));
         }
 
-        let mut plan = self.ordinary(match owner.kind {
+        let mut plan = self.as_requested(match owner.kind {
             DeploymentKind::Trial => TrialEffect::OwnRelay(name.to_owned()),
             DeploymentKind::Configured | DeploymentKind::Unknown => TrialEffect::ExistingRelay,
         });
         // A configured relay has its own routes, so even its own brokers would get other topics.
         let continues_itself =
-            owner.kind != DeploymentKind::Configured && owner.has_same_sinks(&self.own);
+            owner.kind != DeploymentKind::Configured && owner.has_same_sinks(&self.deployment);
         if !continues_itself && !owner.is_printing_trial() {
             plan.warnings.push(format!(
                 "{description}. This command takes over its position, and sends its events to {} \
                  with the default routes instead. For a separate relay, choose another name with \
                  `--slot`",
-                self.own.describe_sinks()
+                self.deployment.describe_sinks()
             ));
         }
+        Ok(plan)
+    }
+
+    /// Changes a `plan` that would add to a publication that others may read: a new trial that only
+    /// prints becomes a preview, and any other gets a warning.
+    async fn protect_publication(
+        &self,
+        mut plan: TrialPlan,
+        stored: Option<&Stored>,
+    ) -> Result<TrialPlan, Failure> {
+        let PublicationNeed::SharedChange(risk) = PublicationNeed::find(&self.context).await?
+        else {
+            return Ok(plan);
+        };
+        if stored.is_none() && !self.deployment.delivers() {
+            return Ok(self.preview(self.default_start(), risk));
+        }
+        plan.warnings.push(format!("{risk}. This command adds the table to it"));
         Ok(plan)
     }
 
@@ -240,7 +267,7 @@ impl Planner<'_> {
             return Ok(plan);
         };
         let update = format!("set `{column}` in the rows of `{}`", table.name);
-        if self.own.delivers() || self.options.has_named_slot {
+        if self.deployment.delivers() || self.options.has_named_slot {
             plan.warnings.push(format!(
                 "this relay will {update} that it reads, including the pending ones. Another \
                  poller will no longer see those rows, and will not send them"
@@ -272,7 +299,7 @@ impl Planner<'_> {
 
     /// A broker gets only new rows, because another poller may be about to send the unsent ones.
     fn default_start(&self) -> PreviewStart {
-        if self.own.delivers() || self.options.skips_existing_rows {
+        if self.deployment.delivers() || self.options.skips_existing_rows {
             PreviewStart::NewRows
         } else {
             PreviewStart::UnsentRows
@@ -285,7 +312,8 @@ impl Planner<'_> {
         read_only(config, reason)
     }
 
-    fn ordinary(&self, effect: TrialEffect) -> TrialPlan {
+    /// A plan that reads the source that the options ask for.
+    fn as_requested(&self, effect: TrialEffect) -> TrialPlan {
         TrialPlan { config: self.context.config.clone(), effect, warnings: Vec::new() }
     }
 }
@@ -300,7 +328,7 @@ async fn usable_slot(session: &SqlSession, name: &str) -> Result<Option<SlotInfo
     Ok(found.filter(|slot| slot.is_local() && !slot.is_lost()))
 }
 
-/// The first table, and its column, that polling would mark although the relay has not done so yet.
+/// The first table whose status column polling would set for the first time, and that column.
 /// Fails if a table cannot be polled at all, which `init` would find only after creating the schema.
 fn first_new_status_column<'a>(
     catalog: &'a Catalog,

@@ -51,7 +51,7 @@ impl ExpectedRelay {
     }
 
     /// Fails if `status`, the answer from the configured address `url`, is certainly that of another relay.
-    pub(super) fn require(&self, url: &str, status: &Value) -> Result<(), Failure> {
+    pub(super) fn refuse_other_relay(&self, url: &str, status: &Value) -> Result<(), Failure> {
         let Some(Mismatch::Certain(difference)) = self.mismatch(status) else { return Ok(()) };
         let message = format!("another relay answers at `{url}`: it {difference}");
         Err(Failure::fixable(message).fix(

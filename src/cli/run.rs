@@ -190,7 +190,7 @@ async fn run_relay(
         }
     }
     if let Some(Trial { direct, plan }) = trial {
-        let reading = direct.reading(plan, config.http_listen);
+        let reading = direct.startup_summary(plan, config.http_listen);
         tokio::spawn(direct::tell(relay.status(), reading, direct.broker()));
     }
     service.run(relay, asked).await

@@ -111,7 +111,7 @@ impl AskedRelay {
     async fn ask(&self) -> Result<(Value, StatusAnswer), Failure> {
         let (document, status) = ask(&self.peer).await?;
         if let Some(expected) = &self.expected {
-            expected.require(&self.peer.url, &document)?;
+            expected.refuse_other_relay(&self.peer.url, &document)?;
         }
         Ok((document, status))
     }

@@ -1,6 +1,6 @@
 //! Collects the values that are valid as written, but probably mean something else.
 //!
-//! Only the readers see a value before it is expanded, so they record these mistakes, and [`Config::warnings`] reports
+//! Only the parsers of the YAML fields see a value before `${…}` is substituted, so they record these mistakes, and [`Config::warnings`] reports
 //! them. If the same value turns out to be invalid, its error gets the correction instead.
 //!
 //! [`Config::warnings`]: super::Config::warnings
@@ -28,6 +28,7 @@ impl LikelyMistakes {
         self.0.borrow_mut().insert(location, mistake);
     }
 
+    /// Withdraws the mistake at a place where the text turns out to be intended.
     pub(super) fn forget(&self, location: Location) {
         self.0.borrow_mut().remove(&location);
     }

@@ -27,8 +27,9 @@ pub async fn plan_trial(
     let mut trial = TrialDrop { url: settings.url(), only_prints: false };
 
     let Some(name) = slot else {
-        let no_relay = Leaving::find(&session, &config.source, None).await?;
-        let steps = Vec::from_iter(no_relay.publication(&session).await?);
+        let mut slotless_trial = Leaving::find(&session, &config.source, None).await?;
+        slotless_trial.keep_what_no_trial_created();
+        let steps = Vec::from_iter(slotless_trial.publication(&session).await?);
         let options = DropOptions { url: None, slot: None, force, trial: Some(trial) };
         return Ok(DropPlan {
             session,
@@ -49,12 +50,13 @@ pub async fn plan_trial(
         NamedRelay::Unreadable(failure) => {
             return Err(failure.fix("connect as the role that ran the trial, or as a superuser"));
         }
-        // A trial that failed early may have created the publication and the schema. Treating the
-        // name as configured removes those. A slot without state is never ours to drop.
+        // A trial that failed early may have created the publication and the schema, but no state.
+        // With the name in the configuration, the teardown also finds the default publication.
         NamedRelay::Absent if slot::describe(&session, &name).await?.is_none() => {
             config.source.sharding.set = Some(name.clone());
             config.source = config.source.for_shard(Shard::WHOLE);
         }
+        // The teardown refuses a slot that has no state.
         NamedRelay::Absent => {}
     }
     let options = DropOptions { url: None, slot: Some(name), force, trial: Some(trial) };

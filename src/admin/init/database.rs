@@ -21,7 +21,8 @@ use crate::postgres::client::{self, Settings};
 use crate::postgres::preflight;
 use crate::postgres::preflight::Context;
 use crate::postgres::replication::publication::{self, Coverage};
-use crate::postgres::replication::quote::TableName;
+use crate::postgres::replication::quote::{TableName, literal};
+use crate::postgres::setup::TRIAL_COMMENT;
 use crate::postgres::setup::live::{self, RelayRole};
 use crate::postgres::setup::statements::grants;
 use crate::postgres::shards;
@@ -189,7 +190,12 @@ impl Init<'_> {
         } else {
             let tables = publication::tables(session, source).await?;
             let filters = Catalog::shard_filters(session, source).await?;
-            let sql = publication::create_sql(source, &tables, &filters);
+            let mut sql = publication::create_sql(source, &tables, &filters);
+            if source.trial.is_some() {
+                let name = escape_identifier(name);
+                let comment = literal(TRIAL_COMMENT);
+                sql += &format!("COMMENT ON PUBLICATION {name} IS {comment};\n");
+            }
             let doing = format!("creating publication `{name}`");
             let created = live::publish(session, config, &doing, &sql, &[]).await;
             created.map_err(|failure| match (failure.peer_code(), &config.file) {

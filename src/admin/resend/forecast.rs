@@ -23,7 +23,7 @@ pub struct ResendForecast {
     pub unrouted: u64,
     /// The events whose sink has no destination of the redirect's kind.
     pub not_redirectable: u64,
-    /// The selected events that do not match the filter, but follow a match in their key.
+    /// The selected events that do not match the filter, but come after a matching event with the same ordering key.
     pub later_events: u64,
     by_destination: BTreeMap<SinkIndex, HashMap<Destination, u64>>,
     /// The ordering keys that the relay will omit.

@@ -1,6 +1,6 @@
-//! Consults the receipts of the published events that today's topics lack, before those events are called missing.
+//! Consults the receipts of the published events that are not in their currently routed topics, before those events are called missing.
 //!
-//! An event counts as handled only if a receipt names another destination and none names today's. The events are taken in
+//! "Today's topic" is the one that the current routes choose for an event. An event counts as handled only if a receipt names another destination and none names today's. The events are taken in
 //! batches, and the receipts stream past each batch, so memory does not grow with the number of either.
 
 use std::collections::HashSet;
@@ -145,9 +145,13 @@ impl Comparison<'_> {
                     self.report.absent.given_up += 1;
                     Evidence::Explained
                 }
-                Whereabouts::Dropped => self.explain(receipt, ElsewhereResult::Dropped),
-                Whereabouts::OtherSink => self.explain(receipt, ElsewhereResult::OtherSink),
-                Whereabouts::OtherCluster => self.explain(receipt, ElsewhereResult::OtherCluster),
+                Whereabouts::Dropped => self.report_as_handled(receipt, ElsewhereResult::Dropped),
+                Whereabouts::OtherSink => {
+                    self.report_as_handled(receipt, ElsewhereResult::OtherSink)
+                }
+                Whereabouts::OtherCluster => {
+                    self.report_as_handled(receipt, ElsewhereResult::OtherCluster)
+                }
                 Whereabouts::Kafka { sink, .. } => match (receipt.record, self.events.get(index)) {
                     (Some(place), Some(event)) => {
                         let name = receipt.disposition.destination.as_deref().unwrap_or_default();
@@ -189,12 +193,12 @@ impl Comparison<'_> {
             Whereabouts::Kafka { cluster: ClusterMatch::Uncertain, .. }
         );
         match state {
-            RecordState::Present(_) => self.explain(receipt, ElsewhereResult::Found),
+            RecordState::Present(_) => self.report_as_handled(receipt, ElsewhereResult::Found),
             RecordState::Removed if !is_todays_topic => {
-                self.explain(receipt, ElsewhereResult::Removed)
+                self.report_as_handled(receipt, ElsewhereResult::Removed)
             }
             RecordState::Unreadable | RecordState::WithoutId if !is_todays_topic => {
-                self.explain(receipt, ElsewhereResult::Unreadable)
+                self.report_as_handled(receipt, ElsewhereResult::Unreadable)
             }
             RecordState::WithoutId => Evidence::Inconclusive,
             _ if is_cluster_uncertain => Evidence::UncertainCluster,
@@ -220,7 +224,11 @@ impl Comparison<'_> {
     }
 
     /// Reports an event that is not missing.
-    fn explain(&mut self, receipt: &DecidingReceipt, result: ElsewhereResult) -> Evidence {
+    fn report_as_handled(
+        &mut self,
+        receipt: &DecidingReceipt,
+        result: ElsewhereResult,
+    ) -> Evidence {
         if receipt.disposition.outcome == FinalOutcome::DeadLettered {
             self.report.absent.given_up += 1;
         } else {

@@ -2,8 +2,8 @@
 //! show that.
 //!
 //! This happens in two ways. A rewrite of a table without an `xid` column gives every row a new `xmin`. And `init` can add a
-//! table, and skip its rows, long after the relay's first snapshot. Times and horizons are weaker evidence than a snapshot, so
-//! the result applies only to a row that has neither a record nor a receipt.
+//! table, and skip its rows, long after the relay's first snapshot. A creation time or a horizon (the moment from which a
+//! table's rows need receipts) is weaker evidence than a snapshot, so the result applies only to a row that has neither a record nor a receipt.
 
 use super::compared::Evidence;
 use crate::outbox::time_micros;
@@ -42,7 +42,7 @@ pub(super) async fn expression(
         before.push(format!("NOT {is_recent}"));
     }
     if let Some(column) = table.creation_time() {
-        // A column without a time zone can be off by `lead` in either direction.
+        // A column without a time zone can be off by its largest zone offset, `lead`, in either direction.
         let created_before = |shift: i64| {
             let time = literal(&setup_time.plus_micros(shift).to_string());
             format!("{} < {time}::timestamptz", column.sql)

@@ -18,16 +18,14 @@ pub(super) enum Whereabouts {
     Printed,
     /// The event was skipped, dead-lettered in the database, or accepted as unsent.
     GivenUp,
+    /// A route discarded the event.
     Dropped,
     /// A sink other than Kafka acknowledged the event.
     OtherSink,
     /// A Kafka cluster that no sink is connected to acknowledged the event.
     OtherCluster,
     /// The record must be looked for in the cluster of the sink with this index.
-    Kafka {
-        sink: usize,
-        cluster: ClusterMatch,
-    },
+    Kafka { sink: usize, cluster: ClusterMatch },
 }
 
 /// Whether the cluster that acknowledged an event is the one in which its record is looked for.
@@ -82,9 +80,10 @@ impl ConnectedClusters {
         }
 
         // The receipt is from another kind of sink, or from a release before 0.7.0.
-        let namesake = self.0.iter().find(|it| it.sink_name == *sink_name).map(|it| it.sink);
+        let sink_with_same_name =
+            self.0.iter().find(|it| it.sink_name == *sink_name).map(|it| it.sink);
         let in_kafka = Whereabouts::Kafka {
-            sink: namesake.unwrap_or(today.sink),
+            sink: sink_with_same_name.unwrap_or(today.sink),
             cluster: ClusterMatch::Uncertain,
         };
         if receipt.record.is_some() {
@@ -94,7 +93,7 @@ impl ConnectedClusters {
             return Whereabouts::Printed;
         }
         // Kafka omits the offset when it acknowledges some retries.
-        if namesake.is_some() && in_kafka.is_in(today, disposition) {
+        if sink_with_same_name.is_some() && in_kafka.is_in(today, disposition) {
             return in_kafka;
         }
         Whereabouts::OtherSink

@@ -162,7 +162,7 @@ impl Direct {
     /// `pgoutbox VERB` with the same options and `more`. Passwords come from the environment.
     fn command(&self, verb: &[&str], more: &[&str]) -> String {
         let Self { options, database, sink, .. } = self;
-        let mut command = database.assignment();
+        let mut command = database.password_assignment();
         command.extend(sink.as_ref().map(|it| it.assignment.as_str()));
         let mut words = [&["pgoutbox"], verb, &["--url", &database.url]].concat();
         for (option, value) in

@@ -42,7 +42,7 @@ impl DirectSink {
         Ok(if let Some(url) = &options.rabbitmq {
             let url = BareUrl::of_rabbitmq(url)?;
             let (assignment, secret) =
-                (url.assignment(), url.password.map(|it| (url.variable, it)));
+                (url.password_assignment(), url.password.map(|it| (url.variable, it)));
             Some(Self { assignment, secret, ..Self::new(SinkOption::RabbitMq, &url.url) })
         } else if let Some(url) = &options.nats {
             if url.expose().contains('@') {

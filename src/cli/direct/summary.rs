@@ -3,13 +3,18 @@
 use std::net::SocketAddr;
 
 use super::Direct;
+use super::sink::DirectSink;
 use crate::admin::trial::{TrialEffect, TrialPlan};
 use crate::config::{PostgresConfig, PreviewStart, SourceMode, TrialSource};
 use crate::primitives::shell;
 
 impl Direct {
     /// The lines that say how the trial reads, what it can miss, and where its web UI is.
-    pub(in crate::cli) fn reading(&self, plan: &TrialPlan, web_ui: Option<SocketAddr>) -> String {
+    pub(in crate::cli) fn startup_summary(
+        &self,
+        plan: &TrialPlan,
+        web_ui: Option<SocketAddr>,
+    ) -> String {
         let mut lines = vec![format!("{} {}", self.table, how_it_reads(&plan.config.source))];
         if let TrialEffect::ReadOnly(reason) = &plan.effect {
             lines.push(format!("why: {reason}"));
@@ -71,7 +76,7 @@ impl Direct {
         if self.lacks_table() {
             text += &format!("Table {} stays until you drop it.\n", self.table);
         }
-        if let Some(objects) = self.sink.as_ref().and_then(|sink| sink.created_objects()) {
+        if let Some(objects) = self.sink.as_ref().and_then(DirectSink::created_objects) {
             text += &format!("Any {objects} that it created stay in the broker.\n");
         }
         text
@@ -82,7 +87,7 @@ impl Direct {
         if let Some(name) = relay {
             words.extend(["--slot", name]);
         }
-        self.database.assignment() + &shell::command(words)
+        self.database.password_assignment() + &shell::command(words)
     }
 }
 

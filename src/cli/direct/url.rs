@@ -40,7 +40,7 @@ impl BareUrl {
     }
 
     /// What a command needs in front of it.
-    pub(super) fn assignment(&self) -> String {
+    pub(super) fn password_assignment(&self) -> String {
         if self.is_typed { format!("{}=… ", self.variable) } else { String::new() }
     }
 }

@@ -57,7 +57,7 @@ impl RelayLine {
         let answer = peer.get("/status").await.map_err(|error| unanswered(&peer.url, error))?;
         let status = serde_json::from_slice(answer.body()).unwrap_or_default();
         if !self.has_explicit_urls {
-            self.expected.require(&peer.url, &status)?;
+            self.expected.refuse_other_relay(&peer.url, &status)?;
         }
         Ok(status)
     }

@@ -77,7 +77,7 @@ impl SetAnswer {
             let (index, answer) = (shard.source.sharding.own.index, async {
                 let peer = configured(&shard.generic())?;
                 let (document, status) = ask(&peer).await?;
-                expected.require(&peer.url, &document)?;
+                expected.refuse_other_relay(&peer.url, &document)?;
                 Ok::<_, Failure>((document, status))
             });
             let (status, relay) = answer.await.ok().unzip();

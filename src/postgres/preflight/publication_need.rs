@@ -1,7 +1,12 @@
 //! Finds out, without changing anything, what a trial would have to do to its publication.
 
+use std::collections::BTreeSet;
+
 use super::{Context, coverage};
+use crate::config::PostgresConfig;
+use crate::postgres::client::SqlSession;
 use crate::postgres::replication::publication;
+use crate::postgres::store::Stored;
 use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 
@@ -10,11 +15,9 @@ SELECT coalesce((SELECT pg_has_role(pubowner, 'USAGE') FROM pg_publication WHERE
                 has_database_privilege(current_database(), 'CREATE'))
        AND NOT EXISTS (SELECT FROM pg_class WHERE oid = ANY ($2::bigint[]::oid[]) AND NOT pg_has_role(relowner, 'USAGE'))";
 
-// The server does not record which publication a slot is read with.
-const PERSISTENT_SLOT: &str = "\
+const PERSISTENT_SLOTS: &str = "\
 SELECT slot_name::text FROM pg_replication_slots
-WHERE plugin = 'pgoutput' AND database = current_database() AND NOT temporary
-ORDER BY slot_name LIMIT 1";
+WHERE plugin = 'pgoutput' AND database = current_database() AND NOT temporary";
 
 /// What `init` would have to do before the configured publication can be read.
 #[derive(Debug)]
@@ -56,10 +59,9 @@ impl PublicationNeed {
             return Ok(Self::Denied(Failure::fixable(message).fix(fix)));
         }
 
-        if exists && let Some(row) = session.query_opt(&doing, PERSISTENT_SLOT, &[]).await? {
-            let slot: &str = row.get(0);
+        if exists && let Some(other) = other_possible_reader(session, source).await? {
             let message = format!(
-                "publication `{name}` lacks the table, and changing it could affect slot `{slot}`"
+                "publication `{name}` lacks the table, and changing it could affect the reader `{other}`"
             );
             let fix =
                 "to use logical replication, set another `publication` in a configuration file";
@@ -67,4 +69,18 @@ impl PublicationNeed {
         }
         Ok(Self::Change)
     }
+}
+
+/// The name of another slot or relay in the database. The server does not record which publication
+/// a slot is read with, and a relay has no slot during its first backfill.
+async fn other_possible_reader(
+    session: &SqlSession,
+    source: &PostgresConfig,
+) -> Result<Option<String>, Failure> {
+    let slots = session.query("listing slots", PERSISTENT_SLOTS, &[]).await?;
+    let mut names: BTreeSet<String> = slots.iter().map(|row| row.get(0)).collect();
+    // A role that cannot read the relays still sees their slots.
+    let relays = Stored::all(session).await.unwrap_or_default();
+    names.extend(relays.into_iter().map(|relay| relay.row.slot));
+    Ok(names.into_iter().find(|name| Some(name) != source.slot.as_ref()))
 }

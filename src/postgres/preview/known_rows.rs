@@ -10,12 +10,12 @@ use std::collections::BTreeSet;
 
 use foldhash::HashSet;
 
-/// How many of the newest rows stay above the floor. This margin covers a row that gets its rank
-/// before its transaction gets an ID, for example from a clock in the application.
+/// How many of the newest rows stay above the floor. A row can commit with a lower rank than rows
+/// that were already shown, for example with a timestamp from the application's clock.
 pub(super) const ROWS_ABOVE_FLOOR: usize = 50_000;
 
 /// With more ranked rows than this, the floor rises without waiting for open transactions.
-const MAX_RANKED_ROWS: usize = 2_000_000;
+const MAX_RANKED_ROWS: usize = if cfg!(test) { 4 * ROWS_ABOVE_FLOOR } else { 2_000_000 };
 
 /// Identifies a row across updates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,6 +64,9 @@ impl KnownRows {
             Some(rank) if self.is_below_floor(rank) => {}
             Some(rank) => {
                 self.ranked.insert((rank, digest));
+                if self.ranked.len() > MAX_RANKED_ROWS {
+                    self.forget_lowest_rank();
+                }
             }
             None => {
                 self.unranked.insert(digest);
@@ -80,12 +83,10 @@ impl KnownRows {
     /// The preview has shown every row of the transactions before `shown_before_xid`. `next_xid` is
     /// the next ID that the server will assign, read after the last call of [`Self::insert`].
     pub(super) fn raise_floor(&mut self, shown_before_xid: u64, next_xid: u64) {
-        let is_over_limit = self.ranked.len() > MAX_RANKED_ROWS;
-        let is_due =
-            |next: &mut NextFloor| is_over_limit || next.waits_for_xids_before <= shown_before_xid;
+        let is_due = |next: &mut NextFloor| next.waits_for_xids_before <= shown_before_xid;
         if let Some(NextFloor { rank, .. }) = self.next_floor.take_if(is_due) {
             self.ranked = self.ranked.split_off(&(rank, i64::MIN));
-            self.floor = Some(rank);
+            self.floor = self.floor.max(Some(rank));
         }
 
         if self.next_floor.is_none()
@@ -94,6 +95,15 @@ impl KnownRows {
         {
             self.next_floor = Some(NextFloor { rank, waits_for_xids_before: next_xid });
         }
+    }
+
+    /// Raises the floor past the lowest known rank. A bulk load can give many rows that same rank.
+    fn forget_lowest_rank(&mut self) {
+        let Some(&(lowest, _)) = self.ranked.first() else { return };
+        while self.ranked.first().is_some_and(|&(rank, _)| rank == lowest) {
+            self.ranked.pop_first();
+        }
+        self.floor = Some(lowest.saturating_add(1));
     }
 
     fn is_below_floor(&self, rank: i64) -> bool {
@@ -139,6 +149,16 @@ mod tests {
         assert_eq!(known.ranked.len(), ROWS_ABOVE_FLOOR + 1);
         assert!((2..120_000).all(|rank| known.contains(row(rank))));
         assert!(!known.contains(row(120_000)));
+    }
+
+    #[test]
+    fn memory_is_bounded_even_if_all_rows_share_one_rank() {
+        let mut known = KnownRows::default();
+        for digest in (0..).take(MAX_RANKED_ROWS + 10) {
+            known.insert(RowKey { rank: Some(1), digest });
+        }
+        assert!(known.ranked.len() <= MAX_RANKED_ROWS);
+        assert!(known.contains(LATE_ROW) && !known.contains(row(2)));
     }
 
     #[test]

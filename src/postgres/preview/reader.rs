@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 
-use super::watched_table::WatchedTable;
+use super::watched_table::{WatchedTable, written_since_sql};
 use crate::config::{Config, PostgresConfig, PreviewStart};
 use crate::outbox::{Place, Position};
 use crate::postgres::client::{Settings, SqlSession, renew_after};
@@ -36,7 +36,7 @@ const MAX_PAGE_ROWS: usize = 1000;
 const MAX_PAGE_BYTES: usize = 4 << 20;
 
 // A standby's snapshot does not list the running transactions, so there the replay position shows
-// that one has ended. `age` counts from the next transaction ID.
+// that one has ended. `xmax + age(xmax)` is the next transaction ID.
 const TRANSACTIONS: &str = "\
 SELECT concat(snapshot, ' ', pg_last_wal_replay_lsn()),
        pg_snapshot_xmin(snapshot)::text::bigint,
@@ -55,6 +55,8 @@ struct WatchedTables {
     role: String,
     /// `None` if the catalog must be read before the next round.
     catalog: Option<Catalog>,
+    /// `by_oid` has every table that the transactions before this one created.
+    catalog_current_before_xid: Option<u64>,
     by_oid: BTreeMap<u32, WatchedTable>,
     /// The [`Transactions::signature`] before the last round, if that round showed every new row.
     caught_up_at: Option<String>,
@@ -91,6 +93,7 @@ impl PreviewReader {
             config: config.clone(),
             role: settings.user.clone(),
             catalog: None,
+            catalog_current_before_xid: None,
             by_oid: BTreeMap::new(),
             caught_up_at: None,
             query_time: Duration::ZERO,
@@ -115,6 +118,7 @@ impl PreviewReader {
                     if previous.is_none() {
                         warn!(%failure, "the preview cannot read; retrying");
                     }
+                    self.session.close();
                     // A migration may have caused the failure.
                     self.tables.catalog = None;
                     sleep(RETRY_PAUSE).await;
@@ -153,17 +157,14 @@ impl WatchedTables {
         for table in self.by_oid.values_mut() {
             let began = Instant::now();
             table.forget_old_rows(session, transactions.next_xid).await?;
-            let mut listing = table.list_new_rows(session).await?;
+            let (mut listing, mut page) = table.begin_round(session, limits).await?;
             self.query_time += began.elapsed();
 
-            while listing.has_rows() {
+            while !page.is_empty() {
+                output.send(page).await;
                 let began = Instant::now();
-                let rows = table.fetch_page(session, &mut listing, limits).await?;
+                page = table.fetch_page(session, &mut listing, limits).await?;
                 self.query_time += began.elapsed();
-                if rows.is_empty() {
-                    break;
-                }
-                output.send(rows).await;
             }
             if listing.is_complete() {
                 table.complete_round(transactions.oldest_running_xid);
@@ -186,6 +187,14 @@ impl WatchedTables {
         let catalog = Catalog::read(session, source, Vec::new()).await?;
         let tables = catalog.readable(source)?;
         let mut backlogs = backlog_conditions(session, source, &tables, start).await?;
+        // A new tenant's table can get its first rows before the next round finds it.
+        if let Some(xid) = self.catalog_current_before_xid {
+            for table in
+                tables.iter().filter(|it| !it.is_named && !self.by_oid.contains_key(&it.oid))
+            {
+                backlogs.insert(table.oid, written_since_sql(xid));
+            }
+        }
 
         self.by_oid.retain(|oid, _| tables.iter().any(|table| table.oid == *oid));
         for table in tables {
@@ -206,6 +215,7 @@ impl WatchedTables {
             self.by_oid.insert(oid, watched);
         }
         self.catalog = Some(catalog);
+        self.catalog_current_before_xid = Some(transactions.oldest_running_xid);
         Ok(())
     }
 

@@ -1,7 +1,8 @@
 //! The queries by which the preview finds and fetches the new rows of one table.
 //!
 //! A round first lists the locations of the new rows in one scan, and then fetches their values in
-//! pages. No transaction stays open in between, so a slow sink holds neither a lock nor a snapshot.
+//! pages. No transaction stays open while a page is sent, so a slow sink holds neither a lock nor a
+//! snapshot.
 //!
 //! The scan selects the row versions whose `xmin` is not older than the oldest transaction that
 //! was running before the previous scan. That includes late commits. It also includes savepoints,
@@ -122,13 +123,35 @@ impl WatchedTable {
         Ok(())
     }
 
+    /// Lists the new rows, and fetches their first page. After a failure, close the session.
+    ///
+    /// Both use one snapshot. Otherwise a poller that deletes rows in order could remove the first
+    /// listed row in every round, and the preview would show nothing.
+    pub(super) async fn begin_round(
+        &mut self,
+        session: &SqlSession,
+        limits: PageLimits,
+    ) -> Result<(Listing, Vec<PolledRow>), Failure> {
+        let context = error_context(&self.table);
+        // The lock comes before the snapshot, in which a table that is rewritten would look empty.
+        let begin = format!(
+            "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ, READ ONLY; {LONG_READ}
+             LOCK TABLE {} IN ACCESS SHARE MODE",
+            self.table.name.sql()
+        );
+        session.begin(&context, &begin).await?;
+        let mut listing = self.list_new_rows(session).await?;
+        let first_page = self.read_page(session, &listing, limits).await?;
+        session.commit(&context).await?;
+        let first_page = self.take_rows(first_page, &mut listing);
+        Ok((listing, first_page))
+    }
+
     /// Scans the table for rows that have not been shown.
-    pub(super) async fn list_new_rows(&self, session: &SqlSession) -> Result<Listing, Failure> {
+    async fn list_new_rows(&self, session: &SqlSession) -> Result<Listing, Failure> {
         let table = &self.table;
         let in_backlog = self.backlog.as_ref().map_or("false", |backlog| &backlog.condition);
-        // The lower bound excludes most frozen rows whose `xmin` has wrapped around.
-        let is_recent =
-            format!("age(xmin) BETWEEN 1 AND (SELECT age('{}'::xid8::xid))", self.shown_before_xid);
+        let is_recent = written_since_sql(self.shown_before_xid);
         let sql = format!(
             "{LONG_READ}{NO_PARALLEL_WORKERS}
              SELECT {}, {LOCATION}, ({in_backlog}) IS TRUE FROM {}
@@ -144,16 +167,18 @@ impl WatchedTable {
         let mut listing = Listing::default();
         let add_if_new = |row: &SimpleQueryRow| {
             let key = parse_key(row)?;
+            let location = row.get(2).unwrap_or_default();
+            let is_in_backlog = row.get(3) == Some("t");
             let is_new = match &self.backlog {
-                Some(backlog) if row.get(3) == Some("t") => !backlog.shown.contains(&key.digest),
+                Some(backlog) if is_in_backlog => !backlog.shown.contains(&key.digest),
                 _ => !self.known.contains(key),
             };
             if is_new {
-                listing.push(ListedRow { location: row.get(2).unwrap_or_default().into(), key });
+                listing.push(ListedRow { location: location.to_owned(), key });
             }
             Ok(())
         };
-        session.each_text(&doing(table), &sql, add_if_new).await?;
+        session.each_text(&error_context(table), &sql, add_if_new).await?;
         Ok(listing)
     }
 
@@ -167,12 +192,29 @@ impl WatchedTable {
         listing: &mut Listing,
         limits: PageLimits,
     ) -> Result<Vec<PolledRow>, Failure> {
-        let wanted: Vec<&ListedRow> = listing.rows.iter().take(limits.rows).collect();
-        let query = PageQuery::new(fetch_sql(&self.table, &wanted));
-        let page = query.read(session, &self.table, None, limits).await?;
+        let page = self.read_page(session, listing, limits).await?;
+        Ok(self.take_rows(page, listing))
+    }
 
+    /// Reads the rows that are now at the first locations of `listing`.
+    async fn read_page(
+        &self,
+        session: &SqlSession,
+        listing: &Listing,
+        limits: PageLimits,
+    ) -> Result<Vec<PolledRow>, Failure> {
+        let wanted: Vec<&ListedRow> = listing.rows.iter().take(limits.rows).collect();
+        if wanted.is_empty() {
+            return Ok(Vec::new());
+        }
+        let query = PageQuery::new(fetch_sql(&self.table, &wanted));
+        Ok(query.read(session, &self.table, None, limits).await?.rows)
+    }
+
+    /// Keeps the rows of `page` as long as they are the listed ones, and counts those as shown.
+    fn take_rows(&mut self, page: Vec<PolledRow>, listing: &mut Listing) -> Vec<PolledRow> {
         let mut rows = Vec::new();
-        for (index, row) in (0..).zip(page.rows) {
+        for (index, row) in (0..).zip(page) {
             let Some(&ListedRow { key, .. }) = listing.rows.front() else { break };
             if row.place != index || row.identity != Some(key.digest.to_string()) {
                 break;
@@ -184,7 +226,7 @@ impl WatchedTable {
             }
             rows.push(row);
         }
-        Ok(rows)
+        rows
     }
 
     /// Records that a complete listing was shown. `oldest_running_xid` was read before its scan.
@@ -217,7 +259,7 @@ impl WatchedTable {
             }
             Ok(())
         };
-        session.each_text(&doing(table), &sql, add).await?;
+        session.each_text(&error_context(table), &sql, add).await?;
         Ok(known)
     }
 
@@ -236,10 +278,6 @@ impl WatchedTable {
 }
 
 impl Listing {
-    pub(super) fn has_rows(&self) -> bool {
-        !self.rows.is_empty()
-    }
-
     /// Whether every new row that the scan found has been fetched.
     pub(super) fn is_complete(&self) -> bool {
         self.rows.is_empty() && !self.is_truncated
@@ -273,6 +311,12 @@ impl RankColumn {
     }
 }
 
+/// An SQL condition for the row versions of transaction `xid` and all later ones. The lower bound
+/// excludes most frozen rows whose `xmin` has wrapped around.
+pub(super) fn written_since_sql(xid: u64) -> String {
+    format!("age(xmin) BETWEEN 1 AND (SELECT age('{xid}'::xid8::xid))")
+}
+
 /// The rank that leaves about [`ROWS_ABOVE_FLOOR`] existing rows above it.
 async fn initial_floor(session: &SqlSession, table: &Table) -> Result<Option<i64>, Failure> {
     let Some(rank_column) = RankColumn::of(table) else { return Ok(None) };
@@ -288,7 +332,7 @@ async fn initial_floor(session: &SqlSession, table: &Table) -> Result<Option<i64
         ),
     };
     let sql = format!("{LONG_READ}{NO_PARALLEL_WORKERS} {query}");
-    let rows = session.texts(&doing(table), &sql).await?;
+    let rows = session.texts(&error_context(table), &sql).await?;
     Ok(rows.first().and_then(|row| row.get(0)?.parse().ok()))
 }
 
@@ -323,7 +367,7 @@ fn order_sql(table: &Table) -> String {
     }
 }
 
-/// A query for the `wanted` rows by their physical position. Each row's place is its index.
+/// A query for the `wanted` rows by their physical position. Each row's sort key (`place`) is its index.
 fn fetch_sql(table: &Table, wanted: &[&ListedRow]) -> String {
     let mut indexes = serde_json::Map::new();
     let mut ctids = Vec::new();
@@ -341,7 +385,7 @@ fn fetch_sql(table: &Table, wanted: &[&ListedRow]) -> String {
     )
 }
 
-fn doing(table: &Table) -> String {
+fn error_context(table: &Table) -> String {
     format!("previewing `{}`", table.name)
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
+use super::TRIAL_COMMENT;
 use crate::postgres::client::{CANCELED, LIMIT_EXCEEDED, LOCKED, Settings, SqlSession, connect};
 use crate::postgres::replication::quote::literal;
 use crate::postgres::table::{Index, Table};
@@ -15,9 +16,6 @@ use crate::primitives::failure::Failure;
 
 const DOING: &str = "creating an index";
 const DROP_INVALID: &str = "drop the index that this attempt left: `SELECT indexrelid::regclass FROM pg_index WHERE NOT indisvalid` lists it";
-
-/// The comment by which `drop` knows that it may remove an index.
-pub const TRIAL_INDEX_COMMENT: &str = "pgoutbox: created by `run --url`, and removed by `drop`";
 
 /// The table's newest index that starts with a column, or has it in its predicate.
 const NEWEST: &str = "\
@@ -121,11 +119,11 @@ impl IndexBuilder {
         Ok(())
     }
 
-    /// Labels the index that [`Self::build`] has just built with [`TRIAL_INDEX_COMMENT`].
+    /// Labels the index that [`Self::build`] has just built with [`TRIAL_COMMENT`].
     pub async fn label_as_trial(&self, table: &Table, index: &Index) -> Result<(), Failure> {
         let row = self.session.query_one(DOING, NEWEST, &[&table.oid, &index.column]).await?;
         let name: &str = row.get(0);
-        let comment = format!("COMMENT ON INDEX {name} IS {}", literal(TRIAL_INDEX_COMMENT));
+        let comment = format!("COMMENT ON INDEX {name} IS {}", literal(TRIAL_COMMENT));
         self.session.ddl(DOING, &comment, self.timeout).await
     }
 

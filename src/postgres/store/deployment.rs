@@ -10,9 +10,10 @@ use tracing::warn;
 use super::receipts::latest_sink_names;
 use super::receipts::schema::ReceiptAccess;
 use super::state::{Deployment, DeploymentKind, State};
-use super::{Edit, Stored, View};
+use super::{Edit, Stored, View, lease};
 use crate::config::{Config, PostgresConfig};
 use crate::postgres::client::SqlSession;
+use crate::postgres::replication::slot;
 use crate::primitives::failure::Failure;
 
 impl Stored {
@@ -21,13 +22,21 @@ impl Stored {
         if let Some(recorded) = self.recorded_deployment() {
             return Ok(recorded.clone());
         }
-        let sink_names = match ReceiptAccess::read(session, None).await? {
-            ReceiptAccess::Missing | ReceiptAccess::Denied => Default::default(),
-            ReceiptAccess::ReadOnly | ReceiptAccess::Ready => {
-                latest_sink_names(session, self.set()).await?
-            }
-        };
-        Ok(Deployment::inferred_from_receipts(sink_names))
+        // With `receipts: off`, the newest receipts are those of an earlier deployment.
+        let writes_receipts = self.current().is_some_and(|state| state.registry.receipts.is_some());
+        let access = ReceiptAccess::read(session, None).await?;
+        if !writes_receipts || matches!(access, ReceiptAccess::Missing | ReceiptAccess::Denied) {
+            return Ok(Deployment::unknown());
+        }
+        Ok(Deployment::inferred_from_receipts(latest_sink_names(session, self.set()).await?))
+    }
+
+    /// Whether another process holds the relay's slot or polling lease.
+    async fn is_running(&self, session: &SqlSession) -> Result<bool, Failure> {
+        let name = &self.row.slot;
+        let slot = slot::describe(session, name).await?.filter(|_| self.may_own_slot());
+        let is_streaming = slot.is_some_and(|slot| slot.holder.is_some());
+        Ok(is_streaming || lease::other_holder(session, name).await?.is_some())
     }
 
     fn recorded_deployment(&self) -> Option<&Deployment> {
@@ -106,8 +115,12 @@ pub async fn claim_from_printing_trial(
 }
 
 async fn is_claimable(session: &SqlSession, stored: &Stored) -> Result<bool, Failure> {
-    let can_be_rewritten = stored.is_trusted && stored.current().is_some();
-    Ok(can_be_rewritten && stored.deployment(session).await?.is_printing_trial())
+    let is_from_dump = !stored.is_trusted;
+    let is_outdated_by_rollback = stored.current().is_none();
+    if is_from_dump || is_outdated_by_rollback {
+        return Ok(false);
+    }
+    Ok(stored.deployment(session).await?.is_printing_trial())
 }
 
 /// What a role can find out about the relay of one name.
@@ -135,7 +148,13 @@ impl NamedRelay {
         };
         let has_name = |relay: &Stored| relay.row.slot == name || relay.set() == name;
         let Some(stored) = relays.into_iter().find(has_name) else { return Ok(Self::Absent) };
-        let deployment = stored.deployment(session).await?;
+        let mut deployment = stored.deployment(session).await?;
+        // A running relay of an earlier release may have replaced a printing trial, and may just
+        // not have delivered an event since.
+        let is_guess = stored.recorded_deployment().is_none();
+        if is_guess && deployment.is_printing_trial() && stored.is_running(session).await? {
+            deployment = Deployment::unknown();
+        }
         Ok(Self::Found { stored: Box::new(stored), deployment })
     }
 }

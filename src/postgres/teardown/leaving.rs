@@ -26,6 +26,8 @@ pub struct Leaving {
     pub drops_slot: bool,
     /// The tables of `pgoutbox` that there are.
     pub tables: Vec<&'static str>,
+    /// See [`Leaving::keep_what_no_trial_created`].
+    pub(super) is_trial: bool,
 }
 
 impl Leaving {
@@ -53,6 +55,7 @@ impl Leaving {
             has_marker: false,
             relays,
             drops_slot: false,
+            is_trial: false,
             tables: there.map(|(table, _)| *table).collect(),
         };
         let Some(name) = leaving.name.clone() else { return Ok(leaving) };
@@ -78,10 +81,20 @@ impl Leaving {
                 literal(&name)
             )));
         }
-        let is_made =
-            marker.is_some_and(|marker| marker.row.created_at.is_some() && marker.may_own_slot());
-        leaving.drops_slot = is_readable && (is_made || named.is_some());
+        leaving.drops_slot = is_readable && (leaving.has_created_slot() || named.is_some());
         Ok(leaving)
+    }
+
+    /// Limits the removal to a slot and a publication that `run --url` created. A polling trial may
+    /// merely share its name with another client's slot.
+    pub fn keep_what_no_trial_created(&mut self) {
+        self.is_trial = true;
+        self.drops_slot = self.drops_slot && self.has_created_slot();
+    }
+
+    fn has_created_slot(&self) -> bool {
+        let stored = self.relays.iter().find(|it| Some(&it.row.slot) == self.name.as_ref());
+        stored.is_some_and(|stored| stored.row.created_at.is_some() && stored.may_own_slot())
     }
 
     /// Its place in a set, if it has stored one.

@@ -8,8 +8,7 @@ use serde::Deserialize;
 use super::leaving::Leaving;
 use super::privileges::Privileges;
 use crate::postgres::client::SqlSession;
-use crate::postgres::setup::index::TRIAL_INDEX_COMMENT;
-use crate::postgres::setup::live;
+use crate::postgres::setup::{TRIAL_COMMENT, live};
 use crate::postgres::store::Stored;
 use crate::postgres::table::{Catalog, Mark, Table};
 use crate::primitives::failure::Failure;
@@ -108,7 +107,7 @@ impl LeftoverSearch<'_> {
             false => ("", "DROP INDEX CONCURRENTLY"),
         };
         let step = |FoundIndex { name, comment }| {
-            if comment.as_deref() == Some(TRIAL_INDEX_COMMENT) && !dropped.is_empty() {
+            if comment.as_deref() == Some(TRIAL_COMMENT) && !dropped.is_empty() {
                 return DropStep::DropLocking(
                     format!("index {name}"),
                     format!("DROP INDEX {name}"),

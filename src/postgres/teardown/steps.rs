@@ -10,6 +10,7 @@ use crate::postgres::client::SqlSession;
 use crate::postgres::poll::WakeupTrigger;
 use crate::postgres::replication::quote::{TableName, literal};
 use crate::postgres::schedule;
+use crate::postgres::setup::TRIAL_COMMENT;
 use crate::postgres::store::receipts::schema::{self, ReceiptAccess};
 use crate::postgres::store::relays;
 use crate::primitives::failure::Failure;
@@ -22,7 +23,7 @@ const LOCK_RETRIES: Duration = Duration::from_secs(60);
 const SLOTS: &str = "SELECT slot_name::text FROM pg_replication_slots WHERE plugin = 'pgoutput' AND database = current_database()";
 
 const PUBLICATION: &str = "\
-SELECT coalesce(obj_description(oid, 'pg_publication') LIKE 'pgoutbox: %', false)
+SELECT coalesce(obj_description(oid, 'pg_publication'), '')
 FROM pg_publication
 WHERE pubname = $1::text::name";
 
@@ -153,11 +154,17 @@ impl Leaving {
         let is_of_shard = source.sharding.is_split() || self.is_shard();
         let reader = if is_of_shard { None } else { self.other_reader(session, name).await? };
         let drop = format!("DROP PUBLICATION {}", escape_identifier(name));
+        let comment: &str = row.get(0);
+        let (is_ours, creator) = if self.is_trial {
+            (comment == TRIAL_COMMENT, "a trial")
+        } else {
+            (comment.starts_with("pgoutbox: "), "`init`")
+        };
         Ok(Some(match reader {
             Some(slot) => DropStep::Keep(what, format!("slot {slot} may use it")),
-            None if !row.get::<_, bool>(0) => DropStep::Keep(
+            None if !is_ours => DropStep::Keep(
                 what,
-                format!("not marked as created by `init`; if it is no longer needed: `{drop}`"),
+                format!("not marked as created by {creator}; if it is no longer needed: `{drop}`"),
             ),
             None => DropStep::Drop(what, drop),
         }))

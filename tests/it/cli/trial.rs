@@ -48,7 +48,7 @@ async fn stop(mut trial: Relay) -> String {
 }
 
 /// Waits until the trial has printed the event `last`, and returns the number of each printed event.
-async fn printed_through(trial: &mut Relay, last: u32) -> Vec<u32> {
+async fn printed_until_event(trial: &mut Relay, last: u32) -> Vec<u32> {
     trial.wait_for_log(&[&format!(r#"{{\"n\": {last}}}"#)]).await;
     let events = trial.printed();
     events.iter().map(|event| number_in(event["payload"].as_str().unwrap())).collect()

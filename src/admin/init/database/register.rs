@@ -38,6 +38,7 @@ impl Init<'_> {
             return Ok(());
         }
         if let Some(stored) = Stored::read(session, name).await? {
+            deployment::refuse_foreign_state(session, config, &stored).await?;
             deployment::claim_from_printing_trial(session, config, &stored).await?;
         }
         let Some(View { stored, catalog, .. }) =

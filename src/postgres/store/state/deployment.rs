@@ -2,7 +2,7 @@
 //!
 //! A trial (`run --url`) and a production relay can have the same name, and therefore the same
 //! stored position. This record tells them apart, so that printing an event never counts as
-//! delivering it to a broker. It is part of the registry, and so needs no DDL.
+//! delivering it to a broker. It is stored in one of the relay's JSON documents, and so needs no DDL.
 
 use std::collections::BTreeSet;
 
@@ -59,11 +59,17 @@ impl Deployment {
         Self { kind, sinks: sinks.collect() }
     }
 
-    /// Guesses the deployment of an earlier release from the sinks in its latest receipts.
+    /// A deployment of which nothing is known.
+    pub fn unknown() -> Self {
+        Self { kind: DeploymentKind::Unknown, sinks: Vec::new() }
+    }
+
+    /// Guesses the deployment of an earlier release from the sinks in its latest receipts. Its kind
+    /// stays unknown, because a configuration file without `sinks` has the sink `stdout` too.
     pub fn inferred_from_receipts(sink_names: BTreeSet<String>) -> Self {
         if sink_names.len() == 1 && sink_names.contains(STDOUT) {
             let sinks = vec![RecordedSink::new(STDOUT, &SinkConfig::Stdout)];
-            return Self { kind: DeploymentKind::Trial, sinks };
+            return Self { kind: DeploymentKind::Unknown, sinks };
         }
         let unknown_sink = |name| RecordedSink {
             name,
@@ -79,9 +85,10 @@ impl Deployment {
         self.sinks.iter().any(|sink| sink.kind != STDOUT)
     }
 
-    /// Whether this is a trial that only prints, so that no consumer depends on its position.
+    /// Whether the relay is known to only print, and is not known to have a configuration file. A
+    /// printing trial may advance such a relay's position.
     pub fn is_printing_trial(&self) -> bool {
-        self.kind == DeploymentKind::Trial && !self.delivers()
+        self.kind != DeploymentKind::Configured && !self.sinks.is_empty() && !self.delivers()
     }
 
     /// Whether both deliver to the same servers, whatever they call their sinks.
@@ -102,7 +109,7 @@ impl Deployment {
 
     /// The record to store for a slot that another client created.
     pub fn on_adopted_slot(self) -> Self {
-        self.after_takeover_from(&Self { kind: DeploymentKind::Unknown, sinks: Vec::new() })
+        self.after_takeover_from(&Self::unknown())
     }
 
     /// Lists the sinks for a message, as in "sink `events` (kafka)".

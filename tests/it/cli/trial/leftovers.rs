@@ -7,6 +7,7 @@ on_postgres!(
     the_printed_command_removes_everything_that_a_printing_trial_created,
     the_printed_command_keeps_a_broker_trials_undelivered_events_until_it_is_forced,
     the_printed_command_refuses_once_a_configured_relay_has_the_name,
+    the_printed_command_keeps_a_slot_and_a_publication_that_no_trial_created,
     a_trial_that_cannot_poll_creates_nothing,
 );
 
@@ -81,6 +82,24 @@ async fn the_printed_command_refuses_once_a_configured_relay_has_the_name(server
     let (has_succeeded, output) = run(&database, &format!("{command} --force")).await;
     assert!(!has_succeeded && output.contains("has a configuration file"), "{output}");
     assert_eq!(count(&database, "pgoutbox.relay").await, 2);
+}
+
+async fn the_printed_command_keeps_a_slot_and_a_publication_that_no_trial_created(server: Server) {
+    let database = database_with(server, OUTBOX_WITH_XID).await;
+    // A configured relay without `slot` has nothing but its publication.
+    Relay::init(&Settings::bare(&database), &database.admin_url());
+    let (has_succeeded, output) =
+        run(&database, &format!("pgoutbox drop --trial --url {}", database.admin_url())).await;
+    assert!(has_succeeded, "{output}");
+    assert_eq!(count(&database, "pg_publication").await, 1);
+
+    let slot = database.name();
+    let foreign_slot = format!("SELECT pg_create_logical_replication_slot('{slot}', 'pgoutput')");
+    database.sql().run(&foreign_slot).await;
+    let command = drop_command_of_trial(&database, &format!("--poll --slot {slot}")).await;
+    let (has_succeeded, output) = run(&database, &command).await;
+    assert!(has_succeeded, "{output}");
+    assert!(database.confirmed().await.is_some(), "{output}");
 }
 
 async fn a_trial_that_cannot_poll_creates_nothing(server: Server) {

@@ -1,8 +1,8 @@
 //! A trial that has the name of another relay, or would set another poller's status column.
 
 use super::{
-    OUTBOX_WITH_STATUS, OUTBOX_WITH_XID, READING, count, database_with, number_in, printed_through,
-    start_trial, stop,
+    OUTBOX_WITH_STATUS, OUTBOX_WITH_XID, READING, count, database_with, number_in,
+    printed_until_event, start_trial, stop,
 };
 use crate::support::{
     Database, Reader, Relay, Server, Settings, Topics, first_texts, kafka_brokers, wait_until,
@@ -17,6 +17,7 @@ on_postgres!(
     a_printing_pipeline_of_an_earlier_release_continues,
     state_of_an_earlier_release_without_receipts_is_previewed_from_its_position,
     a_trial_does_not_add_a_table_to_a_relays_publication,
+    a_running_relay_of_an_earlier_release_is_not_taken_for_the_trial_before_it,
     an_example_file_warns_that_it_continues_an_existing_relay,
 );
 
@@ -54,7 +55,8 @@ impl Production {
     }
 }
 
-/// Removes the record that tells a trial from a configured relay, which 0.6.0 did not write.
+/// Removes the record that tells a trial from a configured relay, which 0.6.0 did not write. In a
+/// state row, `resend` holds the JSON document, and `epoch` must name the transaction that wrote it.
 async fn make_state_look_like_an_earlier_release(database: &Database) {
     let sql = "UPDATE pgoutbox.relay SET resend = resend - 'deployment', epoch = pg_current_xact_id()::text::bigint
                WHERE slot LIKE '%/state'";
@@ -69,7 +71,7 @@ async fn printing_reads_a_copy_of_a_configured_relays_slot(server: Server) {
 
     let mut trial = start_trial(database, &production.slot_option()).await;
     database.insert("order", "a", 2).await;
-    assert_eq!(printed_through(&mut trial, 2).await, [1, 2]);
+    assert_eq!(printed_until_event(&mut trial, 2).await, [1, 2]);
     let output = stop(trial).await;
     assert!(output.contains("temporary copy of slot") && output.contains("(kafka)"), "{output}");
     assert_eq!(database.confirmed().await, position);
@@ -90,7 +92,7 @@ async fn printing_reads_a_copy_of_another_clients_slot(server: Server) {
     let position = database.confirmed().await;
 
     let mut trial = start_trial(&database, &format!("--slot {slot}")).await;
-    assert_eq!(printed_through(&mut trial, 1).await, [1]);
+    assert_eq!(printed_until_event(&mut trial, 1).await, [1]);
     assert!(stop(trial).await.contains("was created by another client"));
     assert_eq!(database.confirmed().await, position);
     assert_eq!(count(&database, "pg_namespace WHERE nspname = 'pgoutbox'").await, 0);
@@ -156,7 +158,7 @@ async fn a_printing_pipeline_of_an_earlier_release_continues(server: Server) {
     for n in 1..=3 {
         let mut trial = start_trial(&database, &options).await;
         database.insert("order", "a", n).await;
-        assert_eq!(printed_through(&mut trial, n).await, [n]);
+        assert_eq!(printed_until_event(&mut trial, n).await, [n]);
         assert!(stop(trial).await.contains("by polling"));
         make_state_look_like_an_earlier_release(&database).await;
     }
@@ -174,7 +176,7 @@ async fn state_of_an_earlier_release_without_receipts_is_previewed_from_its_posi
 
     let mut trial = start_trial(database, &format!("--poll {}", production.slot_option())).await;
     database.insert("order", "a", 3).await;
-    assert_eq!(printed_through(&mut trial, 3).await, [2, 3]);
+    assert_eq!(printed_until_event(&mut trial, 3).await, [2, 3]);
     assert!(stop(trial).await.contains("may have a configuration file"));
 
     let _relay = Relay::streaming(&production.settings).await;
@@ -189,9 +191,31 @@ async fn a_trial_does_not_add_a_table_to_a_relays_publication(server: Server) {
         .with("source.postgres.tables", ["public.billing_events"]);
     Relay::init(&settings, &database.admin_url());
 
-    let output = stop(start_trial(&database, "").await).await;
-    assert!(output.contains("read-only preview"), "{output}");
+    for options in ["", &format!("--slot {}_trial", database.name())] {
+        let output = stop(start_trial(&database, options).await).await;
+        assert!(output.contains("read-only preview"), "{output}");
+    }
     assert_eq!(count(&database, "pg_publication_tables WHERE tablename = 'outbox'").await, 0);
+}
+
+/// All receipts are the printing trial's, because the relay has not delivered an event yet.
+async fn a_running_relay_of_an_earlier_release_is_not_taken_for_the_trial_before_it(
+    server: Server,
+) {
+    let production = Production::configure(server, "table").await;
+    let database = &production.database;
+    let options = format!("--poll {}", production.slot_option());
+    let mut first_trial = start_trial(database, &options).await;
+    database.insert("order", "a", 1).await;
+    printed_until_event(&mut first_trial, 1).await;
+    stop(first_trial).await;
+
+    Relay::init(&production.settings, &database.admin_url());
+    let relay = Relay::streaming(&production.settings).await;
+    make_state_look_like_an_earlier_release(database).await;
+    let output = stop(start_trial(database, &options).await).await;
+    assert!(output.contains("read-only preview"), "{output}");
+    drop(relay);
 }
 
 async fn an_example_file_warns_that_it_continues_an_existing_relay(server: Server) {

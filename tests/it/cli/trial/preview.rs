@@ -5,7 +5,7 @@ use std::fs;
 use tokio::time::Instant;
 
 use super::{
-    OUTBOX_WITH_STATUS, OUTBOX_WITH_XID, count, database_with, number_in, printed_through,
+    OUTBOX_WITH_STATUS, OUTBOX_WITH_XID, count, database_with, number_in, printed_until_event,
     start_trial_at, stop,
 };
 use crate::support::{
@@ -20,6 +20,7 @@ on_postgres!(
     the_preview_reads_every_partition_in_order,
     a_role_that_may_not_create_a_publication_gets_the_preview_and_the_statement,
     tail_previews_the_rows_that_a_polling_relay_has_not_delivered,
+    the_first_rows_of_a_new_tenant_are_shown,
     the_preview_works_on_a_standby,
     scanning_a_large_table_takes_less_than_a_tenth_of_a_server_core,
 );
@@ -61,7 +62,7 @@ async fn a_role_with_only_select_sees_the_unsent_rows_and_then_the_new_ones(serv
 
     let mut trial = start_preview(&database, "").await;
     database.insert("order", "a", 4).await;
-    assert_eq!(printed_through(&mut trial, 4).await, [2, 3, 4]);
+    assert_eq!(printed_until_event(&mut trial, 4).await, [2, 3, 4]);
 
     let output = stop(trial).await;
     assert!(
@@ -92,16 +93,16 @@ async fn late_commits_and_savepoints_are_shown_and_updates_are_not(server: Serve
         let undone = format!("SAVEPOINT undone; {}; ROLLBACK TO undone", insert_sql(99));
         with_savepoints.run(&format!("BEGIN; {kept}; {undone}")).await;
         database.insert("order", "a", 3).await;
-        printed_through(&mut trial, 3).await;
+        printed_until_event(&mut trial, 3).await;
 
         open_before_start.run("COMMIT").await;
-        printed_through(&mut trial, 1).await;
+        printed_until_event(&mut trial, 1).await;
         with_savepoints.run("COMMIT").await;
-        printed_through(&mut trial, 2).await;
+        printed_until_event(&mut trial, 2).await;
 
         database.sql().run("UPDATE outbox SET tries = 1").await;
         database.insert("order", "a", 4).await;
-        assert_eq!(printed_through(&mut trial, 4).await, [3, 1, 2, 4], "with `{rank_column}`");
+        assert_eq!(printed_until_event(&mut trial, 4).await, [3, 1, 2, 4], "with `{rank_column}`");
     }
 }
 
@@ -133,13 +134,13 @@ async fn the_preview_works_through_a_pooler_and_follows_a_migration(server: Serv
 
     let mut trial = start_trial_at(&database.relay_url_at(pooler.port()), "").await;
     database.insert("order", "a", 1).await;
-    printed_through(&mut trial, 1).await;
+    printed_until_event(&mut trial, 1).await;
 
     // The rewrite gives every row a new `xmin` and a new position.
     let migration = "ALTER TABLE outbox ADD COLUMN token uuid DEFAULT gen_random_uuid()";
     database.sql().run(migration).await;
     database.insert("order", "a", 2).await;
-    assert_eq!(printed_through(&mut trial, 2).await, [1, 2]);
+    assert_eq!(printed_until_event(&mut trial, 2).await, [1, 2]);
 }
 
 /// The partitions have rows at the same physical positions, and there is more than one page.
@@ -154,7 +155,7 @@ async fn the_preview_reads_every_partition_in_order(server: Server) {
     let rows = "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
                 SELECT 'order', 'a', 'happened', jsonb_build_object('n', n) FROM generate_series(1, 2500) AS n";
     database.sql().run(rows).await;
-    assert_eq!(printed_through(&mut trial, 2500).await, Vec::from_iter(1..=2500));
+    assert_eq!(printed_until_event(&mut trial, 2500).await, Vec::from_iter(1..=2500));
 }
 
 async fn a_role_that_may_not_create_a_publication_gets_the_preview_and_the_statement(
@@ -189,7 +190,20 @@ async fn tail_previews_the_rows_that_a_polling_relay_has_not_delivered(server: S
     assert!(line.contains(r#"{\"n\": 3}"#), "{line}");
 
     let mut relay = Relay::streaming(&settings).await;
-    assert_eq!(printed_through(&mut relay, 3).await, [2, 3]);
+    assert_eq!(printed_until_event(&mut relay, 3).await, [2, 3]);
+}
+
+async fn the_first_rows_of_a_new_tenant_are_shown(server: Server) {
+    let database = database_with(server, OUTBOX_WITH_STATUS).await;
+    grant_only_select(&database).await;
+    let mut trial = start_trial_at(&database.relay_url(), "--table 'public.outbox*'").await;
+    let tenant = format!(
+        "CREATE TABLE outbox_b (LIKE outbox INCLUDING ALL); GRANT SELECT ON outbox_b TO {}; {}",
+        database.name(),
+        insert_sql(1).replace("INTO outbox", "INTO outbox_b")
+    );
+    database.sql().run(&tenant).await;
+    assert_eq!(printed_until_event(&mut trial, 1).await, [1]);
 }
 
 /// A standby refuses every write, so this also proves that the preview makes none.
@@ -204,9 +218,9 @@ async fn the_preview_works_on_a_standby(server: Server) {
     let late = database.connect().await;
     late.run(&format!("BEGIN; {}", insert_sql(2))).await;
     database.insert("order", "a", 3).await;
-    printed_through(&mut trial, 3).await;
+    printed_until_event(&mut trial, 3).await;
     late.run("COMMIT").await;
-    assert_eq!(printed_through(&mut trial, 2).await, [1, 3, 2]);
+    assert_eq!(printed_until_event(&mut trial, 2).await, [1, 3, 2]);
 }
 
 /// A slow machine only lengthens the pauses, so the bound does not depend on its speed.
@@ -223,7 +237,7 @@ async fn scanning_a_large_table_takes_less_than_a_tenth_of_a_server_core(server:
 
     let mut trial = start_preview(&database, "").await;
     database.insert("order", "a", 1).await;
-    printed_through(&mut trial, 1).await;
+    printed_until_event(&mut trial, 1).await;
 
     // Each event makes the next round scan the table.
     let backend = "SELECT pid FROM pg_stat_activity WHERE application_name = 'pgoutbox preview'";
@@ -234,7 +248,7 @@ async fn scanning_a_large_table_takes_less_than_a_tenth_of_a_server_core(server:
         let before = cpu_seconds_of(&pid);
         let began = Instant::now();
         database.insert("order", "a", n).await;
-        printed_through(&mut trial, n).await;
+        printed_until_event(&mut trial, n).await;
         // The preview replaces its connection once a minute.
         if let Some((before, after)) = before.zip(cpu_seconds_of(&pid)) {
             cpu_seconds += after - before;
