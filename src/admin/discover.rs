@@ -43,8 +43,12 @@ impl Catalog {
         discovery::server(&self.session).await
     }
 
-    pub async fn free_slot(&self, dbname: &str) -> Result<String, Failure> {
-        discovery::free_slot(&self.session, dbname).await
+    /// The name of a relay for which the user has not chosen one.
+    pub async fn default_name(&self, dbname: &str, mode: SourceMode) -> Result<String, Failure> {
+        match mode {
+            SourceMode::Wal => discovery::free_slot(&self.session, dbname).await,
+            SourceMode::Table => discovery::polling_name(&self.session, dbname).await,
+        }
     }
 
     /// Describes the relay that is stored under `name`, if there is one and the role can see it.

@@ -22,8 +22,8 @@ use crate::postgres::replication::quote::TableName;
 use crate::postgres::replication::slot::{self, SlotInfo};
 use crate::postgres::setup::live;
 use crate::postgres::store::state::{Deployment, DeploymentKind};
-use crate::postgres::store::{NamedRelay, Stored};
-use crate::postgres::table::{Catalog, Table};
+use crate::postgres::store::{NamedRelay, Stored, relays};
+use crate::postgres::table::{Catalog, Mark, Table};
 use crate::primitives::failure::{Class, Failure};
 use crate::report::finding::Level;
 
@@ -263,10 +263,23 @@ impl Planner<'_> {
     ) -> Result<TrialPlan, Failure> {
         let Context { config, session, .. } = self.context;
         let catalog = Catalog::read(session, &config.source, Vec::new()).await?;
-        let Some((table, column)) = first_new_status_column(&catalog, stored)? else {
+        let Some((table, status_column)) = first_new_status_column(&catalog, stored)? else {
             return Ok(plan);
         };
-        let update = format!("set `{column}` in the rows of `{}`", table.name);
+        let relays = Stored::all(session).await?;
+        let name = config.source.slot.as_deref().unwrap_or_default();
+        let filter = table.filter.as_ref();
+        if let Some(conflict) = relays::mark_conflict(&relays, name, table, filter, &status_column)
+        {
+            let conflict =
+                conflict.fix("omit `--poll` and `--slot`, which leaves the column alone");
+            if self.deployment.delivers() {
+                return Err(conflict);
+            }
+            return Ok(self.preview(self.default_start(), conflict));
+        }
+
+        let update = format!("set `{}` in the rows of `{}`", status_column.column, table.name);
         if self.deployment.delivers() || self.options.has_named_slot {
             plan.warnings.push(format!(
                 "this relay will {update} that it reads, including the pending ones. Another \
@@ -333,7 +346,7 @@ async fn usable_slot(session: &SqlSession, name: &str) -> Result<Option<SlotInfo
 fn first_new_status_column<'a>(
     catalog: &'a Catalog,
     stored: Option<&Stored>,
-) -> Result<Option<(&'a Arc<Table>, String)>, Failure> {
+) -> Result<Option<(&'a Arc<Table>, Mark)>, Failure> {
     for table in catalog.tables.values() {
         let status_column = match table.polling_mark() {
             Ok(Some(status_column)) => status_column,
@@ -342,7 +355,7 @@ fn first_new_status_column<'a>(
         };
         let entry = stored.and_then(|stored| stored.entry(table));
         if entry.is_none_or(|entry| entry.mark.is_none()) {
-            return Ok(Some((table, status_column.column)));
+            return Ok(Some((table, status_column)));
         }
     }
     Ok(None)

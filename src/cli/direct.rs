@@ -25,7 +25,7 @@ use super::init::Existing;
 use super::prompt::{self, Answer};
 use crate::admin::discover::Catalog;
 use crate::admin::trial::{self, TrialOptions, TrialPlan};
-use crate::config::{PostgresConfig, Secret};
+use crate::config::{PostgresConfig, Secret, SourceMode};
 use crate::postgres::client::Settings;
 use crate::postgres::discovery::FoundServer;
 use crate::primitives::failure::Failure;
@@ -94,7 +94,7 @@ pub(super) struct Direct {
     /// Empty if the table was not found.
     columns: Vec<String>,
     publication: String,
-    /// For a file: a name that no slot has.
+    /// The relay's name if `--slot` does not give one.
     slot: String,
     layout: Layout,
     payload_warning: Option<Finding>,
@@ -129,7 +129,8 @@ impl Direct {
         let settings = Settings { password, may_be_pooled, ..settings };
         let sink = DirectSink::of(&options)?;
         let catalog = Catalog::open(&settings, may_preview).await?;
-        let slot = catalog.free_slot(&settings.dbname).await?;
+        let mode = if options.poll { SourceMode::Table } else { SourceMode::Wal };
+        let slot = catalog.default_name(&settings.dbname, mode).await?;
         let existing_relay = match purpose {
             Purpose::Trial => None,
             Purpose::ExampleFile => {

@@ -130,15 +130,13 @@ fn run_trial(arguments: RunArgs, url: &Secret, options: Options) -> Result<(), F
     };
     drop(planning);
 
-    let has_setup = setup.is_some();
     let trial = Trial { direct: &direct, plan: &plan };
     let outcome = start(plan.config.generic(), options, setup, Some(trial));
     if outcome.is_ok() {
         direct::write(&direct.next_steps());
-    }
-    // A trial that fails may have created its objects already.
-    if outcome.is_ok() || has_setup {
         direct::write(&direct.leftovers(&plan));
+    } else if let Some(leftovers) = direct.leftovers_after_failure(&plan) {
+        direct::write(&leftovers);
     }
     outcome
 }

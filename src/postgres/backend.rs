@@ -24,6 +24,7 @@ use crate::postgres::client::{self, Settings, SqlSession, functions};
 use crate::postgres::preflight::{Preflight, Reading, preflight};
 use crate::postgres::preview::Preview;
 use crate::postgres::replication::publication;
+use crate::postgres::store::deployment::TrialPosition;
 use crate::postgres::store::state::Action;
 use crate::postgres::store::{Decision, Edit, Owner, Stored, Unsent, View, deployment};
 use crate::postgres::{budget, recovery, resend, store};
@@ -88,8 +89,7 @@ impl Backend for Postgres {
         self.setback.take_if(|_| !context.has_setback);
         let mut report = self.checked_and_free(context).await?;
         self.receipts.store_unrecorded(&self.settings, &context.config.source).await?;
-        let skipped =
-            Box::pin(first_start::skipped_rows(&self.settings, &self.source, &report)).await?;
+        let skipped = Box::pin(first_start::skipped_rows(&self.settings, &config, &report)).await?;
         let opened = match report
             .view
             .as_mut()
@@ -218,7 +218,10 @@ impl Postgres {
     ) -> Result<(), Failure> {
         let session = client::connect(&self.settings, "pgoutbox check").await?;
         deployment::refuse_foreign_state(&session, config, stored).await?;
-        deployment::claim_from_printing_trial(&session, config, stored).await
+        if deployment::succeeds_printing_trial(&session, config, stored).await? {
+            deployment::claim_from_printing_trial(&session, config, TrialPosition::Keep).await?;
+        }
+        Ok(())
     }
 
     /// An invalidation can end a stream with an error that would halt the relay. Another replica may have recovered it already.

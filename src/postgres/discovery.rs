@@ -4,6 +4,8 @@ use serde::Deserialize;
 
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::TableName;
+use crate::postgres::store::Stored;
+use crate::postgres::store::state::DeploymentKind;
 use crate::primitives::failure::Failure;
 
 const SERVER: &str = "\
@@ -110,13 +112,36 @@ pub async fn free_slot(session: &SqlSession, dbname: &str) -> Result<String, Fai
     Ok(free_name(&taken, dbname))
 }
 
+/// The name of a polling relay that was not given one. That is `free_slot`, unless an earlier start
+/// chose another default: slots of other databases come and go, and a new name would lose the position.
+pub async fn polling_name(session: &SqlSession, dbname: &str) -> Result<String, Failure> {
+    let free = free_slot(session, dbname).await?;
+    // A role that cannot read the relays could not continue one either.
+    let relays = Stored::all(session).await.unwrap_or_default();
+    if relays.iter().any(|relay| relay.row.slot == free) {
+        return Ok(free);
+    }
+    for name in default_names(dbname).take(relays.len() + 2) {
+        if let Some(relay) = relays.iter().find(|relay| relay.row.slot == name)
+            && !relay.may_own_slot()
+            && relay.deployment(session).await?.kind != DeploymentKind::Configured
+        {
+            return Ok(name);
+        }
+    }
+    Ok(free)
+}
+
 fn free_name(taken: &[String], dbname: &str) -> String {
-    let usual = "pgoutbox".to_owned();
+    default_names(dbname).find(|name| !taken.contains(name)).unwrap_or_default()
+}
+
+/// `pgoutbox`, `pgoutbox_DB`, `pgoutbox_DB_2` and so on, without end.
+fn default_names(dbname: &str) -> impl Iterator<Item = String> + use<> {
     let fits = |c: char| if c.is_ascii_lowercase() || c.is_ascii_digit() { c } else { '_' };
     let own: String = dbname.to_lowercase().chars().map(fits).take(40).collect();
-    let numbered = (2..).map(|n| format!("pgoutbox_{own}_{n}"));
-    let mut names = [usual.clone(), format!("pgoutbox_{own}")].into_iter().chain(numbered);
-    names.find(|name| !taken.contains(name)).unwrap_or(usual)
+    let unnumbered = ["pgoutbox".to_owned(), format!("pgoutbox_{own}")];
+    unnumbered.into_iter().chain((2..).map(move |n| format!("pgoutbox_{own}_{n}")))
 }
 
 #[cfg(test)]

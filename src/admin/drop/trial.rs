@@ -52,7 +52,9 @@ pub async fn plan_trial(
         }
         // A trial that failed early may have created the publication and the schema, but no state.
         // With the name in the configuration, the teardown also finds the default publication.
-        NamedRelay::Absent if slot::describe(&session, &name).await?.is_none() => {
+        NamedRelay::Absent
+            if slot::describe(&session, &name).await?.is_none_or(|it| !it.is_here) =>
+        {
             config.source.sharding.set = Some(name.clone());
             config.source = config.source.for_shard(Shard::WHOLE);
         }

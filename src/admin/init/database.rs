@@ -5,6 +5,7 @@ mod receipts;
 mod schedule;
 mod polling;
 mod existing;
+mod ownership;
 mod register;
 mod partitions;
 mod set;

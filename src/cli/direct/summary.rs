@@ -45,6 +45,16 @@ impl Direct {
         text + &format!("\nTo generate a configuration file:\n  {}\n", self.example_command())
     }
 
+    /// The command that removes whatever a trial had created when it failed, if there can be anything.
+    pub(in crate::cli) fn leftovers_after_failure(&self, plan: &TrialPlan) -> Option<String> {
+        let command = match &plan.effect {
+            TrialEffect::TemporarySlotAndPublication => self.drop_command(None),
+            TrialEffect::OwnRelay(name) => self.drop_command(Some(name)),
+            _ => return None,
+        };
+        Some(format!("To remove anything that this trial has created:\n  {command}\n\n"))
+    }
+
     /// What the trial leaves behind, and the command that removes it.
     pub(in crate::cli) fn leftovers(&self, plan: &TrialPlan) -> String {
         let source = &plan.config.source;

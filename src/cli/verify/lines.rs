@@ -47,7 +47,7 @@ pub(super) fn of(report: &VerifyReport) -> Vec<StatusLine> {
         lines.push(StatusLine::new("resent", text));
     }
     let strange = format!(
-        "{} without an outbox row (the row was deleted, or another producer writes to the topic)",
+        "{} without a matching outbox row (the row was deleted or is now routed elsewhere, or another producer writes to the topic)",
         counted(unknown.count, "record")
     );
     add(&mut lines, "unknown", unknown, ("none", Tone::Warning), strange);

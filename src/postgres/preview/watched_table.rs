@@ -46,11 +46,11 @@ pub(super) struct WatchedTable {
     /// Every row of the transactions before this one is known.
     shown_before_xid: u64,
     /// `None` once the existing rows that the preview starts with have been shown.
-    backlog: Option<Backlog>,
+    backlog: Option<InitialRows>,
 }
 
 #[derive(Debug)]
-struct Backlog {
+struct InitialRows {
     /// An SQL condition for the rows.
     condition: String,
     /// The digests of the rows that were shown. Many of them may be below the floor.
@@ -60,13 +60,13 @@ struct Backlog {
 /// The new rows that one scan found, in the order in which they are shown.
 #[derive(Debug, Default)]
 pub(super) struct Listing {
-    rows: VecDeque<ListedRow>,
+    rows: VecDeque<NewRow>,
     /// The scan found more than [`MAX_LISTED_ROWS`].
     is_truncated: bool,
 }
 
 #[derive(Debug)]
-struct ListedRow {
+struct NewRow {
     /// The value of [`LOCATION`].
     location: String,
     key: RowKey,
@@ -93,7 +93,7 @@ impl WatchedTable {
             table,
             unranked_after_cleanup: 0,
             shown_before_xid: oldest_running_xid,
-            backlog: backlog.map(|condition| Backlog { condition, shown: HashSet::default() }),
+            backlog: backlog.map(|condition| InitialRows { condition, shown: HashSet::default() }),
         };
         watched.known = watched.read_keys(session, |_| true).await?;
         watched.unranked_after_cleanup = watched.known.unranked_count();
@@ -174,7 +174,7 @@ impl WatchedTable {
                 _ => !self.known.contains(key),
             };
             if is_new {
-                listing.push(ListedRow { location: location.to_owned(), key });
+                listing.push(NewRow { location: location.to_owned(), key });
             }
             Ok(())
         };
@@ -203,7 +203,7 @@ impl WatchedTable {
         listing: &Listing,
         limits: PageLimits,
     ) -> Result<Vec<PolledRow>, Failure> {
-        let wanted: Vec<&ListedRow> = listing.rows.iter().take(limits.rows).collect();
+        let wanted: Vec<&NewRow> = listing.rows.iter().take(limits.rows).collect();
         if wanted.is_empty() {
             return Ok(Vec::new());
         }
@@ -215,7 +215,7 @@ impl WatchedTable {
     fn take_rows(&mut self, page: Vec<PolledRow>, listing: &mut Listing) -> Vec<PolledRow> {
         let mut rows = Vec::new();
         for (index, row) in (0..).zip(page) {
-            let Some(&ListedRow { key, .. }) = listing.rows.front() else { break };
+            let Some(&NewRow { key, .. }) = listing.rows.front() else { break };
             if row.place != index || row.identity != Some(key.digest.to_string()) {
                 break;
             }
@@ -283,7 +283,7 @@ impl Listing {
         self.rows.is_empty() && !self.is_truncated
     }
 
-    fn push(&mut self, row: ListedRow) {
+    fn push(&mut self, row: NewRow) {
         if self.rows.len() < MAX_LISTED_ROWS {
             self.rows.push_back(row);
         } else {
@@ -368,10 +368,10 @@ fn order_sql(table: &Table) -> String {
 }
 
 /// A query for the `wanted` rows by their physical position. Each row's sort key (`place`) is its index.
-fn fetch_sql(table: &Table, wanted: &[&ListedRow]) -> String {
+fn fetch_sql(table: &Table, wanted: &[&NewRow]) -> String {
     let mut indexes = serde_json::Map::new();
     let mut ctids = Vec::new();
-    for (index, ListedRow { location, .. }) in wanted.iter().enumerate() {
+    for (index, NewRow { location, .. }) in wanted.iter().enumerate() {
         indexes.insert(location.clone(), index.into());
         ctids.extend(location.split_once(' ').map(|(_, ctid)| ctid));
     }

@@ -10,7 +10,7 @@ use tracing::warn;
 use super::receipts::latest_sink_names;
 use super::receipts::schema::ReceiptAccess;
 use super::state::{Deployment, DeploymentKind, State};
-use super::{Edit, Stored, View, lease};
+use super::{Edit, SkipNotice, SkippedRows, Stored, View, lease};
 use crate::config::{Config, PostgresConfig};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::slot;
@@ -39,7 +39,8 @@ impl Stored {
         Ok(is_streaming || lease::other_holder(session, name).await?.is_some())
     }
 
-    fn recorded_deployment(&self) -> Option<&Deployment> {
+    /// `None` if an earlier release wrote the state last.
+    pub fn recorded_deployment(&self) -> Option<&Deployment> {
         self.documents.as_ref()?.registry.deployment.as_ref()
     }
 }
@@ -90,37 +91,67 @@ pub async fn record_takeover(
     Ok(())
 }
 
-/// Takes the relay away from a printing trial, if this process delivers to a broker.
+/// Whether this process delivers to a broker, and the stored relay has only printed so far.
+pub async fn succeeds_printing_trial(
+    session: &SqlSession,
+    config: &Config<PostgresConfig>,
+    stored: &Stored,
+) -> Result<bool, Failure> {
+    let is_from_dump = !stored.is_trusted;
+    let is_outdated_by_rollback = stored.current().is_none();
+    if is_from_dump || is_outdated_by_rollback || !Deployment::of(config).delivers() {
+        return Ok(false);
+    }
+    Ok(stored.deployment(session).await?.is_printing_trial())
+}
+
+/// What a relay does with the position of the printing trial that it succeeds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TrialPosition {
+    /// It continues there, so it sends every event that was committed after the trial stopped.
+    Keep,
+    /// It forgets the tables, so that `init` registers them again with their existing rows.
+    Forget,
+}
+
+/// Takes the relay away from a printing trial, if [`succeeds_printing_trial`] holds.
 ///
 /// Raising the epoch stops a trial that is still running. Otherwise this relay would wait as its
 /// standby, while the trial consumed the events.
 pub async fn claim_from_printing_trial(
     session: &SqlSession,
     config: &Config<PostgresConfig>,
-    stored: &Stored,
+    position: TrialPosition,
 ) -> Result<(), Failure> {
-    if !Deployment::of(config).delivers() || !is_claimable(session, stored).await? {
-        return Ok(());
-    }
-    let mut edit = Edit::begin(session, &stored.row.slot).await?;
+    let mut edit = Edit::begin(session, config.source.slot.as_deref().unwrap_or_default()).await?;
     let View { stored, catalog, .. } = View::require(session, &config.source).await?;
     // Another replica may have claimed it before the row was locked.
-    if !is_claimable(session, &stored).await? {
+    if !succeeds_printing_trial(session, config, &stored).await? {
         return edit.end().await;
     }
     let mut state = stored.state(&catalog, Some(&config.source));
     record_takeover(session, config, &stored, &mut state).await?;
+    if position == TrialPosition::Forget {
+        state.registry_mut().names.clear();
+        state.registry_mut().patterns.clear();
+        for oid in state.oids() {
+            state.forget(oid);
+        }
+    }
     edit.take(&mut state, &catalog).await?;
     edit.commit(&state).await
 }
 
-async fn is_claimable(session: &SqlSession, stored: &Stored) -> Result<bool, Failure> {
-    let is_from_dump = !stored.is_trusted;
-    let is_outdated_by_rollback = stored.current().is_none();
-    if is_from_dump || is_outdated_by_rollback {
-        return Ok(false);
-    }
-    Ok(stored.deployment(session).await?.is_printing_trial())
+/// Counts the rows before the position of a printing trial, which its successor does not send.
+pub async fn rows_passed_by_trial(
+    session: &SqlSession,
+    source: &PostgresConfig,
+    View { state, catalog, .. }: &View,
+) -> Option<SkipNotice> {
+    let tables = catalog.tables.values();
+    let rows: Vec<_> = tables.map(|it| SkippedRows::existing(it, &state.published(it))).collect();
+    let reason = ", because a trial of this name has printed or skipped them";
+    SkipNotice::count(session, source, catalog, &rows, reason).await
 }
 
 /// What a role can find out about the relay of one name.

@@ -72,14 +72,17 @@ impl Leaving {
         let is_readable =
             slot.plugin.as_deref() == Some(PLUGIN) && slot.database.as_ref() == Some(&database);
         // Whoever names a slot means it; but a mistake must not cost a standby or another client its slot.
-        if named.is_some() && !(is_readable && (leaving.has_marker || is_configured)) {
-            return Err(Failure::definite(format!(
+        if named.is_some() && !leaving.has_marker && !is_configured {
+            let failure = Failure::definite(format!(
                 "slot `{name}` does not belong to a relay: it has no relay state in this database"
-            ))
-            .fix(format!(
-                "if it is no longer needed: `SELECT pg_drop_replication_slot({})`",
-                literal(&name)
-            )));
+            ));
+            return Err(failure.fix(match &slot.database {
+                Some(other) if *other != database => format!("it belongs to database `{other}`"),
+                _ => format!(
+                    "if it is no longer needed: `SELECT pg_drop_replication_slot({})`",
+                    literal(&name)
+                ),
+            }));
         }
         leaving.drops_slot = is_readable && (leaving.has_created_slot() || named.is_some());
         Ok(leaving)

@@ -53,7 +53,7 @@ pub(super) fn inspect(
             // A replaced producer must not outlive a long list. The remaining topics stay due.
             let Some(producer) = producer.upgrade() else { break };
             let mut answer = Inspected::new(&shared, topic, &producer, &admin);
-            shared.identify_cluster(&producer);
+            shared.identify_cluster(producer.client());
             let is_last = answer.found.is_err();
             answer.is_deaf = doubts && is_last && shared.admin().is_ok_and(|it| it.knows_brokers());
             if answers.send(answer).is_err() || is_last {

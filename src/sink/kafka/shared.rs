@@ -5,9 +5,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use rdkafka::ClientContext;
+use rdkafka::client::Client;
 use rdkafka::config::ClientConfig;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
-use rdkafka::producer::Producer as _;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
@@ -16,7 +17,6 @@ use super::error::Site;
 use super::failures::Suspects;
 use super::identity::ClusterIdentity;
 use super::login::Renewal;
-use super::producer::Producer;
 use super::topic::{Topic, Topics};
 use crate::config::CreateTopics;
 use crate::primitives::failure::{Class, Failure};
@@ -74,13 +74,13 @@ impl Shared {
         Arc::make_mut(&mut self.topics.lock()).add(name)
     }
 
-    /// Remembers the cluster of `producer`, if it has received metadata. It does not wait.
-    pub(super) fn identify_cluster(&self, producer: &Producer) {
+    /// Remembers the cluster of `client`, if it has received metadata. It does not wait.
+    pub(super) fn identify_cluster(&self, client: &Client<impl ClientContext>) {
         // The client library leaks the ID each time it returns it.
         if self.cluster.get().is_some() {
             return;
         }
-        if let Some(id) = producer.client().fetch_cluster_id(Duration::ZERO) {
+        if let Some(id) = client.fetch_cluster_id(Duration::ZERO) {
             self.cluster.get_or_init(|| ClusterIdentity::new(id, &self.site.brokers));
         }
     }

@@ -149,7 +149,7 @@ fn wait_for_brokers(shared: &Shared, producers: &Producers) -> Result<(), Failur
     loop {
         producers.poll();
         if producers.first.client().fetch_cluster_id(Duration::from_millis(50)).is_some() {
-            shared.identify_cluster(&producers.first);
+            shared.identify_cluster(producers.first.client());
             shared.connected();
             return Ok(());
         }

@@ -12,7 +12,7 @@ use crate::postgres::replication::slot;
 use crate::postgres::store::receipts::current_horizon;
 use crate::postgres::store::state::{Deployment, Membership, Source, State};
 use crate::postgres::store::{
-    self, Decision, Edit, SkipNotice, StateFormat, Stored, Unsent, View, deployment, relays,
+    self, Decision, Edit, SkipNotice, StateFormat, Stored, Unsent, View, relays,
 };
 use crate::postgres::table::{Catalog, Progress};
 use crate::primitives::advice::{INIT, RECOVER};
@@ -37,10 +37,7 @@ impl Init<'_> {
         if StateFormat::read(session, name).await? == StateFormat::V0 {
             return Ok(());
         }
-        if let Some(stored) = Stored::read(session, name).await? {
-            deployment::refuse_foreign_state(session, config, &stored).await?;
-            deployment::claim_from_printing_trial(session, config, &stored).await?;
-        }
+        self.settle_ownership().await?;
         let Some(View { stored, catalog, .. }) =
             View::read(session, source).await?.filter(|it| it.stored.is_trusted)
         else {

@@ -5,7 +5,8 @@ use super::{
     printed_until_event, start_trial, stop,
 };
 use crate::support::{
-    Database, Reader, Relay, Server, Settings, Topics, first_texts, kafka_brokers, wait_until,
+    Database, PrivatePostgres, Reader, Relay, Server, Settings, Topics, first_texts, kafka_brokers,
+    wait_until,
 };
 
 on_postgres!(
@@ -18,6 +19,9 @@ on_postgres!(
     state_of_an_earlier_release_without_receipts_is_previewed_from_its_position,
     a_trial_does_not_add_a_table_to_a_relays_publication,
     a_running_relay_of_an_earlier_release_is_not_taken_for_the_trial_before_it,
+    the_successor_of_a_printing_trial_reports_the_printed_rows_or_sends_them,
+    a_polling_trial_keeps_its_name_when_another_database_gets_the_default_slot,
+    a_trial_leaves_the_status_column_of_a_polling_relay_alone,
     an_example_file_warns_that_it_continues_an_existing_relay,
 );
 
@@ -216,6 +220,73 @@ async fn a_running_relay_of_an_earlier_release_is_not_taken_for_the_trial_before
     let output = stop(start_trial(database, &options).await).await;
     assert!(output.contains("read-only preview"), "{output}");
     drop(relay);
+}
+
+async fn the_successor_of_a_printing_trial_reports_the_printed_rows_or_sends_them(server: Server) {
+    for (mode, existing) in [("table", "skip"), ("table", "send"), ("wal", "send")] {
+        let production = Production::configure(server, mode).await;
+        let database = &production.database;
+        database.insert("order", "a", 1).await;
+        let poll = if mode == "table" { "--poll" } else { "" };
+        let mut trial =
+            start_trial(database, &format!("{poll} {}", production.slot_option())).await;
+        database.insert("order", "a", 2).await;
+        printed_until_event(&mut trial, 2).await;
+        stop(trial).await;
+        database.insert("order", "a", 3).await;
+
+        let settings = production.settings.clone().with("source.postgres.publication", "pgoutbox");
+        let options = ["--url", &database.admin_url(), "--existing", existing];
+        let init = Relay::command(&settings, "init", &options);
+        assert!(init.status.success(), "{init:?}");
+        let _relay = Relay::streaming(&settings).await;
+        if existing == "send" {
+            assert_eq!(production.delivered(3), [1, 2, 3], "{mode}");
+        } else {
+            let output = String::from_utf8(init.stdout).unwrap();
+            assert!(
+                output.contains("2 rows of public.outbox: treated as already sent"),
+                "{output}"
+            );
+            assert_eq!(production.delivered(1), [3]);
+        }
+    }
+}
+
+/// Slot names are shared by all databases of a server, so this test has its own.
+async fn a_polling_trial_keeps_its_name_when_another_database_gets_the_default_slot(
+    server: Server,
+) {
+    let postgres = PrivatePostgres::start(server, &[]).await;
+    let database = Database::create_on(&postgres.cluster(), "trial").await;
+    database.sql().run(OUTBOX_WITH_XID).await;
+    stop(start_trial(&database, "--poll").await).await;
+    database.insert("order", "a", 1).await;
+
+    let other = Database::create_on(&postgres.cluster(), "other").await;
+    other.sql().run("SELECT pg_create_logical_replication_slot('pgoutbox', 'pgoutput')").await;
+    let mut trial = start_trial(&database, "--poll").await;
+    assert_eq!(printed_until_event(&mut trial, 1).await, [1]);
+    stop(trial).await;
+
+    let line = format!("pgoutbox drop --trial --url {} --slot pgoutbox", database.admin_url());
+    let mut drop = Relay::typed(&line);
+    assert!(drop.wait_exit().await.success(), "{}", drop.log());
+    assert!(!drop.whole_log().contains("pg_drop_replication_slot"));
+    assert_eq!(count(&database, "pg_replication_slots").await, 1);
+    assert_eq!(count(&database, "pg_namespace WHERE nspname = 'pgoutbox'").await, 0);
+}
+
+async fn a_trial_leaves_the_status_column_of_a_polling_relay_alone(server: Server) {
+    let database = database_with(server, OUTBOX_WITH_STATUS).await;
+    let settings = Settings::stdout(&database).with("source.postgres.mode", "table");
+    Relay::init(&settings, &database.admin_url());
+    database.insert("order", "a", 1).await;
+
+    let mut trial = start_trial(&database, "--poll --slot another_name").await;
+    printed_until_event(&mut trial, 1).await;
+    assert!(stop(trial).await.contains("read-only preview"));
+    assert_eq!(count(&database, "outbox WHERE processed_at IS NULL").await, 1);
 }
 
 async fn an_example_file_warns_that_it_continues_an_existing_relay(server: Server) {
