@@ -1,4 +1,4 @@
-//! Cassandra as a backend of the relay. docs/cassandra-internals.md explains the rules.
+//! Cassandra as a backend of the relay. docs/internals/cassandra.md explains the rules.
 //!
 //! Each module uses only those above it.
 

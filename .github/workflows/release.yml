@@ -1,4 +1,4 @@
-# Publishes a tag. The logic is in dev/dist and dev/release; see docs/releasing.md.
+# Publishes a tag. The logic is in dev/dist and dev/release; see docs/internals/releasing.md.
 name: Release
 
 on:

@@ -1,4 +1,4 @@
-//! Compares published rows with their receipts (docs/receipts.md).
+//! Compares published rows with their receipts (docs/audit.md).
 //!
 //! ```text
 //!  Expectation ─▶ Comparison: some blocks at a time ─▶ ReceiptSearch ─▶ unaccounted rows

@@ -1,4 +1,4 @@
-//! Decides what a streaming session tells the slot, and what it stores about its tables (docs/internals.md).
+//! Decides what a streaming session tells the slot, and what it stores about its tables (docs/internals/design.md).
 //!
 //! [`Tracker::step`] takes the time and one [`Input`], and records in [`Effects`] what the driver has to do. Nothing here
 //! waits, reads a clock or runs SQL, so the simulation runs this code against a model of PostgreSQL.

@@ -1,4 +1,4 @@
-//! The only module that reads or writes the tables in the schema `pgoutbox` (docs/internals.md).
+//! The only module that reads or writes the tables in the schema `pgoutbox` (docs/internals/design.md).
 
 pub mod format;
 pub mod state;

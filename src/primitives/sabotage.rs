@@ -8,7 +8,7 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "sabotage", derive(serde::Deserialize), serde(rename_all = "snake_case"))]
 pub enum Fault {
-    /// Advances a table's progress without a proof. This and the following faults each disable a rule of docs/internals.md.
+    /// Advances a table's progress without a proof. This and the following faults each disable a rule of docs/internals/design.md.
     NeverPin,
     /// Lets a new table follow the shared progress at once.
     TrustNewTables,

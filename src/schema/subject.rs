@@ -1,4 +1,4 @@
-//! One subject of a registry: its loaded versions, and when they must be refreshed (docs/schema-evolution.md).
+//! One subject of a registry: its loaded versions, and when they must be refreshed (docs/schema-reference.md).
 //!
 //! Routers read it, and `net::registry::refresh` writes it. The time is always an argument.
 

@@ -52,7 +52,7 @@ impl Database {
                 "all_tables" => this.all_tables = true,
                 "sequence_cache" => this.sequence_cache = true,
                 _ => Err(format!(
-                    "CHAOS_DATABASE: unknown setting `{name}`; see docs/fault-testing.md"
+                    "CHAOS_DATABASE: unknown setting `{name}`; see docs/internals/fault-testing.md"
                 ))?,
             }
         }

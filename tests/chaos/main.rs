@@ -1,4 +1,4 @@
-//! Seeded random walks over the real binary, PostgreSQL and every kind of sink. See docs/fault-testing.md.
+//! Seeded random walks over the real binary, PostgreSQL and every kind of sink. See docs/internals/fault-testing.md.
 
 #![allow(clippy::print_stdout, clippy::indexing_slicing)]
 

@@ -78,7 +78,7 @@ fn select(list: &str) -> Result<Vec<&'static Action>> {
         let matches = |action: &&Action| ["all", action.group, action.name].contains(&name);
         if !ACTIONS.iter().any(|action| matches(&action)) {
             return Err(format!(
-                "CHAOS_FAULTS: unknown action `{name}`; see docs/fault-testing.md"
+                "CHAOS_FAULTS: unknown action `{name}`; see docs/internals/fault-testing.md"
             )
             .into());
         }

@@ -1,4 +1,4 @@
-//! Failovers and broker outages on real Patroni, Kafka and RabbitMQ clusters. See docs/fault-testing.md.
+//! Failovers and broker outages on real Patroni, Kafka and RabbitMQ clusters. See docs/internals/fault-testing.md.
 
 #![allow(clippy::print_stdout, clippy::indexing_slicing)]
 

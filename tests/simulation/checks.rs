@@ -1,4 +1,4 @@
-//! The guarantees of `docs/guarantees.md`, judged by what the source, store and brokers saw.
+//! The guarantees of `docs/internals/guarantees.md`, judged by what the source, store and brokers saw.
 
 use std::fmt;
 use std::ops::Range;

@@ -1,4 +1,4 @@
-//! Runs the relay's production core against a simulated source, store and sinks. See `docs/fault-testing.md`.
+//! Runs the relay's production core against a simulated source, store and sinks. See `docs/internals/fault-testing.md`.
 
 #![cfg(test)]
 

@@ -1,4 +1,4 @@
-//! Runs the production tracker and core against a model of PostgreSQL. See `docs/fault-testing.md`.
+//! Runs the production tracker and core against a model of PostgreSQL. See `docs/internals/fault-testing.md`.
 
 mod actions;
 mod generate;

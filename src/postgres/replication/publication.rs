@@ -2,7 +2,7 @@
 //!
 //! A publication that misses a table, some rows or a column is silent about it: nothing arrives, and
 //! idle keepalives invite the relay to confirm past what was left out. So nothing is confirmed before
-//! the catalogue has been asked (docs/guarantees.md, 2).
+//! the catalogue has been asked (docs/internals/guarantees.md, 2).
 
 mod coverage;
 mod fitting;

@@ -1,4 +1,4 @@
-//! Whether a relay may run with its slot and its stored state (docs/guarantees.md, 12 and 13).
+//! Whether a relay may run with its slot and its stored state (docs/internals/guarantees.md, 12 and 13).
 
 use super::state::Source;
 use super::{Stored, Unsent, View};

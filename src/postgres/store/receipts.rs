@@ -1,4 +1,4 @@
-//! Reads and writes `pgoutbox.receipts`, `pgoutbox.unaccounted` and `pgoutbox.audit` (docs/receipts.md).
+//! Reads and writes `pgoutbox.receipts`, `pgoutbox.unaccounted` and `pgoutbox.audit` (docs/audit.md).
 //!
 //! Their rows belong to a relay's configured slot name, which all its shards share.
 

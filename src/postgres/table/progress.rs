@@ -1,4 +1,4 @@
-//! The definition of "published" that every command shares (docs/internals.md).
+//! The definition of "published" that every command shares (docs/internals/design.md).
 
 use postgres_protocol::escape::escape_identifier;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! The state machine of each blocked ordering key (docs/internals.md has the diagram).
+//! The state machine of each blocked ordering key (docs/internals/design.md has the diagram).
 //!
 //! A key's queue has *stored* events, followed by events that are *held* in memory. No held event is sent until the stored
 //! ones are delivered and removed: a crash would otherwise send an old event after a newer one.

@@ -1,4 +1,4 @@
-//! The ranked list of current problems, which `status`, the web UI, `/readyz`, `check` and the alerts all show (docs/status.md).
+//! The ranked list of current problems, which `status`, the web UI, `/readyz`, `check` and the alerts all show (docs/diagnostics.md).
 
 mod causes;
 mod latent;

@@ -116,7 +116,7 @@ fn await_lock_wait(sql: &Session, condition: &str) -> Result {
 
 /// Copies an outbox to a table that is dropped again. Only a `FOR ALL TABLES` publication streams its rows.
 pub fn scratch_copy(walk: &mut Walk, _: usize) -> Result<bool> {
-    // The relay cannot tell the copy from a dropped inheritance child, and halts as docs/maintenance.md says.
+    // The relay cannot tell the copy from a dropped inheritance child, and halts as docs/edge-cases.md says.
     let has_children = walk.tables.iter().any(|it| it.shape.layout == Layout::Inherited);
     if walk.scenario.database.all_tables && has_children {
         return Ok(false);

@@ -1,4 +1,4 @@
-//! Progress per table (docs/internals.md). A scenario that names a fault must fail once that fault disables its rule.
+//! Progress per table (docs/internals/design.md). A scenario that names a fault must fail once that fault disables its rule.
 
 /// Registers each `async fn(Scene) -> Verdict` as a test, and as a second one with its fault.
 macro_rules! scenarios {

@@ -145,7 +145,7 @@ impl Database {
     }
 
     /// CONF of the cases: what the slot has been told; `None` while there is no slot. Rounds up a position that was
-    /// confirmed one byte short (docs/internals.md, rule 7).
+    /// confirmed one byte short (docs/internals/design.md, rule 7).
     pub(crate) async fn confirmed(&self) -> Option<Lsn> {
         let query = format!(
             "SELECT confirmed_flush_lsn + ((confirmed_flush_lsn - '0/0') % 8 = 7)::int

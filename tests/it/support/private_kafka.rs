@@ -211,6 +211,11 @@ impl PrivateKafka {
         format!("127.0.0.1:{}", self.brokers[0].elsewhere)
     }
 
+    /// A broker's process ID.
+    pub(crate) fn pid(&self, broker: usize) -> u32 {
+        self.brokers[broker].process.pid()
+    }
+
     /// A broker's `log.dirs`.
     pub(crate) fn data_directory(&self, broker: usize) -> PathBuf {
         self.brokers[broker].dir.path().join("data")

@@ -1,4 +1,4 @@
-//! The rules of `docs/internals.md`, judged by what the server and the broker have.
+//! The rules of `docs/internals/design.md`, judged by what the server and the broker have.
 
 use pgoutbox::internals::parked::{Fate, ParkedEvent};
 

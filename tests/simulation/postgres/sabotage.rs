@@ -1,4 +1,4 @@
-//! Each disabled rule of `docs/internals.md`, and each reverted fix, fails the simulation.
+//! Each disabled rule of `docs/internals/design.md`, and each reverted fix, fails the simulation.
 //!
 //! `Published` means that an unsent row counts as published, but that its missing receipt protects it from retention.
 //! `Deleted` means that a failover has also exempted the row.

@@ -1,4 +1,4 @@
-//! The reader's rules for `large_transactions: stream` (docs/internals.md, "Large transactions").
+//! The reader's rules for `large_transactions: stream` (docs/internals/design.md, "Large transactions").
 //!
 //! Protocol 2 can omit committed rows and include rolled-back ones, so it serves only to discard a transaction that
 //! provably has no events. Any other is read again with protocol 1.

@@ -1,4 +1,4 @@
-//! The spans of a table's rows whose receipts were lost, and which therefore need none (docs/receipts.md).
+//! The spans of a table's rows whose receipts were lost, and which therefore need none (docs/audit.md).
 
 use serde::{Deserialize, Serialize};
 

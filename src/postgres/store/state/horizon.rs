@@ -1,4 +1,4 @@
-//! Which rows need a receipt (docs/receipts.md).
+//! Which rows need a receipt (docs/audit.md).
 //!
 //! The horizons are part of the registry, so a release without receipts removes them with its first write.
 

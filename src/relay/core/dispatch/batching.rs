@@ -1,4 +1,4 @@
-//! Adaptive batching: decides when each partition's events go to the client (docs/kafka.md).
+//! Adaptive batching: decides when each partition's events go to the client (docs/internals/tuning.md).
 //!
 //! librdkafka sends one request per partition, and a request costs the broker far more than the events in it. This module
 //! alone depends on that, and can go once the client combines partitions (librdkafka issue 1700).

@@ -202,7 +202,7 @@ impl Scene {
         Self::on(version.postgres(), Rabbit::create(version, hint)).await
     }
 
-    /// Without a stream on RabbitMQ 3, which drops confirmed messages when its leader restarts (docs/rabbitmq.md).
+    /// Without a stream on RabbitMQ 3, which drops confirmed messages when its leader restarts (docs/sink-reference.md).
     async fn for_restarts(version: RabbitVersion, rabbit: Rabbit) -> Self {
         let has_fix = matches!(version, RabbitVersion::Newest)
             && std::env::var("AMQP_VERSION").unwrap() != "3";

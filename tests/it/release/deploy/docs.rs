@@ -1,10 +1,13 @@
 //! The documentation agrees with the repository and the binary.
 
 mod markdown;
+mod shell;
 mod links;
 mod examples;
 mod cli_reference;
 mod quickstart;
+mod production;
+mod samples;
 mod testing;
 
 use std::fs;

@@ -1,7 +1,10 @@
 //! `docs/cli.md` is generated from `--help`.
 
 use std::process::Command;
+use std::sync::LazyLock;
 use std::{env, fs};
+
+use regex::Regex;
 
 use crate::release::deploy::{path, read};
 use crate::support::run_to_end;
@@ -12,11 +15,29 @@ const PAGE: &str = "docs/cli.md";
 const REGENERATE: &str =
     "PGOUTBOX_UPDATE_DOCS=1 dev/cargo test --features sabotage --test it cli_reference";
 
+const COMMON_OPTIONS: &str = "
+## Common options
+
+Every command that reads a configuration takes these options, so the sections below omit them.
+
+| Option | Meaning |
+|---|---|
+| `-c`, `--config <FILE>` | Path to the configuration file. The default is `PGOUTBOX_CONFIG`, or else `pgoutbox.yaml` |
+| `--shard <INDEX>` | Use only this shard; overrides `PGOUTBOX_SHARD` and `shard.index` |
+| `-h`, `--help` | Print help |
+";
+
+/// The entry of a common option in the help, with the indented lines that describe it.
+static COMMON_OPTION: LazyLock<Regex> = LazyLock::new(|| {
+    let first_line = r"(?:  -c, --config <FILE>|      --shard <INDEX>|  -h, --help).*\n";
+    Regex::new(&format!(r"(?m)^{first_line}(?:\n? {{10}}.*\n)*")).unwrap()
+});
+
 fn the_page_matches_the_help() {
     let generated = format!(
         "# Command-line reference\n\n<!-- Generated; do not edit. Run: {REGENERATE} -->\n\n\
-         This page contains the `--help` output of every command. For signals and exit codes, see \
-         [Running and reloading](operating.md).\n{}",
+         This page contains the `--help` output of every command. See also the \
+         [exit codes](diagnostics.md#exit-codes).\n{COMMON_OPTIONS}{}",
         sections(&["pgoutbox"])
     );
     assert!(generated.contains("\n### pgoutbox parked skip\n"), "nested commands are missing");
@@ -35,11 +56,21 @@ fn sections(words: &[&str]) -> String {
     let help = run_to_end(command.env_clear().args(&words[1..]).arg("--help"));
     let lines: Vec<_> = help.trim_end().lines().map(str::trim_end).collect();
     let level = "#".repeat(words.len().max(2));
-    let mut text = format!("\n{level} {}\n\n```text\n{}\n```\n", words.join(" "), lines.join("\n"));
+    let shown = without_common_options(&format!("{}\n", lines.join("\n")));
+    let mut text = format!("\n{level} {}\n\n```text\n{shown}\n```\n", words.join(" "));
     let list = lines.iter().skip_while(|line| **line != "Commands:").skip(1);
     let names = list.map_while(|line| line.strip_prefix("  ")?.split(' ').next());
     for name in names.filter(|name| !["", "help"].contains(name)) {
         text += &sections(&[words, &[name]].concat());
     }
     text
+}
+
+fn without_common_options(help: &str) -> String {
+    let help = COMMON_OPTION.replace_all(help, "");
+    let blank_lines = Regex::new(r"\n{3,}").unwrap();
+    let help = blank_lines.replace_all(&help, "\n\n");
+    // The heading is followed by the remaining options, or is removed if there are none.
+    let help = help.replace("Options:\n\n  ", "Options:\n  ").replace("Options:\n\n", "");
+    help.trim_end().trim_end_matches("Options:").trim_end().to_owned()
 }

@@ -29,8 +29,9 @@ fn internal_links_and_anchors_resolve() {
 fn pages_named_in_code_and_configuration_exist() {
     let reference = Regex::new(r"\bdocs/[\w/-]+\.md(#[\w-]+)?").unwrap();
     let (mut checked, mut broken) = (0, Vec::new());
-    let directories = ["src", "deploy", "connectors", "migrations"];
-    for file in directories.into_iter().flat_map(|directory| files(&path(directory))) {
+    // `files` omits hidden folders. The links of Markdown pages are checked above.
+    let workflows = files(&path(".github"));
+    for file in files(&path("")).into_iter().chain(workflows).filter(|file| !is_markdown(file)) {
         let bytes = fs::read(&file).unwrap();
         for link in reference.find_iter(&String::from_utf8_lossy(&bytes)) {
             checked += 1;
@@ -46,12 +47,26 @@ fn pages_named_in_code_and_configuration_exist() {
 #[test]
 fn the_contents_list_every_page() {
     let listed = links(&read("docs/README.md"));
-    let entries = fs::read_dir(path("docs")).unwrap();
-    let unlisted: Vec<_> = entries
-        .map(|entry| entry.unwrap().file_name().into_string().unwrap())
-        .filter(|name| is_markdown(name.as_ref()) && name != "README.md" && !listed.contains(name))
-        .collect();
+    let mut unlisted = Vec::new();
+    for page in files(&path("docs")).into_iter().filter(|file| is_markdown(file)) {
+        let name = page.strip_prefix(path("docs")).unwrap().to_str().unwrap().to_owned();
+        // The table of alerts lists the runbooks.
+        let is_listed_elsewhere = name == "README.md" || name.starts_with("runbooks/");
+        if !is_listed_elsewhere && !listed.contains(&name) {
+            unlisted.push(name);
+        }
+    }
     assert!(unlisted.is_empty(), "docs/README.md does not list {unlisted:?}");
+}
+
+/// Messages of released binaries send their readers to these pages.
+#[test]
+fn pages_that_releases_name_still_exist() {
+    let names = "cassandra configuration connection-strings debezium frameworks inbox kafka nats \
+                 polling resend routing tracing";
+    for name in names.split(' ') {
+        assert!(path("docs").join(name).with_extension("md").exists(), "{name}");
+    }
 }
 
 fn resolves(page: &Path, link: &str) -> bool {

@@ -22,6 +22,12 @@ pub(super) fn blocks(page: &str, language: &str) -> Vec<String> {
         .collect()
 }
 
+/// The text below a second-level heading, up to the next one.
+pub(super) fn section(page: &str, heading: &str) -> String {
+    let (_, rest) = page.split_once(&format!("\n## {heading}\n")).expect(heading);
+    rest.split("\n## ").next().unwrap().to_owned()
+}
+
 /// The targets of all links and images.
 pub(super) fn links(page: &str) -> Vec<String> {
     let prose = FENCED.replace_all(page, "");

@@ -1,23 +1,21 @@
 //! The commands in `docs/quickstart.md` work as printed.
 
-use std::path::Path;
-use std::process::Command;
-use std::{env, fs};
-
 use tempfile::TempDir;
 
-use super::markdown::blocks;
+use super::markdown::{blocks, section};
+use super::shell::{self, with_values};
 use crate::common::port::free_port;
+use crate::common::postgres::PASSWORD;
 use crate::release::deploy::read;
-use crate::support::{PrivatePostgres, Process, Reader, Server, Settings, Topics, kafka_brokers};
+use crate::support::{
+    PrivatePostgres, Rabbit, RabbitVersion, Reader, Server, Topics, kafka_brokers,
+};
 
-/// Stops the relay if a step fails, and starts Kafka's console consumer from the test installation's jars.
-const PRELUDE: &str = r#"
-trap 'jobs -p | xargs -r kill' EXIT
-kafka-console-consumer.sh() {
-    "$JAVA" -Xmx256m "@$KAFKA_ARGUMENTS" org.apache.kafka.tools.consumer.ConsoleConsumer "$@"
-}
-"#;
+const PAGE: &str = "docs/quickstart.md";
+
+/// The positions among the steps of the commands that the other sinks replace.
+const WRITE_CONFIGURATION: usize = 2;
+const READ_EVENT: usize = 6;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_commands_deliver_an_event() {
@@ -27,10 +25,9 @@ async fn the_commands_deliver_an_event() {
     if topics.exists("") {
         topics.delete("").await;
     }
-    let page = read("docs/quickstart.md");
-    let output = run(&steps(&server).concat()).await;
+    let output = run(&steps(&server)).await;
 
-    let [payload] = &*blocks(&page, "text") else { panic!("expected one output block") };
+    let payload = &blocks(&section(&read(PAGE), "7. Read the event"), "text")[0];
     assert!(output.contains(&format!("\n{payload}")), "{output}");
     let mut reader = Reader::new(&topics);
     let [record] = reader.read_to_end() else { panic!("expected one record:\n{output}") };
@@ -46,53 +43,66 @@ async fn the_commands_deliver_an_event() {
 async fn the_webhook_variant_delivers_an_event() {
     let server = PrivatePostgres::start(Server::Oldest, &[]).await;
     let port = free_port().to_string();
-    let page = read("docs/quickstart-webhook.md").replace("8080", &port);
-    let (mut steps, changes) = (steps(&server), blocks(&page, "sh"));
-    let sinks = steps[2].find("sinks:").unwrap()..steps[2].find("http:").unwrap();
-    steps[2].replace_range(sinks, &blocks(&page, "yaml")[0]);
+    let variant = with_values(&section(&read(PAGE), "With a webhook"), &[("8080", &port)]);
+    let [start_receiver, wait] = &*blocks(&variant, "sh") else { panic!("expected two commands") };
+
+    let mut steps = steps(&server);
+    replace_sinks(&mut steps, &variant);
+    steps[WRITE_CONFIGURATION] += start_receiver;
     // A reader is slower than Python's startup.
-    steps[2] +=
-        &format!("{}until (: </dev/tcp/127.0.0.1/{port}); do sleep 0.1; done\n", changes[0]);
-    steps[6].clone_from(&changes[1]);
-    let output = run(&steps.concat()).await;
-    assert!(output.contains(&blocks(&page, "text")[0]), "{output}");
+    steps[WRITE_CONFIGURATION] +=
+        &format!("until (: </dev/tcp/127.0.0.1/{port}); do sleep 0.1; done\n");
+    steps[READ_EVENT].clone_from(wait);
+
+    let output = run(&steps).await;
+    assert!(output.contains(&blocks(&variant, "text")[0]), "{output}");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_rabbitmq_variant_delivers_an_event() {
+    let server = PrivatePostgres::start(Server::Oldest, &[]).await;
+    let rabbit = Rabbit::create(RabbitVersion::Newest, "quickstart");
+    let broker = format!("127.0.0.1:{}", RabbitVersion::Newest.node().port);
+    let management = std::env::var("AMQP_MANAGEMENT_URL").unwrap();
+    let values = [
+        ("localhost:5672", broker.as_str()),
+        ("http://localhost:15672", management.trim_end_matches('/')),
+        ("%2f", rabbit.name()),
+    ];
+    let variant = with_values(&section(&read(PAGE), "With RabbitMQ"), &values);
+
+    let mut steps = steps(&server);
+    replace_sinks(&mut steps, &variant);
+    steps[READ_EVENT].clone_from(&blocks(&variant, "sh")[0]);
+
+    let output = run(&steps).await;
+    assert!(output.contains(r#""exchange":"outbox.event.invoice""#), "{output}");
+    assert!(output.contains(r#""payload":"{\"cents\": 4200}""#), "{output}");
+}
+
+/// The commands of the numbered steps. The first step is the only one that the reader edits.
 fn steps(server: &PrivatePostgres) -> Vec<String> {
-    let mut steps = blocks(&read("docs/quickstart.md"), "sh");
-    // The first step is the only one that the reader edits.
-    for (name, value) in connection_details(server) {
-        let is_it = |word: &&str| word.starts_with(&format!("{name}="));
-        let printed = steps[0].split_whitespace().find(is_it).expect(name);
-        steps[0] = steps[0].replace(printed, &format!("{name}={value}"));
-    }
+    let page = read(PAGE);
+    let (numbered_steps, _) = page.split_once("\n## With ").unwrap();
+    let mut steps = blocks(numbered_steps, "sh");
+    let values = [
+        ("PGHOST=localhost", "PGHOST=127.0.0.1"),
+        ("5432", &server.cluster().port().to_string()),
+        ("PGPASSWORD=postgres", &format!("PGPASSWORD={PASSWORD}")),
+        ("localhost:9092", &kafka_brokers()),
+        ("127.0.0.1:7432", &format!("127.0.0.1:{}", free_port())),
+    ];
+    steps[0] = with_values(&steps[0], &values);
     steps
 }
 
-fn connection_details(server: &PrivatePostgres) -> [(&'static str, String); 5] {
-    let cluster = server.cluster();
-    let admin: tokio_postgres::Config = cluster.url("postgres").parse().unwrap();
-    let http_port = Settings::written("").http_port();
-    [
-        ("PGHOST", "127.0.0.1".to_owned()),
-        ("PGPORT", cluster.port().to_string()),
-        ("PGPASSWORD", String::from_utf8_lossy(admin.get_password().unwrap()).into_owned()),
-        ("KAFKA_BROKERS", kafka_brokers()),
-        ("RELAY_HTTP", format!("127.0.0.1:{http_port}")),
-    ]
+fn replace_sinks(steps: &mut [String], variant: &str) {
+    let step = &mut steps[WRITE_CONFIGURATION];
+    let sinks = step.find("sinks:").unwrap()..step.find("http:").unwrap();
+    step.replace_range(sinks, &blocks(variant, "yaml")[0]);
 }
 
-/// Runs `script` in an empty directory and returns its output. Every command must succeed.
-async fn run(script: &str) -> String {
+async fn run(steps: &[String]) -> String {
     let directory = TempDir::new().unwrap();
-    let binaries = Path::new(env!("CARGO_BIN_EXE_pgoutbox")).parent().unwrap().display();
-    let (postgres, inherited) = (Server::Oldest.programs(), env::var("PATH").unwrap());
-    let mut shell = Command::new("bash");
-    shell.args(["-exc", &format!("{PRELUDE}{script}")]).current_dir(&directory);
-    shell.env("PATH", format!("{binaries}:{}:{inherited}", postgres.display()));
-    shell.env_remove("PGOUTBOX_CONFIG");
-    let status = Process::start(shell, &directory.path().join("shell.log")).wait().await;
-    let log = |name| fs::read_to_string(directory.path().join(name)).unwrap_or_default();
-    assert!(status.success(), "{status}\n{}\n{}", log("shell.log"), log("relay.log"));
-    log("shell.log")
+    shell::run(directory.path(), &steps.concat()).await
 }

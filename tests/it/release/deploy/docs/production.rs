@@ -1,0 +1,81 @@
+//! The commands and the configuration in `docs/production.md` work as printed.
+//!
+//! The test replaces only addresses, passwords and `/etc/pgoutbox`. A shell function stands in for
+//! systemd, which `make test-dist` covers.
+
+use std::fs;
+
+use tempfile::TempDir;
+
+use super::markdown::blocks;
+use super::shell::{self, with_values};
+use crate::common::port::free_port;
+use crate::common::postgres::PASSWORD;
+use crate::release::deploy::read;
+use crate::support::{
+    Certificates, KafkaListener, KafkaOptions, PrivateKafka, PrivatePostgres, Reader, Server,
+    Topics, Webhook,
+};
+
+/// Accepts only the page's command, and then does what the unit's `ExecStart` does.
+const SYSTEMCTL: &str = r#"
+systemctl() {
+    [[ $* == 'enable --now pgoutbox' ]]
+    pgoutbox run -c "$PWD/pgoutbox.yaml" 2>relay.log &
+}
+"#;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_commands_deploy_a_relay_over_tls() {
+    let certificates = Certificates::new("pgoutbox tests", "127.0.0.1");
+    let options = KafkaOptions { tls: Some((&certificates).into()), ..KafkaOptions::default() };
+    let kafka = PrivateKafka::start(&options).await;
+    let mut server = start_unprepared_postgres(&certificates).await;
+    let alertmanager = Webhook::start().await;
+    let directory = TempDir::new().unwrap();
+    let directory = directory.path();
+
+    let values = [
+        ("db.example.com:5432", &*format!("127.0.0.1:{}", server.cluster().port())),
+        ("kafka.example.com:9093", &kafka.brokers_of(KafkaListener::Scram)),
+        ("alertmanager.example.com:9093", &format!("127.0.0.1:{}", alertmanager.port())),
+        ("127.0.0.1:7432", &format!("127.0.0.1:{}", free_port())),
+        ("ADMIN-PASSWORD", PASSWORD),
+        ("KAFKA-PASSWORD", "secret"),
+        ("/etc/pgoutbox", directory.to_str().unwrap()),
+    ];
+    let page = with_values(&read("docs/production.md"), &values);
+    let [log_in, configure_postgres, remaining @ ..] = &*blocks(&page, "sh") else {
+        panic!("too few commands")
+    };
+
+    // The page asks for these steps in prose: a restart, and saving two files.
+    shell::run(directory, &format!("{log_in}{configure_postgres}")).await;
+    assert!(server.stop("fast").done);
+    server.start_again().await;
+    fs::write(directory.join("pgoutbox.yaml"), &blocks(&page, "yaml")[0]).unwrap();
+    fs::copy(certificates.authority(), directory.join("ca.pem")).unwrap();
+
+    let output = shell::run(directory, &format!("{SYSTEMCTL}{log_in}{}", remaining.concat())).await;
+
+    let topics = Topics::named(&kafka.brokers(), "outbox.event.smoke-test");
+    assert_eq!(Reader::new(&topics).read_to_end().len(), 1, "{output}");
+    assert_eq!(topics.partitions(""), 6);
+    let alerts = format!("{:?}", alertmanager.requests());
+    assert!(alerts.contains("PgoutboxTest"), "{alerts}");
+}
+
+/// A server with TLS and the application's database, but without logical replication.
+async fn start_unprepared_postgres(certificates: &Certificates) -> PrivatePostgres {
+    let certificate = certificates.certificate();
+    let key = certificates.key();
+    let settings = [
+        ("wal_level", "replica"),
+        ("ssl", "on"),
+        ("ssl_cert_file", certificate.to_str().unwrap()),
+        ("ssl_key_file", key.to_str().unwrap()),
+    ];
+    let server = PrivatePostgres::start(Server::Oldest, &settings).await;
+    server.cluster().connect("postgres").await.run("CREATE DATABASE shop").await;
+    server
+}

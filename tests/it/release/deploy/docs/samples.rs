@@ -1,0 +1,72 @@
+//! The sample output in the manual comes from a real relay: `make pictures`.
+//!
+//! A page marks a code block with the comment `<!-- sample: NAME -->`, and `samples.sh` records the
+//! output of that name. A `console` block gets the commands and their output, and a `text` block
+//! only the output.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::sync::LazyLock;
+
+use regex::{Captures, Regex};
+use tempfile::TempDir;
+
+use super::{pages, shell};
+use crate::common::port::free_port;
+use crate::common::postgres::PASSWORD;
+use crate::release::deploy::read;
+use crate::support::{KafkaOptions, PrivateKafka, PrivatePostgres, Server};
+
+const SCRIPT: &str = "tests/it/release/deploy/docs/samples.sh";
+
+static SAMPLE: LazyLock<Regex> = LazyLock::new(|| {
+    Regex::new(r"(?ms)^<!-- sample: ([\w-]+) -->\n```(console|text)\n(.*?)^```$").unwrap()
+});
+
+#[test]
+fn the_pages_show_exactly_the_samples_that_the_script_records() {
+    let mut shown = BTreeSet::new();
+    for (page, text) in pages() {
+        for block in SAMPLE.captures_iter(&text) {
+            assert!(!block[3].is_empty(), "{}: `{}` is empty", page.display(), &block[1]);
+            shown.insert(block[1].to_owned());
+        }
+    }
+    let script = read(SCRIPT);
+    let call = Regex::new(r"(?m)^(?:failing_)?sample ([\w-]+) ").unwrap();
+    let recorded: BTreeSet<_> = call.captures_iter(&script).map(|it| it[1].to_owned()).collect();
+    assert_eq!(shown, recorded);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "rewrites the sample output in the manual"]
+async fn samples_are_recorded_again() {
+    // Private servers allow ordinary names, and the script stops the broker.
+    let kafka = PrivateKafka::start(&KafkaOptions::default()).await;
+    let server =
+        PrivatePostgres::start(Server::Oldest, &[("max_slot_wal_keep_size", "50GB")]).await;
+    let directory = TempDir::new().unwrap();
+
+    let mut script = shell::command(directory.path(), &read(SCRIPT));
+    script.env("PGPORT", server.cluster().port().to_string());
+    script.env("PGPASSWORD", PASSWORD);
+    script.env("KAFKA_BROKERS", kafka.brokers());
+    script.env("KAFKA_PID", kafka.pid(0).to_string());
+    script.env("RELAY_HTTP", format!("127.0.0.1:{}", free_port()));
+    script.env("REPOSITORY", env!("CARGO_MANIFEST_DIR"));
+    let output = tokio::task::spawn_blocking(move || script.output()).await.unwrap().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+
+    for (page, text) in pages() {
+        let updated = SAMPLE.replace_all(&text, |block: &Captures<'_>| {
+            let name = &block[1];
+            let language = &block[2];
+            let file = directory.path().join(format!("{name}.{language}"));
+            let sample = fs::read_to_string(file).expect(name);
+            format!("<!-- sample: {name} -->\n```{language}\n{sample}```")
+        });
+        if updated != text {
+            fs::write(page, updated.as_bytes()).unwrap();
+        }
+    }
+}
