@@ -32,8 +32,9 @@ fn checked(url: &str) -> Result<String, Failure> {
     if ["http://", "https://"].iter().any(|scheme| url.starts_with(scheme)) {
         return Ok(url.trim_end_matches('/').to_owned());
     }
-    // The URL is not repeated, because it may be that of a database, with a password.
-    Err(Failure::configuration("`--url` does not begin with `http://` or `https://`")
+    // It may be the connection string of a database, with a password.
+    let option = if url.contains(['@', '=']) { "--url".to_owned() } else { format!("--url {url}") };
+    Err(Failure::configuration(format!("`{option}` does not begin with `http://` or `https://`"))
         .fix("use a full URL, such as `--url http://127.0.0.1:7432`"))
 }
 
@@ -87,5 +88,6 @@ mod tests {
         assert_eq!(checked("http://one:7432/").unwrap(), "http://one:7432");
         let failure = checked("one:7432").unwrap_err();
         assert!(failure.to_string().contains("`--url one:7432`"), "{failure}");
+        assert!(!checked("postgres://me:hunter2@db").unwrap_err().to_string().contains("hunter2"));
     }
 }
