@@ -43,6 +43,8 @@ pub(super) struct Ledger {
     confirmed: Position,
     overlap: Option<Arc<Mutex<VecDeque<u64>>>>,
     written_at: Instant,
+    /// How often rows were released to be read again. No transaction announces those rows to the next round.
+    pub(super) repeats: u64,
 }
 
 impl Ledger {
@@ -61,6 +63,7 @@ impl Ledger {
             confirmed: start,
             overlap,
             written_at: Instant::now(),
+            repeats: 0,
         }
     }
 
@@ -128,12 +131,13 @@ impl Ledger {
     pub(super) async fn tend(&mut self, session: &SqlSession) -> Result<(), Failure> {
         match Instant::now() >= self.due() {
             true => self.write(session).await,
-            false => self.marks.write(session, &self.owner.holder).await,
+            false => self.write_marks(session).await,
         }
     }
 
     /// Writes everything that is settled. Safe to cancel.
     pub(super) async fn write(&mut self, session: &SqlSession) -> Result<(), Failure> {
+        self.release_repeated_keys();
         let (now, count) = (Instant::now(), self.settled().count());
         for (_, step) in self.steps.iter_mut().take(count) {
             let Step::Page { marked, digests } = step else { continue };
@@ -144,7 +148,7 @@ impl Ledger {
                 overlap.drain(..excess);
             }
         }
-        self.marks.write(session, &self.owner.holder).await?;
+        self.write_marks(session).await?;
         let apply = |state: &mut State| {
             for (_, step) in self.steps.iter().take(count) {
                 if let Step::Change(change) | Step::Idle(change) = step {
@@ -156,6 +160,27 @@ impl Ledger {
         self.steps.drain(..count);
         self.written_at = now;
         Ok(())
+    }
+
+    async fn write_marks(&mut self, session: &SqlSession) -> Result<(), Failure> {
+        let written = self.marks.write(session, &self.owner.holder).await;
+        self.release_repeated_keys();
+        written
+    }
+
+    /// Forgets the unsettled rows of the keys that [`Marks`] has left unmarked, so that they are repeated too.
+    /// This must precede handing more rows to `marks`, also after a canceled write.
+    fn release_repeated_keys(&mut self) {
+        let keys = self.marks.take_repeated_keys();
+        if keys.is_empty() {
+            return;
+        }
+        for (_, step) in &mut self.steps {
+            if let Step::Page { marked: Some(rows), .. } = step {
+                rows.forget_keys(&keys);
+            }
+        }
+        self.repeats += 1;
     }
 
     fn settled(&self) -> impl Iterator<Item = &Step> {

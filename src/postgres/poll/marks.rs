@@ -1,6 +1,9 @@
 //! Sets the status column of settled rows. A row that cannot be marked yet is retried, and is not read again meanwhile.
 //!
 //! The later rows of its key stay unmarked too, so that a restart repeats them after it.
+//!
+//! In a table without a key, a row is identified by its version. If another client updates the row before it is marked, it
+//! is read again. The later rows of its key must then be repeated as well, or the key would end on that old event.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -51,6 +54,8 @@ pub(super) struct SettledRow {
 pub(super) struct Marks {
     /// In the order of delivery.
     batches: VecDeque<Attempt>,
+    /// The ordering keys whose rows were left unmarked to be read again, until the ledger takes them.
+    repeated_keys: HashSet<u64>,
 }
 
 #[derive(Clone, Debug)]
@@ -59,6 +64,14 @@ struct Attempt {
     due: Instant,
     retries: u32,
     failure: Option<Failure>,
+}
+
+/// The result of one attempt to mark a batch.
+enum Written {
+    /// Every row that could be marked was.
+    Done,
+    /// Nothing was marked, because a row of each of these keys was updated after it was read.
+    RepeatKeys(HashSet<u64>),
 }
 
 impl Marks {
@@ -73,6 +86,11 @@ impl Marks {
     /// Gives up on rows whose table has changed. They are redelivered.
     pub(super) fn retain(&mut self, is_valid: impl Fn(&MarkedRows) -> bool) {
         self.batches.retain(|batch| is_valid(&batch.rows));
+    }
+
+    /// The keys whose rows in flight must be read again, because an earlier row of theirs will be.
+    pub(super) fn take_repeated_keys(&mut self) -> HashSet<u64> {
+        std::mem::take(&mut self.repeated_keys)
     }
 
     /// An error that keeps recurring.
@@ -95,7 +113,15 @@ impl Marks {
                 match batch.write(session, holder, &blocked).await {
                     Err(failure) if !is_of_table(&failure) => return Err(failure),
                     Err(failure) => self.on_failure(index, failure),
-                    Ok(()) => {}
+                    Ok(Written::Done) => {}
+                    Ok(Written::RepeatKeys(keys)) => {
+                        for batch in &mut self.batches {
+                            batch.rows.forget_keys(&keys);
+                        }
+                        self.repeated_keys.extend(keys);
+                        // The rest of this batch is still to be marked.
+                        continue;
+                    }
                 }
             }
             let left = self.batches.get(index).into_iter().flat_map(|it| &it.rows.rows);
@@ -146,13 +172,24 @@ impl Attempt {
         session: &SqlSession,
         holder: &ParkingHolder,
         blocked: &HashSet<u64>,
-    ) -> Result<(), Failure> {
+    ) -> Result<Written, Failure> {
         let is_free = |row: &&SettledRow| {
             row.is_superseded || row.ordering_key.is_none_or(|it| !blocked.contains(&it))
         };
         let (mut ready, mut locker) = (Vec::from_iter(self.rows.rows.iter().filter(is_free)), None);
+        let mut gone = HashSet::new();
         while !ready.is_empty() {
-            let Unmarked { identities, pid } = self.rows.write(session, holder, &ready).await?;
+            let Unmarked { identities, pid, missing } =
+                self.rows.write(session, holder, &ready).await?;
+            if !missing.is_empty() {
+                let keys = self.rows.keys_of_updated_rows(session, &missing).await?;
+                if !keys.is_empty() {
+                    return Ok(Written::RepeatKeys(keys));
+                }
+                ready.retain(|row| !missing.contains(&row.identity));
+                gone.extend(missing);
+                continue;
+            }
             if identities.is_empty() {
                 break;
             }
@@ -171,9 +208,11 @@ impl Attempt {
         self.failure = None;
         if ready.len() == self.rows.rows.len() {
             self.rows.rows.clear();
-        } else if !ready.is_empty() {
+        } else if !ready.is_empty() || !gone.is_empty() {
             let marked: HashSet<_> = ready.iter().map(|row| row.identity.clone()).collect();
-            self.rows.rows.retain(|row| !marked.contains(&row.identity));
+            self.rows
+                .rows
+                .retain(|row| !marked.contains(&row.identity) && !gone.contains(&row.identity));
         }
         if let Some(pid) = locker
             && self.back_off()
@@ -181,7 +220,7 @@ impl Attempt {
             let MarkedRows { table, rows, .. } = &self.rows;
             warn!(table = %table.name, rows = rows.len(), pid, "delivered rows are locked; their status column is updated later");
         }
-        Ok(())
+        Ok(Written::Done)
     }
 
     /// Returns whether to log this retry.
@@ -191,14 +230,50 @@ impl Attempt {
     }
 }
 
+#[derive(Default)]
 struct Unmarked {
+    /// The rows that are locked.
     identities: HashSet<String>,
     /// A process that has locked one of them.
     pid: Option<String>,
+    /// The row versions that no longer exist. Empty unless rows are identified by their version.
+    missing: HashSet<String>,
 }
 
 impl MarkedRows {
-    /// Marks all of `rows`, or none and returns those that are locked.
+    /// Stops tracking the rows of these keys, which stay unmarked and are therefore read again.
+    pub(super) fn forget_keys(&mut self, keys: &HashSet<u64>) {
+        self.rows.retain(|row| row.ordering_key.is_none_or(|key| !keys.contains(&key)));
+    }
+
+    /// The keys of the `missing` row versions whose event is still unsent. The other rows were deleted or marked.
+    async fn keys_of_updated_rows(
+        &self,
+        session: &SqlSession,
+        missing: &HashSet<String>,
+    ) -> Result<HashSet<u64>, Failure> {
+        let Self { table, mark, rows } = self;
+        let missing_rows: Vec<_> =
+            rows.iter().filter(|row| missing.contains(&row.identity)).collect();
+        let ids: Vec<String> = missing_rows.iter().filter_map(|row| row.id.clone()).collect();
+        let sql = format!(
+            "SET LOCAL lock_timeout = '100ms'; SELECT DISTINCT {} FROM {} WHERE {} AND {}",
+            escape_identifier(&table.id),
+            table.name.sql(),
+            table.has_id_in(&ids),
+            mark.is_unsent()
+        );
+        let found =
+            session.texts(&format!("finding updated rows of `{}`", table.name), &sql).await?;
+        let unsent_ids: HashSet<&str> = found.iter().filter_map(|row| row.get(0)).collect();
+
+        // A row without an ID cannot be looked up, so it may have been updated.
+        let is_unsent =
+            |row: &&SettledRow| row.id.as_deref().is_none_or(|id| unsent_ids.contains(id));
+        Ok(missing_rows.into_iter().filter(is_unsent).filter_map(|row| row.ordering_key).collect())
+    }
+
+    /// Marks all of `rows`, or none and returns those that are locked or missing.
     ///
     /// Fenced, because a successor may have removed an event's parked copy in order to read its row.
     async fn write(
@@ -215,11 +290,16 @@ impl MarkedRows {
             String::new()
         };
         let (name, identity) = (table.name.sql(), table.identity());
+        let identities = text_array(rows.iter().map(|row| &row.identity));
+        let required =
+            if table.is_identified_by_version() { &identities } else { "ARRAY[]::text[]" };
         let sql = format!(
             "{TRIGGER_PATH}SET LOCAL synchronous_commit = off; SET LOCAL lock_timeout = '100ms';
              WITH wanted AS MATERIALIZED (
                  SELECT tableoid AS part, ctid AS location, {identity} AS identity, xmax AS locker FROM {name}
-                 WHERE ({}{or_null}) AND {identity} = ANY ({}) AND {} AND {}
+                 WHERE ({}{or_null}) AND {identity} = ANY ({identities}) AND {} AND {}
+             ), missing AS MATERIALIZED (
+                 SELECT unnest({required}) AS identity EXCEPT SELECT identity FROM wanted
              ), free AS MATERIALIZED (
                  SELECT tableoid AS part, ctid AS location FROM {name}
                  WHERE ctid = ANY (ARRAY(SELECT location FROM wanted)) AND ((tableoid, ctid) IN (SELECT part, location FROM wanted)) IS TRUE AND {}
@@ -227,19 +307,28 @@ impl MarkedRows {
              ), marked AS (
                  UPDATE {name} SET {}
                  WHERE ctid = ANY (ARRAY(SELECT location FROM free)) AND ((tableoid, ctid) IN (SELECT part, location FROM free)) IS TRUE
-                   AND (SELECT count(*) FROM free) = (SELECT count(*) FROM wanted)
+                   AND (SELECT count(*) FROM free) = (SELECT count(*) FROM wanted) AND NOT EXISTS (SELECT FROM missing)
              )
-             SELECT identity, (SELECT min(pid) FROM pg_stat_get_activity(NULL) WHERE backend_xid = locker)
-             FROM wanted WHERE ((part, location) IN (SELECT part, location FROM free)) IS NOT TRUE",
-            table.has_id_in(&ids), text_array(rows.iter().map(|row| &row.identity)), mark.is_unsent(), table.is_same(),
+             SELECT identity, (SELECT min(pid) FROM pg_stat_get_activity(NULL) WHERE backend_xid = locker), false AS is_missing
+             FROM wanted WHERE ((part, location) IN (SELECT part, location FROM free)) IS NOT TRUE
+             UNION ALL SELECT identity, NULL, true FROM missing",
+            table.has_id_in(&ids), mark.is_unsent(), table.is_same(),
             holder.locks_epoch(), mark.assignment()
         );
         let left =
             session.texts(&format!("updating the status column of `{}`", table.name), &sql).await?;
-        Ok(Unmarked {
-            identities: left.iter().filter_map(|row| row.get(0).map(str::to_owned)).collect(),
-            pid: left.iter().find_map(|row| row.get(1).map(str::to_owned)),
-        })
+        let mut unmarked = Unmarked::default();
+        for row in &left {
+            let identity = row.get(0).unwrap_or_default().to_owned();
+            let is_missing = row.get(2) == Some("t");
+            if is_missing {
+                unmarked.missing.insert(identity);
+            } else {
+                unmarked.identities.insert(identity);
+                unmarked.pid = unmarked.pid.or(row.get(1).map(str::to_owned));
+            }
+        }
+        Ok(unmarked)
     }
 }
 

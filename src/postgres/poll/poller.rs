@@ -55,6 +55,8 @@ pub(super) struct Poller {
     pub(super) backfill_until: Instant,
     /// Whether a round was completed in this session.
     pub(super) has_polled: bool,
+    /// The value of [`Ledger::repeats`](super::ledger::Ledger::repeats) when the last round began.
+    pub(super) repeats_read: u64,
     /// When to look for rows that polling cannot find; `None` until some transaction has ended.
     pub(super) audit_at: Option<Instant>,
     /// The server's next transaction at the session's first audit.
@@ -90,6 +92,7 @@ impl Poller {
             suspended: HashMap::new(),
             backfill_until: Instant::now(),
             has_polled: false,
+            repeats_read: 0,
             audit_at: Some(Instant::now()),
             first_xmax: None,
             with_stored: None,

@@ -66,7 +66,9 @@ impl Poller {
         let row = session.query_one(doing, &sql, &[]).await?;
         Incarnation::check(row.get(0))?;
         let to: PgSnapshot = row.get::<_, &str>(1).parse().map_err(Failure::transient)?;
+        let repeats = self.feed.ledger.repeats;
         let is_active = !self.has_polled
+            || repeats != self.repeats_read
             || owner
                 .transactions()
                 .sees_activity(&self.feed.ledger.state.checkpoint.progress.snapshot, &to);
@@ -75,6 +77,7 @@ impl Poller {
         }
         self.audit(session, is_active).await?;
         let tables = self.candidates(session, &to, is_active).await?;
+        self.repeats_read = repeats;
         self.round = Some(Round { to, at: row.get(2), tables, began, ..Round::default() });
         Ok(true)
     }

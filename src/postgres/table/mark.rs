@@ -115,6 +115,11 @@ impl Table {
         )
     }
 
+    /// Whether [`Table::identity`] is the row version, which any `UPDATE` of the row changes.
+    pub fn is_identified_by_version(&self) -> bool {
+        self.key.is_none() && self.substitute_key().is_none()
+    }
+
     /// No index makes it unique, but rows that also share their creation time or `xid` are copies of one event.
     fn substitute_key(&self) -> Option<String> {
         let is_dated = self.xid.is_some() || self.created_at_sql().is_some();

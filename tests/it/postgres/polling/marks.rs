@@ -11,6 +11,8 @@ use crate::support::{
 quick!(rows_are_marked_once_they_are_delivered);
 on_postgres!(
     a_table_that_says_nothing_is_refused,
+    a_row_without_a_key_that_is_updated_in_flight_is_followed_by_the_rest_of_its_key,
+    a_row_without_a_key_that_is_deleted_in_flight_repeats_nothing,
     a_backlog_without_statistics_is_not_sorted_on_disk
 );
 
@@ -99,4 +101,44 @@ async fn a_backlog_without_statistics_is_not_sorted_on_disk(server: Server) {
     let _relay = Relay::start(&settings);
     wait_until("the first page", async || sql.value("SELECT max(processed_at) FROM outbox").await)
         .await;
+}
+
+/// A second relay that sets its own status column makes such an update.
+async fn a_row_without_a_key_that_is_updated_in_flight_is_followed_by_the_rest_of_its_key(
+    server: Server,
+) {
+    let delivered = deliver_beside(server, "UPDATE outbox SET other_sent_at = now()").await;
+    assert_eq!(delivered.last(), Some(&2), "{delivered:?}");
+}
+
+async fn a_row_without_a_key_that_is_deleted_in_flight_repeats_nothing(server: Server) {
+    assert_eq!(deliver_beside(server, "DELETE FROM outbox").await, [1, 2]);
+}
+
+/// Delivers events 1 and 2 of one key from a table that has neither a key nor a creation time. `change` applies to the
+/// first row, and commits after both are delivered, but before the relay can mark them.
+async fn deliver_beside(server: Server, change: &str) -> Vec<u32> {
+    let database = Database::create(server, "keyless").await;
+    let sql = database.sql();
+    sql.run(
+        "CREATE TABLE outbox (id bigserial, aggregate_type text, aggregate_id text, payload text,
+                              processed_at timestamptz, other_sent_at timestamptz);
+         INSERT INTO outbox (aggregate_type, aggregate_id) VALUES ('order', 'a'), ('order', 'a')",
+    )
+    .await;
+    let settings = Settings::stdout(&database).with("source.postgres.mode", "table");
+    Relay::init(&settings, &database.admin_url());
+
+    let writer = database.connect().await;
+    writer.run(&format!("BEGIN; {change} WHERE id = 1")).await;
+    let mut relay = Relay::start(&settings);
+    relay.wait_printed(2).await;
+    writer.run("COMMIT").await;
+
+    let unsent = "SELECT count(*) FROM outbox WHERE processed_at IS NULL";
+    let is_marked = async || (sql.value(unsent).await.as_deref() == Some("0")).then_some(());
+    wait_until("every row to be marked", is_marked).await;
+    assert!(relay.terminate().await.success());
+    relay.whole_log();
+    relay.printed().iter().map(|event| event["id"].as_str().unwrap().parse().unwrap()).collect()
 }
