@@ -72,7 +72,8 @@ impl Relay {
 
     /// The same on a terminal, where `answer` is typed too.
     pub(crate) fn typed_on_a_terminal(line: &str, answer: &str) -> Self {
-        let mut command = typed(&format!("script -qec '{line}' /dev/null"));
+        // A test suite that runs in the background ignores SIGINT, and its children inherit that.
+        let mut command = typed(&format!("--default-signal=INT script -qec '{line}' /dev/null"));
         command.stdin(Stdio::piped());
         let mut this = Self::spawn(command, 0, None);
         this.process.write(answer);
