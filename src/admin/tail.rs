@@ -28,7 +28,7 @@ pub struct Tail {
 
 /// Begins to read, from the relay's first unconfirmed event or from now on.
 pub async fn start(config: &Config<PostgresConfig>, unconfirmed: bool) -> Result<Tail, Failure> {
-    let relay_to_follow = config.source.slot.clone().filter(|_| unconfirmed);
+    let relay_to_follow = if unconfirmed { config.source.slot.clone() } else { None };
     if unconfirmed && relay_to_follow.is_none() {
         return Err(Failure::configuration("`--unconfirmed` requires `source.postgres.slot`")
             .fix("omit `--unconfirmed`: without a slot, the relay also reads only new events"));

@@ -226,9 +226,11 @@ impl Planner<'_> {
         let continues_itself =
             owner.kind != DeploymentKind::Configured && owner.has_same_sinks(&self.deployment);
         if !continues_itself && !owner.is_printing_trial() {
+            let servers =
+                if owner.has_same_sinks(&self.deployment) { "the same" } else { "its own" };
             plan.warnings.push(format!(
-                "{description}. This command takes over its position, and sends its events to {} \
-                 with the default routes instead. For a separate relay, choose another name with \
+                "{description}. This command takes over its position, and sends its events to {}, \
+                 with {servers} servers and the default routes. For a separate relay, choose another name with \
                  `--slot`",
                 self.deployment.describe_sinks()
             ));

@@ -34,8 +34,8 @@ impl Stored {
     /// Whether another process holds the relay's slot or polling lease.
     async fn is_running(&self, session: &SqlSession) -> Result<bool, Failure> {
         let name = &self.row.slot;
-        let slot = slot::describe(session, name).await?.filter(|_| self.may_own_slot());
-        let is_streaming = slot.is_some_and(|slot| slot.holder.is_some());
+        let slot = slot::describe(session, name).await?;
+        let is_streaming = self.may_own_slot() && slot.is_some_and(|slot| slot.holder.is_some());
         Ok(is_streaming || lease::other_holder(session, name).await?.is_some())
     }
 
