@@ -74,8 +74,9 @@ impl Walk<'_> {
 
     /// Records skips, and returns for each parked event whether its payload is stored with it.
     pub fn parked(&mut self) -> Result<BTreeMap<Owed, bool>> {
-        let sql = "SELECT substring(slot, '[0-9]+'), event_type, fate, column_values \
-                   FROM pgoutbox.parked";
+        // An array's own text form would escape the quotes in a payload.
+        let sql = "SELECT substring(slot, '[0-9]+'), event_type, fate, \
+                   array_to_string(column_values, ',') FROM pgoutbox.parked";
         let (mut parked, now) = (BTreeMap::new(), self.now());
         for row in self.sql.rows(sql)? {
             let (Ok(relay), Some(number)) = (row[0].parse(), Event::number_in(&row[1])) else {
