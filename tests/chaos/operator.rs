@@ -202,6 +202,7 @@ impl Walk<'_> {
         }
         self.await_delivery()?;
         self.await_empty_schedule()?;
+        self.require_readable_rows()?;
         self.check_last_records()?;
         self.check_leaks()?;
         for relay in &mut self.relays {

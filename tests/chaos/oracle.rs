@@ -10,6 +10,9 @@ use crate::brokers::Record;
 use crate::ledger::{Event, Exposure, Kind, Outcome};
 use crate::walk::Walk;
 
+/// A section of the totals.
+const SKIPPED_CHECKS: &str = "skipped checks for deleted rows";
+
 /// A relay and an event number.
 pub type Owed = (usize, usize);
 
@@ -43,24 +46,39 @@ impl Walk<'_> {
         // An event moves from its table to the parked table to the broker. Reading in that order
         // cannot miss one that is in transit.
         let (pending, mut missing) = (self.pending(), Vec::new());
-        for table in (0..self.tables.len()).filter(|&table| !self.is_unavailable(table)) {
+        for table in 0..self.tables.len() {
             let mut needed = pending.clone();
             needed
                 .retain(|&(_, n)| self.events[n].source == Some(table) && self.events[n].has_row());
-            // A lock timeout postpones the table's check to the next step.
-            if !needed.is_empty()
-                && let Ok(present) = self.present(table)
-            {
-                missing.extend(needed.into_iter().filter(|(_, number)| !present.contains(number)));
+            if needed.is_empty() || self.is_unavailable(table) {
+                continue;
             }
+            // A lock timeout postpones the table's check to the next step.
+            let Ok(present) = self.present(table) else {
+                self.totals.add(SKIPPED_CHECKS, "an outbox table was unreadable", 1);
+                continue;
+            };
+            missing.extend(needed.into_iter().filter(|(_, number)| !present.contains(number)));
         }
-        let Ok(parked) = self.parked() else { return Ok(()) };
+        let Ok(parked) = self.parked() else {
+            self.totals.add(SKIPPED_CHECKS, "pgoutbox.parked was unreadable", 1);
+            return Ok(());
+        };
         missing.retain(|owed| parked.get(owed) != Some(&true));
         if !missing.is_empty() {
             self.consume(true)?;
         }
         missing.retain(|&(relay, number)| self.events[number].is_pending(relay));
         self.reject("deleted: rows were removed before delivery", &missing)
+    }
+
+    /// Fails if a query of the check for deleted rows fails. At a settle point, no fault excuses that.
+    pub fn require_readable_rows(&mut self) -> Result {
+        for table in 0..self.tables.len() {
+            self.present(table)?;
+        }
+        self.parked()?;
+        Ok(())
     }
 
     pub fn present(&self, table: usize) -> Result<BTreeSet<usize>> {
