@@ -45,8 +45,7 @@ async fn one_of_three_replicas_is_killed_and_restarted_under_load() {
     // An insert that waits for the killed node is late, and needs a sweep.
     let relay = Relay::streaming(&scene.with("sweeps", json!(["1s", "30s"]))).await;
     let delivers_more = async || {
-        let count =
-            async || relay.metric("pgoutbox_events_delivered_total", &[]).await.unwrap_or(0.0);
+        let count = async || relay.counter("pgoutbox_events_delivered_total", &[]).await;
         let goal = count().await + 100.0;
         wait_while_moving("100 more events", async || {
             let count = count().await;
