@@ -8,7 +8,7 @@ use pgoutbox::internals::parked::Fate;
 use pgoutbox::internals::relay::{FinalOutcome, ParkedRequest, ReceiptBatch, StoreJob};
 
 use crate::actions::{Broker, Kind, NO_KEY, Setting};
-use crate::coverage::Reached;
+use crate::coverage::{Exemption, Reached};
 use crate::fixtures::payload;
 use crate::sinks::{Message, Observation};
 use crate::source::{MAX_BATCH, Stream};
@@ -227,7 +227,13 @@ impl World<'_> {
             self.coverage.mark(Reached::DeadLetterSent);
         } else if !message.is_resent {
             self.check_order(message)?;
-            self.check_wanted(id)?;
+            if message.is_superseded {
+                // Its relay could not know what the successor would skip or send, or which partitions it would use.
+                self.coverage.exempt(Exemption::InFlightAtTakeover, 1);
+            } else {
+                self.check_new_partition(message)?;
+                self.check_wanted(id)?;
+            }
             self.facts[id].is_written = true;
             self.coverage.mark_if(Reached::Duplicate, facts.is_written);
             self.coverage.mark_if(Reached::DeliveredFromStore, facts.stored_at.is_some());
@@ -235,12 +241,8 @@ impl World<'_> {
         Ok(())
     }
 
-    /// A skipped event does not arrive, and within a session an event is repeated only for a reason. A superseded relay
-    /// knows neither what was skipped nor what was sent.
+    /// A skipped event does not arrive, and within a session an event is repeated only for a reason.
     fn check_wanted(&self, id: usize) -> Checked {
-        if self.has_takeover() {
-            return Ok(());
-        }
         let facts = self.facts[id];
         ensure!(Skip, !facts.is_retracted, "event {id} arrived after it was skipped");
         let is_letter =
@@ -261,9 +263,6 @@ impl World<'_> {
     /// When the relay has answered a request that skipped these stored events. The clients still have `in_flight`.
     pub fn check_skip(&mut self, ids: &[usize], in_flight: &[usize], in_doubt: u64) -> Checked {
         self.coverage.mark_if(Reached::SkippedInDoubt, in_doubt > 0);
-        if self.has_takeover() {
-            return Ok(());
-        }
         let written: Vec<_> =
             ids.iter().copied().filter(|id| self.is_written_in_session(*id)).collect();
         ensure!(
@@ -303,10 +302,19 @@ impl World<'_> {
                 ensure!(Order, !is_ordered, "event {id} overtook event {earlier}");
             }
         }
-        // A duplicate can be a first occurrence in its partition. A superseded relay may still use the old partitions.
+        Ok(())
+    }
+
+    /// Guarantee 5 for a duplicate, which can be a first occurrence in its partition.
+    fn check_new_partition(&self, message: &Message) -> Checked {
+        let id = message.event;
+        let event = &self.wal.events[id];
+        if event.key == NO_KEY || self.facts[id].is_abandoned {
+            return Ok(());
+        }
         let is_partitioned = self.conditions.partitions > 1
             && self.routing.broker(event.topic) == Some(Broker::Kafka);
-        if self.facts[id].is_written && is_partitioned && !self.has_takeover() {
+        if self.facts[id].is_written && is_partitioned {
             let ids = || {
                 self.messages
                     .iter()

@@ -1,5 +1,7 @@
 //! Counts the histories that reach each situation, so that a generator that no longer reaches one fails the test.
+//! Also counts the events that were exempted from a check.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::marker::PhantomData;
 
@@ -33,12 +35,30 @@ situations! {
     KeyIncomplete, KeyRepaired, WalPressure, ParkingCapped, SlotReleased,
 }
 
+/// Why a check was not applied to an event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Exemption {
+    /// A relay had sent the event before it was superseded, and the broker received it afterwards.
+    InFlightAtTakeover,
+    /// A superseded relay answered the request to skip the event.
+    SkipAnsweredAfterTakeover,
+}
+
 #[derive(Debug)]
-pub struct Coverage<S = Reached>(Vec<u64>, PhantomData<S>);
+pub struct Coverage<S = Reached> {
+    /// The number of histories, by the index of their situation.
+    histories: Vec<u64>,
+    exempted_events: BTreeMap<Exemption, usize>,
+    situations: PhantomData<S>,
+}
 
 impl<S: Situation> Default for Coverage<S> {
     fn default() -> Self {
-        Self(vec![0; S::ALL.len()], PhantomData)
+        Self {
+            histories: vec![0; S::ALL.len()],
+            exempted_events: BTreeMap::new(),
+            situations: PhantomData,
+        }
     }
 }
 
@@ -48,15 +68,28 @@ impl<S: Situation> Coverage<S> {
     }
 
     pub fn mark_if(&mut self, situation: S, is_reached: bool) {
-        self.0[situation.index()] |= u64::from(is_reached);
+        self.histories[situation.index()] |= u64::from(is_reached);
+    }
+
+    pub fn exempt(&mut self, reason: Exemption, events: usize) {
+        *self.exempted_events.entry(reason).or_default() += events;
     }
 
     pub fn add(&mut self, other: &Self) {
-        self.0.iter_mut().zip(&other.0).for_each(|(sum, count)| *sum += count);
+        self.histories.iter_mut().zip(&other.histories).for_each(|(sum, count)| *sum += count);
+        for (reason, events) in &other.exempted_events {
+            self.exempt(*reason, *events);
+        }
+    }
+
+    pub fn print_exemptions(&self) {
+        for (reason, events) in &self.exempted_events {
+            println!("{events:>9} events exempted: {reason:?}");
+        }
     }
 
     pub fn assert_each_at_least(&self, minimum: u64) {
-        for (situation, count) in S::ALL.iter().zip(&self.0) {
+        for (situation, count) in S::ALL.iter().zip(&self.histories) {
             assert!(*count >= minimum, "only {count} histories reached {situation:?}");
         }
     }
@@ -66,7 +99,7 @@ impl<S: Situation> fmt::Display for Coverage<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         S::ALL
             .iter()
-            .zip(&self.0)
+            .zip(&self.histories)
             .try_for_each(|(situation, count)| writeln!(f, "{count:>9} {situation:?}"))
     }
 }

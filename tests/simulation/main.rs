@@ -85,8 +85,10 @@ fn explore<S: Situation>(run: impl Fn(u64, bool) -> Result<Coverage<S>, String> 
 
     assert!(failures.is_empty(), "\n{}", failures.into_values().collect::<String>());
 
+    println!("{count} histories");
+    coverage.print_exemptions();
     if count >= DEFAULT_HISTORIES {
-        println!("{count} histories\n{coverage}");
+        println!("{coverage}");
         coverage.assert_each_at_least(count / 500);
     }
 }

@@ -61,8 +61,23 @@ fn a_superseded_relay_starts_no_request() {
             &[Insert(0, 2, Kind::Valid); 3],
             &[RunSource, Takeover],
             &[Run; 4],
-            &[SavePosition, Crash, Run, Run, Crash],
+            // In the successor's new session, a repeated event is no longer a needless duplicate.
+            &[SavePosition, LoseSource, Crash, Run, Run, Crash],
         ],
+    );
+}
+
+#[test]
+fn a_takeover_excuses_only_the_duplicates_that_were_in_flight() {
+    use Action::*;
+    let takeover = [Insert(0, 2, Kind::Valid), Insert(0, 2, Kind::Valid), RunSource, Takeover];
+    let successor = [Run, Run, Run, SavePosition, Crash];
+    let superseded = [Run, Run, Crash];
+    is_caught(
+        Fault::SendWithoutLease,
+        Check::Duplicate,
+        Setting::Webhook,
+        &[&takeover, &successor, &superseded],
     );
 }
 
@@ -70,12 +85,15 @@ fn a_superseded_relay_starts_no_request() {
 fn a_parked_dead_letter_does_not_return_to_its_route() {
     use Action::*;
     let (retry, parked) = ([Wait(60_000), Run, Run], [Deny(2), Insert(0, 2, Kind::Poison), Run]);
-    is_caught(
-        Fault::RerouteLetter,
-        Check::DeadLetter,
-        Setting::DeadLetterTopic,
-        &[&parked, &retry, &retry, &[Allow(2)], &retry, &retry],
-    );
+    // A takeover that does not involve the dead letter is no excuse.
+    for start in [&[][..], &[Takeover]] {
+        is_caught(
+            Fault::RerouteLetter,
+            Check::DeadLetter,
+            Setting::DeadLetterTopic,
+            &[start, &parked, &retry, &retry, &[Allow(2)], &retry, &retry],
+        );
+    }
 }
 
 #[test]

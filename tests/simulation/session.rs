@@ -19,7 +19,7 @@ use pgoutbox::internals::sink::Pace;
 
 use crate::actions::{Action, Broker, Execution, Kind, Setting};
 use crate::checks::{Check, Checked, Violation, ensure};
-use crate::coverage::Reached;
+use crate::coverage::{Exemption, Reached};
 use crate::fixtures::select;
 use crate::registry::LoadedSchema;
 use crate::resender::{MAX_STEPS, Resender};
@@ -252,6 +252,7 @@ impl<'a, 'h> Session<'a, 'h> {
                 for id in self.clients.iter().flat_map(|it| it.0.lock().events_in_flight()) {
                     self.world.facts.get_mut(id).into_iter().for_each(|it| it.may_be_late = true);
                 }
+                self.clients.iter().for_each(|client| client.0.lock().supersede());
                 self.exit = Some(self.world.run_process()?).filter(|exit| *exit == Exit::Drained);
                 self.change(|_| {});
             }
@@ -494,6 +495,11 @@ impl<'a, 'h> Session<'a, 'h> {
         self.effects.reply = None;
         self.step(Input::Store(answer))?;
         match self.effects.reply.take() {
+            // A superseded relay does not know what its successor has done with these events.
+            Some(Ok(_)) if self.is_skipping && !self.is_owner() => {
+                self.world.coverage.exempt(Exemption::SkipAnsweredAfterTakeover, affected.len());
+                Ok(())
+            }
             Some(Ok(reply)) if self.is_skipping => {
                 self.world.check_skip(&affected, &in_flight, reply.in_doubt)
             }

@@ -58,6 +58,8 @@ pub struct Message {
     /// Identifies its resend.
     pub asked_at: Option<Bytes>,
     pub key: Key,
+    /// It was in flight when another relay took over.
+    pub is_superseded: bool,
 }
 
 #[derive(Debug)]
@@ -179,6 +181,7 @@ impl SinkClient for SharedClient {
             is_resent: asked_at.is_some(),
             asked_at: asked_at.and_then(|(_, value)| value.cloned()),
             key: event.event.text(Role::AggregateId).map_or(NO_KEY, |it| it[0] - b'0'),
+            is_superseded: false,
         };
         self.0.lock().enqueue(id, message)
     }
@@ -212,6 +215,13 @@ impl Client {
 
     pub fn events_in_flight(&self) -> Vec<usize> {
         self.in_flight.iter().map(|it| it.message.event).collect()
+    }
+
+    /// Marks the messages in flight, which can still reach the broker after a takeover.
+    pub fn supersede(&mut self) {
+        for in_flight in &mut self.in_flight {
+            in_flight.message.is_superseded = true;
+        }
     }
 
     pub fn update(&mut self, conditions: Conditions) {
