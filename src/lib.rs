@@ -126,7 +126,7 @@ pub mod internals {
         pub use crate::postgres::resend::machine::{
             ReadRow, ResendKey, ResendLimits, ResendMachine, ResendRow, ResendStep, SelectedTable,
         };
-        pub use crate::postgres::store::incomplete::IncompleteEntry;
+        pub use crate::postgres::store::incomplete::{IncompleteEdit, IncompleteEntry};
         pub use crate::postgres::store::resend_job::{
             JobState, ResendJob, ResendLayout, TableLayout,
         };

@@ -126,6 +126,8 @@ pub enum Fault {
     SendUnreserved,
     /// Does not record the keys that a resend leaves incomplete.
     ForgetIncomplete,
+    /// Records a table as incomplete although a resend has completed it.
+    InventIncomplete,
     /// A resumed resend retries the rows that were rejected.
     RetryRejected,
     /// Lets a row from before a gap follow the backfill without repeating it.

@@ -173,6 +173,31 @@ pub enum Action {
     Heal,
 }
 
+impl Action {
+    /// Whether it can keep a resend from completing a key. A wait can, because a request may time out.
+    pub fn is_fault(self) -> bool {
+        !matches!(
+            self,
+            Self::Insert(_, _, Kind::Valid)
+                | Self::Commit
+                | Self::Read(_)
+                | Self::SavePosition
+                | Self::Run
+                | Self::RunSource
+                | Self::RunSink(_)
+                | Self::RunStore
+                | Self::Write(..)
+                | Self::Ack(..)
+                | Self::AckOnly(..)
+                | Self::Reports
+                | Self::AcceptPoison(_)
+                | Self::Execute(Execution::Complete)
+                | Self::Answer
+                | Self::Resend(_)
+        )
+    }
+}
+
 /// A change of the configuration. Repeating it undoes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Edit {

@@ -26,6 +26,8 @@ pub enum Check {
     Delivery,
     Order,
     LastRecord,
+    /// A resend lists a key or a table as incomplete without a reason.
+    Incomplete,
     DeadLetter,
     Duplicate,
     Skip,

@@ -42,6 +42,12 @@ pub enum Exemption {
     InFlightAtTakeover,
     /// A superseded relay answered the request to skip the event.
     SkipAnsweredAfterTakeover,
+    /// A key ends on this old event, which a superseded relay had in flight.
+    LastRecordOfSupersededRelay,
+    /// A key ends on this old event, and is listed for its destination.
+    KeyListedAsIncomplete,
+    /// The event is late or the last of its key, which was unfinished when its table was listed.
+    TableListedAsIncomplete,
 }
 
 #[derive(Debug)]

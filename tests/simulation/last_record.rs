@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use crate::actions::{Broker, Key, Kind, NO_KEY, Setting};
-use crate::checks::{Checked, ensure};
-use crate::coverage::Reached;
+use crate::actions::{Broker, Kind, NO_KEY, Setting};
+use crate::checks::{Check, Checked, Violation, ensure};
+use crate::coverage::{Exemption, Reached};
 use crate::sinks::Message;
 use crate::world::World;
 
 impl World<'_> {
     /// A webhook discards a resent event that it has processed. The others must arrive in order.
-    pub fn is_processed(&self, message: &Message) -> Checked<bool> {
+    pub fn is_processed(&mut self, message: &Message) -> Checked<bool> {
         let (id, key) = (message.event, self.wal.events[message.event].key);
         if !message.is_resent || key == NO_KEY {
             return Ok(true);
@@ -30,14 +30,11 @@ impl World<'_> {
         // A resumed resend retries a rejected event at a broker, and then repeats the rest of its key.
         let is_retry = !deduplicates
             && (self.facts[id].was_rejected || self.wal.events[id].kind != Kind::Valid);
-        ensure!(
-            Resend,
-            is_retry
-                || self.facts[id].may_be_late
-                || self.resend.incomplete.iter().any(|it| it.key.is_none())
-                || earlier().all(|it| it.event < id),
-            "resent event {id} was overtaken"
-        );
+        if is_retry || self.facts[id].may_be_late || earlier().all(|it| it.event < id) {
+            return Ok(true);
+        }
+        ensure!(Resend, self.is_listed_as_table(message), "resent event {id} was overtaken");
+        self.coverage.exempt(Exemption::TableListedAsIncomplete, 1);
         Ok(true)
     }
 
@@ -62,22 +59,21 @@ impl World<'_> {
             let is_final =
                 |it: &&Message| counts(it.event) || it.is_resent || Some(it.event) > newest;
             let Some(last) = messages.into_iter().rfind(is_final) else { continue };
-            let is_stale =
-                key != NO_KEY && !self.facts[last.event].may_be_late && Some(last.event) < newest;
             self.coverage.mark_if(Reached::ResendChecked, last.is_resent);
-            self.coverage.mark_if(Reached::KeyIncomplete, is_stale);
-            ensure!(
-                LastRecord,
-                !is_stale || last.is_resent && self.is_listed(key),
-                "key {key} ends on an old event: {ids:?}"
-            );
+            if key == NO_KEY || Some(last.event) >= newest {
+                continue;
+            }
+            if self.facts[last.event].may_be_late {
+                self.coverage.exempt(Exemption::LastRecordOfSupersededRelay, 1);
+                continue;
+            }
+            let Some(excuse) = self.excuse_for_last_record(last) else {
+                let detail = format!("key {key} ends on an old event: {ids:?}");
+                return Err(Violation { check: Check::LastRecord, detail });
+            };
+            self.coverage.mark(Reached::KeyIncomplete);
+            self.coverage.exempt(excuse, 1);
         }
         Ok(())
-    }
-
-    fn is_listed(&self, key: Key) -> bool {
-        self.resend.incomplete.iter().any(|entry| {
-            entry.key.as_ref().is_none_or(|it| it.parts.last() == Some(&Some(key.to_string())))
-        })
     }
 }

@@ -11,6 +11,7 @@ mod routing;
 mod store;
 mod worker;
 mod sinks;
+mod incomplete;
 mod last_record;
 mod resender;
 mod checks;
@@ -30,6 +31,7 @@ mod sabotage;
 use std::collections::{BTreeMap, HashSet};
 use std::{env, thread};
 
+use self::actions::Action;
 use self::coverage::{Coverage, Situation};
 
 const DEFAULT_HISTORIES: u64 = 1000;
@@ -50,6 +52,23 @@ fn generated_histories_keep_the_guarantees() {
             format!("{violation}\n{history}")
         })
     });
+}
+
+/// Random histories rarely finish a resend before their first fault.
+#[test]
+fn a_resend_without_faults_leaves_nothing_incomplete() {
+    let mut resends = 0;
+    for seed in 0..DEFAULT_HISTORIES / 4 {
+        let mut history = generate::history(seed);
+        history.actions.retain(|action| !action.is_fault());
+        if history.actions.iter().any(|action| matches!(action, Action::Resend(_))) {
+            resends += 1;
+            if let Err(violation) = world::run(&history) {
+                panic!("{violation}\n{history}");
+            }
+        }
+    }
+    assert!(resends >= 50, "only {resends} histories had a resend");
 }
 
 /// Runs the configured seeds on all cores. `run` takes a seed and whether to print a trace, and describes a failure.

@@ -17,6 +17,7 @@ use crate::actions::{Key, NO_KEY};
 use crate::checks::{Checked, ensure};
 use crate::coverage::Reached;
 use crate::fixtures::key_parts;
+use crate::incomplete::ResendFacts;
 use crate::session::Session;
 use crate::world::World;
 
@@ -100,6 +101,7 @@ impl Session<'_, '_> {
         };
         job.filter.key = key.is_multiple_of(2).then(|| key.to_string());
         self.world.resend.job = Some(job);
+        self.world.resend_facts = ResendFacts::default();
         self.resender.machine.on_wake();
     }
 
@@ -195,10 +197,12 @@ impl Session<'_, '_> {
                 machine.on_rows(rows, last.is_none());
             }
             ResendStep::Read { rows, .. } => {
+                rows.iter().take(PAGE).for_each(|row| world.observe_resend_read(row));
                 let rows = rows.iter().take(PAGE).map(|it| world.read_row(it.id.parse().unwrap()));
                 *order = Some(ResendOrder::Send(machine.on_read(rows.collect(), now)));
             }
             ResendStep::Save(job, edits) => {
+                world.check_resend_save(job.as_deref(), &edits)?;
                 let stored = &mut world.resend;
                 let before = stored.incomplete.len();
                 edits.iter().for_each(|it| it.apply(&mut stored.incomplete));

@@ -2,7 +2,7 @@
 
 use pgoutbox::internals::sabotage::{Fault, THREAD_FAULT};
 
-use crate::actions::{Action, Degradation, History, Kind, Setting};
+use crate::actions::{Action, Degradation, Edit, History, Kind, Setting};
 use crate::checks::Check;
 use crate::{DEFAULT_HISTORIES, generate, shrink, world};
 
@@ -123,6 +123,30 @@ fn a_resumed_resend_omits_the_rows_that_a_webhook_has_rejected() {
     ];
     let resend = [AcceptPoison(false), Resend(2), Resend(2), Run, Resend(2), Run, Crash];
     is_caught(Fault::RetryRejected, Check::Resend, Setting::Webhook, &[&events, &resend]);
+}
+
+#[test]
+fn a_resend_needs_a_reason_to_list_a_table() {
+    use Action::*;
+    let resend = [Insert(2, 2, Kind::Valid), Run, Run, Resend(2)];
+    // A crash is a fault, but it does not justify an entry for the whole table.
+    for start in [&[][..], &[Crash]] {
+        is_caught(Fault::InventIncomplete, Check::Incomplete, Setting::Webhook, &[start, &resend]);
+    }
+}
+
+#[test]
+fn a_listed_table_excuses_only_the_keys_that_were_unfinished() {
+    use Action::*;
+    let events = [Insert(0, 2, Kind::Valid), Insert(2, 2, Kind::Valid), Run, Run, SavePosition];
+    let abandon_key_2 = [Resend(2), Resend(2), Reconfigure(Edit::ChangeKey), Heal, Run, Run, Heal];
+    let overtake_key_0 = [Resend(0), Insert(0, 2, Kind::Valid), Run, Run];
+    is_caught(
+        Fault::EndStale,
+        Check::LastRecord,
+        Setting::Webhook,
+        &[&events, &abandon_key_2, &overtake_key_0],
+    );
 }
 
 #[track_caller]

@@ -1,5 +1,6 @@
 //! The state that outlives a relay process, and the loop that restarts processes and sessions.
 
+use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::panic::catch_unwind;
@@ -17,6 +18,7 @@ use crate::actions::{Action, Broker, Edit, History, Setting};
 use crate::checks::{Check, Checked, Facts, Violation};
 use crate::coverage::{Coverage, Reached};
 use crate::fixtures::{self, METRICS};
+use crate::incomplete::{AbandonedKey, ResendFacts};
 use crate::registry::LoadedSchema;
 use crate::resender::StoredResend;
 use crate::routing::Routing;
@@ -44,6 +46,8 @@ pub struct World<'h> {
     pub wal: Wal,
     pub store: MemoryStore,
     pub resend: StoredResend,
+    pub resend_facts: ResendFacts,
+    pub abandoned_keys: BTreeSet<AbandonedKey>,
     pub conditions: Conditions,
     pub routing: Routing,
     /// What the brokers have stored, in order.
@@ -95,6 +99,8 @@ impl<'h> World<'h> {
             wal: Wal::default(),
             store: MemoryStore::default(),
             resend: StoredResend::default(),
+            resend_facts: ResendFacts::default(),
+            abandoned_keys: BTreeSet::new(),
             conditions: Conditions {
                 partitions: 1,
                 is_webhook: history.settings.contains(&Setting::Webhook),
@@ -162,6 +168,7 @@ impl<'h> World<'h> {
 
     pub fn reconfigure(&mut self, edit: Edit) {
         self.routing.apply(edit);
+        self.resend_facts.was_reconfigured = true;
         self.config = fixtures::routed_config(&self.history.settings, self.routing);
         self.observe_routes(0);
     }
@@ -194,6 +201,10 @@ impl<'h> World<'h> {
 
     pub fn has_takeover(&self) -> bool {
         self.history.actions.contains(&Action::Takeover)
+    }
+
+    pub fn has_had_fault(&self) -> bool {
+        self.history.actions.iter().take(self.actions_taken).any(|action| action.is_fault())
     }
 
     pub fn is_healed(&self) -> bool {

@@ -10,6 +10,7 @@ use super::key::KeyReplay;
 use super::list::IncompleteList;
 use crate::postgres::store::incomplete::{IncompleteCause, IncompleteEntry, MissingEvents};
 use crate::postgres::store::resend_job::{ResendJob, ResendLayout};
+use crate::primitives::sabotage::{self, Fault};
 use crate::report::resend::ResendCursor;
 
 #[derive(Debug)]
@@ -150,6 +151,9 @@ impl JobRange {
     /// The table has no further keys.
     pub(super) fn finish_table(&mut self, list: &mut IncompleteList) {
         list.remove(|it| self.repairs_table(it) && it.slot == self.slot);
+        if sabotage::active(Fault::InventIncomplete) {
+            self.abandon(IncompleteCause::Canceled, list);
+        }
         self.set_cursor(i64::MAX, i64::MAX);
         self.layout.completed_tables.extend(self.tables.pop_front().map(|it| it.layout.oid));
         self.start_table();
