@@ -49,6 +49,7 @@ cassandra_up() {
     assign_port "$server"
     assign_port "$server" storage
     echo "Cassandra $CASSANDRA_VERSION" >"$dir/version"
+    echo "tombstone_failure_threshold: ${CASSANDRA_MAX_TOMBSTONES:-100000}" >"$dir/extra.yaml"
     # The server's account may be unable to read the repository.
     install -m 755 "$HERE/lib/cassandra-node" "$dir/node"
     start_server "$server" "$account" cassandra_ready env CASSANDRA_JAVA="$java" CASSANDRA_LIBS="$CASSANDRA_HOME/libs" \

@@ -21,7 +21,10 @@ async fn tombstones_and_empty_years_stop_nothing(pool: Option<&str>) {
     let start = (OffsetDateTime::now_utc() - Duration::from_secs(1200)).replace_second(0).unwrap();
     let row =
         |n, millis: u32| placed(OutboxRow::at(n, 0, start + Duration::from_millis(millis.into())));
-    scene.keyspace.insert_expired(&Vec::from_iter((0..26_000).map(|n| row(n, 2 * n)))).await;
+    // Each expired row leaves four tombstones. The rows fill the first 52 seconds of the minute.
+    let count = scene.keyspace.max_tombstones_per_read().await / 100 * 26;
+    let expired = Vec::from_iter((0..count).map(|n| row(n, n * 52_000 / count)));
+    scene.keyspace.insert_expired(&expired).await;
     scene.keyspace.insert(placed(OutboxRow::aged(1, 1, 30 * 365 * 86_400))).await;
     let hidden = scene.keyspace.insert(row(2, 55_000)).await;
     scene.keyspace.commit("billing", ["minTimeuuid(0)"; 4]).await;

@@ -155,6 +155,13 @@ impl Keyspace {
         row
     }
 
+    /// The node fails a read that crosses more tombstones than this.
+    pub(crate) async fn max_tombstones_per_read(&self) -> u32 {
+        let query =
+            "SELECT value FROM system_views.settings WHERE name = 'tombstone_failure_threshold'";
+        self.rows::<(String,)>(query).await[0].0.parse().unwrap()
+    }
+
     /// Leaves four tombstones for each row, as a consumer does that gives sent rows a TTL.
     pub(crate) async fn insert_expired(&self, rows: &[OutboxRow]) {
         let insert = format!(

@@ -18,13 +18,13 @@ const PAUSES: (Duration, Duration) = (Duration::from_millis(10), Duration::from_
 /// was, up to this limit.
 const LONGEST_REST: Duration = Duration::from_secs(1);
 
-/// So long may nothing move before a wait gives up, the looks themselves not counted: a machine that
-/// takes its time for each has more of it, until [`LIMIT`] is over.
+/// A wait gives up when nothing has changed for this long. The probes' own time is not counted, so a slow machine gets
+/// more time, up to [`LIMIT`].
 const PATIENCE: Duration = Duration::from_secs(90);
-const LIMIT: Duration = Duration::from_secs(300);
 
-/// A look that takes longer has hung.
-const HUNG: Duration = Duration::from_secs(60);
+/// The longest time without a change, probes included. One probe may use all of it, because it may run a command that
+/// needs more than a minute on a busy machine.
+const LIMIT: Duration = Duration::from_secs(300);
 
 /// Looks until `probe` gives a value, where nothing can be seen to move until it does.
 ///
@@ -47,12 +47,12 @@ pub(crate) async fn wait_while_moving<T, S: PartialEq + Debug>(
     let mut patience = Patience::new(what);
     loop {
         let began = Instant::now();
-        match timeout(HUNG, probe()).await {
+        match timeout(LIMIT, probe()).await {
             Ok(Ok(value)) => return value,
             Ok(Err(seen)) => {
                 sleep(patience.pause_after(seen).max(began.elapsed().min(LONGEST_REST))).await;
             }
-            Err(_) => panic!("waited for {what}; the last look hung"),
+            Err(_) => panic!("waited for {what}; one probe did not return within {LIMIT:?}"),
         }
     }
 }
