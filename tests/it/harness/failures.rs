@@ -12,13 +12,20 @@ async fn a_pooled_kafka_that_cannot_restart_is_replaced() {
     let address = broken.brokers();
     broken.kill(0);
     fs::remove_file(broken.data_directory(0).join("meta.properties")).unwrap();
+    drop(broken);
 
-    // The pool keeps a returned server only while another test waits for one.
-    let (next, ()) = tokio::join!(biased; PrivateKafka::lend(&POOL, false), async { drop(broken) });
+    let next = PrivateKafka::lend(&POOL, false).await;
     assert_ne!(next.brokers(), address);
     Topics::new(&next.brokers(), "replaced").create("order", 1, 1, &[]).await;
     let shown = log::excerpt(&take_saved_logs());
     assert!(shown.contains("No readable meta.properties"), "{shown}");
+}
+
+#[tokio::test]
+async fn a_returned_server_is_lent_again() {
+    static POOL: Pool<&str> = Pool::new(1);
+    drop(POOL.lend(async || "first", async |_| Ok(())).await);
+    assert_eq!(*POOL.lend(async || "second", async |_| Ok(())).await, "first");
 }
 
 #[tokio::test]

@@ -1,63 +1,79 @@
-//! Servers that tests may stop, kill and freeze, each lent to one test at a time: to start one costs more
-//! than most tests do. One that nobody waits for ends, since an idle JVM is not cheap either.
+//! Lends servers that tests may stop, kill and freeze, each to one test at a time.
+//!
+//! Starting a broker costs more CPU than most tests do, so a returned server stays alive for the next test. An idle JVM is
+//! not free either, so a server that no test borrows for [`MAX_IDLE_TIME`] is stopped.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
+use std::time::Duration;
 
 use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::Instant;
+
+use crate::common::blocking::pause;
+
+/// Tests run in the order of their names, so those that borrow a server come in groups. This bridges the gaps within a group.
+const MAX_IDLE_TIME: Duration = Duration::from_secs(120);
 
 /// All servers of one kind.
 pub(crate) struct Pool<T> {
-    idle: Mutex<Vec<T>>,
-    /// One for each server that may run.
-    places: Semaphore,
-    waiting: AtomicUsize,
+    idle: Mutex<Vec<Idle<T>>>,
+    /// One permit for each server that may run.
+    permits: Semaphore,
 }
 
-/// A server that is a test's own until it is dropped. Where the test has failed, it goes as well.
-pub(crate) struct Lent<T: 'static> {
+struct Idle<T> {
+    server: T,
+    since: Instant,
+}
+
+/// A server that belongs to one test until it is dropped. If that test fails, the server is stopped and not reused.
+pub(crate) struct Lent<T: Send + 'static> {
     server: Option<T>,
     pool: &'static Pool<T>,
-    _place: SemaphorePermit<'static>,
+    _permit: SemaphorePermit<'static>,
 }
 
-impl<T> Pool<T> {
-    pub(crate) const fn new(most: usize) -> Self {
-        Self {
-            idle: Mutex::new(Vec::new()),
-            places: Semaphore::const_new(most),
-            waiting: AtomicUsize::new(0),
-        }
+impl<T: Send> Pool<T> {
+    pub(crate) const fn new(max_servers: usize) -> Self {
+        Self { idle: Mutex::new(Vec::new()), permits: Semaphore::const_new(max_servers) }
     }
 
-    /// Waits for a place and lends an idle server after `heal` has undone the last test's faults.
+    /// Waits for a permit and lends an idle server after `heal` has undone the last test's faults.
     /// Starts a new server if none is idle or `heal` fails.
     pub(crate) async fn lend(
         &'static self,
         start: impl AsyncFnOnce() -> T,
         heal: impl AsyncFnOnce(&mut T) -> Result<(), String>,
     ) -> Lent<T> {
-        self.waiting.fetch_add(1, Ordering::SeqCst);
-        let place = self.places.acquire().await.unwrap();
-        self.waiting.fetch_sub(1, Ordering::SeqCst);
-        let mut idle = self.idle.lock().unwrap().pop();
-        if let Some(server) = &mut idle
+        let permit = self.permits.acquire().await.unwrap();
+        let mut reused = self.idle.lock().unwrap().pop().map(|idle| idle.server);
+        if let Some(server) = &mut reused
             && let Err(error) = heal(server).await
         {
             eprintln!("replacing a pooled server: {error}");
-            idle = None;
+            reused = None;
         }
-        let server = match idle {
+        let server = match reused {
             Some(server) => server,
             None => start().await,
         };
-        Lent { server: Some(server), pool: self, _place: place }
+        Lent { server: Some(server), pool: self, _permit: permit }
+    }
+
+    fn take_back(&'static self, server: T) {
+        self.idle.lock().unwrap().push(Idle { server, since: Instant::now() });
+
+        // This needs a thread, because the test's runtime ends with the test.
+        thread::spawn(move || {
+            pause(MAX_IDLE_TIME.as_millis().try_into().unwrap());
+            self.idle.lock().unwrap().retain(|idle| idle.since.elapsed() < MAX_IDLE_TIME);
+        });
     }
 }
 
-impl<T> Deref for Lent<T> {
+impl<T: Send> Deref for Lent<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
@@ -65,16 +81,18 @@ impl<T> Deref for Lent<T> {
     }
 }
 
-impl<T> DerefMut for Lent<T> {
+impl<T: Send> DerefMut for Lent<T> {
     fn deref_mut(&mut self) -> &mut T {
         self.server.as_mut().unwrap()
     }
 }
 
-impl<T> Drop for Lent<T> {
+impl<T: Send> Drop for Lent<T> {
     fn drop(&mut self) {
-        let is_wanted = self.pool.waiting.load(Ordering::SeqCst) > 0 && !thread::panicking();
-        let server = self.server.take().filter(|_| is_wanted);
-        self.pool.idle.lock().unwrap().extend(server);
+        if !thread::panicking()
+            && let Some(server) = self.server.take()
+        {
+            self.pool.take_back(server);
+        }
     }
 }
