@@ -10,6 +10,7 @@
 
 pub(crate) mod port;
 pub(crate) mod log;
+pub(crate) mod shared_servers;
 pub(crate) mod process;
 pub(crate) mod http;
 pub(crate) mod proxy;

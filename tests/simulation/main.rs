@@ -20,6 +20,8 @@ mod session;
 mod shrink;
 mod postgres;
 
+#[path = "../common/shared_servers.rs"]
+mod shared_servers;
 mod batching;
 mod conformance;
 mod registry;

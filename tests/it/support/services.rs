@@ -1,5 +1,4 @@
-//! The shared servers of `dev/services`, found through the environment that `dev/services env`
-//! prints.
+//! The shared servers and the programs of `dev/services`, found through the variables that `dev/services env` prints.
 
 use std::env;
 use std::path::PathBuf;
@@ -8,6 +7,7 @@ use std::process::Command;
 use super::Cluster;
 use super::management::Management;
 use super::rabbit_node::RabbitNode;
+use crate::common::shared_servers::address;
 
 /// A version of PostgreSQL. Every case is tested on the oldest and the newest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,10 +31,11 @@ impl Server {
 
     /// The shared server of this version.
     pub(crate) fn cluster(self) -> Cluster {
-        Cluster::new(&variable(match self {
+        let name = match self {
             Self::Oldest => "POSTGRES_OLDEST_URL",
             Self::Newest => "POSTGRES_URL",
-        }))
+        };
+        Cluster::new(&address("postgres", name))
     }
 
     /// Its directory of programs.
@@ -69,14 +70,14 @@ impl RabbitVersion {
             port: self.port("URL"),
             tls_port: self.port("TLS_URL"),
             management: Management::new(self.port("MANAGEMENT_URL")),
-            script: self.variable("NODE").into(),
+            script: address("rabbitmq", &self.variable_name("NODE")).into(),
             is_private: false,
         }
     }
 
     /// Where this version is installed.
     pub(crate) fn home(self) -> PathBuf {
-        self.variable("HOME").into()
+        variable(&self.variable_name("HOME")).into()
     }
 
     /// The PostgreSQL to test it with: so either version of the one is seen with one of the other.
@@ -88,27 +89,27 @@ impl RabbitVersion {
     }
 
     fn port(self, name: &str) -> u16 {
-        let url = self.variable(name);
+        let url = address("rabbitmq", &self.variable_name(name));
         let port = url.rsplit(':').next().unwrap().split('/').next().unwrap();
         port.parse().unwrap_or_else(|_| panic!("no port in {url}"))
     }
 
-    fn variable(self, name: &str) -> String {
+    fn variable_name(self, name: &str) -> String {
         match self {
-            Self::Oldest => variable(&format!("AMQP_OLDEST_{name}")),
-            Self::Newest => variable(&format!("AMQP_{name}")),
+            Self::Oldest => format!("AMQP_OLDEST_{name}"),
+            Self::Newest => format!("AMQP_{name}"),
         }
     }
 }
 
 /// The port of the process that tells the ports of RabbitMQ's nodes to their tools.
 pub(crate) fn rabbit_port_mapper() -> u16 {
-    variable("AMQP_EPMD_PORT").parse().unwrap()
+    address("rabbitmq", "AMQP_EPMD_PORT").parse().unwrap()
 }
 
 /// The shared broker's `host:port`.
 pub(crate) fn kafka_brokers() -> String {
-    variable("KAFKA_BROKERS")
+    address("kafka", "KAFKA_BROKERS")
 }
 
 /// The program of Alertmanager.
@@ -158,7 +159,7 @@ pub(crate) fn debezium_libraries() -> String {
 
 /// The address of the shared Cassandra node.
 pub(crate) fn cassandra_node() -> String {
-    variable("CASSANDRA_NODES")
+    address("cassandra", "CASSANDRA_NODES")
 }
 
 fn variable(name: &str) -> String {

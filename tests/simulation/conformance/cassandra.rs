@@ -24,8 +24,7 @@ pub struct Cassandra {
 impl Cassandra {
     pub async fn new() -> Self {
         static CREATED: OnceCell<()> = OnceCell::const_new();
-        let node = std::env::var("CASSANDRA_NODES")
-            .expect("set CASSANDRA_NODES, or pass `--skip cassandra`");
+        let node = crate::shared_servers::address("cassandra", "CASSANDRA_NODES");
         let text = format!(
             "source: {{cassandra: {{contact_points: '{node}', keyspace: conformance, group: g, topics: t, partitions: 1}}}}"
         );

@@ -84,7 +84,7 @@ pub struct Postgres {
 
 /// Runs `case` in a temporary database on the server at `POSTGRES_URL`.
 pub async fn with_postgres(case: impl AsyncFnOnce(&mut Postgres)) {
-    let url = std::env::var("POSTGRES_URL").expect("set POSTGRES_URL, or pass `--skip postgres`");
+    let url = crate::shared_servers::address("postgres", "POSTGRES_URL");
     let admin = postgres::connect(&Settings::parse(&url, None).unwrap(), NAME).await.unwrap();
     let database = format!("{NAME}_{}", uuid::Uuid::new_v4().simple());
     admin.batch(NAME, &format!("CREATE DATABASE {database}")).await.unwrap();

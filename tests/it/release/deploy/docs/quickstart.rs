@@ -63,7 +63,7 @@ async fn the_rabbitmq_variant_delivers_an_event() {
     let server = PrivatePostgres::start(Server::Oldest, &[]).await;
     let rabbit = Rabbit::create(RabbitVersion::Newest, "quickstart");
     let broker = format!("127.0.0.1:{}", RabbitVersion::Newest.node().port);
-    let management = std::env::var("AMQP_MANAGEMENT_URL").unwrap();
+    let management = crate::common::shared_servers::address("rabbitmq", "AMQP_MANAGEMENT_URL");
     let values = [
         ("localhost:5672", broker.as_str()),
         ("http://localhost:15672", management.trim_end_matches('/')),
