@@ -8,12 +8,14 @@ use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use tokio::time::Instant;
+use tracing::debug;
 
 use super::context::Context;
 use super::dispatch::Outgoing;
 use super::parking::{Parker, prefix_key, unroutable_key};
 use super::unsettled::{Origin, Unsettled};
 use crate::outbox::Place;
+use crate::primitives::sabotage;
 use crate::primitives::window::Share;
 use crate::routing::{Destination, Routed, RoutedEvent, SinkIndex};
 use crate::sink::Lane;
@@ -87,13 +89,15 @@ impl Lookahead {
         for probe in rejected {
             let target = target_of(cx, &probe.event);
             if self.retries.len() < MAX_RETRIES && self.retries.iter().all(|it| it.0 != target) {
+                let destination = probe.event.destination.name();
+                debug!(%destination, "a probe was rejected, and will be retried");
                 self.retries.push((target, probe));
             }
         }
         if self.is_starved(cx) {
             self.retries.clear();
         }
-        if cx.now.instant >= self.counted_since + PROBE_INTERVAL {
+        if cx.now.instant >= self.counted_since + PROBE_INTERVAL.min(sabotage::max_wait()) {
             self.targets.clear();
             self.counted_since = cx.now.instant;
             for (target, probe) in std::mem::take(&mut self.retries) {

@@ -153,14 +153,16 @@ async fn a_rejected_probe_is_retried(version: RabbitVersion) {
     for queue in [ILL, WELL] {
         rabbit.set_policy(queue, queue, json!({"max-length": 0, "overflow": "reject-publish"}));
     }
-    let mut relay = Relay::streaming(&settings).await;
+    let log_level = [("PGOUTBOX_LOG", "info,pgoutbox::relay::core::lookahead=debug")];
+    let mut relay = Relay::start_with(&settings.with_short_waits(), &[], &log_level);
+    relay.wait_state("streaming").await;
     for n in 0..30 {
         database.insert(ILL, "a", n).await;
     }
     relay.wait_for_log(&["reading ahead"]).await;
     database.insert(WELL, "b", 30).await;
     // The probe's own attempts end before the queue recovers.
-    tokio::time::sleep(std::time::Duration::from_secs(35)).await;
+    relay.wait_for_log(&["a probe was rejected", WELL]).await;
     assert_eq!(relay.state().await.as_deref(), Some("blocked"));
 
     rabbit.delete_policy(WELL);
