@@ -18,7 +18,6 @@ use crate::support::{
 on_rabbitmq!(
     a_good_relay_passes_under_load,
     queues_that_refuse_at_random_lose_and_reorder_nothing,
-    every_queue_behind_an_exchange_gets_everything,
     one_relay_to_kafka_and_rabbitmq_is_judged_as_one,
     a_broker_that_hangs_and_restarts_loses_and_reorders_nothing,
     closed_connections_lose_and_reorder_nothing,
@@ -82,19 +81,6 @@ async fn a_broker_that_hangs_and_restarts_loses_and_reorders_nothing(version: Ra
     assert_eq!(source_reconnects(&relay).await, 0.0);
 }
 
-async fn closed_connections_lose_and_reorder_nothing(version: RabbitVersion) {
-    let scene = Scene::new(version, "closed").await;
-    let relay = Relay::streaming(&scene.settings).await;
-    let report = scene
-        .judge_through(sized(5, 20), async |scene, reader| {
-            more_messages(reader, 1..100).await;
-            tokio::task::block_in_place(|| scene.rabbit.close_connections());
-        })
-        .await;
-    report.assert_clean();
-    assert_eq!(source_reconnects(&relay).await, 0.0);
-}
-
 /// Each round all queues refuse everything for a while; a stream cannot.
 async fn queues_that_refuse_at_random_lose_and_reorder_nothing(version: RabbitVersion) {
     let scene = Scene::new(version, "refusing").await;
@@ -112,8 +98,8 @@ async fn queues_that_refuse_at_random_lose_and_reorder_nothing(version: RabbitVe
     assert!(relay.metric("pgoutbox_events_failed_total", &[]).await > Some(0.0), "no nack came");
 }
 
-/// An event is delivered once each of its queues has it, whatever they are made of.
-async fn every_queue_behind_an_exchange_gets_everything(version: RabbitVersion) {
+/// Every event goes to a classic queue, a quorum queue and a stream at once, and counts as delivered only when all have it.
+async fn closed_connections_lose_and_reorder_nothing(version: RabbitVersion) {
     const KINDS: [(&str, QueueKind); 3] = [
         ("all-classic", QueueKind::Classic),
         ("all-quorum", QueueKind::Quorum),
@@ -126,10 +112,10 @@ async fn every_queue_behind_an_exchange_gets_everything(version: RabbitVersion) 
             scene.rabbit.bind(EXCHANGE, queue, routing_key);
         }
     }
-    let _relay = Relay::streaming(&scene.settings).await;
+    let relay = Relay::streaming(&scene.settings).await;
     let mut reader = RabbitReader::new(&scene.rabbit, &KINDS.map(|(queue, _)| queue)).await;
     let load = Workload::endless().start(&scene.database).await;
-    for _ in 0..3 {
+    for _ in 0..sized(5, 20) {
         more_messages(&mut reader, 50..100).await;
         tokio::task::block_in_place(|| scene.rabbit.close_connections());
     }
@@ -139,6 +125,7 @@ async fn every_queue_behind_an_exchange_gets_everything(version: RabbitVersion) 
     };
     let messages = read_queues_of(&history, &mut reader, queues).await;
     judge(&history, &message_deliveries(messages), queues).assert_clean();
+    assert_eq!(source_reconnects(&relay).await, 0.0);
 }
 
 /// Orders go to Kafka, everything else to RabbitMQ.
