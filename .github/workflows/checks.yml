@@ -28,7 +28,19 @@ jobs:
         with:
           init-shell: none
       - run: rustup component add clippy rustfmt
-      - run: bash .ci/run
+      - uses: actions/cache@v4
+        with:
+          path: |
+            /var/tmp/pgoutbox-ci
+            /usr/local/cargo/registry
+          # The workflow pins Rust, and the scripts pin the servers. An older cache is never used, so it cannot grow.
+          key: ci-${{ hashFiles('Cargo.*', '.cargo/*', '.github/workflows/checks.yml', 'dev/cargo', 'dev/tool', 'dev/lib/*') }}
+      - run: CI_CACHE=/var/tmp/pgoutbox-ci bash .ci/run
+      - uses: actions/upload-artifact@v4
+        if: always()
+        with:
+          name: test-times
+          path: target/test-times-*.txt
       - uses: actions/upload-artifact@v4
         if: failure()
         with:
