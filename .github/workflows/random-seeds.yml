@@ -1,0 +1,31 @@
+# Looks for faults that the fixed seeds of .ci/run miss. See docs/internals/fault-testing.md.
+name: Random seeds
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  explore:
+    strategy:
+      fail-fast: false
+      matrix:
+        test: [simulation, chaos]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    container:
+      # As in checks.yml.
+      image: rust:1.95.0-bookworm
+      options: --init --privileged --shm-size 2g
+    steps:
+      - uses: actions/checkout@v4
+      - run: dev/random-seeds ${{ matrix.test }}
+      - uses: actions/upload-artifact@v4
+        if: failure() && matrix.test == 'chaos'
+        with:
+          name: chaos-logs
+          path: target/chaos
