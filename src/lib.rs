@@ -112,7 +112,7 @@ pub mod internals {
         pub use crate::relay::report::journal::Journal;
         pub use crate::relay::report::state::BudgetState;
         pub use crate::relay::resend::{MAX_REPORTS, ResendOrder, ResendReport, WatchRequest};
-        pub use crate::relay::source::{Batch, Change, Health, RetainedLog};
+        pub use crate::relay::source::{Batch, Change, Health, ReadFrom, RetainedLog};
         pub use crate::relay::store::{
             ParkReceipt, SessionStart, Store, StoreAnswer, StoreContent, StoreJob,
         };
@@ -126,7 +126,9 @@ pub mod internals {
         pub use crate::postgres::resend::machine::{
             ReadRow, ResendKey, ResendLimits, ResendMachine, ResendRow, ResendStep, SelectedTable,
         };
-        pub use crate::postgres::store::incomplete::{IncompleteEdit, IncompleteEntry};
+        pub use crate::postgres::store::incomplete::{
+            IncompleteCause, IncompleteEdit, IncompleteEntry,
+        };
         pub use crate::postgres::store::resend_job::{
             JobState, ResendJob, ResendLayout, TableLayout,
         };

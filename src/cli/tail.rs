@@ -91,7 +91,7 @@ async fn tail(mut config: Config<PostgresConfig>, arguments: TailArgs) -> Result
         let Some(batch) = changes.recv().await else { return Err(source.ended().await) };
         for change in batch.changes {
             match change {
-                Change::Begin(begun, _) => transaction = begun,
+                Change::Begin(begun, ..) => transaction = begun,
                 Change::Event(event) if left > 0 => {
                     let seen = Seen::new(event, transaction, &mut router, &config);
                     if filter.takes(&seen) {

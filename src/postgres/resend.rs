@@ -8,6 +8,7 @@ mod filter;
 mod rows;
 mod routes;
 mod read;
+mod visible;
 mod delivered;
 mod force;
 mod status;

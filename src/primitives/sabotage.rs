@@ -128,6 +128,20 @@ pub enum Fault {
     ForgetIncomplete,
     /// Records a table as incomplete although a resend has completed it.
     InventIncomplete,
+    /// Records a key as failed although a resend has completed it.
+    InventIncompleteKey,
+    /// Records an incomplete key under a destination other than the one that lacks its events.
+    MisnameDestination,
+    /// Lists a resend's rows before queries see the transactions that were already streamed.
+    ListBeforeVisible,
+    /// Reads the live events that a resend repeats before queries see their transactions.
+    ReadBeforeVisible,
+    /// Makes a resend wait for the transaction IDs of polled and backfilled rows.
+    AwaitPolledXids,
+    /// Resends rows without waiting until the table's earlier rows are delivered.
+    IgnoreBacklog,
+    /// Uses a topic's new partitions without draining the session first.
+    SwitchLanesEarly,
     /// A resumed resend retries the rows that were rejected.
     RetryRejected,
     /// Lets a row from before a gap follow the backfill without repeating it.

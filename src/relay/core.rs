@@ -251,6 +251,9 @@ impl<'a> Core<'a> {
         let must_reread = self.look_ahead();
         effects.status = Some(self.status().snapshot());
         self.cx.pipeline.dispatch.publish_traffic(self.cx.now.instant);
+        if sabotage::active(Fault::SwitchLanesEarly) {
+            self.cx.pipeline.dispatch.take_new_lanes();
+        }
         if self.is_running()
             && (must_reread
                 || self.intake.needs_reopen()

@@ -47,7 +47,7 @@ pub struct WatchRequest {
 
 #[derive(Debug)]
 pub struct WatchedKeys {
-    /// Transactions whose events were sent, and which a query may not see yet.
+    /// Streamed transactions whose events were sent, and which a query may not see yet.
     pub recent: Vec<u32>,
     /// Keys with events that wait for something.
     pub parked: HashSet<u64>,
@@ -89,7 +89,8 @@ pub enum ResendReport {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NotedEvent {
     pub id: String,
-    pub xid: u32,
+    /// The transaction that a query must see to find the row. `None` if the event was read from its table.
+    pub xid: Option<u32>,
 }
 
 #[derive(Clone, Debug)]

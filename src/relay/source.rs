@@ -12,7 +12,7 @@ use crate::primitives::window::Share;
 #[derive(Debug)]
 pub enum Change {
     /// The events that follow belong to this transaction, and the first of them has this number in it.
-    Begin(Transaction, u32),
+    Begin(Transaction, u32, ReadFrom),
     Event(OutboxEvent),
     /// An event from the part of the stream that a backfill has also read.
     Overlap {
@@ -28,6 +28,15 @@ pub enum Change {
     /// What comes next cannot be read as events, and only an operator can change that. The source
     /// stands still, with its connection alive, until it is stopped; nothing else follows.
     Halt(Failure),
+}
+
+/// Where a source has read a transaction's events.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReadFrom {
+    /// The replication stream, which can deliver a transaction before queries see it.
+    Stream,
+    /// A table, so queries already see the rows. The transaction ID can come from a column, and thus from another server.
+    Table,
 }
 
 /// Changes that were read together, and the memory they hold.

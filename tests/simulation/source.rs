@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use pgoutbox::internals::outbox::{OutboxEvent, Position, Transaction};
 use pgoutbox::internals::parked::Place;
-use pgoutbox::internals::relay::Change;
+use pgoutbox::internals::relay::{Change, ReadFrom};
 use pgoutbox::lsn::Lsn;
 
 use crate::actions::{Key, Kind, Topic};
@@ -150,7 +150,7 @@ impl Stream {
             self.events.end += 1;
             self.positions.push(after_row(*place));
             return vec![
-                Change::Begin(*transaction, place.ordinal),
+                Change::Begin(*transaction, place.ordinal, ReadFrom::Table),
                 Change::Event(row.clone()),
                 Change::Commit(self.received()),
             ];
@@ -165,7 +165,8 @@ impl Stream {
             Entry::Begin => {
                 // A table read may have taken the transaction's first events.
                 let next = wal.events.get(self.events.end);
-                Change::Begin(transaction(*lsn), next.map_or(0, |event| event.place.ordinal))
+                let ordinal = next.map_or(0, |event| event.place.ordinal);
+                Change::Begin(transaction(*lsn), ordinal, ReadFrom::Stream)
             }
             Entry::Event(id) => {
                 self.events.end = id + 1;

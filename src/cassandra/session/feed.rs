@@ -13,7 +13,7 @@ use crate::cassandra::store::sent::SentRows;
 use crate::outbox::{Position, Transaction};
 use crate::primitives::lsn::Lsn;
 use crate::primitives::window::Window;
-use crate::relay::source::{Batch, Change};
+use crate::relay::source::{Batch, Change, ReadFrom};
 
 pub(super) struct Feed {
     pub(super) outbox: Arc<Outbox>,
@@ -52,6 +52,7 @@ impl Feed {
             changes.push(Change::Begin(
                 Transaction { xid: 0, commit_lsn, commit_time_micros },
                 ordinal,
+                ReadFrom::Table,
             ));
             changes.push(Change::Event(event));
             if bytes >= self.outbox.config.limits.window_bytes / 4 {

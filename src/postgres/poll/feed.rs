@@ -20,7 +20,7 @@ use crate::postgres::table::{Digests, Table, digest};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::window::{Share, Window};
-use crate::relay::source::{Batch, Change, Health};
+use crate::relay::source::{Batch, Change, Health, ReadFrom};
 use crate::routing::Router;
 
 /// The longest time without a sign of life.
@@ -144,7 +144,7 @@ pub fn changes_of_page(
         let commit_time_micros = row.event.created_at_micros().unwrap_or(now);
         let transaction = Transaction { xid: row.xid, commit_lsn, commit_time_micros };
         if open.replace(transaction) != Some(transaction) {
-            changes.push(Change::Begin(transaction, ordinal));
+            changes.push(Change::Begin(transaction, ordinal, ReadFrom::Table));
         }
         changes.push(Change::Event(row.event));
         ordinal += 1;

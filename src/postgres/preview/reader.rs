@@ -310,7 +310,7 @@ impl Output {
         // in the future, and Kafka rejects such records.
         let now = Timestamp::now().as_micros();
         for change in &mut changes {
-            if let Change::Begin(transaction, _) = change {
+            if let Change::Begin(transaction, ..) = change {
                 transaction.commit_time_micros = transaction.commit_time_micros.min(now);
             }
         }

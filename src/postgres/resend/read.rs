@@ -1,21 +1,16 @@
 //! Reads listed rows by their IDs.
 
 use std::collections::HashMap;
-use std::time::Duration;
 
 use postgres_protocol::escape::escape_identifier;
-use tokio::time::sleep;
 
 use super::machine::{PAGE_BYTES, ReadRow, ResendRow};
 use super::rows::ResendTable;
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::text_array;
 use crate::postgres::store::parked::are_stored;
-use crate::postgres::table::Progress;
 use crate::postgres::table::page::{PageLimits, PageQuery, select};
 use crate::primitives::failure::Failure;
-
-const VISIBILITY_INTERVAL: Duration = Duration::from_millis(5);
 
 impl ResendTable {
     /// The first of `wanted` that fit into a page, at least one. A deleted row is `None`.
@@ -79,19 +74,5 @@ impl ResendTable {
             }
         };
         Ok(wanted.iter().take(count).map(take).collect())
-    }
-}
-
-/// Waits until queries see these committed transactions. A slot can send one earlier, especially with a synchronous standby.
-pub(super) async fn until_visible(session: &SqlSession, xids: &[u32]) -> Result<(), Failure> {
-    if xids.is_empty() {
-        return Ok(());
-    }
-    loop {
-        let now = Progress::now(session).await?.snapshot;
-        if xids.iter().all(|xid| now.sees(now.whole(*xid))) {
-            return Ok(());
-        }
-        sleep(VISIBILITY_INTERVAL).await;
     }
 }

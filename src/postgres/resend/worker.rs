@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep_until};
 use super::ResendTable;
 use super::delivered::until_delivered;
 use super::machine::{ResendLimits, ResendMachine, ResendStep};
-use super::read::until_visible;
+use super::visible::until_visible;
 use crate::config::{Config, PostgresConfig};
 use crate::postgres::client::{Settings, SqlSession, renew_after};
 use crate::postgres::store::RenewedSession;

@@ -218,17 +218,19 @@ pub async fn ask_all<'a>(
 
 /// Leaves a request for the relay; `false` if an earlier one is not done yet.
 async fn ask(session: &SqlSession, slot: &str, job: &ResendJob) -> Result<bool, Failure> {
+    // A commit that waited for a missing standby would keep the relay's row locked.
     let sql = "UPDATE pgoutbox.relay SET resend = $2::text::jsonb
                WHERE slot = $1 AND (resend IS NULL OR resend ->> 'ended_at' IS NOT NULL)
-               RETURNING slot";
+               RETURNING set_config('synchronous_commit', 'local', true)";
     Ok(session.query_opt(DOING, sql, &[&slot, &json(job)?]).await?.is_some())
 }
 
 /// Has the relay end it once the last key that it has begun is whole; `false` if there is nothing to end.
 pub async fn cancel(session: &SqlSession, slot: &str) -> Result<bool, Failure> {
+    // The commit must not wait for a missing standby, which may be the reason for the cancellation.
     let sql = "UPDATE pgoutbox.relay SET resend = resend || '{\"is_canceled\": true}'
                WHERE slot = $1 AND resend ->> 'ended_at' IS NULL AND resend IS NOT NULL
-               RETURNING slot";
+               RETURNING set_config('synchronous_commit', 'local', true)";
     Ok(session.query_opt(DOING, sql, &[&slot]).await?.is_some())
 }
 

@@ -99,12 +99,12 @@ impl Intake {
                 return;
             }
             match change {
-                Change::Begin(transaction, ordinal) => {
+                Change::Begin(transaction, ordinal, read_from) => {
                     (self.transaction, self.ordinal) = (transaction, ordinal);
                     let committed = Timestamp::from_micros(transaction.commit_time_micros);
                     let is_late = cx.now.wall.seconds_since(committed) > LATE.as_secs_f64();
                     self.late_at = is_late.then_some(cx.now.instant);
-                    cx.resending.on_transaction(transaction.id());
+                    cx.resending.on_transaction(transaction.id(), read_from);
                     cx.marks.begin();
                 }
                 Change::Event(event) => self.route(cx, parker, event, &batch.share),
@@ -141,7 +141,7 @@ impl Intake {
         let Some(lookahead) = &mut self.lookahead else { return };
         for change in batch.changes {
             match change {
-                Change::Begin(transaction, ordinal) => {
+                Change::Begin(transaction, ordinal, _) => {
                     (self.transaction, self.ordinal) = (transaction, ordinal);
                 }
                 Change::Overlap { is_backfilled: true, .. } => self.ordinal += 1,

@@ -13,6 +13,7 @@ use super::unsettled::Unsettled;
 use crate::outbox::Transaction;
 use crate::primitives::sabotage::{self, Fault};
 use crate::relay::resend::NotedEvent;
+use crate::relay::source::ReadFrom;
 use crate::routing::RoutedEvent;
 
 /// Queries may not see the latest transactions yet, but only one per connection can be in that state.
@@ -25,6 +26,7 @@ const HOLD_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Default)]
 pub struct Resending {
+    /// The IDs of the latest streamed transactions. A session that reads tables has none.
     recent: VecDeque<u32>,
     watched: HashMap<u64, WatchedKey, FixedState>,
     pub reporter: ResendReporter,
@@ -44,7 +46,11 @@ struct WatchedKey {
 }
 
 impl Resending {
-    pub fn on_transaction(&mut self, xid: u32) {
+    /// Remembers a transaction that a resend may have to wait for. The ID of a row from a table may never become visible.
+    pub fn on_transaction(&mut self, xid: u32, read_from: ReadFrom) {
+        if read_from == ReadFrom::Table && !sabotage::active(Fault::AwaitPolledXids) {
+            return;
+        }
         if self.recent.len() == MAX_RECENT {
             self.recent.pop_front();
         }
@@ -89,7 +95,9 @@ impl Resending {
         let key = key.filter(|_| !self.has_overflowed);
         if let Some(watched) = key.and_then(|key| self.watched.get_mut(&key)) {
             let id = String::from_utf8_lossy(id).into_owned();
-            watched.noted.push(NotedEvent { id, xid: transaction.id() });
+            let is_streaming = !self.recent.is_empty();
+            let xid = is_streaming.then(|| transaction.id());
+            watched.noted.push(NotedEvent { id, xid });
             self.noted += 1;
             self.has_overflowed = self.noted > MAX_NOTED;
         }

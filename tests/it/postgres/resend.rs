@@ -7,6 +7,7 @@ mod names;
 mod members;
 mod killed;
 mod memory;
+mod visibility;
 
 use serde_json::json;
 

@@ -9,7 +9,7 @@ use pgoutbox::internals::outbox::{Position, Transaction};
 use pgoutbox::internals::progress::{
     Action, BackfillCursor, Catalog, Phase, Progress, Repair, State, Table, digest,
 };
-use pgoutbox::internals::relay::Change;
+use pgoutbox::internals::relay::{Change, ReadFrom};
 
 use super::actions::TableId;
 use super::checks::{Reached, row_id};
@@ -111,7 +111,7 @@ impl Backfill {
         let transaction =
             Transaction { xid: 0, commit_lsn: first.commit_lsn, commit_time_micros: 0 };
         let events = events.into_iter().map(Change::Event);
-        [Change::Begin(transaction, first.ordinal)]
+        [Change::Begin(transaction, first.ordinal, ReadFrom::Table)]
             .into_iter()
             .chain(events)
             .chain([Change::Commit(self.position)])

@@ -7,7 +7,7 @@ use pgoutbox::internals::failure::Failure;
 use pgoutbox::internals::outbox::Transaction;
 use pgoutbox::internals::pgoutput::Streamed;
 use pgoutbox::internals::progress::{Protocol, StreamState, Table};
-use pgoutbox::internals::relay::Change;
+use pgoutbox::internals::relay::{Change, ReadFrom};
 use pgoutbox::lsn::Lsn;
 
 use super::actions::TableId;
@@ -289,7 +289,7 @@ impl Stream {
             let is_backfilled = matches!(change, Change::Overlap { is_backfilled: true, .. });
             world.coverage.mark_if(Reached::Overlap, is_backfilled);
             world.print(("streamed", id, transaction.commit_lsn, is_backfilled));
-            changes.extend([Change::Begin(*transaction, *ordinal), change]);
+            changes.extend([Change::Begin(*transaction, *ordinal, ReadFrom::Stream), change]);
             *has_events = true;
         }
         *ordinal += 1;

@@ -293,7 +293,7 @@ impl KeyBatch {
         range: &mut JobRange,
         now: Instant,
     ) {
-        self.xids.extend(events.iter().map(|it| it.xid));
+        self.xids.extend(events.iter().filter_map(|it| it.xid));
         if let Some(replay) = self.watched(key).filter(|it| it.catch_up == Some(CatchUp::Requested))
         {
             replay.on_noted(events);

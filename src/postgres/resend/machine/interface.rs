@@ -14,7 +14,7 @@ pub const BATCH_KEYS: usize = 5000;
 /// Each step names the method that takes its result. That method, or `on_error`, must be the next call.
 ///
 /// A query first waits until the transactions `xids` are visible. With `awaits_backlog`, it then waits until the rows that
-/// the table has by then are delivered.
+/// the table has by then are delivered. A wait that takes too long fails the step.
 #[derive(Debug)]
 pub enum ResendStep {
     /// `on_loaded`

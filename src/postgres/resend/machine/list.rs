@@ -19,7 +19,10 @@ impl IncompleteList {
         self.edits.iter().for_each(|edit| edit.apply(&mut self.entries));
     }
 
-    pub(super) fn add(&mut self, entry: IncompleteEntry) {
+    pub(super) fn add(&mut self, mut entry: IncompleteEntry) {
+        if sabotage::active(Fault::MisnameDestination) {
+            entry.missing.destination = Some("another".to_owned());
+        }
         warn!(
             key = entry.describe(),
             event = entry.missing.event,

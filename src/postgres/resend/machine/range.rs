@@ -259,6 +259,14 @@ impl JobRange {
             });
             is_stopped = true;
         }
+        if sabotage::active(Fault::InventIncompleteKey)
+            && let Some(table) = table
+        {
+            let cause = IncompleteCause::Failed;
+            let entry =
+                self.job.table_entry(&table.layout, &self.layout.database, &self.slot, cause);
+            list.add(IncompleteEntry { key: Some(replay.key.identity()), ..entry });
+        }
         self.job.progress.stopped += u64::from(is_stopped && !replay.is_counted);
         self.job.progress.left_out += u64::from(replay.stopped == Some(IncompleteCause::Parked));
         self.set_cursor(replay.key.key, i64::MAX);

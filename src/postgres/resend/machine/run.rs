@@ -79,23 +79,26 @@ impl JobRun {
             return Some(ResendStep::Wait(Some(self.retry_at.min(self.save_at))));
         }
         let oid = self.range.oid().unwrap_or_default();
+        let awaits_backlog = !job.is_canceled && !sabotage::active(Fault::IgnoreBacklog);
         Some(match &mut self.phase {
             JobPhase::Describe => ResendStep::Describe(self.range.stored_form().into()),
             JobPhase::FindKeys => ResendStep::FindKeys {
                 oid,
                 cursor: self.range.cursor(),
-                awaits_backlog: !job.is_canceled && !job.only,
+                awaits_backlog: awaits_backlog && !job.only,
             },
             JobPhase::Watch(keys) => {
                 ResendStep::Watch(keys.iter().filter_map(|it| it.ordering_key).collect())
             }
             // The events that were sent before the watch must be among the rows.
-            JobPhase::ListRows(keys, watched) => ResendStep::ListRows {
-                oid,
-                keys: keys.clone(),
-                xids: watched.recent.clone(),
-                awaits_backlog: !job.is_canceled && job.only,
-            },
+            JobPhase::ListRows(keys, watched) => {
+                let mut xids = watched.recent.clone();
+                if sabotage::active(Fault::ListBeforeVisible) {
+                    xids.clear();
+                }
+                let awaits_backlog = awaits_backlog && job.only;
+                ResendStep::ListRows { oid, keys: keys.clone(), xids, awaits_backlog }
+            }
             JobPhase::Send(batch) => {
                 let Some(rows) = batch.select(&self.range, self.pacing.budget(now), now) else {
                     let timers =
@@ -113,7 +116,11 @@ impl JobRun {
                     return None;
                 }
                 self.reading = rows.iter().map(|row| row.key).collect();
-                ResendStep::Read { oid, rows, xids: std::mem::take(&mut batch.xids) }
+                let mut xids = std::mem::take(&mut batch.xids);
+                if sabotage::active(Fault::ReadBeforeVisible) {
+                    xids.clear();
+                }
+                ResendStep::Read { oid, rows, xids }
             }
         })
     }

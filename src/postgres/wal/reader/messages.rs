@@ -20,7 +20,7 @@ use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 use crate::primitives::log_limit::LogLimit;
 use crate::primitives::lsn::Lsn;
-use crate::relay::source::Change;
+use crate::relay::source::{Change, ReadFrom};
 
 /// For a question about an unknown table.
 const ASKING: Duration = Duration::from_secs(5);
@@ -156,7 +156,7 @@ impl Reader {
     fn event(&mut self, event: Change) -> Result<(), Failure> {
         let open = self.transaction.as_mut().ok_or_else(outside_transaction)?;
         if !open.announced || open.has_skipped {
-            self.changes.push(Change::Begin(open.transaction, open.ordinal));
+            self.changes.push(Change::Begin(open.transaction, open.ordinal, ReadFrom::Stream));
         }
         (open.announced, open.has_skipped, open.ordinal) = (true, false, open.ordinal + 1);
         self.changes.push(event);

@@ -1,0 +1,86 @@
+//! A resend waits until queries see the streamed transactions, and for no others.
+
+use serde_json::Value;
+
+use super::{resend, wait_done};
+use crate::support::{Database, PrivatePostgres, Relay, Server, Settings, wait_until};
+
+on_postgres!(
+    a_resend_completes_after_a_row_with_a_future_xid,
+    a_resend_reports_a_missing_standby_and_can_be_canceled,
+);
+
+const INSERT: &str = "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
+                      VALUES ('order', 'a', 'placed', '{}')";
+
+/// The rows of a restored dump have the transaction IDs of another server.
+async fn a_resend_completes_after_a_row_with_a_future_xid(server: Server) {
+    let database = Database::create(server, "future").await;
+    database.create_outbox().await;
+    let sql = database.sql();
+    sql.run("ALTER TABLE outbox ADD seq bigserial, ADD xid xid8 DEFAULT pg_current_xact_id()")
+        .await;
+    sql.run(INSERT).await;
+    sql.run("UPDATE outbox SET xid = (xid::text::bigint + 100000000)::text::xid8").await;
+    let settings = Settings::stdout(&database).with("source.postgres.mode", "table");
+    let arguments = ["--existing", "send", "--url", &database.admin_url()];
+    let init = Relay::command(&settings, "init", &arguments);
+    assert!(init.status.success(), "{init:?}");
+    let mut relay = Relay::streaming(&settings).await;
+    relay.wait_printed(1).await;
+
+    resend(&settings, &["--all", "--no-wait"]);
+
+    wait_done(&database).await;
+    let printed = relay.wait_printed(2).await;
+    assert_eq!(ids(&printed[1..]), ids(&printed[..1]));
+}
+
+async fn a_resend_reports_a_missing_standby_and_can_be_canceled(server: Server) {
+    let postgres = PrivatePostgres::start(server, &[]).await;
+    let database = Database::create_on(&postgres.cluster(), "standby").await;
+    database.create_outbox().await;
+    let sql = database.sql();
+    sql.run("ALTER TABLE outbox ADD seq bigserial").await;
+    let settings = Settings::stdout(&database).with_short_waits();
+    Relay::init(&settings, &database.admin_url());
+    let mut relay = Relay::streaming(&settings).await;
+    sql.run(INSERT).await;
+    let visible_rows = write_until_a_commit_waits(&database).await;
+    let live = relay.wait_printed(visible_rows + 1).await;
+
+    resend(&settings, &["--all", "--no-wait"]);
+    wait_until("the resend to report its wait", async || {
+        let reason = sql.value("SELECT max(resend->>'waits') FROM pgoutbox.relay").await?;
+        reason.contains("synchronous standby").then_some(())
+    })
+    .await;
+    resend(&settings, &["--cancel", "--no-wait"]);
+    wait_done(&database).await;
+    assert_eq!(relay.printed().len(), live.len(), "rows were resent without the newest one");
+
+    sql.set("synchronous_standby_names", "").await;
+    resend(&settings, &["--all"]);
+    let printed = relay.wait_printed(2 * live.len()).await;
+    assert_eq!(ids(&printed[live.len()..]), ids(&live));
+}
+
+/// Names a synchronous standby that does not exist, which takes effect after a moment. Returns the number of visible rows.
+async fn write_until_a_commit_waits(database: &Database) -> usize {
+    let sql = database.sql();
+    let writer = database.connect().await;
+    sql.set("synchronous_standby_names", "nobody").await;
+    let writing = tokio::spawn(async move {
+        loop {
+            writer.run(INSERT).await;
+        }
+    });
+    let waiting = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND query LIKE 'INSERT INTO outbox%'";
+    wait_until("a commit to wait", async || (sql.value(waiting).await? == "1").then_some(())).await;
+    writing.abort();
+    sql.value("SELECT count(*) FROM outbox").await.unwrap().parse().unwrap()
+}
+
+fn ids(events: &[Value]) -> Vec<&str> {
+    events.iter().map(|event| event["id"].as_str().unwrap()).collect()
+}
