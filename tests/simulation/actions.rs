@@ -28,6 +28,9 @@ pub enum Setting {
     RateLimit,
     /// A faulty Kafka client, which reports events as withdrawn and sends them anyway. Never generated.
     LeakyClient,
+    /// The resender does not wait for the table's backlog, which lets a short history mix live and resent events.
+    /// Never generated.
+    ResendDuringBacklog,
     Receipts,
     /// A webhook takes RabbitMQ's place. It has request slots, ambiguous failures, and deduplicates resent events.
     Webhook,
@@ -158,6 +161,9 @@ pub enum Action {
     FailResendQuery,
     /// The application deletes the nth newest row during a resend.
     DeleteRow(usize),
+    /// Commits begin to wait for a synchronous standby. The slot streams them, but queries do not see them.
+    LoseStandby,
+    RestoreStandby,
 
     LoseSource,
     Disconnect,
@@ -165,7 +171,7 @@ pub enum Action {
     Crash,
     /// The process freezes and another takes over. The first resumes when the second exits.
     Takeover,
-    /// Restarts the process with a changed configuration.
+    /// Restarts the process with a changed configuration, unless another process is frozen.
     Reconfigure(Edit),
     /// Starts a session that reads up to this many unconfirmed events from their table instead of the WAL.
     ReadTable(usize),

@@ -84,6 +84,8 @@ pub struct Facts {
     pub may_be_late: bool,
     /// The WAL position after the write that stored it, while the row exists.
     pub stored_at: Option<Position>,
+    /// The store has had it at some time.
+    pub was_stored: bool,
 }
 
 impl Facts {
@@ -134,6 +136,7 @@ impl World<'_> {
     }
 
     pub fn observe_sink(&mut self, observation: Observation) -> Checked {
+        self.observe_resend_failure(&observation);
         match observation {
             Observation::Reached(situation) => self.coverage.mark(situation),
             Observation::Abandoned(id) => {
@@ -197,6 +200,9 @@ impl World<'_> {
             let fate = self.store.rows.get(&event.place).map(|row| row.fate);
             facts.is_retracted &= fate == Some(Fate::Skipped);
             let is_stored = fate.is_some_and(|fate| fate != Fate::Halted);
+            if is_stored {
+                facts.was_stored = true;
+            }
             facts.stored_at = is_stored.then_some(facts.stored_at.unwrap_or(barrier));
             self.coverage.mark(match fate {
                 None => continue,
@@ -227,7 +233,9 @@ impl World<'_> {
             );
             self.facts[id].is_disposed = true;
             self.coverage.mark(Reached::DeadLetterSent);
-        } else if !message.is_resent {
+        } else if message.is_resent {
+            self.check_backlog(message)?;
+        } else {
             self.check_order(message)?;
             if message.is_superseded {
                 // Its relay could not know what the successor would skip or send, or which partitions it would use.
@@ -303,6 +311,29 @@ impl World<'_> {
                         == [Some(Broker::RabbitMq); 2];
                 ensure!(Order, !is_ordered, "event {id} overtook event {earlier}");
             }
+        }
+        Ok(())
+    }
+
+    /// A resent event does not arrive before an earlier one of its key that the relay has yet to process.
+    fn check_backlog(&self, message: &Message) -> Checked {
+        let id = message.event;
+        if message.key == NO_KEY
+            || !self.precedes_its_resend(message)
+            || self.has(Setting::ResendDuringBacklog)
+        {
+            return Ok(());
+        }
+        for earlier in (0..id).filter(|earlier| self.wal.events[*earlier].key == message.key) {
+            let facts = self.facts[earlier];
+            let was_processed = facts.is_settled() || facts.was_stored;
+            ensure!(
+                Order,
+                was_processed
+                    || self.wal.events[earlier].topic != self.wal.events[id].topic
+                    || self.messages.iter().any(|it| it.event == earlier),
+                "resent event {id} overtook the undelivered event {earlier}"
+            );
         }
         Ok(())
     }

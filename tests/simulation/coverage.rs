@@ -32,7 +32,8 @@ situations! {
     MissingRow, Fenced, Skipped, Retried, ResendChecked, ResendCaughtUp, WindowFull, CrashWithPendingJob,
     WriteAfterTakeover, CleanStop, Reconnect, CarriedReceipts, Rerouted, UnroutedAndRouted, TableReadParked, TableReadBeforeParked,
     Outage, Lookahead, Withdrawn, SkippedInDoubt, BreakerOpen, TimedOut, Isolated, ResendRestarted,
-    KeyIncomplete, KeyRepaired, WalPressure, ParkingCapped, SlotReleased,
+    KeyIncomplete, KeyRepaired, WalPressure, ParkingCapped, SlotReleased, ResendAwaitedVisibility, ResendAwaitedBacklog,
+    ReconfiguredAfterTakeover,
 }
 
 /// Why a check was not applied to an event.

@@ -113,8 +113,14 @@ pub fn history(seed: u64) -> History {
             .random_bool(0.02)
             .then(|| Action::Isolate(generator.topic(), generator.degradation()))
     });
+    let mut actions = Vec::new();
+    if let Some(outage) = outage {
+        // An outage needs an idle relay, and a new session has yet to confirm its first position.
+        actions.extend([Action::Run, outage]);
+    }
     let action = |_| CHOICES[generator.rng.sample(&weights)].2(&mut generator);
-    History { settings, actions: outage.into_iter().chain((0..length).map(action)).collect() }
+    actions.extend((0..length).map(action));
+    History { settings, actions }
 }
 
 impl Generator {
@@ -136,7 +142,18 @@ impl Generator {
             );
         }
         actions.extend(self.rng.random_bool(0.5).then_some(Action::CancelResend));
+        if self.rng.random_bool(0.5) {
+            self.insert_standby_outage(&mut actions);
+        }
         actions
+    }
+
+    /// The outage begins in the first half of the history, where events are still written.
+    fn insert_standby_outage(&mut self, actions: &mut Vec<Action>) {
+        let start = self.rng.random_range(0..actions.len() / 2);
+        let end = self.rng.random_range(start..actions.len());
+        actions.insert(end, Action::RestoreStandby);
+        actions.insert(start, Action::LoseStandby);
     }
 
     fn schema_changes(&mut self, weights: &WeightedIndex<u32>, length: usize) -> Vec<Action> {

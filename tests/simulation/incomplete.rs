@@ -3,13 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use pgoutbox::internals::resend::{IncompleteEdit, IncompleteEntry, ResendJob, ResendRow};
+use pgoutbox::internals::resend::{
+    IncompleteCause, IncompleteEdit, IncompleteEntry, ResendJob, ResendRow,
+};
 
-use crate::actions::Key;
+use crate::actions::{Broker, Key, Kind, TOPICS, Topic};
 use crate::checks::{Checked, ensure};
-use crate::coverage::Exemption;
+use crate::coverage::{Exemption, Reached};
 use crate::fixtures::TOPIC_NAMES;
-use crate::sinks::Message;
+use crate::sinks::{Message, Observation};
+use crate::store;
 use crate::world::World;
 
 /// What has happened during the latest resend.
@@ -20,6 +23,20 @@ pub struct ResendFacts {
     read: BTreeSet<usize>,
     /// The keys that it has begun and that its stored cursor has not passed, with their numbers in that cursor.
     open_keys: BTreeMap<Key, i64>,
+    /// How many events were visible when it was requested.
+    earlier_events: usize,
+    /// The keys with an event that the router or a sink has rejected.
+    rejected_keys: BTreeSet<Key>,
+    /// The topics that were unreachable, refused events or were degraded.
+    failing_topics: BTreeSet<Topic>,
+    /// The events that were waiting in the store, or in memory after a rejection.
+    waiting_events: BTreeSet<usize>,
+}
+
+impl ResendFacts {
+    pub fn new(earlier_events: usize) -> Self {
+        Self { earlier_events, ..Self::default() }
+    }
 }
 
 /// A key that was unfinished when a resend recorded its whole table as incomplete.
@@ -34,7 +51,58 @@ impl World<'_> {
     pub fn observe_resend_read(&mut self, row: &ResendRow) {
         let id: usize = row.id.parse().unwrap();
         self.resend_facts.read.insert(id);
-        self.resend_facts.open_keys.insert(self.wal.events[id].key, row.key);
+        let event = &self.wal.events[id];
+        self.resend_facts.open_keys.insert(event.key, row.key);
+        if matches!(event.kind, Kind::Oversized | Kind::Evolved) || self.routing.is_unmatched(event)
+        {
+            self.resend_facts.rejected_keys.insert(event.key);
+        }
+    }
+
+    /// Records the rejections and nacks of the sinks.
+    pub fn observe_resend_failure(&mut self, observation: &Observation) {
+        match observation {
+            Observation::RejectedAsPoison(message) if message.is_resent => {
+                self.resend_facts.rejected_keys.insert(message.key);
+            }
+            Observation::RejectedAsPoison(message) => {
+                self.resend_facts.waiting_events.insert(message.event);
+            }
+            Observation::Reached(Reached::Nack) => {
+                let topics = (0..TOPICS)
+                    .filter(|topic| self.routing.broker(*topic) == Some(Broker::RabbitMq));
+                self.resend_facts.failing_topics.extend(topics);
+            }
+            _ => {}
+        }
+    }
+
+    /// Records the lasting conditions that can stop a key of the open resend. Called after each action.
+    pub fn observe_resend_obstacles(&mut self) {
+        if !self.resend.is_open() {
+            return;
+        }
+        for topic in 0..TOPICS {
+            let broker = self.routing.broker(topic);
+            if broker.is_some_and(|broker| self.conditions.is_down[broker as usize])
+                || self.conditions.refuses(topic)
+                || self.conditions.degraded[topic].is_some()
+            {
+                self.resend_facts.failing_topics.insert(topic);
+            }
+        }
+        for (id, (event, facts)) in self.wal.events.iter().zip(&self.facts).enumerate() {
+            let is_parked = self.store.rows.get(&event.place).is_some_and(store::is_waiting);
+            if is_parked || facts.was_rejected && !facts.is_settled() {
+                self.resend_facts.waiting_events.insert(id);
+            }
+        }
+    }
+
+    /// Whether this message belongs to the latest resend, and its row was visible when that was requested.
+    pub fn precedes_its_resend(&self, message: &Message) -> bool {
+        let asked_at = self.resend.job.as_ref().map(|job| Bytes::from(job.asked_at.to_string()));
+        message.asked_at == asked_at && message.event < self.resend_facts.earlier_events
     }
 
     /// Checks the entries that are about to be stored with `job`.
@@ -59,15 +127,43 @@ impl World<'_> {
     }
 
     fn check_new_entry(&self, entry: &IncompleteEntry) -> Checked {
-        ensure!(Incomplete, self.has_had_fault(), "{} is listed without a fault", entry.describe());
-        let is_canceled = self.resend.job.as_ref().is_some_and(|job| job.is_canceled);
+        let is_justified = match listed_key(entry) {
+            Some(key) => self.has_occurred(entry.missing.cause, key),
+            None => self.is_resend_canceled() || self.resend_facts.was_reconfigured,
+        };
         ensure!(
             Incomplete,
-            entry.key.is_some() || is_canceled || self.resend_facts.was_reconfigured,
-            "{} is listed without a cancellation or a new configuration",
+            is_justified,
+            "nothing during the resend justifies the entry {:?}",
             entry.describe()
         );
         Ok(())
+    }
+
+    /// Whether `cause` could have affected `key` during the latest resend.
+    fn has_occurred(&self, cause: IncompleteCause, key: Key) -> bool {
+        let facts = &self.resend_facts;
+        let events = &self.wal.events;
+        let uses_topic =
+            |topic: Topic| events.iter().any(|event| event.key == key && event.topic == topic);
+        let has_failing_topic = facts.failing_topics.iter().any(|topic| uses_topic(*topic));
+        match cause {
+            IncompleteCause::Failed => has_failing_topic,
+            IncompleteCause::Rejected => facts.rejected_keys.contains(&key),
+            IncompleteCause::Deleted => self.resend.deleted.iter().any(|id| events[*id].key == key),
+            // The parked events of another key can block a whole destination.
+            IncompleteCause::Parked => {
+                has_failing_topic
+                    || facts.waiting_events.iter().any(|id| uses_topic(events[*id].topic))
+            }
+            IncompleteCause::Canceled => self.is_resend_canceled(),
+            IncompleteCause::TableChanged | IncompleteCause::Rerouted => facts.was_reconfigured,
+            IncompleteCause::TooManyKeys => false,
+        }
+    }
+
+    fn is_resend_canceled(&self) -> bool {
+        self.resend.job.as_ref().is_some_and(|job| job.is_canceled)
     }
 
     /// A key is unfinished if it is open, or if one of its rows has not arrived: a second pass can send that row alone.
@@ -112,9 +208,13 @@ impl World<'_> {
 
 /// An entry without a destination stands for all destinations of its key.
 fn names_key_of(entry: &IncompleteEntry, message: &Message) -> bool {
-    let Some(key) = &entry.key else { return false };
     let topic = message.topic.map(|topic| TOPIC_NAMES[topic]);
     let destination = entry.missing.destination.as_deref();
-    key.parts.last() == Some(&Some(message.key.to_string()))
-        && (destination.is_none() || destination == topic)
+    listed_key(entry) == Some(message.key) && (destination.is_none() || destination == topic)
+}
+
+/// `None` if the entry stands for the whole table.
+fn listed_key(entry: &IncompleteEntry) -> Option<Key> {
+    let aggregate_id = entry.key.as_ref()?.parts.last().unwrap();
+    Some(aggregate_id.as_ref().unwrap().parse().unwrap())
 }

@@ -114,7 +114,7 @@ fn retrying_a_dead_letter_keeps_the_order_of_its_key() {
 #[test]
 #[rustfmt::skip]
 fn a_queued_event_does_not_overtake_one_held_by_a_resend() {
-    replay(&[Refused("halt"), SmallWindow], &[
+    replay(&[ResendDuringBacklog, Refused("halt"), SmallWindow], &[
         Insert(4, 0, Valid), Insert(0, 0, Valid), Insert(3, 0, Valid), Insert(4, 0, Valid), Commit,
         Insert(1, 0, Valid), Insert(3, 0, Valid), Insert(4, 0, Oversized), Insert(1, 0, Oversized),
         Insert(1, 0, Valid), Insert(0, 0, Valid), Insert(4, 0, Valid), RunSource,
@@ -348,7 +348,7 @@ fn an_acknowledgement_after_a_reset_leaves_the_queue_for_request_slots() {
 #[test]
 #[rustfmt::skip]
 fn a_restarted_resend_does_not_retry_a_rejected_event() {
-    replay(&[Refused("drop"), SmallWindow], &[
+    replay(&[ResendDuringBacklog, Refused("drop"), SmallWindow], &[
         Insert(2, 2, Valid), BrokerDown(RabbitMq), Insert(2, 1, Poison), Insert(2, 1, Valid),
         RunSource, RunSink(Kafka), Resend(2), Resend(2), Run, Run, Run, Wait(60000),
     ]);
@@ -357,7 +357,7 @@ fn a_restarted_resend_does_not_retry_a_rejected_event() {
 #[test]
 #[rustfmt::skip]
 fn a_key_is_incomplete_if_a_route_is_removed_during_its_resend() {
-    replay(&[], &[
+    replay(&[ResendDuringBacklog], &[
         Insert(2, 2, Valid), Insert(2, 2, Valid), Run, Resend(2), Run, Insert(2, 0, Valid), SavePosition,
         Resend(2), AckOnly(RabbitMq, 4), Reconfigure(RemoveRoute(2)),
     ]);
@@ -366,7 +366,7 @@ fn a_key_is_incomplete_if_a_route_is_removed_during_its_resend() {
 #[test]
 #[rustfmt::skip]
 fn a_redelivered_live_event_does_not_revive_its_rejected_copy() {
-    replay(&[DeadLetterTopic, SmallWindow, Webhook], &[
+    replay(&[ResendDuringBacklog, DeadLetterTopic, SmallWindow, Webhook], &[
         Insert(1, 0, Valid), Insert(1, 3, Valid), Run, Insert(1, 3, Unsendable), Insert(1, 3, Valid), Run,
         Insert(1, 3, Valid), Insert(1, 0, Valid), Resend(1), Resend(1), RunSink(Kafka), RunSink(RabbitMq),
         Resend(1), RunSink(Kafka), Resend(1), Reconfigure(RenameSinks),
@@ -386,7 +386,7 @@ fn an_event_that_is_retried_after_an_uncertain_skip_is_delivered() {
 #[test]
 #[rustfmt::skip]
 fn a_resend_ends_on_an_event_that_waited_for_its_schema() {
-    replay(&[Registry], &[
+    replay(&[ResendDuringBacklog, Registry], &[
         Insert(2, 2, Valid), RunSource, Resend(3), Insert(2, 2, Evolved), Deny(2), RunSink(RabbitMq),
     ]);
 }

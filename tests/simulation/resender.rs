@@ -1,5 +1,7 @@
 //! Runs the PostgreSQL resender on the simulated table, whose rows are the committed events.
 
+mod waits;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use pgoutbox::internals::failure::Failure;
@@ -13,6 +15,7 @@ use pgoutbox::internals::routing::ordering_hash;
 use pgoutbox::internals::timestamp::Timestamp;
 use tokio::sync::{mpsc, oneshot};
 
+use self::waits::{Awaited, Listing, PendingStep};
 use crate::actions::{Key, NO_KEY};
 use crate::checks::{Checked, ensure};
 use crate::coverage::Reached;
@@ -47,6 +50,7 @@ pub struct Resender {
     reports: mpsc::Receiver<ResendReport>,
     /// A page that has not reached the core yet.
     order: Option<ResendOrder>,
+    pending: Option<PendingStep>,
     pub fails_next_query: bool,
     cursor_key: Option<i64>,
 }
@@ -77,6 +81,7 @@ impl Resender {
             sender,
             reports,
             order: Some(ResendOrder::Watch(watch)),
+            pending: None,
             fails_next_query: false,
             cursor_key: None,
         }
@@ -101,7 +106,7 @@ impl Session<'_, '_> {
         };
         job.filter.key = key.is_multiple_of(2).then(|| key.to_string());
         self.world.resend.job = Some(job);
-        self.world.resend_facts = ResendFacts::default();
+        self.world.resend_facts = ResendFacts::new(self.world.wal.visible_events());
         self.resender.machine.on_wake();
     }
 
@@ -124,17 +129,33 @@ impl Session<'_, '_> {
 
     /// Returns whether it has more to do now.
     fn step_resender(&mut self) -> Checked<bool> {
-        let (is_owner, now, world) = (self.is_owner(), self.world.now.instant, &mut *self.world);
-        let Resender { machine, sender, reports, order, fails_next_query, cursor_key } =
-            &mut self.resender;
-        while let Ok(report) = reports.try_recv() {
-            world.coverage.mark_if(
+        if let Some(pending) = self.resender.pending.take() {
+            return self.continue_wait(pending);
+        }
+        while let Ok(report) = self.resender.reports.try_recv() {
+            self.world.coverage.mark_if(
                 Reached::ResendCaughtUp,
                 matches!(&report, ResendReport::Noted(_, Some(events)) if !events.is_empty()),
             );
-            machine.on_report(report, now);
+            self.resender.machine.on_report(report, self.world.now.instant);
         }
-        match machine.next_step(world.now) {
+        let step = self.resender.machine.next_step(self.world.now);
+        match &step {
+            ResendStep::ListRows { xids, .. } | ResendStep::Read { xids, .. } => {
+                self.begin_wait(Awaited::Visibility { xids: xids.clone(), step })
+            }
+            _ => self.execute_resend_step(step),
+        }
+    }
+
+    /// Returns whether the resender has more to do now.
+    fn execute_resend_step(&mut self, step: ResendStep) -> Checked<bool> {
+        let is_owner = self.is_owner();
+        let world = &mut *self.world;
+        let now = world.now.instant;
+        let Resender { machine, sender, order, fails_next_query, cursor_key, .. } =
+            &mut self.resender;
+        match step {
             ResendStep::Wait(_) => return Ok(false),
             ResendStep::Save(..) if !is_owner => return Ok(false),
             ResendStep::Watch(keys) => {
@@ -174,15 +195,17 @@ impl Session<'_, '_> {
                     }],
                 );
             }
-            ResendStep::FindKeys { cursor, .. } => {
+            ResendStep::FindKeys { cursor, awaits_backlog, .. } => {
                 *cursor_key = Some(cursor.key);
                 let mut keys = BTreeMap::new();
                 for row in world.select_rows(|it| (it.key, it.place) > (cursor.key, cursor.place)) {
                     keys.entry(row.key).or_insert_with(|| world.resend_key(&row));
                 }
-                machine.on_keys(keys.into_values().take(BATCH_KEYS).collect());
+                let keys: Vec<_> = keys.into_values().take(BATCH_KEYS).collect();
+                let awaits_backlog = awaits_backlog && !keys.is_empty();
+                return self.finish_listing(Listing::Keys(keys), awaits_backlog);
             }
-            ResendStep::ListRows { keys, .. } => {
+            ResendStep::ListRows { keys, awaits_backlog, .. } => {
                 let mut rows = world.select_rows(|row| {
                     keys.iter().any(|it| it.key == row.key && it.first <= row.place)
                 });
@@ -194,7 +217,8 @@ impl Session<'_, '_> {
                 {
                     world.resend.continued.insert(pair[0].id.parse().unwrap());
                 }
-                machine.on_rows(rows, last.is_none());
+                let result = Listing::Rows { rows, is_all: last.is_none() };
+                return self.finish_listing(result, awaits_backlog);
             }
             ResendStep::Read { rows, .. } => {
                 rows.iter().take(PAGE).for_each(|row| world.observe_resend_read(row));
@@ -232,7 +256,7 @@ impl World<'_> {
     fn select_rows(&mut self, condition: impl Fn(&ResendRow) -> bool) -> Vec<ResendRow> {
         let wanted =
             self.resend.job.as_ref().and_then(|it| it.filter.key.as_ref()?.parse::<Key>().ok());
-        let ids = (0..self.wal.events.len()).filter(|id| {
+        let ids = (0..self.wal.visible_events()).filter(|id| {
             wanted.is_none_or(|it| it == self.wal.events[*id].key) && condition(&self.row(*id))
         });
         let (deleted, present): (Vec<_>, Vec<_>) =
@@ -259,7 +283,10 @@ impl World<'_> {
     }
 
     fn read_row(&self, id: usize) -> Option<ReadRow> {
-        let event = self.wal.events.get(id).filter(|_| !self.resend.deleted.contains(&id))?;
+        if id >= self.wal.visible_events() || self.resend.deleted.contains(&id) {
+            return None;
+        }
+        let event = &self.wal.events[id];
         Some(ReadRow {
             event: event.row.clone(),
             xid: 0,

@@ -2,7 +2,7 @@
 
 use pgoutbox::internals::sabotage::{Fault, THREAD_FAULT};
 
-use crate::actions::{Action, Degradation, Edit, History, Kind, Setting};
+use crate::actions::{Action, Broker, Degradation, Edit, History, Kind, Setting};
 use crate::checks::Check;
 use crate::{DEFAULT_HISTORIES, generate, shrink, world};
 
@@ -84,7 +84,8 @@ fn a_takeover_excuses_only_the_duplicates_that_were_in_flight() {
 #[test]
 fn a_parked_dead_letter_does_not_return_to_its_route() {
     use Action::*;
-    let (retry, parked) = ([Wait(60_000), Run, Run], [Deny(2), Insert(0, 2, Kind::Poison), Run]);
+    let parked = [Deny(2), Insert(0, 2, Kind::Poison), Run];
+    let retry = [Wait(60_000), Run, Run];
     // A takeover that does not involve the dead letter is no excuse.
     for start in [&[][..], &[Takeover]] {
         is_caught(
@@ -99,7 +100,8 @@ fn a_parked_dead_letter_does_not_return_to_its_route() {
 #[test]
 fn a_resend_stores_a_key_as_started_before_it_sends() {
     use Action::*;
-    let (events, delivered) = ([Insert(2, 2, Kind::Valid); 3], [Run; 4]);
+    let events = [Insert(2, 2, Kind::Valid); 3];
+    let delivered = [Run; 4];
     let resend = [SavePosition, Resend(2), Resend(2), Run, CancelResend, Crash];
     is_caught(
         Fault::SendUnreserved,
@@ -147,6 +149,109 @@ fn a_listed_table_excuses_only_the_keys_that_were_unfinished() {
         Setting::Webhook,
         &[&events, &abandon_key_2, &overtake_key_0],
     );
+}
+
+#[test]
+fn an_earlier_fault_is_no_reason_to_list_a_key() {
+    use Action::*;
+    let resend = [Insert(2, 2, Kind::Valid), Run, Run, Resend(2)];
+    // The last of these faults continues during the resend, but at a topic that the key does not use.
+    for start in [&[][..], &[Crash], &[Deny(2), Allow(2)], &[Deny(3)]] {
+        is_caught(
+            Fault::InventIncompleteKey,
+            Check::Incomplete,
+            Setting::Webhook,
+            &[start, &resend],
+        );
+    }
+}
+
+#[test]
+fn a_listed_key_excuses_only_the_destination_that_it_names() {
+    use Action::*;
+    let events = [AcceptPoison(true), Insert(2, 2, Kind::Valid), Insert(2, 2, Kind::Poison)];
+    let delivered = [Run, Run, Run, SavePosition];
+    let resend = [AcceptPoison(false), Resend(2), Resend(2), Run, Resend(2), Run, Resend(2)];
+    for start in [&[][..], &[Takeover]] {
+        is_caught(
+            Fault::MisnameDestination,
+            Check::LastRecord,
+            Setting::Webhook,
+            &[start, &events, &delivered, &resend],
+        );
+    }
+}
+
+#[test]
+fn a_new_partition_is_used_only_after_the_position_is_stored() {
+    use Action::*;
+    let unsaved_event = [Insert(0, 0, Kind::Valid), Run, Run, Run];
+    let repartition = [AddPartition, AddPartition, AddPartition, Wait(3000)];
+    let later_event = [Insert(0, 0, Kind::Valid), Run, Run, Run];
+    // After a takeover, the first crash only resumes the superseded relay.
+    let restart = [Crash, Crash];
+    for start in [&[][..], &[Takeover]] {
+        is_caught(
+            Fault::SwitchLanesEarly,
+            Check::Order,
+            Setting::Receipts,
+            &[start, &unsaved_event, &repartition, &later_event, &restart],
+        );
+    }
+}
+
+#[test]
+fn a_resend_lists_rows_only_once_the_streamed_ones_are_visible() {
+    use Action::*;
+    let visible_event = [Insert(2, 2, Kind::Valid), Run, Run];
+    let invisible_event = [LoseStandby, Insert(2, 2, Kind::Valid), Run, Run];
+    // A timeout must not let the query run either.
+    let resend = [Resend(2), Resend(2), Wait(11_000), Resend(2), Run];
+    is_caught(
+        Fault::ListBeforeVisible,
+        Check::LastRecord,
+        Setting::Webhook,
+        &[&visible_event, &invisible_event, &resend],
+    );
+}
+
+#[test]
+fn a_resend_repeats_a_live_event_only_once_it_is_visible() {
+    use Action::*;
+    let begin_resend = [Insert(2, 2, Kind::Valid), Run, Run, Resend(2), Resend(0)];
+    let invisible_event = [LoseStandby, Insert(2, 2, Kind::Valid), Run];
+    let continue_resend = [Resend(2), Run, Resend(2), Run, Resend(2)];
+    // The row that the resend cannot see looks deleted.
+    is_caught(
+        Fault::ReadBeforeVisible,
+        Check::Incomplete,
+        Setting::Webhook,
+        &[&begin_resend, &invisible_event, &continue_resend],
+    );
+}
+
+#[test]
+fn a_resend_does_not_wait_for_the_transaction_of_a_backfilled_row() {
+    use Action::*;
+    let begin_resend = [Insert(2, 2, Kind::Valid), Run, Run, SavePosition, Resend(2), Resend(2)];
+    let backfill = [Insert(2, 2, Kind::Valid), Commit, ReadTable(1), RunSource];
+    // Only a canceled resend lists rows before the backfill has ended.
+    let continue_resend = [CancelResend, Resend(2), Resend(2)];
+    is_caught(
+        Fault::AwaitPolledXids,
+        Check::Drain,
+        Setting::Webhook,
+        &[&begin_resend, &backfill, &continue_resend],
+    );
+}
+
+#[test]
+fn a_resend_does_not_overtake_the_backlog() {
+    use Action::*;
+    let backlog = [Insert(2, 2, Kind::Valid), Insert(2, 2, Kind::Valid), Commit];
+    // Without its row, only the stream can deliver the first event.
+    let resend = [Resend(2), DeleteRow(1), Resend(2), Resend(2), RunSink(Broker::RabbitMq)];
+    is_caught(Fault::IgnoreBacklog, Check::Order, Setting::Webhook, &[&backlog, &resend]);
 }
 
 #[track_caller]

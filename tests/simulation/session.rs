@@ -87,6 +87,7 @@ impl<'a, 'h> Session<'a, 'h> {
         self.run_resender(1)?;
         while let Some(action) = self.world.next_action() {
             self.apply(action)?;
+            self.world.observe_resend_obstacles();
             if let Some(exit) = self.exit {
                 return Ok(exit);
             } else if let Some(end) = self.effects.end.take() {
@@ -224,15 +225,13 @@ impl<'a, 'h> Session<'a, 'h> {
             Action::CancelResend => self.cancel_resend(),
             Action::FailResendQuery => self.resender.fails_next_query = true,
             Action::DeleteRow(nth) => {
-                let id = self
-                    .world
-                    .wal
-                    .events
-                    .len()
-                    .checked_sub(nth + 1)
-                    .filter(|_| self.world.resend.is_open());
-                self.world.resend.deleted.extend(id);
+                let id = self.world.wal.visible_events().checked_sub(nth + 1);
+                if self.world.resend.is_open() {
+                    self.world.resend.deleted.extend(id);
+                }
             }
+            Action::LoseStandby => self.world.wal.lose_standby(),
+            Action::RestoreStandby => self.world.wal.restore_standby(),
             Action::LoseSource if self.core.is_connected() => {
                 self.step(Input::SourceEnded(lost()))?;
             }
@@ -253,11 +252,13 @@ impl<'a, 'h> Session<'a, 'h> {
                     self.world.facts.get_mut(id).into_iter().for_each(|it| it.may_be_late = true);
                 }
                 self.clients.iter().for_each(|client| client.0.lock().supersede());
+                self.world.frozen_processes += 1;
                 self.exit = Some(self.world.run_process()?).filter(|exit| *exit == Exit::Drained);
+                self.world.frozen_processes -= 1;
                 self.change(|_| {});
             }
-            // The checks assume that all running processes have the same routes.
-            Action::Reconfigure(_) if self.world.has_takeover() => {}
+            // The frozen process would resume with its old routes, but the checks know only one configuration.
+            Action::Reconfigure(_) if self.world.frozen_processes > 0 => {}
             Action::Reconfigure(edit) => {
                 self.world.reconfigure(edit);
                 self.exit = Some(Exit::Process);
@@ -273,6 +274,7 @@ impl<'a, 'h> Session<'a, 'h> {
 
     fn heal(&mut self) -> Checked {
         self.world.commit();
+        self.world.wal.restore_standby();
         (0..3).for_each(|_| self.schema.refresh(self.world.now.instant));
         self.change(|it| {
             *it = Conditions {

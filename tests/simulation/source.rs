@@ -1,6 +1,7 @@
 //! A write-ahead log with one replication slot. An event's ID is its index in commit order.
 //!
 //! A table read takes the oldest unconfirmed events out of the log, and numbers them just below the slot's position.
+//! While the synchronous standby is missing, the slot streams new commits, but queries do not see them.
 
 use std::ops::Range;
 
@@ -18,6 +19,9 @@ pub const MAX_BATCH: usize = 4;
 
 /// Events alone never reach it, and a tenth of it pays for one parked event.
 pub const WAL_BUDGET: u64 = 10_000;
+
+/// The transaction ID of the rows of a table read, as after a restore from another server. It never becomes visible.
+pub const FOREIGN_XID: u32 = u32::MAX;
 
 /// Leaves an LSN for table reads between a commit and its end.
 const RECORD: u64 = 3;
@@ -46,6 +50,8 @@ pub struct Wal {
     /// The IDs of the events of an unfinished table read.
     pub table_read: Option<Range<usize>>,
     rows_read: u32,
+    /// While the synchronous standby is missing: queries do not see the commits after this LSN.
+    visible_until: Option<u64>,
     /// Each with the LSN of its commit record.
     entries: Vec<(u64, Entry)>,
     end: u64,
@@ -97,12 +103,39 @@ impl Wal {
         self.advance();
     }
 
+    pub fn lose_standby(&mut self) {
+        self.visible_until.get_or_insert(self.end);
+    }
+
+    pub fn restore_standby(&mut self) {
+        self.visible_until = None;
+    }
+
+    /// Makes the commits so far visible. A missing standby still delays later ones.
+    pub fn reveal_commits(&mut self) {
+        if let Some(lsn) = &mut self.visible_until {
+            *lsn = self.end;
+        }
+    }
+
+    /// The ID of a streamed transaction is the LSN of its commit.
+    pub fn is_visible(&self, xid: u32) -> bool {
+        u64::from(xid) <= self.visible_until.unwrap_or(self.end)
+    }
+
+    /// Queries see the rows of this many events.
+    pub fn visible_events(&self) -> usize {
+        let last_commit = Lsn::new(self.visible_until.unwrap_or(self.end));
+        self.events.partition_point(|event| event.place.commit_lsn <= last_commit)
+    }
+
     pub fn begin_table_read(&mut self, ids: Range<usize>) {
         let lsn = self.slot.lsn().as_u64() - 1;
         self.slot = Position::new(lsn, self.rows_read.into());
         for event in &mut self.events[ids.clone()] {
             event.place = Place { commit_lsn: Lsn::new(lsn), ordinal: self.rows_read };
             event.transaction.commit_lsn = Lsn::new(lsn);
+            event.transaction.xid = FOREIGN_XID;
             self.rows_read += 1;
         }
         self.entries.retain(|(_, entry)| !matches!(entry, Entry::Event(id) if ids.contains(id)));

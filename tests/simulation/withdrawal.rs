@@ -17,10 +17,13 @@ const PARKED: &[Action] = &[
 #[test]
 fn a_client_that_keeps_withdrawn_events_is_caught() {
     for (then, check) in [(&[][..], Check::Duplicate), (&[Skip(0), RunStore][..], Check::Skip)] {
-        let actions = [PARKED, then].concat();
-        replay(&[SmallWindow], &actions);
-        let history = History { settings: vec![SmallWindow, LeakyClient], actions };
-        assert_eq!(world::run_verbose(&history).unwrap_err().check, check);
+        // A takeover that does not involve these events is no excuse.
+        for start in [&[][..], &[Takeover]] {
+            let actions = [start, PARKED, then].concat();
+            replay(&[SmallWindow], &actions);
+            let history = History { settings: vec![SmallWindow, LeakyClient], actions };
+            assert_eq!(world::run_verbose(&history).unwrap_err().check, check);
+        }
     }
 }
 

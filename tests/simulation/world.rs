@@ -57,6 +57,8 @@ pub struct World<'h> {
     /// Indexed by event ID.
     pub facts: Vec<Facts>,
     pub confirmed_events: usize,
+    /// The superseded processes that will resume when their successor exits.
+    pub frozen_processes: usize,
     pub coverage: Coverage,
     history: &'h History,
     pub actions_taken: usize,
@@ -112,6 +114,7 @@ impl<'h> World<'h> {
             earlier_messages: 0,
             facts: Vec::new(),
             confirmed_events: 0,
+            frozen_processes: 0,
             coverage: Coverage::default(),
             history,
             actions_taken: 0,
@@ -151,6 +154,8 @@ impl<'h> World<'h> {
         let mut start = self.wal.slot;
         loop {
             self.trace(("session", start));
+            // A resend knows only the transactions that its own session has streamed.
+            self.wal.reveal_commits();
             self.prepare_store();
             self.earlier_messages = self.messages.len();
             clients.iter().for_each(|client| client.0.lock().abandon());
@@ -167,6 +172,9 @@ impl<'h> World<'h> {
     }
 
     pub fn reconfigure(&mut self, edit: Edit) {
+        let mut earlier_actions = self.history.actions.iter().take(self.actions_taken);
+        let follows_takeover = earlier_actions.any(|action| *action == Action::Takeover);
+        self.coverage.mark_if(Reached::ReconfiguredAfterTakeover, follows_takeover);
         self.routing.apply(edit);
         self.resend_facts.was_reconfigured = true;
         self.config = fixtures::routed_config(&self.history.settings, self.routing);
@@ -197,14 +205,6 @@ impl<'h> World<'h> {
 
     pub fn has(&self, setting: Setting) -> bool {
         self.history.settings.contains(&setting)
-    }
-
-    pub fn has_takeover(&self) -> bool {
-        self.history.actions.contains(&Action::Takeover)
-    }
-
-    pub fn has_had_fault(&self) -> bool {
-        self.history.actions.iter().take(self.actions_taken).any(|action| action.is_fault())
     }
 
     pub fn is_healed(&self) -> bool {

@@ -1,0 +1,94 @@
+//! The two waits of the resender's queries: for streamed transactions to become visible, and for the table's backlog.
+
+use std::time::Duration;
+
+use pgoutbox::internals::failure::Failure;
+use pgoutbox::internals::resend::{ResendKey, ResendRow, ResendStep};
+use tokio::time::Instant;
+
+use crate::actions::Setting;
+use crate::checks::{Checked, ensure};
+use crate::coverage::Reached;
+use crate::session::Session;
+use crate::source::FOREIGN_XID;
+
+/// A longer wait fails its step, as in the real worker.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A step that has begun. The resender does nothing else until it ends.
+pub(super) struct PendingStep {
+    awaited: Awaited,
+    deadline: Instant,
+}
+
+pub(super) enum Awaited {
+    /// The query of `step` runs once these transactions are visible.
+    Visibility { xids: Vec<u32>, step: ResendStep },
+    /// The query has run. The resender gets its result once this many events are confirmed.
+    Backlog { events: usize, result: Listing },
+}
+
+pub(super) enum Listing {
+    Keys(Vec<ResendKey>),
+    Rows { rows: Vec<ResendRow>, is_all: bool },
+}
+
+impl Session<'_, '_> {
+    /// Returns whether the wait is already over.
+    pub(super) fn begin_wait(&mut self, awaited: Awaited) -> Checked<bool> {
+        if let Awaited::Visibility { xids, .. } = &awaited {
+            // Simulated table reads end, but a polling session would wait forever.
+            let is_endless = xids.contains(&FOREIGN_XID);
+            ensure!(Drain, !is_endless, "the resender waits for a transaction of another server");
+        }
+        self.continue_wait(PendingStep { awaited, deadline: self.world.now.instant + TIMEOUT })
+    }
+
+    /// Returns whether the wait is over.
+    pub(super) fn continue_wait(&mut self, pending: PendingStep) -> Checked<bool> {
+        let now = self.world.now.instant;
+        let situation = match pending.awaited {
+            Awaited::Visibility { ref xids, step }
+                if xids.iter().all(|xid| self.world.wal.is_visible(*xid)) =>
+            {
+                return self.execute_resend_step(step);
+            }
+            Awaited::Backlog { events, result } if self.world.confirmed_events >= events => {
+                self.return_listing(result);
+                return Ok(true);
+            }
+            Awaited::Visibility { .. } => Reached::ResendAwaitedVisibility,
+            Awaited::Backlog { .. } => Reached::ResendAwaitedBacklog,
+        };
+        self.world.coverage.mark(situation);
+        if now < pending.deadline {
+            self.resender.pending = Some(pending);
+            return Ok(false);
+        }
+        self.resender.machine.on_error(&Failure::transient("the wait has timed out"), now);
+        Ok(true)
+    }
+
+    /// Passes the result of a query to the resender, after the table's backlog if `awaits_backlog`.
+    pub(super) fn finish_listing(
+        &mut self,
+        result: Listing,
+        awaits_backlog: bool,
+    ) -> Checked<bool> {
+        if !awaits_backlog || self.world.has(Setting::ResendDuringBacklog) {
+            self.return_listing(result);
+            return Ok(true);
+        }
+        let deleted = &self.world.resend.deleted;
+        let newest_row = (0..self.world.wal.visible_events()).rfind(|id| !deleted.contains(id));
+        let events = newest_row.map_or(0, |id| id + 1);
+        self.begin_wait(Awaited::Backlog { events, result })
+    }
+
+    fn return_listing(&mut self, result: Listing) {
+        match result {
+            Listing::Keys(keys) => self.resender.machine.on_keys(keys),
+            Listing::Rows { rows, is_all } => self.resender.machine.on_rows(rows, is_all),
+        }
+    }
+}
