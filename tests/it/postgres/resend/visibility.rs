@@ -1,4 +1,4 @@
-//! A resend waits until queries see the streamed transactions, and for no others.
+//! A resend waits until queries see the transactions whose events may have been delivered, and for no others.
 
 use serde_json::Value;
 
@@ -9,6 +9,7 @@ on_postgres!(
     a_resend_completes_after_a_row_with_a_future_xid,
     a_resend_reports_a_missing_standby_and_can_be_canceled,
 );
+on_each_postgres!(a_resend_after_a_restart_waits_for_a_commit_that_was_delivered_before);
 
 const INSERT: &str = "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
                       VALUES ('order', 'a', 'placed', '{}')";
@@ -50,11 +51,7 @@ async fn a_resend_reports_a_missing_standby_and_can_be_canceled(server: Server) 
     let live = relay.wait_printed(visible_rows + 1).await;
 
     resend(&settings, &["--all", "--no-wait"]);
-    wait_until("the resend to report its wait", async || {
-        let reason = sql.value("SELECT max(resend->>'waits') FROM pgoutbox.relay").await?;
-        reason.contains("synchronous standby").then_some(())
-    })
-    .await;
+    wait_until_the_standby_is_blamed(&database).await;
     resend(&settings, &["--cancel", "--no-wait"]);
     wait_done(&database).await;
     assert_eq!(relay.printed().len(), live.len(), "rows were resent without the newest one");
@@ -63,6 +60,43 @@ async fn a_resend_reports_a_missing_standby_and_can_be_canceled(server: Server) 
     resend(&settings, &["--all"]);
     let printed = relay.wait_printed(2 * live.len()).await;
     assert_eq!(ids(&printed[live.len()..]), ids(&live));
+}
+
+async fn a_resend_after_a_restart_waits_for_a_commit_that_was_delivered_before(server: Server) {
+    let postgres = PrivatePostgres::start(server, &[]).await;
+    let database = Database::create_on(&postgres.cluster(), "restart").await;
+    database.create_outbox().await;
+    let sql = database.sql();
+    sql.run("ALTER TABLE outbox ADD seq bigserial; CREATE TABLE unrelated (n int)").await;
+    let settings = Settings::stdout(&database).with_short_waits();
+    Relay::init(&settings, &database.admin_url());
+    let mut first = Relay::streaming(&settings).await;
+    sql.run(INSERT).await;
+    let visible_rows = write_until_a_commit_waits(&database).await;
+    let live = first.wait_printed(visible_rows + 1).await;
+    database.wait_confirmed(database.wal_end().await).await;
+    assert!(first.terminate().await.success());
+
+    // This transaction stays open, and must not delay the resend.
+    let other_writer = database.connect().await;
+    other_writer.run("BEGIN; INSERT INTO unrelated VALUES (1)").await;
+    let mut second = Relay::streaming(&settings).await;
+    resend(&settings, &["--all", "--no-wait"]);
+    wait_until_the_standby_is_blamed(&database).await;
+    assert!(second.printed().is_empty(), "rows were resent without the newest one");
+
+    sql.set("synchronous_standby_names", "").await;
+    wait_done(&database).await;
+    assert_eq!(ids(&second.wait_printed(live.len()).await), ids(&live));
+}
+
+async fn wait_until_the_standby_is_blamed(database: &Database) {
+    let query = "SELECT max(resend->>'waits') FROM pgoutbox.relay";
+    wait_until("the resend to report its wait", async || {
+        let reason = database.sql().value(query).await?;
+        reason.contains("synchronous standby").then_some(())
+    })
+    .await;
 }
 
 /// Names a synchronous standby that does not exist, which takes effect after a moment. Returns the number of visible rows.
