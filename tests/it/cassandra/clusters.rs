@@ -190,5 +190,11 @@ async fn logins_permissions_and_tls_fail_with_fixes_that_work() {
         .wait_status("the outage", |it| it["reason"].to_string().contains("Unable to perform"))
         .await;
     assert_ne!(status["state"], "halted");
-    fails(&scene.settings, "check", &["nodetool status system_auth"]);
+    // On a busy machine the connection can time out first, and `check` then reports that instead.
+    let exit_code = wait_while_moving("`check` to name the outage", async || {
+        let (code, text) = command(&scene.settings, "check");
+        if text.contains("nodetool status system_auth") { Ok(code) } else { Err(text) }
+    })
+    .await;
+    assert_ne!(exit_code, 0);
 }
