@@ -24,6 +24,7 @@ use crate::common::webhook_server::{SIGNING_SECRET, WebhookServer};
 use crate::options::variable;
 
 const PARTITIONS: i32 = 4;
+const WEBHOOK_PATH: &str = "/events";
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug)]
@@ -123,7 +124,7 @@ impl Destination {
         Self {
             proxy,
             sink,
-            route: json!({"path": "/events"}),
+            route: json!({"path": WEBHOOK_PATH}),
             name,
             reader: Reader::Http { server, next: 0 },
         }
@@ -141,6 +142,15 @@ impl Destination {
             route: json!({"subject": name}),
             name,
             reader: Reader::Nats { streams, next: 0, _server: server },
+        }
+    }
+
+    /// The name that a relay's status gives this destination.
+    pub fn name_in_status(&self) -> String {
+        match self.reader {
+            Reader::Kafka { .. } | Reader::Nats { .. } => self.name.clone(),
+            Reader::RabbitMq { .. } => format!("default exchange, routing key {}", self.name),
+            Reader::Http { .. } => WEBHOOK_PATH.to_owned(),
         }
     }
 

@@ -2,9 +2,12 @@
 
 use rand::Rng;
 use rustix::process::Signal;
+use tokio::time::Instant;
 
 use crate::Result;
 use crate::common::proxy::Proxy;
+use crate::delays::{DelayCause, FaultEnd};
+use crate::incomplete::Disturbance;
 use crate::postgres::Session;
 use crate::walk::Walk;
 
@@ -14,15 +17,41 @@ pub enum Fault {
     Transaction { session: Session, events: Vec<usize>, commits: bool },
     TableLock { session: Session, table: usize },
     RenamedColumn { table: usize },
-    Frozen { relay: usize },
+    Frozen { relay: usize, process: usize },
     Down { relay: usize },
     Stalled { link: usize },
     Degraded { sink: usize },
     Publication { repair: String },
 }
 
+impl Fault {
+    fn delay_cause(&self) -> Option<DelayCause> {
+        match *self {
+            Self::Frozen { process, .. } => Some(DelayCause::Freeze { process }),
+            Self::Stalled { link: POSTGRES_LINK } => Some(DelayCause::DatabaseStall),
+            Self::Stalled { link } => Some(DelayCause::SinkStall { sink: link }),
+            _ => None,
+        }
+    }
+
+    /// Whether requests to a sink can fail or time out because of this fault.
+    pub fn fails_requests(&self) -> bool {
+        match *self {
+            Self::Frozen { .. } | Self::Degraded { .. } => true,
+            Self::Stalled { link } => link != POSTGRES_LINK,
+            _ => false,
+        }
+    }
+}
+
 impl Walk<'_> {
     pub fn hold(&mut self, fault: Fault) {
+        if let Some(cause) = fault.delay_cause() {
+            self.delays.begin(cause);
+        }
+        if fault.fails_requests() {
+            self.note_disturbance(&Disturbance::SinkFailure);
+        }
         self.faults.push((self.step + self.rng.random_range(1..=4), fault));
     }
 
@@ -70,7 +99,14 @@ impl Walk<'_> {
     }
 
     fn end_fault(&mut self, fault: &Fault) -> Result<bool> {
-        self.last_records.allow_for(fault);
+        if let Some(cause) = fault.delay_cause() {
+            let end = FaultEnd {
+                time: Instant::now(),
+                events: self.events.len(),
+                last_process: self.processes,
+            };
+            self.delays.end(cause, end);
+        }
         match fault {
             Fault::Transaction { session, events, commits } => {
                 let end = if *commits { "COMMIT" } else { "ROLLBACK" };
@@ -88,7 +124,7 @@ impl Walk<'_> {
                 let name = &self.tables[*table].name;
                 return self.alter(&format!("ALTER TABLE {name} RENAME migrating TO payload"));
             }
-            Fault::Frozen { relay } => {
+            Fault::Frozen { relay, .. } => {
                 for instance in &mut self.relays[*relay].instances {
                     instance.process.send(Signal::CONT);
                     instance.frozen = false;

@@ -1,129 +1,162 @@
 //! Checks that each key ends on its newest event. Webhooks and NATS deduplicate; Kafka and RabbitMQ do not.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
-
+use time::OffsetDateTime;
 use tokio::time::Instant;
 
 use crate::Result;
 use crate::brokers::Broker;
 use crate::common::blocking::pause;
-use crate::faults::Fault;
-use crate::ledger::Outcome;
-use crate::oracle::Owed;
-use crate::relay::Instance;
+use crate::delays::DelayCause;
+use crate::incomplete::ResentRecord;
+use crate::ledger::{Event, Outcome};
 use crate::walk::Walk;
 
-/// How long after a freeze or a stalled link the requests in flight may still arrive.
-const LATE_ARRIVALS: Duration = Duration::from_secs(3);
+/// A section of the totals. It counts the old events on which a key was allowed to end.
+const EXEMPTIONS: &str = "exempt from the last-record check";
 
-#[derive(Default)]
-pub struct LastRecords {
-    /// By relay, sink and key. Only those since the last settle point that the guarantee covers.
-    events: BTreeMap<(usize, usize, String), usize>,
-    late_until: Option<Instant>,
+/// A relay, a sink and a key.
+pub type KeyAtSink = (usize, usize, String);
+
+/// The record of a key that a sink has received last.
+pub struct LastRecord {
+    /// The event's number in the ledger.
+    pub event: usize,
+    /// The time of the request, if a resend has sent the record.
+    pub resent_at: Option<OffsetDateTime>,
+    /// The fault that may have held the record up while a later event arrived.
+    pub delayed_by: Option<DelayCause>,
 }
 
-impl LastRecords {
-    pub fn record(&mut self, key: (usize, usize, String), number: usize, is_exempt: bool) {
-        match is_exempt || self.late_until.is_some() {
-            true => self.events.remove(&key),
-            false => self.events.insert(key, number),
-        };
-    }
-
-    pub fn allow_for(&mut self, fault: &Fault) {
-        if matches!(fault, Fault::Frozen { .. } | Fault::Stalled { .. }) {
-            self.late_until = Some(Instant::now() + LATE_ARRIVALS);
-        }
-    }
-
-    /// All sinks have been read since this moment.
-    pub fn consumed(&mut self, since: Instant) {
-        self.late_until.take_if(|until| *until < since);
-    }
+/// A key whose last record is not its newest event.
+struct StaleKey {
+    relay: usize,
+    last: usize,
+    newest: usize,
+    /// Why the guarantees allow that.
+    exemption: Option<&'static str>,
 }
 
 impl Walk<'_> {
-    /// Waits, because a relay may still be repeating events. Earlier releases lack this guarantee.
+    /// Waits, because a relay may still be repeating events.
     pub fn check_last_records(&mut self) -> Result {
         self.await_resends()?;
         let deadline = Instant::now() + self.options.timeout;
-        while let Some(stale) = self.stale_key()?.filter(|_| self.options.old_binary.is_none()) {
+        let exempt_keys = loop {
+            self.check_incomplete_lists()?;
+            let stale_keys = self.stale_keys()?;
+            let Some(stale) = stale_keys.iter().find(|key| key.exemption.is_none()) else {
+                break stale_keys;
+            };
             if Instant::now() > deadline {
-                return self.reject("rewound: a key ends on an old event", &stale);
+                let events = [(stale.relay, stale.last), (stale.relay, stale.newest)];
+                return self.reject("rewound: a key ends on an old event", &events);
             }
-            self.attend(stale[0].0, 1)?;
+            self.attend(stale.relay, 1)?;
             pause(500);
             self.consume(true)?;
+        };
+
+        self.totals.add("walks", "last records checked", self.last_records.len());
+        self.totals.add(EXEMPTIONS, "total", exempt_keys.len());
+        for reason in exempt_keys.iter().filter_map(|key| key.exemption) {
+            self.totals.add(EXEMPTIONS, reason, 1);
         }
-        let checked = std::mem::take(&mut self.last_records.events).len();
-        self.totals.add("walks", "last records checked", checked);
+        self.last_records.clear();
         Ok(())
     }
 
-    fn has_open_resend(&self) -> Result<bool> {
-        let open = self.sql.rows("SELECT slot FROM pgoutbox.relay WHERE resend ? 'asked_at' AND resend ->> 'ended_at' IS NULL")?.concat();
-        Ok(self
-            .live_relays()
-            .into_iter()
-            .flat_map(|it| self.slots(it))
-            .any(|it| open.contains(&it)))
-    }
-
-    /// Whether the relay's status names the key, or a whole table.
-    fn is_reported(&self, relay: usize, key: &str) -> bool {
-        self.relays[relay].instances.iter().filter_map(Instance::status).any(|status| {
-            let mut entries = status["monitor"]["incomplete_keys"].as_array().into_iter().flatten();
-            entries.any(|it| it["key"].as_str().is_none_or(|it| it.ends_with(key)))
-        })
-    }
-
-    pub fn await_resends(&mut self) -> Result {
-        let deadline = Instant::now() + 2 * self.options.timeout;
-        while self.has_open_resend()? {
-            if Instant::now() > deadline {
-                return Err("stalled: a resend does not end".into());
-            }
-            self.live_relays().into_iter().try_for_each(|relay| self.attend(relay, 1))?;
-            for relay in self.live_relays() {
-                self.cli(relay, &["resend", "--no-wait"], 3000)?;
-            }
-            pause(300);
-        }
-        self.consume(true)
-    }
-
-    /// The last and the newest event of such a key.
-    fn stale_key(&self) -> Result<Option<[Owed; 2]>> {
-        for (key @ &(relay, sink, _), &last) in &self.last_records.events {
-            let (old, new) = (&self.events[last], &self.events[self.newest[key]]);
-            // After a route has moved, the rest of the key goes to the other sink.
-            let has_moved =
-                new.duties.get(&relay).is_none_or(|it| it.deliveries.iter().any(|to| *to != sink));
-            // A receiver that deduplicates accepts only the repeats that first went to the other sink.
-            let was_unknown = matches!(self.scenario.sinks[sink], Broker::Http | Broker::Nats)
-                && old
-                    .duties
-                    .get(&relay)
-                    .is_some_and(|it| it.resends == 0 && it.deliveries[0] != sink);
-            if last == new.number
-                || was_unknown
-                || has_moved
-                || self.relays[relay].dropped
-                || [old.outcome, new.outcome] != [Outcome::Committed; 2]
-            {
-                continue;
-            }
-            let is_ordered = [old, new].iter().all(|it| it.has_sequence && !it.has_cached_sequence);
-            let is_covered = match new.source {
-                Some(table) => is_ordered && self.present(table)?.contains(&new.number),
-                None => self.relays[relay].exposed.is_none() && !self.relays[relay].polls,
-            };
-            if is_covered && !self.is_reported(relay, &new.key) {
-                return Ok(Some([(relay, last), (relay, new.number)]));
+    fn stale_keys(&self) -> Result<Vec<StaleKey>> {
+        let mut stale_keys = Vec::new();
+        for (key, record) in &self.last_records {
+            let newest = self.newest[key];
+            if record.event != newest {
+                let exemption = self.exemption(key, record, &self.events[newest])?;
+                stale_keys.push(StaleKey { relay: key.0, last: record.event, newest, exemption });
             }
         }
-        Ok(None)
+        Ok(stale_keys)
     }
+
+    /// Why a key may end on `record` although the sink has received `newest`.
+    fn exemption(
+        &self,
+        &(relay, sink, _): &KeyAtSink,
+        record: &LastRecord,
+        newest: &Event,
+    ) -> Result<Option<&'static str>> {
+        let last = &self.events[record.event];
+        let exemption = self
+            .exemption_of_relay(relay)
+            .or_else(|| self.exemption_of_moved_route(relay, sink, last, newest))
+            .or_else(|| exemption_of_events(relay, last, newest))
+            .or(record.delayed_by.map(DelayCause::describe));
+        if exemption.is_some() {
+            return Ok(exemption);
+        }
+
+        let Some(table) = newest.source else {
+            let is_streamed = self.relays[relay].exposed.is_none() && !self.relays[relay].polls;
+            return Ok((!is_streamed).then_some("logical message in a gap or while polling"));
+        };
+        if !self.present(table)?.contains(&newest.number) {
+            return Ok(Some("the newest row was deleted"));
+        }
+
+        let Some(asked_at) = record.resent_at else { return Ok(None) };
+        let destination = &self.destinations[sink].name_in_status();
+        let resent = ResentRecord { table, key: &last.key, destination, asked_at };
+        let subject = self.relays[relay].incomplete.excuse(&resent, &self.reported_subjects(relay));
+        Ok(subject.map(|subject| match subject.key {
+            Some(_) => "the key is listed as incomplete",
+            None => "its resend listed the table as incomplete",
+        }))
+    }
+
+    fn exemption_of_relay(&self, relay: usize) -> Option<&'static str> {
+        if self.options.old_binary.is_some() {
+            Some("earlier releases lack this guarantee")
+        } else if self.relays[relay].dropped {
+            Some("the relay was dropped")
+        } else {
+            None
+        }
+    }
+
+    fn exemption_of_moved_route(
+        &self,
+        relay: usize,
+        sink: usize,
+        last: &Event,
+        newest: &Event,
+    ) -> Option<&'static str> {
+        let newest_duty = newest.duties.get(&relay)?;
+        if newest_duty.deliveries.iter().any(|&other| other != sink) {
+            return Some("the rest of the key went to another sink");
+        }
+
+        // A receiver that deduplicates accepts only the repeats that first went to the other sink.
+        let deduplicates = matches!(self.scenario.sinks[sink], Broker::Http | Broker::Nats);
+        let last_duty = last.duties.get(&relay)?;
+        let was_unknown = last_duty.resends == 0 && last_duty.deliveries.first() != Some(&sink);
+        (deduplicates && was_unknown).then_some("a route moved to a receiver that deduplicates")
+    }
+}
+
+fn exemption_of_events(relay: usize, last: &Event, newest: &Event) -> Option<&'static str> {
+    if last.outcome != Outcome::Committed || newest.outcome != Outcome::Committed {
+        return Some("a failover undid a commit");
+    }
+    if !newest.duties.contains_key(&relay) {
+        return Some("the newest row was deleted before `init` added its table");
+    }
+    if let Some(duty) = last.duties.get(&relay)
+        && let Some(reason) = duty.may_be_late.or(duty.may_be_lost)
+    {
+        return Some(reason);
+    }
+    let is_ordered = |event: &Event| event.has_sequence && !event.has_cached_sequence;
+    if newest.source.is_some() && !(is_ordered(last) && is_ordered(newest)) {
+        return Some("the table has no reliable order column");
+    }
+    None
 }

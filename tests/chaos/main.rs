@@ -9,8 +9,10 @@ mod actions;
 mod brokers;
 mod config;
 mod database;
+mod delays;
 mod faults;
 mod harmless;
+mod incomplete;
 mod last_record;
 mod leaks;
 mod ledger;
@@ -22,6 +24,8 @@ mod postgres;
 mod receipts;
 mod relay;
 mod report;
+mod resends;
+mod self_check;
 mod table;
 mod walk;
 mod writer;
@@ -38,6 +42,7 @@ use postgres::Templates;
 use report::Totals;
 
 fn main() -> Result<ExitCode> {
+    self_check::run();
     let options = Options::from_env()?;
     let templates = Templates::create()?;
     let started = Instant::now();

@@ -7,11 +7,16 @@ use tokio::time::Instant;
 use crate::Result;
 use crate::actions::scheduling::SCHEDULE;
 use crate::brokers::Record;
+use crate::delays::Arrival;
+use crate::faults::Fault;
+use crate::last_record::LastRecord;
 use crate::ledger::{Event, Exposure, Kind, Outcome};
+use crate::postgres::{LOCK_TIMEOUT, UNDEFINED_TABLE};
+use crate::resends::parse_request_time;
 use crate::walk::Walk;
 
 /// A section of the totals.
-const SKIPPED_CHECKS: &str = "skipped checks for deleted rows";
+const POSTPONED_CHECKS: &str = "postponed checks";
 
 /// A relay and an event number.
 pub type Owed = (usize, usize);
@@ -21,6 +26,18 @@ struct Overtaking {
     owed: Owed,
     sink: usize,
     by: usize,
+}
+
+/// Why a check may wait for the next step after its query has failed with `error`. Any other error fails the walk.
+pub fn postponement(error: &str) -> Option<&'static str> {
+    if error.contains(LOCK_TIMEOUT) {
+        Some("a lock timeout")
+    } else if error.contains(UNDEFINED_TABLE) && error.contains("FROM pgoutbox.") {
+        // An interrupted `drop` can remove the state tables of a relay that the walk keeps.
+        Some("a state table is missing")
+    } else {
+        None
+    }
 }
 
 impl Walk<'_> {
@@ -43,6 +60,11 @@ impl Walk<'_> {
     /// Checks everything that must hold after each step.
     pub fn check(&mut self) -> Result {
         self.consume(false)?;
+        self.check_deleted_rows()?;
+        self.check_incomplete_lists()
+    }
+
+    fn check_deleted_rows(&mut self) -> Result {
         // An event moves from its table to the parked table to the broker. Reading in that order
         // cannot miss one that is in transit.
         let (pending, mut missing) = (self.pending(), Vec::new());
@@ -50,18 +72,22 @@ impl Walk<'_> {
             let mut needed = pending.clone();
             needed
                 .retain(|&(_, n)| self.events[n].source == Some(table) && self.events[n].has_row());
-            if needed.is_empty() || self.is_unavailable(table) {
+            if needed.is_empty() {
                 continue;
             }
-            // A lock timeout postpones the table's check to the next step.
-            let Ok(present) = self.present(table) else {
-                self.totals.add(SKIPPED_CHECKS, "an outbox table was unreadable", 1);
+            if self.has_fault(
+                |fault| matches!(*fault, Fault::TableLock { table: locked, .. } if locked == table),
+            ) {
+                self.totals.add(POSTPONED_CHECKS, "deleted rows: the walk has locked the table", 1);
                 continue;
-            };
-            missing.extend(needed.into_iter().filter(|(_, number)| !present.contains(number)));
+            }
+            let present = self.present(table);
+            if let Some(present) = self.postpone_if_unreadable("deleted rows", present)? {
+                missing.extend(needed.into_iter().filter(|(_, number)| !present.contains(number)));
+            }
         }
-        let Ok(parked) = self.parked() else {
-            self.totals.add(SKIPPED_CHECKS, "pgoutbox.parked was unreadable", 1);
+        let parked = self.parked();
+        let Some(parked) = self.postpone_if_unreadable("deleted rows", parked)? else {
             return Ok(());
         };
         missing.retain(|owed| parked.get(owed) != Some(&true));
@@ -70,6 +96,23 @@ impl Walk<'_> {
         }
         missing.retain(|&(relay, number)| self.events[number].is_pending(relay));
         self.reject("deleted: rows were removed before delivery", &missing)
+    }
+
+    /// Returns the result of a check's query, or `None` if the check is postponed.
+    pub fn postpone_if_unreadable<T>(
+        &mut self,
+        check: &str,
+        result: Result<T>,
+    ) -> Result<Option<T>> {
+        let error = match result {
+            Ok(value) => return Ok(Some(value)),
+            Err(error) => error.to_string(),
+        };
+        let Some(reason) = postponement(&error) else {
+            return Err(format!("unreadable: the check for {check} cannot run: {error}").into());
+        };
+        self.totals.add(POSTPONED_CHECKS, format!("{check}: {reason}"), 1);
+        Ok(None)
     }
 
     /// Fails if a query of the check for deleted rows fails. At a settle point, no fault excuses that.
@@ -115,14 +158,16 @@ impl Walk<'_> {
 
     /// Records new deliveries and checks their order.
     pub fn consume(&mut self, to_end: bool) -> Result {
-        let (mut suspects, began) = (Vec::new(), Instant::now());
-        self.faults.iter().for_each(|(_, fault)| self.last_records.allow_for(fault));
+        let mut suspects = Vec::new();
+        let began = Instant::now();
+        // A record that arrived in time must be read before its fault is forgotten.
+        let to_end = to_end || self.delays.has_expired(began);
         for sink in 0..self.destinations.len() {
             for record in self.destinations[sink].read(to_end)? {
                 suspects.extend(self.record_delivery(sink, &record)?);
             }
         }
-        self.last_records.consumed(began);
+        self.delays.remove_expired(began);
         if !suspects.is_empty() {
             self.consume(true)?;
         }
@@ -141,12 +186,20 @@ impl Walk<'_> {
     fn record_delivery(&mut self, sink: usize, record: &Record) -> Result<Option<Overtaking>> {
         let header = |name: &str| record.headers.get(name).map_or("", String::as_str);
         let number = Event::number_in(header("eventtype")).filter(|&n| n < self.events.len());
-        let (Some(number), Ok(relay)) = (number, header("relay").parse()) else {
+        let (Some(number), Ok(relay), Ok(process)) =
+            (number, header("relay").parse(), header("process").parse())
+        else {
             return Err(format!("corrupted: unknown record {:?}", record.headers).into());
         };
-        let (owed, resent) = ((relay, number), record.headers.contains_key("pgoutbox-resent"));
+        let owed = (relay, number);
+        let resent_at = record
+            .headers
+            .get("pgoutbox-resent")
+            .map(|time| parse_request_time(time))
+            .transpose()?;
+        let resent = resent_at.is_some();
         let verb = if resent { "resent" } else { "delivered" };
-        let entry = format!("{verb} by r{relay} to sink {sink} {}", self.now());
+        let entry = format!("{verb} by r{relay} (process {process}) to sink {sink} {}", self.now());
         self.events[number].history.push(entry);
         let event = &self.events[number];
         if event.outcome == Outcome::Uncommitted {
@@ -179,8 +232,12 @@ impl Walk<'_> {
         *newest = number.max(*newest);
         let is_late = is_first && *newest > number;
         duty.was_late |= is_late;
-        let is_exempt = duty.may_be_late.is_some() || duty.may_be_lost.is_some();
-        self.last_records.record((relay, sink, event.key.clone()), number, is_exempt);
+
+        let arrival = Arrival { relay, sink, key: event.key.clone(), event: number, process };
+        let delayed_by = self.delays.record(&arrival);
+        let last_record = LastRecord { event: number, resent_at, delayed_by };
+        self.last_records.insert((relay, sink, arrival.key), last_record);
+
         Ok((is_late && duty.may_be_late.is_none()).then_some(Overtaking {
             owed,
             sink,

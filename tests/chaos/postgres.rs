@@ -21,6 +21,9 @@ logical_decoding_work_mem = 64kB\nmax_replication_slots = 20\nmax_connections = 
 /// The SQLSTATE `lock_not_available`.
 pub const LOCK_TIMEOUT: &str = "55P03";
 
+/// The SQLSTATE `undefined_table`.
+pub const UNDEFINED_TABLE: &str = "42P01";
+
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Version {
     Oldest,

@@ -17,7 +17,9 @@ use crate::common::http;
 use crate::common::port::free_ports;
 use crate::common::process::{Process, launcher};
 use crate::faults::Fault;
+use crate::incomplete::IncompleteList;
 use crate::ledger::{Exposure, Source};
+use crate::resends::ResendSetup;
 use crate::walk::Walk;
 
 pub const MAX_SHARDS: u16 = 4;
@@ -64,6 +66,9 @@ pub struct Relay {
     pub exposed_tables: BTreeMap<usize, Exposure>,
     /// The last output of an instance that exited by itself.
     pub exit_message: String,
+    pub incomplete: IncompleteList,
+    /// As of the latest check of `incomplete`.
+    pub resend_setup: ResendSetup,
 }
 
 impl Relay {
@@ -93,6 +98,8 @@ impl Relay {
 
 pub struct Instance {
     pub process: Process,
+    /// Counts the walk's processes. It is in the names of the instance's files, and in the header `process` of its records.
+    pub number: usize,
     pub config: Value,
     pub frozen: bool,
     pub shard: Shard,
@@ -116,7 +123,7 @@ impl Instance {
     }
 
     pub fn reload(&mut self, config: &Value) -> Result<bool> {
-        configure(&self.binary, config, self.port);
+        configure(&self.binary, config, self.port, self.number);
         Ok(self.status().is_some() && self.process.send(Signal::HUP))
     }
 
@@ -137,8 +144,11 @@ pub struct Output {
     pub text: String,
 }
 
-fn configure(binary: &Binary, config: &Value, port: u16) {
+fn configure(binary: &Binary, config: &Value, port: u16, process: usize) {
     let mut config = config.clone();
+    for route in config["routes"].as_array_mut().into_iter().flatten() {
+        route["headers"]["process"] = json!(process.to_string());
+    }
     config["http"] = json!({"listen": format!("127.0.0.1:{port}")});
     binary.configure(&format!("{config:#}"));
 }
@@ -150,7 +160,7 @@ impl Walk<'_> {
         let old = self.options.old_binary.as_ref().filter(|_| self.runs_old_binary);
         let program = old.unwrap_or(&self.options.binary).clone();
         let binary = Binary { program, config: self.logs.join(format!("{name}.yaml")) };
-        configure(&binary, &config, port);
+        configure(&binary, &config, port, self.processes);
         let mut command = binary.command_in(launcher(), args);
         command.env("PGPASSFILE", self.logs.join("pgpass"));
         command.env("OTEL_EXPORTER_OTLP_ENDPOINT", &self.collector.url);
@@ -167,7 +177,7 @@ impl Walk<'_> {
         self.note([&[name.as_str()], &args[1..]].concat().join(" "));
         let process = Process::start(command, &binary.config.with_extension("log"));
         let shard = Shard { index: 0, of: self.relays[relay].shards };
-        Ok(Instance { process, config, frozen: false, shard, port, binary })
+        Ok(Instance { process, number: self.processes, config, frozen: false, shard, port, binary })
     }
 
     pub fn write_password_file(&self, password: &str) -> Result {

@@ -87,6 +87,11 @@ pub struct Table {
 }
 
 impl Table {
+    /// The index of the table that has or had this name. It is the first number in all names that the walk gives.
+    pub fn index_in(name: &str) -> Option<usize> {
+        name.split(['_', '.']).find_map(|word| word.parse().ok())
+    }
+
     pub fn is_tenant(&self) -> bool {
         self.name.starts_with("tenant_")
     }

@@ -17,8 +17,9 @@ use crate::common::collector::MockCollector;
 use crate::common::mock_registry::MockRegistry;
 use crate::common::proxy::Proxy;
 use crate::database::Database;
+use crate::delays::Delays;
 use crate::faults::Fault;
-use crate::last_record::LastRecords;
+use crate::last_record::{KeyAtSink, LastRecord};
 use crate::ledger::Event;
 use crate::options::Options;
 use crate::pooler::Pooler;
@@ -53,8 +54,10 @@ pub struct Walk<'a> {
     /// The scheduled events that actions may still change.
     pub scheduled: Vec<usize>,
     /// The latest event delivered, by relay, sink and key.
-    pub newest: BTreeMap<(usize, usize, String), usize>,
-    pub last_records: LastRecords,
+    pub newest: BTreeMap<KeyAtSink, usize>,
+    /// The keys that have had a record since they were last checked.
+    pub last_records: BTreeMap<KeyAtSink, LastRecord>,
+    pub delays: Delays,
     /// How many keys of each source get no more events. A later event would hide that a key has ended on an old one.
     pub retired_keys: usize,
     /// Each with the step that ends it.
@@ -126,7 +129,8 @@ impl<'a> Walk<'a> {
             events: Vec::new(),
             scheduled: Vec::new(),
             newest: BTreeMap::new(),
-            last_records: LastRecords::default(),
+            last_records: BTreeMap::new(),
+            delays: Delays::default(),
             retired_keys: 0,
             faults: Vec::new(),
             generation: 0,

@@ -5,6 +5,7 @@ use rand::Rng;
 use super::deployment::second_relay;
 use crate::Result;
 use crate::common::blocking::pause;
+use crate::incomplete::Disturbance;
 use crate::operator::UNINTERRUPTED;
 use crate::table::MAX_RELAYS;
 use crate::walk::Walk;
@@ -26,6 +27,7 @@ pub fn recover(walk: &mut Walk, relay: usize) -> Result<bool> {
 }
 
 pub fn clean(walk: &mut Walk, relay: usize) -> Result<bool> {
+    walk.note_disturbance(&Disturbance::Cleanup);
     walk.try_command(
         relay,
         &["clean", "--keep", if walk.scenario.retention { "1m" } else { "1ms" }],

@@ -6,6 +6,7 @@ use rustix::process::Signal;
 use super::trial::print_events_of_stopped_relay;
 use crate::Result;
 use crate::faults::{Fault, POSTGRES_LINK};
+use crate::incomplete::Disturbance;
 use crate::walk::Walk;
 
 /// Signals a random instance, and returns its index if it was running.
@@ -28,8 +29,11 @@ pub fn kill(walk: &mut Walk, relay: usize) -> Result<bool> {
 
 pub fn freeze(walk: &mut Walk, relay: usize) -> Result<bool> {
     let Some(index) = signal(walk, relay, Signal::STOP) else { return Ok(false) };
-    walk.relays[relay].instances[index].frozen = true;
-    walk.hold(Fault::Frozen { relay });
+    let instance = &mut walk.relays[relay].instances[index];
+    instance.frozen = true;
+    let process = instance.number;
+    walk.note(format!("process {process}"));
+    walk.hold(Fault::Frozen { relay, process });
     Ok(true)
 }
 
@@ -56,6 +60,9 @@ fn pick_link(walk: &mut Walk, relay: usize) -> Option<usize> {
 pub fn cut(walk: &mut Walk, relay: usize) -> Result<bool> {
     let Some(link) = pick_link(walk, relay) else { return Ok(false) };
     walk.link(link).reset();
+    if link != POSTGRES_LINK {
+        walk.note_disturbance(&Disturbance::SinkFailure);
+    }
     Ok(true)
 }
 

@@ -6,6 +6,7 @@ use rand::Rng;
 
 use super::outage::wait_up_to;
 use crate::Result;
+use crate::incomplete::Disturbance;
 use crate::ledger::{Exposure, Kind};
 use crate::walk::Walk;
 use crate::writer::KEYS_PER_SOURCE;
@@ -94,6 +95,9 @@ pub fn cancel_resend(walk: &mut Walk, relay: usize) -> Result<bool> {
     if walk.rng.random() {
         walk.relays[relay].instances.clear();
     }
+    // The entries of this resend can replace those of an earlier one that has just ended.
+    walk.check_incomplete_lists()?;
+    walk.relays[relay].incomplete.note(Disturbance::Cancellation);
     let command = ["resend", "--cancel", "--no-wait", "--force"];
     let words = walk.rng.random_range(3..=4);
     walk.try_command(relay, &command[..words])
@@ -116,6 +120,7 @@ pub fn rejected_resend(walk: &mut Walk, relay: usize) -> Result<bool> {
         let is_resent = it.headers.contains_key("pgoutbox-resent");
         if is_resent && it.headers["eventtype"] == format!("event-{number}") { 422 } else { 204 }
     });
+    walk.relays[relay].incomplete.note(Disturbance::Rejection(key.clone()));
     walk.cli(relay, &["resend", "--key", &key], 20_000)?;
     walk.check_last_records()?;
     walk.destinations[sink].webhook_server().ok_or("no webhook")?.respond_with(|_| 204);

@@ -1,0 +1,128 @@
+//! Decides whether a freeze or a stalled link explains why a record has arrived after a later event of its key.
+//!
+//! Guarantee 18 has an exception for a request that was already in flight. The harness cannot see which requests are in
+//! flight, so it judges by who sent a record, when its event was written, and what has arrived since the fault began.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// How long after the end of a fault its requests may still arrive. This is generous, because the machine may be busy.
+pub const MAX_LATENESS: Duration = Duration::from_secs(10);
+
+/// A record that the harness has read from a sink.
+#[derive(Clone)]
+pub struct Arrival {
+    pub relay: usize,
+    pub sink: usize,
+    pub key: String,
+    /// The event's number in the ledger.
+    pub event: usize,
+    /// The number of the process that sent it.
+    pub process: usize,
+}
+
+/// A fault that can hold up a request.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum DelayCause {
+    /// After the thaw, the process sends what it had received, even if another process has taken over.
+    Freeze { process: usize },
+    /// A process receives old data when the link resumes, and only then learns that another has taken over.
+    DatabaseStall,
+    /// The link is stalled or slow, so a request on one connection can arrive after its retry on another.
+    SinkStall { sink: usize },
+}
+
+/// What existed when a fault ended. The fault cannot have held up a later event, or a request of a later process.
+#[derive(Clone, Copy)]
+pub struct FaultEnd {
+    pub time: Instant,
+    /// The length of the ledger.
+    pub events: usize,
+    pub last_process: usize,
+}
+
+struct Delay {
+    cause: DelayCause,
+    /// `None` while the fault lasts.
+    end: Option<FaultEnd>,
+    /// The records that have been read since the fault began.
+    arrivals: Vec<Arrival>,
+}
+
+/// The faults whose requests may still arrive.
+#[derive(Default)]
+pub struct Delays(Vec<Delay>);
+
+impl DelayCause {
+    /// The name of the exemption in the totals.
+    pub fn describe(self) -> &'static str {
+        match self {
+            Self::Freeze { .. } => "in flight in a frozen process that was superseded",
+            Self::DatabaseStall => "in flight in a process that was superseded during a stall",
+            Self::SinkStall { .. } => "in flight on a stalled link, and overtaken by its retry",
+        }
+    }
+}
+
+impl Delay {
+    fn explains(&self, late: &Arrival) -> bool {
+        if let Some(end) = self.end
+            && (late.event >= end.events || late.process > end.last_process)
+        {
+            return false;
+        }
+
+        let same_key = self.arrivals.iter().filter(|earlier| {
+            earlier.relay == late.relay && earlier.sink == late.sink && earlier.key == late.key
+        });
+        let mut later_events = same_key.clone().filter(|earlier| earlier.event > late.event);
+        let is_from_successor = |earlier: &Arrival| earlier.process != late.process;
+        match self.cause {
+            DelayCause::Freeze { process } => {
+                late.process == process && later_events.any(is_from_successor)
+            }
+            DelayCause::DatabaseStall => later_events.any(is_from_successor),
+            DelayCause::SinkStall { sink } => {
+                let mut since_retry = same_key.skip_while(|earlier| earlier.event != late.event);
+                late.sink == sink && since_retry.any(|earlier| earlier.event > late.event)
+            }
+        }
+    }
+
+    fn has_expired(&self, now: Instant) -> bool {
+        self.end.is_some_and(|end| end.time + MAX_LATENESS < now)
+    }
+}
+
+impl Delays {
+    pub fn begin(&mut self, cause: DelayCause) {
+        self.0.push(Delay { cause, end: None, arrivals: Vec::new() });
+    }
+
+    pub fn end(&mut self, cause: DelayCause, end: FaultEnd) {
+        for delay in &mut self.0 {
+            if delay.cause == cause && delay.end.is_none() {
+                delay.end = Some(end);
+            }
+        }
+    }
+
+    /// Returns the fault that explains why this record follows a later event of its key, if there is one.
+    pub fn record(&mut self, arrival: &Arrival) -> Option<DelayCause> {
+        let cause = self.0.iter().find(|delay| delay.explains(arrival)).map(|delay| delay.cause);
+        for delay in &mut self.0 {
+            delay.arrivals.push(arrival.clone());
+        }
+        cause
+    }
+
+    pub fn has_expired(&self, now: Instant) -> bool {
+        self.0.iter().any(|delay| delay.has_expired(now))
+    }
+
+    /// The caller must have read all records that had arrived by `now`.
+    pub fn remove_expired(&mut self, now: Instant) {
+        self.0.retain(|delay| !delay.has_expired(now));
+    }
+}

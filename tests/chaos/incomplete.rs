@@ -1,0 +1,153 @@
+//! Decides whether a resend had a reason to list something as incomplete, and which records such an entry excuses.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use time::OffsetDateTime;
+
+/// What an entry names.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Subject {
+    /// An index into the walk's tables, or `None` if the name is not one of theirs.
+    pub table: Option<usize>,
+    /// `None` for a whole table.
+    pub key: Option<String>,
+    /// `None` for all destinations.
+    pub destination: Option<String>,
+}
+
+/// An entry in a relay's stored list of incomplete keys.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Entry {
+    pub subject: Subject,
+    pub cause: String,
+    /// The time of the request, which identifies the resend.
+    pub asked_at: OffsetDateTime,
+}
+
+/// A record that a resend has sent.
+pub struct ResentRecord<'a> {
+    pub table: usize,
+    pub key: &'a str,
+    pub destination: &'a str,
+    pub asked_at: OffsetDateTime,
+}
+
+/// Something that the walk does, and that can keep a resend from completing a key.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Disturbance {
+    Cancellation,
+    RouteChange,
+    /// A table is renamed or replaced, gets an order column, or is missing from an instance's configuration.
+    TableChange,
+    /// Requests fail or time out.
+    SinkFailure,
+    /// `clean` or retention deletes rows.
+    Cleanup,
+    /// A route, a schema or a webhook rejects an event of this key.
+    Rejection(String),
+    /// An event of this key has been parked.
+    Parking(String),
+    /// The application or a failover has removed a row of this key.
+    Deletion(String),
+}
+
+/// One relay's list of incomplete keys, and what the walk has done to justify it.
+#[derive(Default)]
+pub struct IncompleteList {
+    /// The entries at the previous check. All of them are justified.
+    entries: Vec<Entry>,
+    /// The resends that have listed a whole table, with that table. A later entry for the table replaces theirs.
+    abandoned_tables: BTreeSet<(OffsetDateTime, usize)>,
+    /// What may have been in effect at some time since the previous sample.
+    recent: BTreeSet<Disturbance>,
+    /// The latest time at which each disturbance may have been in effect.
+    latest: BTreeMap<Disturbance, OffsetDateTime>,
+}
+
+impl Subject {
+    fn includes(&self, record: &ResentRecord) -> bool {
+        self.table == Some(record.table)
+            && self.key.as_ref().is_none_or(|key| key == record.key)
+            && self.destination.as_ref().is_none_or(|name| name == record.destination)
+    }
+}
+
+impl Entry {
+    /// Any one of these justifies the entry. No walk has enough keys for the cause `too_many_keys`.
+    fn possible_reasons(&self) -> Vec<Disturbance> {
+        use Disturbance::{
+            Cancellation, Cleanup, Deletion, Parking, Rejection, RouteChange, SinkFailure,
+            TableChange,
+        };
+        match (self.cause.as_str(), self.subject.key.clone()) {
+            ("canceled", _) => vec![Cancellation],
+            ("rerouted", _) => vec![RouteChange],
+            ("table_changed" | "rejected", None) => vec![TableChange],
+            ("rejected", Some(key)) => vec![Rejection(key)],
+            ("failed", Some(key)) => vec![SinkFailure, Rejection(key)],
+            ("parked", Some(key)) => vec![SinkFailure, Rejection(key.clone()), Parking(key)],
+            ("deleted", Some(key)) => vec![Cleanup, TableChange, Deletion(key)],
+            _ => Vec::new(),
+        }
+    }
+}
+
+impl IncompleteList {
+    /// Records something that happens between two samples.
+    pub fn note(&mut self, disturbance: Disturbance) {
+        self.recent.insert(disturbance);
+    }
+
+    /// Records what is in effect now. It counts as lasting until the next sample.
+    pub fn sample(&mut self, current: BTreeSet<Disturbance>, now: OffsetDateTime) {
+        for disturbance in self.recent.union(&current) {
+            self.latest.insert(disturbance.clone(), now);
+        }
+        self.recent = current;
+    }
+
+    /// Accepts the stored entries and returns how many are new, or returns the first one that has no reason.
+    pub fn update(&mut self, entries: Vec<Entry>) -> Result<usize, Entry> {
+        let mut new_entries = 0;
+        for entry in entries.iter().filter(|entry| !self.is_known(entry)) {
+            if !self.is_justified(entry) {
+                return Err(entry.clone());
+            }
+            new_entries += 1;
+        }
+
+        for entry in &entries {
+            if let Subject { table: Some(table), key: None, .. } = entry.subject {
+                self.abandoned_tables.insert((entry.asked_at, table));
+            }
+        }
+        self.entries = entries;
+        Ok(new_entries)
+    }
+
+    /// A later resend that cannot complete a listed key may keep the entry's cause, and replace only its time.
+    fn is_known(&self, entry: &Entry) -> bool {
+        self.entries.iter().any(|known| {
+            known.subject == entry.subject
+                && known.cause == entry.cause
+                && (known.asked_at == entry.asked_at || entry.subject.key.is_some())
+        })
+    }
+
+    fn is_justified(&self, entry: &Entry) -> bool {
+        let has_affected_resend = |reason: &Disturbance| {
+            self.latest.get(reason).is_some_and(|&time| time >= entry.asked_at)
+        };
+        entry.possible_reasons().iter().any(has_affected_resend)
+    }
+
+    /// The subject of the entry that allows a key to end on this record. It must be among those that `status` shows.
+    pub fn excuse(&self, record: &ResentRecord, status: &[Subject]) -> Option<&Subject> {
+        let is_abandoned = self.abandoned_tables.contains(&(record.asked_at, record.table));
+        self.entries.iter().map(|entry| &entry.subject).find(|subject| {
+            subject.includes(record)
+                && status.contains(subject)
+                && (subject.key.is_some() || is_abandoned)
+        })
+    }
+}

@@ -1,0 +1,176 @@
+//! Runs the oracle's decisions on hand-made histories before the first walk. A check that cannot fail proves nothing.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use time::OffsetDateTime;
+use tokio::time::Instant;
+
+use crate::delays::{Arrival, DelayCause, Delays, FaultEnd, MAX_LATENESS};
+use crate::incomplete::{Disturbance, Entry, IncompleteList, ResentRecord, Subject};
+use crate::oracle::postponement;
+
+const FREEZE: DelayCause = DelayCause::Freeze { process: 1 };
+const SINK_STALL: DelayCause = DelayCause::SinkStall { sink: 0 };
+
+/// Panics at the first wrong decision.
+pub fn run() {
+    a_freeze_excuses_only_the_superseded_process();
+    a_database_stall_excuses_only_a_superseded_process();
+    a_sink_stall_excuses_only_a_request_that_was_retried();
+    a_fault_excuses_nothing_that_came_after_it();
+    an_entry_needs_a_disturbance_that_matches_its_cause();
+    an_entry_needs_a_disturbance_during_its_resend();
+    an_entry_for_a_key_excuses_only_what_it_names();
+    an_entry_for_a_table_excuses_only_its_own_resend();
+    a_broken_query_does_not_postpone_a_check();
+}
+
+fn arrival(event: usize, process: usize) -> Arrival {
+    Arrival { relay: 0, sink: 0, key: "t0k1".to_owned(), event, process }
+}
+
+/// A fault during which `process` has delivered the events 1 and 2.
+fn after_retry(cause: DelayCause, process: usize) -> Delays {
+    let mut delays = Delays::default();
+    delays.begin(cause);
+    assert_eq!(delays.record(&arrival(1, process)), None);
+    assert_eq!(delays.record(&arrival(2, process)), None);
+    delays
+}
+
+fn a_freeze_excuses_only_the_superseded_process() {
+    let late = arrival(1, 1);
+    assert_eq!(after_retry(FREEZE, 2).record(&late), Some(FREEZE));
+
+    assert_eq!(after_retry(FREEZE, 1).record(&late), None, "no other process took over");
+    assert_eq!(after_retry(FREEZE, 1).record(&arrival(1, 2)), None, "the sender was not frozen");
+    let of_idle_key = Arrival { key: "t0k2".to_owned(), ..late.clone() };
+    assert_eq!(after_retry(FREEZE, 2).record(&of_idle_key), None, "nothing overtook it");
+    let at_other_sink = Arrival { sink: 1, ..late };
+    assert_eq!(after_retry(FREEZE, 2).record(&at_other_sink), None, "nothing overtook it there");
+}
+
+fn a_database_stall_excuses_only_a_superseded_process() {
+    let stall = DelayCause::DatabaseStall;
+    assert_eq!(after_retry(stall, 2).record(&arrival(1, 1)), Some(stall));
+
+    assert_eq!(after_retry(stall, 1).record(&arrival(1, 1)), None, "no other process took over");
+    let of_other_relay = Arrival { relay: 1, ..arrival(1, 1) };
+    assert_eq!(after_retry(stall, 2).record(&of_other_relay), None, "relays are independent");
+}
+
+fn a_sink_stall_excuses_only_a_request_that_was_retried() {
+    assert_eq!(after_retry(SINK_STALL, 1).record(&arrival(1, 1)), Some(SINK_STALL));
+
+    assert_eq!(after_retry(SINK_STALL, 1).record(&arrival(0, 1)), None, "it had no retry");
+    let other_link = DelayCause::SinkStall { sink: 1 };
+    assert_eq!(after_retry(other_link, 1).record(&arrival(1, 1)), None, "its link was not stalled");
+}
+
+fn a_fault_excuses_nothing_that_came_after_it() {
+    let time = Instant::now();
+    let ended_with = |events| {
+        let mut delays = after_retry(SINK_STALL, 1);
+        delays.end(SINK_STALL, FaultEnd { time, events, last_process: 1 });
+        delays
+    };
+    assert_eq!(ended_with(1).record(&arrival(1, 1)), None, "the event was written afterwards");
+    assert_eq!(ended_with(2).record(&arrival(1, 2)), None, "the process started afterwards");
+
+    let mut delays = ended_with(2);
+    delays.remove_expired(time + MAX_LATENESS);
+    assert_eq!(delays.record(&arrival(1, 1)), Some(SINK_STALL));
+    delays.remove_expired(time + 2 * MAX_LATENESS);
+    assert_eq!(delays.record(&arrival(1, 1)), None, "all requests had arrived");
+}
+
+fn second(number: u64) -> OffsetDateTime {
+    OffsetDateTime::UNIX_EPOCH + Duration::from_secs(number)
+}
+
+/// An entry for table 0, from a resend that was requested at second 10.
+fn entry(key: Option<&str>, cause: &str) -> Entry {
+    let subject = Subject { table: Some(0), key: key.map(str::to_owned), destination: None };
+    Entry { subject, cause: cause.to_owned(), asked_at: second(10) }
+}
+
+fn disturbed_at(time: OffsetDateTime, disturbance: Disturbance) -> IncompleteList {
+    let mut list = IncompleteList::default();
+    list.note(disturbance);
+    list.sample(BTreeSet::new(), time);
+    list
+}
+
+fn an_entry_needs_a_disturbance_that_matches_its_cause() {
+    for cause in
+        ["canceled", "rerouted", "table_changed", "rejected", "failed", "parked", "deleted"]
+    {
+        for key in [None, Some("t0k1")] {
+            let result = IncompleteList::default().update(vec![entry(key, cause)]);
+            assert!(result.is_err(), "a resend without faults may not list `{cause}`");
+        }
+    }
+
+    let mut list = disturbed_at(second(11), Disturbance::Rejection("t0k1".to_owned()));
+    assert_eq!(list.update(vec![entry(Some("t0k1"), "rejected")]), Ok(1));
+    assert!(list.update(vec![entry(Some("t0k2"), "rejected")]).is_err(), "another key");
+    assert!(list.update(vec![entry(None, "rejected")]).is_err(), "the whole table");
+    assert!(list.update(vec![entry(Some("t0k1"), "canceled")]).is_err(), "another cause");
+}
+
+fn an_entry_needs_a_disturbance_during_its_resend() {
+    let mut list = disturbed_at(second(9), Disturbance::Cancellation);
+    list.sample(BTreeSet::new(), second(11));
+    assert!(list.update(vec![entry(None, "canceled")]).is_err(), "an earlier resend was canceled");
+
+    let mut list = IncompleteList::default();
+    list.sample(BTreeSet::from([Disturbance::RouteChange]), second(9));
+    list.sample(BTreeSet::new(), second(11));
+    assert_eq!(list.update(vec![entry(None, "rerouted")]), Ok(1), "it may have lasted until then");
+}
+
+fn resent(key: &str) -> ResentRecord<'_> {
+    ResentRecord { table: 0, key, destination: "orders", asked_at: second(10) }
+}
+
+fn an_entry_for_a_key_excuses_only_what_it_names() {
+    let mut entry = entry(Some("t0k1"), "failed");
+    entry.subject.destination = Some("orders".to_owned());
+    let status = [entry.subject.clone()];
+    let mut list = disturbed_at(second(11), Disturbance::SinkFailure);
+    assert_eq!(list.update(vec![entry]), Ok(1));
+    assert!(list.excuse(&resent("t0k1"), &status).is_some());
+
+    assert_eq!(list.excuse(&resent("t0k1"), &[]), None, "the status does not show it");
+    assert_eq!(list.excuse(&resent("k1"), &status), None, "only the end of the key matches");
+    assert_eq!(list.excuse(&ResentRecord { table: 1, ..resent("t0k1") }, &status), None);
+    assert_eq!(
+        list.excuse(&ResentRecord { destination: "other", ..resent("t0k1") }, &status),
+        None
+    );
+}
+
+fn an_entry_for_a_table_excuses_only_its_own_resend() {
+    let entry = entry(None, "canceled");
+    let status = [entry.subject.clone()];
+    let mut list = disturbed_at(second(11), Disturbance::Cancellation);
+    assert_eq!(list.update(vec![entry]), Ok(1));
+    assert!(list.excuse(&resent("t0k1"), &status).is_some());
+
+    assert_eq!(list.excuse(&ResentRecord { table: 1, ..resent("t1k1") }, &status), None);
+    assert_eq!(list.excuse(&ResentRecord { asked_at: second(5), ..resent("t0k1") }, &status), None);
+    assert_eq!(
+        list.excuse(&ResentRecord { asked_at: second(20), ..resent("t0k1") }, &status),
+        None
+    );
+}
+
+fn a_broken_query_does_not_postpone_a_check() {
+    let error = |table: &str, code: &str| format!("SELECT x FROM {table}: SqlState(E{code})");
+    assert!(postponement(&error("public.outbox_0", "55P03")).is_some());
+    assert!(postponement(&error("pgoutbox.parked", "42P01")).is_some());
+
+    assert_eq!(postponement(&error("public.outbox_0", "42P01")), None, "a missing outbox table");
+    assert_eq!(postponement(&error("pgoutbox.parked", "42703")), None, "a missing column");
+}
