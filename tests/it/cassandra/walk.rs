@@ -13,9 +13,8 @@ use time::OffsetDateTime;
 use tokio::time::sleep;
 
 use super::scene::{Scene, command, first_numbers, succeeds};
-use crate::support::{Keyspace, OutboxRow, PrivateCassandra, Relay, wait_until};
+use crate::support::{Keyspace, OutboxRow, PrivateCassandra, Relay, sized, wait_until};
 
-const KILLS: u32 = 50;
 const KEYS: u32 = 13;
 const DELAY: Duration = Duration::from_secs(1);
 const LAST_SWEEP: Duration = Duration::from_secs(8);
@@ -68,7 +67,9 @@ async fn kills_freezes_a_node_restart_and_late_writers_lose_nothing() {
     let writer =
         tokio::spawn(write(scene.keyspace.clone(), StdRng::seed_from_u64(seed), Arc::clone(&stop)));
 
-    for kill in 0..KILLS {
+    // The node restarts halfway, in a round that has no other fault.
+    let kills = sized(30, 50);
+    for kill in 0..kills {
         let mut victim = holder(&mut relays).await;
         match kill % 10 {
             3 => {
@@ -85,7 +86,7 @@ async fn kills_freezes_a_node_restart_and_late_writers_lose_nothing() {
                 assert!(!text.contains("does not read"), "seed {seed}: {text}");
             }
             7 => drop(command(&settings[victim], "clean --keep 1m")),
-            _ if kill == KILLS / 2 - 1 => node.restart().await,
+            _ if kill == kills / 2 - 1 => node.restart().await,
             _ => {}
         }
         sleep(Duration::from_millis(rng.random_range(0..1500))).await;
