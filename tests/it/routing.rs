@@ -6,5 +6,6 @@ mod schema_evolution;
 pub(crate) mod parity;
 pub(crate) mod frameworks;
 pub(crate) mod avro;
+mod real_registry;
 pub(crate) mod validation;
 pub(crate) mod spans;

@@ -1,4 +1,4 @@
-//! Avro with a real registry and Kafka.
+//! Avro with a real registry and Kafka. The test in `real_registry.rs` runs these scenarios.
 
 use serde_json::{Value, json};
 
@@ -8,14 +8,11 @@ use crate::support::{
     Database, PrivateRegistry, Reader, Relay, Server, Settings, Topics, kafka_brokers,
 };
 
-on_postgres!(
-    each_topic_is_encoded_with_its_registered_schemas,
-    a_new_version_reaches_a_standby_and_resends
-);
-
-async fn each_topic_is_encoded_with_its_registered_schemas(server: Server) {
-    let (registry, topics) =
-        (PrivateRegistry::start().await, Topics::new(&kafka_brokers(), "avro"));
+pub(super) async fn each_topic_is_encoded_with_its_registered_schemas(
+    server: Server,
+    registry: &PrivateRegistry,
+) {
+    let topics = Topics::new(&kafka_brokers(), "avro");
     registry.register("money", "AVRO", include_str!("../../schemas/money.avsc")).await;
     let order = json!({"schemaType": "AVRO", "schema": include_str!("../../schemas/order.avsc"), "references": [{"name": "shop.Money", "subject": "money", "version": 1}]});
     let value_id = registry.register_with(&topics.name("order-value"), order).await;
@@ -71,17 +68,19 @@ async fn each_topic_is_encoded_with_its_registered_schemas(server: Server) {
     assert_eq!((&record["decoded_key"], &record["decoded_value"]), (&json!("k"), &decoded));
 }
 
-async fn a_new_version_reaches_a_standby_and_resends(server: Server) {
-    let (registry, topics) =
-        (PrivateRegistry::start().await, Topics::new(&kafka_brokers(), "avro"));
+pub(super) async fn a_new_version_reaches_a_standby_and_resends(
+    server: Server,
+    registry: &PrivateRegistry,
+) {
+    let topics = Topics::new(&kafka_brokers(), "avro");
     let record = |field| {
         json!({"type": "record", "name": "R", "fields": [{"name": field, "type": "int", "default": 0}]}).to_string()
     };
-    let old_id = registry.register("order", "AVRO", &record("n")).await;
+    let old_id = registry.register("standby", "AVRO", &record("n")).await;
     let database = Database::create(server, "avro").await;
     database.create_outbox().await;
     let avro =
-        json!({"registry": PrivateRegistry::url(registry.port()), "value": {"subject": "order"}});
+        json!({"registry": PrivateRegistry::url(registry.port()), "value": {"subject": "standby"}});
     let settings = Settings::new(&database, &topics).with("routes.0.avro", avro).with_short_waits();
     Relay::init(&settings, &database.admin_url());
     let mut active = Relay::streaming(&settings).await;
@@ -90,7 +89,7 @@ async fn a_new_version_reaches_a_standby_and_resends(server: Server) {
     database.insert("order", "k", 1).await;
     Relay::follow(&settings, "pgoutbox wait");
 
-    let new_id = registry.register("order", "AVRO", &record("m")).await;
+    let new_id = registry.register("standby", "AVRO", &record("m")).await;
     standby.wait_for_log(&["configuration reloaded"]).await;
     active.terminate().await;
     database.sql().run(r#"INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) VALUES ('order', 'k', 'x', '{"m": 2}')"#).await;

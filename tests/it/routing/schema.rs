@@ -8,10 +8,11 @@ use crate::support::{
     kafka_brokers,
 };
 
-on_postgres!(payloads_begin_with_the_id_that_their_registry_gives);
-
-async fn payloads_begin_with_the_id_that_their_registry_gives(server: Server) {
-    let registry = PrivateRegistry::start().await;
+/// The test in `real_registry.rs` runs this scenario, which stops the registry.
+pub(super) async fn payloads_begin_with_the_id_that_their_registry_gives(
+    server: Server,
+    registry: PrivateRegistry,
+) {
     let first = registry.register("order", "AVRO", &record("a")).await;
     registry.register("order", "AVRO", &record("a_b")).await;
     let messages = r#"syntax = "proto3"; message A { string a = 1; } message B { string b = 1; }"#;

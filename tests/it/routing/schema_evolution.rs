@@ -10,7 +10,6 @@ use crate::support::{
 };
 
 on_postgres!(
-    a_rolling_deployment_rejects_nothing,
     invalid_events_are_dropped_after_a_refresh_or_a_timeout,
     a_new_version_delivers_parked_events_and_an_old_json_schema_is_not_used,
     deleting_an_incompatible_version_restores_the_fallbacks,
@@ -60,20 +59,23 @@ fn assert_nothing_was_rejected(relay: &mut Relay) {
     assert!(!log.contains("cannot be delivered") && !log.contains("dropped"), "{log}");
 }
 
-async fn a_rolling_deployment_rejects_nothing(server: Server) {
-    let (registry, topics) =
-        (PrivateRegistry::start().await, Topics::new(&kafka_brokers(), "rolling"));
+/// The test in `real_registry.rs` runs this scenario.
+pub(super) async fn a_rolling_deployment_rejects_nothing(
+    server: Server,
+    registry: &PrivateRegistry,
+) {
+    let topics = Topics::new(&kafka_brokers(), "rolling");
     topics.create("order", 1, 1, &[]).await;
-    let old = registry.register("order", "AVRO", &record("fax").to_string()).await;
+    let old = registry.register("rolling", "AVRO", &record("fax").to_string()).await;
     let database = outbox(server).await;
     let avro =
-        json!({"registry": PrivateRegistry::url(registry.port()), "value": {"subject": "order"}});
+        json!({"registry": PrivateRegistry::url(registry.port()), "value": {"subject": "rolling"}});
     let settings = Settings::new(&database, &topics)
         .with("routes.0.avro", avro)
         .with("routes.0.refused", "drop");
     Relay::init(&settings, &database.admin_url());
     let mut relay = Relay::streaming(&settings).await;
-    let new = registry.register("order", "AVRO", &record("mail").to_string()).await;
+    let new = registry.register("rolling", "AVRO", &record("mail").to_string()).await;
     let mixed = "CASE n % 3 WHEN 0 THEN 'mail' ELSE 'fax' END";
     write(&database, "order", 0..30, mixed).await;
     Relay::follow(&settings, "pgoutbox wait");

@@ -1,0 +1,19 @@
+//! The scenarios that need a real schema registry. They share one, because its start costs more than a scenario does.
+
+use super::avro::{
+    a_new_version_reaches_a_standby_and_resends, each_topic_is_encoded_with_its_registered_schemas,
+};
+use super::schema::payloads_begin_with_the_id_that_their_registry_gives;
+use super::schema_evolution::a_rolling_deployment_rejects_nothing;
+use crate::support::{PrivateRegistry, Server};
+
+on_postgres!(avro_and_schema_ids_follow_the_registered_versions);
+
+/// Each scenario has its own database, topics and subjects.
+async fn avro_and_schema_ids_follow_the_registered_versions(server: Server) {
+    let registry = PrivateRegistry::start().await;
+    Box::pin(each_topic_is_encoded_with_its_registered_schemas(server, &registry)).await;
+    Box::pin(a_new_version_reaches_a_standby_and_resends(server, &registry)).await;
+    Box::pin(a_rolling_deployment_rejects_nothing(server, &registry)).await;
+    Box::pin(payloads_begin_with_the_id_that_their_registry_gives(server, registry)).await;
+}
