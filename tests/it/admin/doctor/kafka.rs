@@ -47,9 +47,17 @@ async fn a_broker_that_advertises_an_address_out_of_reach_is_named() {
 
 /// Two brokers are the fewest that can have too few copies.
 #[tokio::test(flavor = "multi_thread")]
-async fn copies_that_are_too_few_are_found_and_what_may_not_be_read_is_named() {
+async fn missing_replicas_and_missing_permissions_are_named() {
     let kafka = PrivateKafka::lent_pair().await;
     let healthy = Healthy::new(Server::Newest).await;
+    too_few_replicas_and_an_unreadable_configuration_are_named(&kafka, &healthy).await;
+    a_forbidden_topic_is_not_taken_for_a_missing_one(&kafka, &healthy).await;
+}
+
+async fn too_few_replicas_and_an_unreadable_configuration_are_named(
+    kafka: &PrivateKafka,
+    healthy: &Healthy,
+) {
     let topics = Topics::new(&kafka.brokers(), "copies");
     topics.create("one", 1, 1, &[]).await;
     topics.create("few", 1, 2, &[("min.insync.replicas", "1")]).await;
@@ -98,6 +106,24 @@ async fn copies_that_are_too_few_are_found_and_what_may_not_be_read_is_named() {
     finds(&settings, &["an event may be acknowledged by a single replica"]).await;
 }
 
+async fn a_forbidden_topic_is_not_taken_for_a_missing_one(kafka: &PrivateKafka, healthy: &Healthy) {
+    let topics = Topics::new(&kafka.brokers(), "forbidden");
+    topics.create("payment", 1, 1, &[]).await;
+    healthy.database.insert("payment", "1", 1).await;
+    let brokers = kafka.sasl_brokers();
+    let mut settings = Settings::new(&healthy.database, &topics)
+        .with("sinks.events.kafka.brokers", Vec::from_iter(brokers.split(',')));
+    for (name, value) in PrivateKafka::sasl_properties() {
+        settings = settings.with_kafka_property(name, value);
+    }
+    for settings in [settings.clone(), settings.with("sinks.events.kafka.create_topics", json!({}))]
+    {
+        let fix =
+            check(&settings).await.fix("warning", &[&topics.name("payment"), "not authorized"]);
+        assert!(fix.contains("kafka-acls.sh"), "{fix}");
+    }
+}
+
 /// Who creates topics by asking for one would leave what a mistyped name gave: one partition, one copy.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_missing_topic_is_named_and_not_created_though_the_brokers_would() {
@@ -127,25 +153,4 @@ async fn a_missing_topic_is_named_and_not_created_though_the_brokers_would() {
     let fix = check(&settings).await.fix("error", &[&missing, "does not exist"]);
     assert!(fix.contains(&create), "{fix}");
     assert!(!topics.exists("order"), "created by a look");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_forbidden_topic_is_not_taken_for_a_missing_one() {
-    let kafka = PrivateKafka::lent_pair().await;
-    let healthy = Healthy::new(Server::Newest).await;
-    let topics = Topics::new(&kafka.brokers(), "forbidden");
-    topics.create("payment", 1, 1, &[]).await;
-    healthy.database.insert("payment", "1", 1).await;
-    let brokers = kafka.sasl_brokers();
-    let mut settings = Settings::new(&healthy.database, &topics)
-        .with("sinks.events.kafka.brokers", Vec::from_iter(brokers.split(',')));
-    for (name, value) in PrivateKafka::sasl_properties() {
-        settings = settings.with_kafka_property(name, value);
-    }
-    for settings in [settings.clone(), settings.with("sinks.events.kafka.create_topics", json!({}))]
-    {
-        let fix =
-            check(&settings).await.fix("warning", &[&topics.name("payment"), "not authorized"]);
-        assert!(fix.contains("kafka-acls.sh"), "{fix}");
-    }
 }
