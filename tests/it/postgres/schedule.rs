@@ -7,7 +7,7 @@ mod setup;
 
 use serde_json::{Value, json};
 
-use crate::support::{Database, Relay, Server, Settings, wait_until};
+use crate::support::{Database, PrivatePostgres, Relay, Server, Settings, wait_until};
 
 quick!(an_event_is_sent_when_due_unless_it_was_cancelled);
 on_postgres!(
@@ -36,6 +36,12 @@ impl Schedule {
         let database = Database::create(server, "schedule").await;
         database.sql().run(setup).await;
         Self::in_database(database)
+    }
+
+    /// The caller runs `init`. A test that keeps a transaction open needs a private server, because every new slot on
+    /// the same server waits for that transaction.
+    async fn on(postgres: &PrivatePostgres) -> Self {
+        Self::in_database(Database::create_on(&postgres.cluster(), "schedule").await)
     }
 
     fn in_database(database: Database) -> Self {
@@ -152,7 +158,9 @@ async fn a_polled_event_gets_fresh_values(server: Server) {
 
 /// The dead entries make a full scan expensive, so most rounds start after them.
 async fn rows_behind_dead_index_entries_are_found(server: Server) {
-    let it = Schedule::new(server, "", |it| it).await;
+    let postgres = PrivatePostgres::start(server, &[]).await;
+    let it = Schedule::on(&postgres).await;
+    it.init().unwrap();
     it.add("locked", "-2 hours").await;
     let (dump, application) = (it.database.connect().await, it.database.connect().await);
     dump.run("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1").await;

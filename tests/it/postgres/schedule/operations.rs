@@ -4,16 +4,10 @@ use serde_json::json;
 
 use super::{Schedule, TABLE, types};
 use crate::admin::setup::check;
-use crate::support::{Database, PrivatePostgres, Relay, Server, Settings, wait_until};
+use crate::support::{PrivatePostgres, Relay, Server, Settings, wait_until};
 
 on_each_postgres!(a_whole_life_cycle_needs_no_superuser);
 on_postgres!(a_subscriber_takes_over_once_its_subscription_is_dropped);
-
-impl Schedule {
-    async fn on(cluster: &PrivatePostgres) -> Self {
-        Self::in_database(Database::create_on(&cluster.cluster(), "schedule").await)
-    }
-}
 
 async fn a_subscriber_takes_over_once_its_subscription_is_dropped(server: Server) {
     let cluster = PrivatePostgres::start(server, &[]).await;

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::{Schedule, TABLE, types};
-use crate::support::{HttpMock, Relay, Server, sized, wait_until};
+use crate::support::{HttpMock, PrivatePostgres, Relay, Server, sized, wait_until};
 
 on_postgres!(
     a_locked_aggregate_keeps_its_order,
@@ -15,7 +15,9 @@ on_postgres!(
 on_each_postgres!(a_mass_cancellation_delays_only_its_keys);
 
 async fn a_locked_aggregate_keeps_its_order(server: Server) {
-    let it = Schedule::new(server, "", |it| it).await;
+    let postgres = PrivatePostgres::start(server, &[]).await;
+    let it = Schedule::on(&postgres).await;
+    it.init().unwrap();
     it.run("CREATE TABLE orders (id text PRIMARY KEY); INSERT INTO orders VALUES ('k'), ('free'); ALTER TABLE outbox ADD FOREIGN KEY (aggregate_id) REFERENCES orders").await;
     // Older rows are retried less often.
     it.run(&format!(
@@ -34,7 +36,9 @@ async fn a_locked_aggregate_keeps_its_order(server: Server) {
 }
 
 async fn a_row_in_an_open_transaction_delays_only_its_key(server: Server) {
-    let it = Schedule::new(server, "", |it| it).await;
+    let postgres = PrivatePostgres::start(server, &[]).await;
+    let it = Schedule::on(&postgres).await;
+    it.init().unwrap();
     it.add("earlier,held", "-1 min").await;
     // More than a batch.
     it.add(&["follower"; 3000].join(","), "-1 min").await;
@@ -76,7 +80,9 @@ async fn a_retried_row_is_not_overtaken_while_another_key_fails(server: Server) 
 
 /// More rows than one scan visits, and more keys than the relay remembers.
 async fn a_mass_cancellation_delays_only_its_keys(server: Server) {
-    let it = Schedule::new(server, "", |it| it).await;
+    let postgres = PrivatePostgres::start(server, &[]).await;
+    let it = Schedule::on(&postgres).await;
+    it.init().unwrap();
     let rows: u64 = sized(45_000, 5_000_000);
     it.add("held", "-1 hour").await;
     it.run(&format!(
