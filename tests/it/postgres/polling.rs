@@ -52,7 +52,10 @@ pub(crate) struct PolledOutbox {
 
 impl PolledOutbox {
     pub(crate) async fn create(server: Server, hint: &str) -> Self {
-        let database = Database::create(server, hint).await;
+        Self::create_in(Database::create(server, hint).await, hint).await
+    }
+
+    async fn create_in(database: Database, hint: &str) -> Self {
         database.create_outbox().await;
         let sql = database.sql();
         sql.run(

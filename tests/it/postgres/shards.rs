@@ -26,7 +26,10 @@ struct Scene {
 
 impl Scene {
     async fn new(server: Server, mode: &str) -> Self {
-        let database = Database::create(server, "shards").await;
+        Self::in_database(Database::create(server, "shards").await, mode).await
+    }
+
+    async fn in_database(database: Database, mode: &str) -> Self {
         let table = "CREATE TABLE outbox (
             id uuid PRIMARY KEY DEFAULT gen_random_uuid(), aggregate_type text NOT NULL, aggregate_id text,
             type text NOT NULL, payload jsonb, created_at timestamptz NOT NULL DEFAULT now(),

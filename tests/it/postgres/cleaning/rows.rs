@@ -5,7 +5,8 @@ use serde_json::json;
 use super::{KEEP, clean, count, insert_new, insert_old, outbox, wait_count, with_retention};
 use crate::admin::setup::check;
 use crate::support::{
-    PrivateKafka, Reader, Relay, Server, Settings, Topics, kafka_brokers, typed, wait_until,
+    Database, PrivateKafka, PrivatePostgres, Reader, Relay, Server, Settings, Topics,
+    kafka_brokers, typed, wait_until,
 };
 
 quick!(another_relay_that_lags_holds_rows_back_until_it_is_dropped);
@@ -61,7 +62,10 @@ async fn a33_what_the_broker_has_not_got_stays(server: Server) {
 
 /// Without a column for its writer's transaction, a row counts as published only if nothing older ran by then.
 async fn rows_go_once_what_ran_beside_them_has_ended(server: Server) {
-    let database = outbox(server, "beside").await;
+    // On the shared server, the open transaction would delay the slots of other tests.
+    let postgres = PrivatePostgres::start(server, &[]).await;
+    let database = Database::create_on(&postgres.cluster(), "beside").await;
+    database.create_outbox().await;
     let topics = Topics::new(&kafka_brokers(), "beside");
     let settings = with_retention(Settings::new(&database, &topics));
     Relay::init(&settings, &database.admin_url());

@@ -4,7 +4,9 @@ use rand::Rng;
 
 use super::{PolledOutbox, WAY_TO_SLOT, kill_at};
 use crate::checker::{Report, Workload, judge_topics, read_all};
-use crate::support::{Reader, Relay, Server, Settings, first_texts, sized, wait_until};
+use crate::support::{
+    Database, PrivatePostgres, Reader, Relay, Server, Settings, first_texts, sized, wait_until,
+};
 
 on_postgres!(
     both_ways_under_load,
@@ -29,7 +31,11 @@ struct Scene {
 
 impl Scene {
     async fn new(server: Server, hint: &str) -> Self {
-        let outbox = PolledOutbox::create(server, hint).await;
+        Self::in_database(Database::create(server, hint).await, hint).await
+    }
+
+    async fn in_database(database: Database, hint: &str) -> Self {
+        let outbox = PolledOutbox::create_in(database, hint).await;
         let role = outbox.database.name();
         outbox.database.sql().run(&format!("ALTER ROLE {role} REPLICATION")).await;
         let by_wal = outbox.settings.clone().with("source.postgres.mode", "wal");
@@ -127,7 +133,10 @@ fn is_clean(report: Report) {
 
 /// A slot waits for every open transaction, and until it is there the tables are polled.
 async fn an_open_transaction_holds_up_only_the_switch(server: Server) {
-    let scene = Scene::new(server, "switchopen").await;
+    // On the shared server, the open transaction would delay the slots of other tests.
+    let postgres = PrivatePostgres::start(server, &[]).await;
+    let database = Database::create_on(&postgres.cluster(), "switchopen").await;
+    let scene = Scene::in_database(database, "switchopen").await;
     let database = &scene.outbox.database;
     let open = database.connect().await;
     open.run(&format!("BEGIN; {INSERT} ('order', 'z', 't', '{{\"n\": 0}}')")).await;

@@ -1,7 +1,7 @@
 //! The steps of `pgoutbox reshard`.
 
 use super::{Scene, Set, orders, succeeds, wait_all};
-use crate::support::{Reader, Server, first_texts, skip, wait_until};
+use crate::support::{Database, PrivatePostgres, Reader, Server, first_texts, skip, wait_until};
 
 on_postgres!(
     a_dry_run_changes_nothing,
@@ -118,7 +118,10 @@ async fn a_table_polled_by_status_column_is_resharded(server: Server) {
 }
 
 async fn a_relay_that_reconnects_during_the_handover_does_not_adopt_its_slot(server: Server) {
-    let scene = Scene::new(server, "wal").await;
+    // On the shared server, the open transaction would delay the slots of other tests.
+    let postgres = PrivatePostgres::start(server, &[]).await;
+    let database = Database::create_on(&postgres.cluster(), "shards").await;
+    let scene = Scene::in_database(database, "wal").await;
     let (old, name) = (scene.init(1), scene.slot(0, 1));
     scene.insert(1, 2, 1).await;
     leave_pending(&scene, &scene.set(2)).await;
@@ -130,8 +133,8 @@ async fn a_relay_that_reconnects_during_the_handover_does_not_adopt_its_slot(ser
     );
     let is_waiting = "SELECT 1 FROM pg_stat_activity WHERE datname = current_database()
                       AND application_name = 'pgoutbox check' AND wait_event_type = 'Lock'";
-    // An earlier query can wait for the lock instead. The open transaction then blocks every test's slot creation, so it is retried.
-    // So can a login that rebuilds the catalog cache, which `pg_stat_activity` does not show yet.
+    // An earlier query can wait for the lock instead, and the test then tries again.
+    // The same holds for a login that rebuilds the catalog cache, which `pg_stat_activity` does not show yet.
     let is_elsewhere = "SELECT 1 FROM pg_locks JOIN pg_database ON pg_database.oid = database
                         WHERE datname = current_database() AND waitstart < now() - interval '5 s'";
     let sql = scene.database.sql();

@@ -1,7 +1,7 @@
 //! A tenant's table is unreadable during a migration while the other tenants continue.
 
 use super::*;
-use crate::support::Server;
+use crate::support::{PrivatePostgres, Server};
 
 on_postgres!(
     a_locked_tenant_loses_nothing,
@@ -23,7 +23,9 @@ async fn a_tenant_with_a_renamed_column_loses_nothing(server: Server) {
 }
 
 async fn migrate(server: Server, begin: &str, end: &str) {
-    let database = Database::create(server, "migration").await;
+    // On the shared server, an open migration would delay the slots of other tests.
+    let postgres = PrivatePostgres::start(server, &[]).await;
+    let database = Database::create_on(&postgres.cluster(), "migration").await;
     let (sql, migration) = (database.sql(), database.connect().await);
     sql.run(&format!("ALTER ROLE {} SET lock_timeout = '100ms'", database.name())).await;
     for table in ["tenant_a", "tenant_b"] {
