@@ -13,13 +13,17 @@ use crate::support::{Certificates, Relay, next_move, parked, wait_until};
 
 pub(super) async fn webhook(route: Value) -> (WebhookServer, SinkOutbox) {
     let server = WebhookServer::start("").await;
-    let sink = json!({"http": {
+    let outbox = SinkOutbox::create(webhook_sink(&server), route).await;
+    (server, outbox)
+}
+
+pub(super) fn webhook_sink(server: &WebhookServer) -> Value {
+    json!({"http": {
         "url": format!("http://127.0.0.1:{}/hunter2?key=hunter2", server.nginx.port),
         "bearer_token": "hunter2",
         "headers": {"X-Key": "hunter2"},
         "signing_secrets": ["A".repeat(32), SIGNING_SECRET],
-    }});
-    (server, SinkOutbox::create(sink, route).await)
+    }})
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -10,11 +10,11 @@ use parking_lot::Mutex;
 use serde_json::json;
 use tokio::join;
 
-use super::http::webhook;
+use super::http::webhook_sink;
 use super::outbox::{SinkOutbox, number};
 use crate::common::proxy::Proxy;
 use crate::common::webhook_server::{HANG, WebhookServer};
-use crate::support::{Relay, parked, wait_until};
+use crate::support::{Database, PrivatePostgres, Relay, Server, parked, wait_until};
 
 const XID: &str = "ALTER TABLE outbox ADD xid xid8 NOT NULL DEFAULT pg_current_xact_id()";
 const STATUS: &str = "ALTER TABLE outbox ADD processed_at timestamptz";
@@ -27,18 +27,39 @@ struct Scene {
     outbox: SinkOutbox,
     /// At the route's path.
     accepted: Arc<Mutex<Vec<u32>>>,
+    _postgres: Option<PrivatePostgres>,
 }
 
 impl Scene {
-    async fn new(mode: &str, ddl: &str, fault: Option<&'static str>) -> Self {
-        let (server, mut outbox) = webhook(json!({"path": "/events"})).await;
+    async fn new(mode: &str, ddl: &str) -> Self {
+        let database = Database::create(Server::Newest, "sink").await;
+        Self::in_database(database, mode, ddl, None).await
+    }
+
+    /// For a test that holds a lock for long. On the shared server, its transaction would delay the slots of other tests.
+    async fn on_private_server(mode: &str, ddl: &str, fault: Option<&'static str>) -> Self {
+        let postgres = PrivatePostgres::start(Server::Newest, &[]).await;
+        let database = Database::create_on(&postgres.cluster(), "sink").await;
+        let scene = Self::in_database(database, mode, ddl, fault).await;
+        Self { _postgres: Some(postgres), ..scene }
+    }
+
+    async fn in_database(
+        database: Database,
+        mode: &str,
+        ddl: &str,
+        fault: Option<&'static str>,
+    ) -> Self {
+        let server = WebhookServer::start("").await;
+        let route = json!({"path": "/events"});
+        let mut outbox = SinkOutbox::create_in(database, webhook_sink(&server), route).await;
         Relay::follow(
             &outbox.settings,
             &format!("pgoutbox drop --force --url {}", outbox.database.admin_url()),
         );
         outbox.database.sql().run(ddl).await;
         outbox.settings.sabotage = fault;
-        let mut scene = Self { server, outbox, accepted: Arc::default() };
+        let mut scene = Self { server, outbox, accepted: Arc::default(), _postgres: None };
         scene.set("source.postgres.mode", json!(mode));
         scene.init();
         scene.respond(|_| 204);
@@ -111,15 +132,15 @@ impl Scene {
     }
 }
 
-/// Both slots exist before either run takes a lock. `init` would wait for that lock, and block the task that releases it.
+/// Both scenes are ready before either run begins, because their commands would block the task that both runs share.
 async fn without_and_with<T>(
     fault: &'static str,
     mode: &str,
     ddl: &str,
     run: impl AsyncFn(Scene) -> T,
 ) -> (T, T) {
-    let (correct, broken) =
-        (Scene::new(mode, ddl, None).await, Scene::new(mode, ddl, Some(fault)).await);
+    let correct = Scene::on_private_server(mode, ddl, None).await;
+    let broken = Scene::on_private_server(mode, ddl, Some(fault)).await;
     join!(run(correct), run(broken))
 }
 
@@ -145,8 +166,12 @@ async fn no_row_is_marked_before_a_locked_one_of_its_key() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_newest_row_of_each_destination_stays_unmarked_behind_a_locked_one() {
-    let mut scene =
-        Scene::new("table", &format!("{STATUS}, ADD path text DEFAULT 'first'"), None).await;
+    let mut scene = Scene::on_private_server(
+        "table",
+        &format!("{STATUS}, ADD path text DEFAULT 'first'"),
+        None,
+    )
+    .await;
     scene.set("routes.0.path", json!("/${path}"));
     scene.write(1..=3).await;
     let locker = scene.outbox.database.connect().await;
@@ -163,7 +188,7 @@ async fn the_newest_row_of_each_destination_stays_unmarked_behind_a_locked_one()
 
 /// Streams two events, and prepares polling by a status column.
 async fn before_switch_to_polling() -> Scene {
-    let mut scene = Scene::new("wal", &format!("{XID}; {STATUS}"), None).await;
+    let mut scene = Scene::on_private_server("wal", &format!("{XID}; {STATUS}"), None).await;
     let mut relay = Relay::streaming(&scene.outbox.settings).await;
     scene.write(1..=2).await;
     scene.outbox.settle([]).await;
@@ -255,7 +280,7 @@ async fn parked_events_wait_until_their_table_can_be_compared() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_poller_stops_sending_before_its_lease_expires() {
-    let mut scene = Scene::new("table", XID, None).await;
+    let mut scene = Scene::new("table", XID).await;
     let proxy = Proxy::start(scene.outbox.database.cluster().port()).await;
     scene.set("source.postgres.url", json!(scene.outbox.database.relay_url_at(proxy.port())));
     scene.set("max_rate", json!(2));
@@ -278,7 +303,7 @@ async fn a_poller_stops_sending_before_its_lease_expires() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_relay_behind_a_hanging_proxy_stops_sending_before_it_loses_the_slot() {
-    let mut scene = Scene::new("wal", XID, None).await;
+    let mut scene = Scene::new("wal", XID).await;
     let proxy = Proxy::start(scene.outbox.database.cluster().port()).await;
     scene.set("source.postgres.url", json!(scene.outbox.database.relay_url_at(proxy.port())));
     scene.set("source.postgres.wal_sender_timeout", json!("8s"));
@@ -300,7 +325,7 @@ async fn a_relay_behind_a_hanging_proxy_stops_sending_before_it_loses_the_slot()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dead_letter_is_parked_alone_and_stays_a_letter_after_a_restart() {
-    let mut scene = Scene::new("wal", XID, None).await;
+    let mut scene = Scene::new("wal", XID).await;
     scene.set("routes.0.dead_letter", json!({"path": "/dead"}));
     scene.respond_with_letters(|n| if n == 1 { 422 } else { 204 }, 503);
     let mut relay = Relay::streaming(&scene.outbox.settings).await;
@@ -317,7 +342,7 @@ async fn a_dead_letter_is_parked_alone_and_stays_a_letter_after_a_restart() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dead_letters_that_fill_the_window_do_not_stall_polling() {
-    let mut scene = Scene::new("table", XID, None).await;
+    let mut scene = Scene::new("table", XID).await;
     scene.set("routes.0.dead_letter", json!({"path": "/dead"}));
     scene.set("source.postgres.window", json!({"events": 50}));
     scene.respond_with_letters(|n| if n < OTHERS { 204 } else { 422 }, 503);
@@ -335,7 +360,7 @@ async fn dead_letters_that_fill_the_window_do_not_stall_polling() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn recover_warns_before_it_repeats_events_to_a_webhook() {
-    let scene = Scene::new("wal", XID, None).await;
+    let scene = Scene::new("wal", XID).await;
     let warns = |command| Relay::follow(&scene.outbox.settings, command).contains("`webhook-id`");
     assert!(warns("pgoutbox recover --all --dry-run"));
     assert!(!warns("pgoutbox recover --dry-run"));
@@ -346,7 +371,7 @@ async fn recover_warns_before_it_repeats_events_to_a_webhook() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deferred_mark_is_not_applied_to_a_new_event_with_the_same_id() {
-    let scene = Scene::new("table", STATUS, None).await;
+    let scene = Scene::on_private_server("table", STATUS, None).await;
     scene.write(1..=2).await;
     let locker = scene.outbox.database.connect().await;
     locker.run(LOCK_FIRST).await;
@@ -368,8 +393,7 @@ async fn a_deferred_mark_is_not_applied_to_a_new_event_with_the_same_id() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_update_does_not_repeat_an_unmarked_row_of_a_table_without_a_key() {
     let scene =
-        Scene::new("table", &format!("{STATUS}; CREATE TABLE child () INHERITS (outbox)"), None)
-            .await;
+        Scene::new("table", &format!("{STATUS}; CREATE TABLE child () INHERITS (outbox)")).await;
     scene.write(1..=2).await;
     let updater = scene.outbox.database.connect().await;
     updater.run("BEGIN; UPDATE outbox SET type = type WHERE seq = 1").await;
@@ -382,7 +406,7 @@ async fn an_update_does_not_repeat_an_unmarked_row_of_a_table_without_a_key() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_copy_with_another_payload_is_not_marked_with_its_original() {
-    let scene = Scene::new("table", &format!("{STATUS}, DROP CONSTRAINT outbox_pkey"), None).await;
+    let scene = Scene::new("table", &format!("{STATUS}, DROP CONSTRAINT outbox_pkey")).await;
     scene.write([1]).await;
     let locker = scene.outbox.database.connect().await;
     locker.run(LOCK_FIRST).await;

@@ -17,7 +17,10 @@ pub(super) struct SinkOutbox {
 
 impl SinkOutbox {
     pub(super) async fn create(sink: Value, route: Value) -> Self {
-        let database = Database::create(Server::Newest, "sink").await;
+        Self::create_in(Database::create(Server::Newest, "sink").await, sink, route).await
+    }
+
+    pub(super) async fn create_in(database: Database, sink: Value, route: Value) -> Self {
         database.create_outbox().await;
         database.sql().run("ALTER TABLE outbox ADD headers jsonb, ADD seq bigserial").await;
         let settings = Settings::stdout(&database)

@@ -24,7 +24,7 @@ async fn a_streamed_event_is_followed_by_the_backfilled_rest_of_its_key() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backfill_repeats_an_updated_row_with_the_rest_of_its_key() {
-    let scene = Scene::new("wal", "SELECT", None).await;
+    let scene = Scene::new("wal", "SELECT").await;
     let mut relay = Relay::streaming(&scene.outbox.settings).await;
     scene.write(1..=3).await;
     scene.outbox.settle([]).await;
@@ -56,7 +56,7 @@ async fn a_backfill_is_repeated_after_a_streamed_row_from_before_its_gap() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn retention_keeps_the_rows_of_a_backfill_that_will_be_repeated() {
-    let mut scene = Scene::new("wal", XID, None).await;
+    let mut scene = Scene::new("wal", XID).await;
     scene.set("sinks.out.http.timeout", json!("5m"));
     let (sql, name) = (scene.outbox.database.sql(), scene.outbox.database.name());
     scene.write([1]).await;
@@ -72,7 +72,7 @@ async fn retention_keeps_the_rows_of_a_backfill_that_will_be_repeated() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn wait_and_drop_count_a_backfill_that_must_be_repeated() {
-    let mut scene = Scene::new("wal", XID, None).await;
+    let mut scene = Scene::new("wal", XID).await;
     scene.set("monitor", json!({"interval": "10m"}));
     let (sql, name) = (scene.outbox.database.sql(), scene.outbox.database.name());
     scene.write([1]).await;

@@ -49,7 +49,7 @@ impl Scene {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rejected_newest_event_is_reported_until_a_repair_or_a_live_event() {
-    let scene = Scene::new("wal", XID, None).await;
+    let scene = Scene::new("wal", XID).await;
     let mut relay = scene.delivered(3).await;
     scene.respond(|n| if n == 2 { 422 } else { 204 });
     scene.expect(0, "resend --all", "not sent");
@@ -73,7 +73,7 @@ async fn a_rejected_newest_event_is_reported_until_a_repair_or_a_live_event() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn retention_keeps_the_rows_of_a_resend_and_a_deleted_row_is_reported() {
-    let scene = Scene::new("table", XID, None).await;
+    let scene = Scene::new("table", XID).await;
     let _relay = scene.delivered(4).await;
     scene.half_resent("--all").await;
     scene.expect(0, "clean --keep 1ms", "a resend of this table");
@@ -90,7 +90,7 @@ async fn retention_keeps_the_rows_of_a_resend_and_a_deleted_row_is_reported() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_forced_cancellation_lists_the_open_keys_without_a_relay() {
-    let scene = Scene::new("wal", XID, None).await;
+    let scene = Scene::new("wal", XID).await;
     let mut relay = scene.delivered(4).await;
     scene.half_resent("--all").await;
     relay.kill();
@@ -104,7 +104,7 @@ async fn a_forced_cancellation_lists_the_open_keys_without_a_relay() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cancellation_lists_an_unreadable_table() {
-    let scene = Scene::new("wal", XID, None).await;
+    let scene = Scene::new("wal", XID).await;
     let (_relay, database) = (scene.delivered(4).await, &scene.outbox.database);
     scene.half_resent("--all").await;
     database.sql().run(&format!("REVOKE SELECT ON outbox FROM {}", database.name())).await;
@@ -119,7 +119,7 @@ async fn a_cancellation_lists_an_unreadable_table() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_resend_follows_a_renamed_table_and_restarts_for_a_new_key() {
-    let mut scene = Scene::new("wal", XID, None).await;
+    let mut scene = Scene::new("wal", XID).await;
     let mut relay = scene.delivered(4).await;
     scene.half_resent("--all --table outbox").await;
     relay.terminate().await;
@@ -137,7 +137,7 @@ async fn a_resend_follows_a_renamed_table_and_restarts_for_a_new_key() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn statements_keep_their_order_without_an_identity_column() {
-    let scene = Scene::new("wal", "ALTER TABLE outbox DROP seq", None).await;
+    let scene = Scene::new("wal", "ALTER TABLE outbox DROP seq").await;
     let _relay = Relay::streaming(&scene.outbox.settings).await;
     scene.outbox.database.sql().run("BEGIN").await;
     scene.write(1..=3).await;
@@ -155,7 +155,7 @@ async fn statements_keep_their_order_without_an_identity_column() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn too_many_keys_are_listed_as_their_table_and_a_new_relay_inherits_none() {
-    let scene = Scene::new("wal", XID, None).await;
+    let scene = Scene::new("wal", XID).await;
     let (mut relay, database) =
         (Relay::streaming(&scene.outbox.settings).await, &scene.outbox.database);
     scene.outbox.insert_keys("order", OTHERS..OTHERS + 1001, 0).await;
@@ -172,7 +172,7 @@ async fn too_many_keys_are_listed_as_their_table_and_a_new_relay_inherits_none()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_resend_waits_for_a_column_of_its_filter() {
-    let scene = Scene::new("wal", XID, None).await;
+    let scene = Scene::new("wal", XID).await;
     let (mut relay, sql) = (scene.delivered(4).await, scene.outbox.database.sql());
     scene.half_resent("--since 1h").await;
     relay.terminate().await;
@@ -191,7 +191,7 @@ async fn a_resend_waits_for_a_column_of_its_filter() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_key_whose_route_changes_is_listed_until_it_is_dismissed() {
-    let mut scene = Scene::new("wal", XID, None).await;
+    let mut scene = Scene::new("wal", XID).await;
     let mut relay = scene.delivered(4).await;
     scene.half_resent("--all").await;
     relay.terminate().await;
@@ -206,7 +206,7 @@ async fn a_key_whose_route_changes_is_listed_until_it_is_dismissed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn drop_warns_of_an_open_resend_and_of_incomplete_keys() {
-    let scene = Scene::new("wal", XID, None).await;
+    let scene = Scene::new("wal", XID).await;
     let mut relay = scene.delivered(4).await;
     scene.half_resent("--all").await;
     relay.terminate().await;
@@ -218,7 +218,7 @@ async fn drop_warns_of_an_open_resend_and_of_incomplete_keys() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_key_whose_remaining_rows_are_deleted_during_a_restart_is_listed() {
-    let scene = Scene::new("wal", XID, None).await;
+    let scene = Scene::new("wal", XID).await;
     let mut relay = scene.delivered(4).await;
     scene.half_resent("--all").await;
     relay.terminate().await;

@@ -27,7 +27,7 @@ async fn either_release_completes_a_resend_of_the_other() {
         ([0, 1, 1], "resend"),
         ([0, 1, 0], "resend --cancel"),
     ] {
-        let mut scene = Scene::new("wal", XID, None).await;
+        let mut scene = Scene::new("wal", XID).await;
         let Some(programs) = programs(&scene) else { return };
         scene.outbox.settings.program.clone_from(&programs[sequence[0]]);
         let mut relay = scene.delivered(40).await;
@@ -48,7 +48,7 @@ async fn either_release_completes_a_resend_of_the_other() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the released binaries: make test-upgrade"]
 async fn the_old_command_fails_for_an_incomplete_key_and_the_old_relay_keeps_it() {
-    let mut scene = Scene::new("wal", XID, None).await;
+    let mut scene = Scene::new("wal", XID).await;
     let Some([old, new]) = programs(&scene) else { return };
     let mut relay = scene.delivered(2).await;
     scene.respond(|n| if n == 2 { 422 } else { 204 });
@@ -66,7 +66,7 @@ async fn the_old_command_fails_for_an_incomplete_key_and_the_old_relay_keeps_it(
 #[ignore = "needs the released binaries: make test-upgrade"]
 async fn either_release_delivers_a_parked_dead_letter_of_the_other() {
     for first in [0, 1] {
-        let mut scene = Scene::new("wal", XID, None).await;
+        let mut scene = Scene::new("wal", XID).await;
         let Some(programs) = programs(&scene) else { return };
         scene.set("routes.0.dead_letter", json!({"path": "/dead"}));
         scene.respond_with_letters(|_| 422, 404);
