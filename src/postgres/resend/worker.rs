@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep_until};
 use super::ResendTable;
 use super::delivered::until_delivered;
 use super::machine::{ResendLimits, ResendMachine, ResendStep};
-use super::visible::{EarlierTransactions, until_visible};
+use super::visible::{possibly_waiting_writers, until_visible};
 use crate::config::{Config, PostgresConfig};
 use crate::postgres::client::{Settings, SqlSession, renew_after};
 use crate::postgres::store::RenewedSession;
@@ -36,7 +36,6 @@ pub async fn start(
     let (job, list) =
         (resend_job::read(session, slot).await?, incomplete::read(session, &set).await?);
     let machine = ResendMachine::new(slot.clone(), limits, job, list, Instant::now());
-    let earlier_transactions = EarlierTransactions::read(session).await?;
     let session = RenewedSession::new(
         settings,
         format!("pgoutbox:{} resend", config.name),
@@ -60,7 +59,6 @@ pub async fn start(
             router,
             holder,
             set,
-            earlier_transactions,
             tables: Vec::new(),
             saved: None,
             orders,
@@ -79,7 +77,6 @@ struct ResendWorker {
     router: Router,
     holder: ParkingHolder,
     set: String,
-    earlier_transactions: EarlierTransactions,
     tables: Vec<ResendTable>,
     saved: Option<Box<ResendJob>>,
     orders: mpsc::Sender<ResendOrder>,
@@ -150,7 +147,7 @@ impl ResendWorker {
             }
             ResendStep::ListRows { oid, keys, mut xids, awaits_backlog } => {
                 let session = session.get().await?;
-                xids.extend(self.earlier_transactions.writers_of(session, oid).await?);
+                xids.extend(possibly_waiting_writers(session, oid).await?);
                 until_visible(session, &xids).await?;
                 let (rows, is_all) = table(oid)?.rows(session, &keys).await?;
                 if awaits_backlog {

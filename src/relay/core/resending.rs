@@ -46,7 +46,8 @@ struct WatchedKey {
 }
 
 impl Resending {
-    /// Remembers a transaction that a resend may have to wait for. The ID of a row from a table may never become visible.
+    /// Remembers a transaction that a resend may have to wait for. Polled and backfilled rows are ignored, because their
+    /// transaction ID may come from another server and never become visible here.
     pub fn on_transaction(&mut self, xid: u32, read_from: ReadFrom) {
         if read_from == ReadFrom::Table && !sabotage::active(Fault::AwaitPolledXids) {
             return;
