@@ -73,19 +73,19 @@ impl Delay {
             return false;
         }
 
-        let same_key = self.arrivals.iter().filter(|earlier| {
-            earlier.relay == late.relay && earlier.sink == late.sink && earlier.key == late.key
+        let same_key = self.arrivals.iter().filter(|received| {
+            received.relay == late.relay && received.sink == late.sink && received.key == late.key
         });
-        let mut later_events = same_key.clone().filter(|earlier| earlier.event > late.event);
-        let is_from_successor = |earlier: &Arrival| earlier.process != late.process;
+        let mut later_events = same_key.clone().filter(|received| received.event > late.event);
+        let is_from_other_process = |received: &Arrival| received.process != late.process;
         match self.cause {
             DelayCause::Freeze { process } => {
-                late.process == process && later_events.any(is_from_successor)
+                late.process == process && later_events.any(is_from_other_process)
             }
-            DelayCause::DatabaseStall => later_events.any(is_from_successor),
+            DelayCause::DatabaseStall => later_events.any(is_from_other_process),
             DelayCause::SinkStall { sink } => {
-                let mut since_retry = same_key.skip_while(|earlier| earlier.event != late.event);
-                late.sink == sink && since_retry.any(|earlier| earlier.event > late.event)
+                let mut since_retry = same_key.skip_while(|received| received.event != late.event);
+                late.sink == sink && since_retry.any(|received| received.event > late.event)
             }
         }
     }

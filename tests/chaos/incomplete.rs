@@ -58,7 +58,7 @@ pub struct IncompleteList {
     entries: Vec<Entry>,
     /// The resends that have listed a whole table, with that table. A later entry for the table replaces theirs.
     abandoned_tables: BTreeSet<(OffsetDateTime, usize)>,
-    /// What may have been in effect at some time since the previous sample.
+    /// What may have been in effect at some time since the previous call of `sample`.
     recent: BTreeSet<Disturbance>,
     /// The latest time at which each disturbance may have been in effect.
     latest: BTreeMap<Disturbance, OffsetDateTime>,

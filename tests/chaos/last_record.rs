@@ -95,8 +95,11 @@ impl Walk<'_> {
         }
 
         let Some(table) = newest.source else {
-            let is_streamed = self.relays[relay].exposed.is_none() && !self.relays[relay].polls;
-            return Ok((!is_streamed).then_some("logical message in a gap or while polling"));
+            let streams_without_gap =
+                self.relays[relay].exposed.is_none() && !self.relays[relay].polls;
+            return Ok(
+                (!streams_without_gap).then_some("logical message in a gap or while polling")
+            );
         };
         if !self.present(table)?.contains(&newest.number) {
             return Ok(Some("the newest row was deleted"));
@@ -137,8 +140,10 @@ impl Walk<'_> {
         // A receiver that deduplicates accepts only the repeats that first went to the other sink.
         let deduplicates = matches!(self.scenario.sinks[sink], Broker::Http | Broker::Nats);
         let last_duty = last.duties.get(&relay)?;
-        let was_unknown = last_duty.resends == 0 && last_duty.deliveries.first() != Some(&sink);
-        (deduplicates && was_unknown).then_some("a route moved to a receiver that deduplicates")
+        let first_went_to_other_sink =
+            last_duty.resends == 0 && last_duty.deliveries.first() != Some(&sink);
+        (deduplicates && first_went_to_other_sink)
+            .then_some("a route moved to a receiver that deduplicates")
     }
 }
 
