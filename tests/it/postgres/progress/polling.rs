@@ -22,6 +22,7 @@ scenarios!(
 /// Nothing else flushes the WAL here, so a relay that waited for the open transaction's WAL would hang.
 async fn a_commit_is_flushed_before_its_event_is_sent(mut scene: Scene) -> Verdict {
     scene.set("mode", "table");
+    scene.set("receipts", "off");
     scene.admin(&["init"]);
     scene.sql.set("bgwriter_lru_maxpages", "0").await;
     scene.run(
@@ -50,12 +51,21 @@ async fn a_commit_is_flushed_before_its_event_is_sent(mut scene: Scene) -> Verdi
     })
     .await;
     let _open = scene.begin(&event("outbox", 9)).await;
-    let inserted =
-        scene.sql.lsn(&(event("outbox", 1) + " RETURNING pg_current_wal_insert_lsn()")).await;
-    delivers(&relay, &[1]).await.unwrap();
-    let flushed = scene.sql.lsn("SELECT pg_current_wal_flush_lsn()").await;
+
+    // Another write can flush one event's commit by chance, but not all of them.
+    let mut sent = Vec::new();
+    let mut unflushed = Vec::new();
+    for n in 1..=8 {
+        let insert = event("outbox", n) + " RETURNING pg_current_wal_insert_lsn()";
+        let inserted = scene.sql.lsn(&insert).await;
+        sent.push(n);
+        delivers(&relay, &sent).await.unwrap();
+        if scene.sql.lsn("SELECT pg_current_wal_flush_lsn()").await <= inserted {
+            unflushed.push(n);
+        }
+    }
     signal("CONT");
-    equal(&(flushed > inserted), &true)
+    equal(&unflushed, &[0_u32; 0])
 }
 
 async fn a_status_column_has_one_owner(mut scene: Scene) -> Verdict {
