@@ -3,7 +3,9 @@
 use std::process::Command;
 use std::{fs, panic};
 
-use crate::support::{Pool, PrivateKafka, Process, Topics, log};
+use futures_util::FutureExt as _;
+
+use crate::support::{Pool, PrivateKafka, Process, Relay, Topics, log};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pooled_kafka_that_cannot_restart_is_replaced() {
@@ -47,6 +49,13 @@ async fn a_failed_test_saves_the_log_of_every_start_of_a_server() {
     panic::catch_unwind(failing_test).unwrap_err();
     drop(dir);
     assert_eq!(take_saved_logs(), "first start\nsecond start\n");
+}
+
+#[tokio::test]
+async fn a_failed_metrics_request_is_not_taken_for_a_counter_of_zero() {
+    let not_listening = Relay::typed("pgoutbox --version");
+    let counter = not_listening.counter("pgoutbox_events_delivered_total", &[]);
+    assert!(panic::AssertUnwindSafe(counter).catch_unwind().await.is_err());
 }
 
 #[test]
