@@ -18,7 +18,7 @@ pub struct Arrival {
     pub key: String,
     /// The event's number in the ledger.
     pub event: usize,
-    /// The number of the process that sent it.
+    /// The number of the process that sent it, or 0 at a receiver that deduplicates.
     pub process: usize,
 }
 

@@ -146,8 +146,13 @@ pub struct Output {
 
 fn configure(binary: &Binary, config: &Value, port: u16, process: usize) {
     let mut config = config.clone();
+    let sinks = config["sinks"].clone();
     for route in config["routes"].as_array_mut().into_iter().flatten() {
-        route["headers"]["process"] = json!(process.to_string());
+        // Headers are part of the deduplication ID, so such a receiver must get the same ones from every process.
+        let sink = &sinks[route["sink"].as_str().unwrap_or_default()];
+        let deduplicates = sink.get("http").is_some() || sink.get("nats").is_some();
+        let named_process = if deduplicates { 0 } else { process };
+        route["headers"]["process"] = json!(named_process.to_string());
     }
     config["http"] = json!({"listen": format!("127.0.0.1:{port}")});
     binary.configure(&format!("{config:#}"));
