@@ -95,7 +95,11 @@ impl Poller {
         table: &Arc<Table>,
         target: Target,
     ) -> Result<(), Failure> {
-        let (oid, limits) = (table.oid, self.prepare_page(session, table).await?);
+        let oid = table.oid;
+        let limits = self.prepare_page(session, table).await?;
+        if self.must_reopen {
+            return Ok(());
+        }
         let (state, incarnation) =
             (&self.feed.ledger.state, &self.feed.ledger.owner.holder.incarnation);
         let scan = Scan { session, incarnation, table, target: &target, limits, state };

@@ -65,6 +65,8 @@ pub(super) struct Poller {
     with_stored: Option<HashSet<TableName>>,
     /// Per table, the stored events that the current read must omit.
     pub(super) stored: HashMap<u32, Digests>,
+    /// The tables that were pinned for a backfill after the session had compared its parked events with them.
+    pub(super) late_backfills: HashSet<u32>,
     pub(super) locations: RowLocations,
     pub(super) new_slot: NewSlot,
     pub(super) prefilter: Prefilter,
@@ -97,6 +99,7 @@ impl Poller {
             first_xmax: None,
             with_stored: None,
             stored: HashMap::new(),
+            late_backfills: HashSet::new(),
             locations: RowLocations::default(),
             new_slot: NewSlot::default(),
             prefilter: Prefilter::default(),
@@ -192,7 +195,8 @@ impl Poller {
         self.feed.until(session, sleep(SHORTEST)).await
     }
 
-    /// Waits for room, and finds the stored events that a read of `table` would repeat.
+    /// Waits for room, and finds the stored events that a read of `table` would repeat. Sets `must_reopen` if a backfill
+    /// must not start in this session.
     pub(super) async fn prepare_page(
         &mut self,
         session: &SqlSession,
@@ -214,6 +218,10 @@ impl Poller {
                 Some(copies) => copies,
                 None => holder.copies(session, source, table, &state.pending(table)).await?,
             };
+            // The backfill may repeat an earlier event of a parked key, which would queue behind the parked one.
+            if self.late_backfills.remove(&table.oid) && !copies.is_empty() {
+                self.must_reopen = true;
+            }
             if state.target(source, table).is_some_and(|it| it.repeats_keys) {
                 let pending: HashSet<_> = copies.iter().copied().collect();
                 let discarded = holder.discarded(session, source, &table.name).await?;

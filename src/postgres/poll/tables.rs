@@ -47,13 +47,24 @@ impl Poller {
         observed.observe(&source, &catalog);
         // A new or changed pin invalidates the table's cursor.
         self.cursors.retain(|oid, _| observed.entry(*oid).is_some());
-        self.must_reopen |= self.cursors.keys().any(|oid| {
-            let read = |state: &State| state.entry(*oid).map(|it| (it.order, it.pin.clone()));
+        let has_changed = |oid: u32| {
+            let read = |state: &State| state.entry(oid).map(|it| (it.order, it.pin.clone()));
             read(&observed) != read(&ledger.state)
-        });
+        };
+        self.must_reopen |= self.cursors.keys().any(|oid| has_changed(*oid));
+        let new_backfills: Vec<u32> = catalog
+            .tables
+            .values()
+            .filter(|table| observed.backfills(&source, table) && has_changed(table.oid))
+            .map(|table| table.oid)
+            .collect();
+
         (self.catalog, self.must_refresh) = (Arc::clone(&catalog), false);
         if observed != ledger.state {
             ledger.record(move |state| state.observe(&source, &catalog));
+        }
+        for oid in new_backfills {
+            self.expect_backfill(oid);
         }
         self.suspended.retain(|oid, _| self.catalog.tables.contains_key(oid));
         Ok(())
@@ -137,10 +148,18 @@ impl Poller {
 
     pub(super) fn pin(&mut self, oid: u32, repair: Repair, reason: &'static str) {
         if repair > Repair::Poll || sabotage::active(Fault::DropCursor) {
-            self.stored.remove(&oid);
+            self.expect_backfill(oid);
             self.cursors.remove(&oid);
         }
         self.feed.ledger.record(move |state| state.pin(oid, repair, reason));
+    }
+
+    /// Forgets which stored events a read of the table must omit. A backfill also reads the rows of the events that
+    /// were parked or skipped since that list was made.
+    fn expect_backfill(&mut self, oid: u32) {
+        self.stored.remove(&oid);
+        self.polling.kept_copies.remove(&oid);
+        self.late_backfills.insert(oid);
     }
 
     pub(super) fn note_error(&mut self, oid: u32, failure: &Failure) {

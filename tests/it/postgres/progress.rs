@@ -27,6 +27,7 @@ mod servers;
 mod existing;
 mod polling;
 mod parked;
+mod repeated_reads;
 mod defaults;
 mod maintenance;
 mod conversion;
