@@ -52,6 +52,7 @@ pub fn drop(walk: &mut Walk, relay: usize) -> Result<bool> {
     }
     // Skips must be recorded before `drop` deletes them.
     walk.check()?;
+    let still_scheduled = walk.still_scheduled()?;
     let limit = walk.command_limit();
     let first = walk.cli(relay, &["drop"], limit)?.code;
     let code =
@@ -63,6 +64,9 @@ pub fn drop(walk: &mut Walk, relay: usize) -> Result<bool> {
     walk.consume(true)?;
     let mut owed = walk.pending();
     owed.retain(|it| it.0 == relay);
+    // `drop` keeps the schedule table, so those events wait there for the next relay.
+    let waiting = owed.extract_if(.., |(_, number)| still_scheduled.contains(number)).count();
+    walk.totals.add("exempt from the check of `drop`", "still in the schedule table", waiting);
     walk.reject("lost: `drop` discarded events without --force", &owed)?;
     // An instance that was still running may have recreated its slot.
     walk.cli(relay, &["drop", "--force"], UNINTERRUPTED)?;

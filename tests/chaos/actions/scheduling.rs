@@ -1,5 +1,6 @@
 //! Scheduled events of the first table. An event is owed once it has a near `deliver_at`, and forbidden once it is cancelled.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rand::Rng;
@@ -8,7 +9,7 @@ use tokio::time::Instant;
 
 use crate::Result;
 use crate::common::blocking::pause;
-use crate::ledger::{Kind, Outcome};
+use crate::ledger::{Event, Kind, Outcome};
 use crate::walk::Walk;
 use crate::writer::Batch;
 
@@ -47,6 +48,15 @@ impl Walk<'_> {
             pause(100);
         }
         Ok(())
+    }
+
+    /// The numbers of the events that no relay has moved to the outbox yet.
+    pub fn still_scheduled(&self) -> Result<BTreeSet<usize>> {
+        if !self.has_schedule() {
+            return Ok(BTreeSet::new());
+        }
+        let rows = self.sql.rows(&format!("SELECT event_type FROM {SCHEDULE}"))?;
+        Ok(rows.iter().filter_map(|row| Event::number_in(&row[0])).collect())
     }
 
     fn set_due(&mut self, number: usize, milliseconds: u64) -> Result {
