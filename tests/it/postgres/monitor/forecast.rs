@@ -14,12 +14,14 @@ on_postgres!(
 
 const INTERVAL: &str = "500ms";
 
-/// One look: the relay's time of it in seconds, what was foretold in seconds, and the room that was left.
+/// One look: the relay's time of it in seconds, what was foretold in seconds, the room that was left, and the
+/// slot's lag in seconds.
 #[derive(Clone, Copy, Debug)]
 struct Look {
     at: f64,
     foretold: Option<f64>,
     room: f64,
+    lag: Option<f64>,
 }
 
 /// Room for some twenty seconds of the writer, if the machine lets it keep its pace: what is foretold is
@@ -35,19 +37,24 @@ async fn the_end_comes_when_it_was_foretold(server: Server) {
     writer.abort();
 
     assert_eq!(looks.last().unwrap().foretold, Some(0.0));
-    // The relay has looked before us, which counts less and less.
-    let told: Vec<(f64, f64)> = looks
+    // The relay averages the growth since its own first look, so an idle head start lengthens its forecast. The slot
+    // has lagged all that time, so the lag is an upper bound for the head start.
+    let head_start = first.lag.unwrap();
+    let told: Vec<(f64, f64, f64)> = looks
         .iter()
         .filter(|look| look.at - first.at > 5.0 && look.room > 0.0)
         .map(|look| {
-            let a_second = (first.room - look.room) / (look.at - first.at);
-            (look.foretold.unwrap(), look.room / a_second)
+            let elapsed = look.at - first.at;
+            let a_second = (first.room - look.room) / elapsed;
+            let max_ratio = f64::max(1.2, 1.1 + head_start / elapsed);
+            (look.foretold.unwrap(), look.room / a_second, max_ratio)
         })
         .collect();
-    eprintln!("foretold and measured seconds: {told:.1?}");
+    eprintln!("foretold and measured seconds, and their highest allowed ratio: {told:.1?}");
     assert!(told.len() >= 10, "{looks:?}");
-    for (foretold, measured) in told {
-        assert!((foretold / measured - 1.0).abs() < 0.2, "{foretold} s instead of {measured} s");
+    for (foretold, measured, max_ratio) in told {
+        let ratio = foretold / measured;
+        assert!((0.8..max_ratio).contains(&ratio), "{foretold} s instead of {measured} s");
     }
 }
 
@@ -106,6 +113,7 @@ impl Stuck {
             at: seconds(next["looked_at"].as_str().unwrap()),
             foretold: next["seconds_to_exhaustion"].as_f64(),
             room: next["slot"]["safe_wal_size"].as_f64().unwrap(),
+            lag: next["lag_seconds"].as_f64(),
         }
     }
 }
