@@ -168,6 +168,7 @@ async fn a_relay_that_reconnects_during_the_handover_does_not_adopt_its_slot(ser
 /// Kills `reshard` while it waits for the old set, which must be stopped and in WAL mode.
 async fn leave_pending(scene: &Scene, to: &Set) {
     let mut reshard = scene.start_reshard(to);
-    reshard.wait_for_log(&["waiting"]).await;
+    // The creation of a slot also logs that it is waiting, if a transaction of another test delays it.
+    reshard.wait_for_log(&["waiting  `"]).await;
     reshard.kill();
 }
