@@ -90,10 +90,11 @@ async fn commits_wait_while_the_publication_leaves_a_table_out(server: Server) {
     let sql = scene.database.sql();
     sql.run("CREATE TABLE other (LIKE outbox INCLUDING ALL)").await;
     let tables = json!([{"table": "public.outbox"}, {"table": "public.other"}]);
+    // The relay reports after a quarter of this timeout, and reconnects after a pause of half of it.
     scene.settings = scene
         .settings
         .with("source.postgres.tables", tables)
-        .with("source.postgres.wal_sender_timeout", "2s");
+        .with("source.postgres.wal_sender_timeout", "16s");
     Relay::init(&scene.settings, &scene.database.admin_url());
     let mut relay = Relay::streaming(&scene.settings).await;
     let name = scene.database.name();
@@ -117,7 +118,7 @@ async fn commits_wait_while_the_publication_leaves_a_table_out(server: Server) {
     sql.run(&format!("ALTER PUBLICATION {name} DROP TABLE other")).await;
     relay.wait_state("halted").await;
     assert!(relay.terminate().await.success());
-    assert!(relay.log().contains("stopped with a gap in the publication"));
+    assert!(relay.whole_log().contains("stopped with a gap in the publication"));
 }
 
 /// A migration renames the table and makes it anew; it comes into the publication a moment later.
