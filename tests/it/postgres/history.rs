@@ -227,14 +227,15 @@ async fn a_slot_is_confirmed_though_the_state_cannot_be_written(server: Server) 
 /// The first row of a table waits for a catalog check, which needs the guard's connection.
 async fn a_server_without_free_connections_does_not_stall_the_stream(server: Server) {
     let scene = Scene::new(Database::create(server, "full").await).await;
-    let settings = scene.settings.clone().with("source.postgres.wal_sender_timeout", "5s");
+    // Connections are renewed after this time. A pause of half of it ends the session, and no new one could begin.
+    let settings = scene.settings.clone().with("source.postgres.wal_sender_timeout", "12s");
     let _relay = Relay::streaming(&settings).await;
     scene
         .database
         .sql()
         .run(&format!("ALTER ROLE {} CONNECTION LIMIT 0", scene.database.name()))
         .await;
-    let is_overdue = "SELECT backend_start < now() - interval '7 s' FROM pg_stat_activity
+    let is_overdue = "SELECT backend_start < now() - interval '14 s' FROM pg_stat_activity
                       WHERE datname = current_database() AND application_name LIKE '% guard'";
     scene.wait_for(is_overdue).await;
     scene.insert(1..=1).await;

@@ -50,6 +50,8 @@ async fn wait_for_output(settings: &Settings, command: &str, words: &str) {
 
 async fn an_unrelated_transaction_is_discarded_and_one_with_an_event_is_read_again(server: Server) {
     let (_postgres, database, settings) = start(server).await;
+    // With the server's short timeout, a pause of 4 s would make the relay reconnect.
+    let settings = settings.with("source.postgres.wal_sender_timeout", "60s");
     let (mut relay, sql) = (start_relay(&database, &streaming(&settings)).await, database.sql());
     for round in 0..2 {
         sql.run("SELECT pg_stat_reset_replication_slot(NULL)").await;

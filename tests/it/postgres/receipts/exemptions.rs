@@ -46,13 +46,13 @@ async fn a_locked_receipt_table_exempts_only_its_span(server: Server) {
 
 async fn a_full_connection_pool_loses_no_receipt(server: Server) {
     let mut outbox = Outbox::new(server).await;
-    // Connections are renewed after this time.
-    outbox.set("wal_sender_timeout", "5s");
+    // Connections are renewed after this time. A pause of half of it ends the session, and no new one could begin.
+    outbox.set("wal_sender_timeout", "12s");
     let _relay = Relay::streaming(&outbox.settings.clone().with_short_waits()).await;
     outbox.insert(1, "order", "a").await;
     outbox.wait_published().await;
     outbox.run("ALTER ROLE $name CONNECTION LIMIT 0").await;
-    outbox.wait_value("SELECT now() > created_at + interval '7 s' FROM outbox", "t").await;
+    outbox.wait_value("SELECT now() > created_at + interval '14 s' FROM outbox", "t").await;
     outbox.insert(2, "order", "a").await;
     outbox.wait_published().await;
     outbox.run("ALTER ROLE $name CONNECTION LIMIT -1").await;
