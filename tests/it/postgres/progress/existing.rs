@@ -79,7 +79,8 @@ async fn messages_written_before_the_first_run_are_kept(mut scene: Scene) -> Ver
 }
 
 async fn a_lock_does_not_restart_the_backfill(mut scene: Scene) -> Verdict {
-    let expected: Vec<_> = (1..=60).collect();
+    // The backfill takes 10 s, and must still be running when the lock is granted.
+    let expected: Vec<_> = (1..=200).collect();
     scene.run(&expected.iter().map(|n| event("outbox", *n)).collect::<Vec<_>>().join(";")).await;
     scene.run("CREATE TABLE outbox_2 (LIKE outbox INCLUDING ALL)").await;
     scene.set("tables", json!(["public.outbox*"]));
@@ -89,13 +90,13 @@ async fn a_lock_does_not_restart_the_backfill(mut scene: Scene) -> Verdict {
     let lock = scene.begin("LOCK outbox").await;
     scene.wait_for_state("jsonb_path_exists(registry, '$.tables.*.pin.error[0]')").await;
     // Each takes a polling round, after which the relay considers creating its slot.
-    for n in 101..=103 {
+    for n in 201..=203 {
         scene.run(&event("outbox_2", n)).await;
         wait_for_event(&relay, n).await;
     }
     lock.run("COMMIT").await;
-    wait_for_event(&relay, 60).await;
-    equal(&numbers(&relay).into_iter().filter(|n| *n <= 60).collect::<Vec<_>>(), &expected)
+    wait_for_event(&relay, 200).await;
+    equal(&numbers(&relay).into_iter().filter(|n| *n <= 200).collect::<Vec<_>>(), &expected)
 }
 
 async fn wait_for_event(relay: &Relay, n: u32) {
