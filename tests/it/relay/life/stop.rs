@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::{Scene, assert_state, payloads};
@@ -77,12 +77,10 @@ async fn a_stop_without_a_broker_ends_in_time_and_says_what_is_sent_again(server
     received(&relay, 3.0).await;
     let begin = Instant::now();
     relay.signal("TERM");
-    relay.wait_state("stopping").await;
-    assert_state(&relay, "stopping", 503).await;
     assert_eq!(relay.wait_exit().await.code(), Some(0));
     let took = begin.elapsed();
     assert!(took >= Duration::from_secs(2), "gave up after {took:?}");
-    let log = relay.log();
+    let log = relay.whole_log();
     assert!(log.contains("\"again\":3"), "{log}");
 
     // The broker must be there for the start alone.
@@ -90,8 +88,12 @@ async fn a_stop_without_a_broker_ends_in_time_and_says_what_is_sent_again(server
     let mut relay = Relay::streaming(&scene.settings).await;
     kafka.signal(0, "STOP");
     scene.write(4..=4).await;
+    // Without an unacknowledged event, the relay would exit at once.
+    let has_read_all = |status: &Value| status["events_received"].as_u64() >= Some(4);
+    relay.wait_status("the fourth event", has_read_all).await;
     relay.signal("TERM");
     relay.wait_state("stopping").await;
+    assert_state(&relay, "stopping", 503).await;
     relay.signal("INT");
     // 0 would be the end of the grace period.
     assert_eq!(relay.wait_exit().await.code(), Some(1));
