@@ -148,7 +148,8 @@ async fn a23_topic_name_ends_a_relay_that_exits_on_halt(server: Server) {
     let mut relay = Relay::streaming(&scene.settings).await;
     scene.database.insert("Dont care", KEY, 0).await;
     assert_eq!(relay.wait_exit().await.code(), Some(1));
-    let (log, id) = (relay.log(), scene.id(0).await);
+    let log = relay.whole_log();
+    let id = scene.id(0).await;
     assert!(log.contains(&id) && log.contains("Dont care"), "{log}");
     let end = scene.database.commit_ends().await[0];
     assert!(scene.database.confirmed().await.unwrap() < end);
