@@ -29,8 +29,19 @@ const LOOK: u64 = 5000;
 /// The relay is killed at the middle of the transaction; it begins again, and nothing is missing.
 async fn a17_million_row_tx_inserted(server: Server) {
     let mut scene = Scene::new(server, "a17i").await;
-    let end = scene.database.transaction(&inserted(0..=scene.rows - 1)).await;
-    let mut relay = scene.start().await;
+    let last = scene.rows - 1;
+    let statements = format!(
+        "{};
+         INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
+         VALUES ('order', '{}', 'last', jsonb_build_object('n', {last}))",
+        inserted(0..=scene.rows - 2),
+        last % KEYS
+    );
+    let end = scene.database.transaction(&statements).await;
+
+    // The first relay has no route for the last row, so it cannot finish the transaction while the reader lags behind.
+    let without_last = scene.settings.clone().with("routes.0.match.event_type", "happened");
+    let mut relay = Relay::start(&without_last);
     scene.read(scene.rows / 2, end).await;
     assert!(scene.database.confirmed().await.unwrap() < end);
     within_bounds(&relay);
