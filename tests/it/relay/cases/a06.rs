@@ -14,9 +14,9 @@ on_postgres!(
     a06_slot_active_held_by_somebody_else,
 );
 
-/// Of the relay's session: how long the server believes in a silent holder. The second relay must
-/// have had the time to meet it.
-const TIMEOUT: &str = "8s";
+/// How long the server keeps the connection of a silent holder. The second relay must start and stand by before that, and
+/// the holder may already have been silent for a quarter of this time when it is stopped.
+const TIMEOUT: &str = "20s";
 
 /// The second relay stands by, ready, and takes over once the server gives the first one up.
 async fn a06_slot_active_held_by_a_stopped_relay(server: Server) {
