@@ -38,6 +38,8 @@ async fn parked_events_outlive_their_rows_and_keep_their_order() {
     let bucket = &first.bucket;
     scene.keyspace.run(&format!("DELETE FROM $k.outbox_events WHERE topic = 'orders' AND partition_id = 0 AND bucket = '{bucket}'")).await;
     scene.insert(5, 0).await;
+    // Row 6 is inserted while this relay runs. If that took longer than the delay, `wait` would not cover the row.
+    scene.settings = scene.with("delay", "5s");
     let mut relay = Relay::streaming(&scene.settings).await;
     scene.delivers(&[4, 1, 2, 5]);
     succeeds(&scene.settings, &format!("parked retry --id {}", skipped.id()));
