@@ -41,7 +41,7 @@ pub(super) async fn each_topic_is_encoded_with_its_registered_schemas(
     database.wait_parked([2]).await;
     let string_id =
         registry.register(&topics.name("payment-value"), "AVRO", r#"["null", "string"]"#).await;
-    assert!(Relay::subcommand(&settings, "parked", &["retry", "--all"]).status.success());
+    // The relay finds the new subject and retries the parked event by itself.
     let mut records = Reader::new(&topics).read_count(2).to_vec();
     records.sort_by_key(|it| it.topic.clone());
     let framed = |id: u32, data: &[u8]| Some([&[0], &id.to_be_bytes()[..], data].concat());
