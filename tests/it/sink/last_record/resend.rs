@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::{OTHERS, Scene, XID};
-use crate::support::{Relay, wait_until};
+use crate::support::{Proxy, Relay, wait_until};
 
 impl Scene {
     /// Starts a relay, and lets it deliver this many events of the key `a`.
@@ -31,7 +31,9 @@ impl Scene {
         );
     }
 
-    /// Resends the key `a` up to event 2. Event 3 then fails as in an outage.
+    /// Resends the key `a` up to event 2. Event 3 then fails.
+    ///
+    /// The relay gives the key up after four attempts, which take 6 s. The caller must prevent them before it runs a command.
     pub(super) async fn half_resent(&self, selection: &str) {
         self.respond(|n| if n == 3 { 401 } else { 204 });
         self.expect(0, &format!("resend {selection} --no-wait"), "");
@@ -73,12 +75,20 @@ async fn a_rejected_newest_event_is_reported_until_a_repair_or_a_live_event() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn retention_keeps_the_rows_of_a_resend_and_a_deleted_row_is_reported() {
-    let scene = Scene::new("table", XID).await;
+    let mut scene = Scene::new("table", XID).await;
+    let proxy = Proxy::start(scene.server.nginx.port).await;
+    scene.set("sinks.out.http.url", json!(format!("http://127.0.0.1:{}", proxy.port())));
+    scene.set("sinks.out.http.timeout", json!("5m"));
     let _relay = scene.delivered(4).await;
     scene.half_resent("--all").await;
+
+    // The next attempt hangs, so the resend stays in progress however long `clean` takes.
+    proxy.freeze();
     scene.expect(0, "clean --keep 1ms", "a resend of this table");
     scene.outbox.database.sql().run("DELETE FROM outbox WHERE seq = 4").await;
     scene.respond(|_| 204);
+    proxy.resume();
+
     scene.expect(1, "resend", "was deleted");
     scene.expect(0, "resend --all", "3 of 3 events");
     scene.expect(1, "resend --incomplete", "--dismiss");
