@@ -35,6 +35,8 @@ async fn a_relay_that_streams_is_shown_from_top_to_bottom() {
     browser.open(&address(&settings)).await;
     browser.wait_for("#state", &["streaming", "since"]).await;
     browser.wait_for("#sentence", &["ll received events are settled"]).await;
+    // The relay lists a destination only if it has noticed the open page before the event. The sink's rate shows that it has.
+    browser.wait_for("#sinks tbody tr.sink", &["/s"]).await;
     for (kind, key) in [("order", "<img src=x onerror=alert(1)>"), ("audit", "a-1")] {
         database.insert(kind, key, 1).await;
     }
