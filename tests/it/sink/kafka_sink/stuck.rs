@@ -7,6 +7,7 @@ use super::broker::{Broker, Topic};
 use super::setup::{self, event};
 use super::{TOO_LARGE, first_occurrences, small_topic};
 use crate::sink::driver::{Policy, SinkDriver};
+use crate::support::wait_until;
 
 fn numbered(topic: &Topic, number: u64) -> RoutedEvent {
     event(topic, &format!("key-{}", number % 10), format!("{number}|").into_bytes())
@@ -73,15 +74,28 @@ async fn a_topic_that_refuses_one_after_the_other_is_to_blame_itself() {
 async fn a_higher_limit_is_tried_at_once_when_somebody_asks() {
     let broker = Broker::shared();
     let topic = small_topic(&broker, 1).await;
+    let mut other_sink = setup::start(&broker, &[&topic]).await;
     let mut relay = setup::start(&broker, &[&topic]).await;
     relay.policy = Policy::Park;
     relay.push([event(&topic, "k", vec![b'1'; TOO_LARGE])]);
     relay.run_to_end().await;
     assert_eq!(relay.parked(), 1);
+
+    // The broker applies a new limit some time after the controller has accepted it. The other sink finds out when.
     broker.configure(&topic, &[("max.message.bytes", "5000")]).await;
+    other_sink.push([event(&topic, "other", vec![b'2'; TOO_LARGE])]);
+    wait_until("the broker to apply the higher limit", async || {
+        other_sink.hurry();
+        other_sink.retry();
+        other_sink.run_to_end().await;
+        other_sink.is_acked(0).then_some(())
+    })
+    .await;
+
     relay.hurry();
     relay.retry();
     relay.run_to_end().await;
     assert_eq!((relay.parked(), relay.settled()), (0, 1));
     relay.stop().await;
+    other_sink.stop().await;
 }
