@@ -12,6 +12,10 @@ on_postgres!(
 );
 on_each_postgres!(init_makes_all_that_check_asks_for);
 
+/// `init` looks up the blocking transaction every 5 s, and names the result of its last lookup. A lookup that a busy
+/// machine delays past the timeout finds nothing, so this is well after the first lookup, and before the second.
+const SLOT_TIMEOUT: &str = "9s";
+
 /// The parts of the catalogue that `init` makes, without names that differ.
 async fn made(database: &Database) -> Vec<Vec<Option<String>>> {
     let name = database.name();
@@ -159,7 +163,7 @@ async fn a28_init_names_the_transaction_it_waits_for_and_leaves_no_slot(server: 
     let pid = writer.value("SELECT pg_backend_pid()").await.unwrap();
 
     let url = database.admin_url();
-    let ended = command(&settings, "init", &["--url", &url, "--timeout", "7s"]).await;
+    let ended = command(&settings, "init", &["--url", &url, "--timeout", SLOT_TIMEOUT]).await;
     assert!(!ended.success);
     let (waiting, gave_up) = ended.stderr.split_once("timed out").expect(&ended.stderr);
     for said in [waiting, gave_up] {
@@ -195,7 +199,7 @@ async fn a28_init_names_a_prepared_transaction_of_another_database(server: Serve
     elsewhere.run("BEGIN; CREATE TABLE t (x int); PREPARE TRANSACTION 'orphan'").await;
     let settings = settings(&database);
     let url = database.admin_url();
-    let ended = command(&settings, "init", &["--url", &url, "--timeout", "7s"]).await;
+    let ended = command(&settings, "init", &["--url", &url, "--timeout", SLOT_TIMEOUT]).await;
     assert!(!ended.success);
     for part in ["gid `orphan`", "database `postgres`", "ROLLBACK PREPARED 'orphan'"] {
         assert!(ended.stderr.contains(part), "{part} in {ended:?}");
