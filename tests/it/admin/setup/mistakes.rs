@@ -74,14 +74,21 @@ async fn an_administrator_url_of_another_server_gets_a_warning(server: Server) {
     let other_server = production.cluster().url(name);
     let same_server = staging.admin_url().replace("127.0.0.1", "localhost");
 
+    let warning = "which is not the server of the configuration";
     let commands: [(&'static str, &[&str]); 4] =
         [("init", &[]), ("recover", &[]), ("reshard", &["--to", "1"]), ("drop", &[])];
     for (name, arguments) in commands {
-        for (url, warns) in [(&other_server, true), (&same_server, false)] {
-            let ended = command(&settings, name, &[arguments, &["--url", url]].concat()).await;
-            let has_warning = ended.stderr.contains("which is not the server of the configuration");
-            assert_eq!(has_warning, warns, "{name}: {ended:?}");
-        }
+        // A command omits the warning if the two servers take more than 3 s to answer.
+        let to_other_server = [arguments, &["--url", other_server.as_str()]].concat();
+        wait_until(&format!("`{name}` to warn about the other server"), async || {
+            let ended = command(&settings, name, &to_other_server).await;
+            ended.stderr.contains(warning).then_some(())
+        })
+        .await;
+
+        let to_same_server = [arguments, &["--url", same_server.as_str()]].concat();
+        let ended = command(&settings, name, &to_same_server).await;
+        assert!(!ended.stderr.contains(warning), "{name}: {ended:?}");
     }
 }
 
