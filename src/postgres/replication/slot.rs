@@ -196,7 +196,9 @@ pub async fn create(
             outcome = &mut creating => break outcome,
             _ = looks.tick() => {
                 // A look that fails is no reason to leave: the server would go on, and make a slot without a marker.
-                if let Some(found) = look_for_waited(watcher, name, pid).await {
+                let found = look_for_waited(watcher, name, pid).await.unwrap_or_default();
+                // A look just after the timeout finds nothing, and the error must still name the transaction.
+                if !found.is_empty() {
                     waited_for = found;
                 }
             }

@@ -12,9 +12,8 @@ on_postgres!(
 );
 on_each_postgres!(init_makes_all_that_check_asks_for);
 
-/// `init` looks up the blocking transaction every 5 s, and names the result of its last lookup. A lookup that a busy
-/// machine delays past the timeout finds nothing, so this is well after the first lookup, and before the second.
-const SLOT_TIMEOUT: &str = "9s";
+/// `init` looks up the blocking transaction every 5 s, so its second lookup races with this timeout.
+const SLOT_TIMEOUT: &str = "10s";
 
 /// The parts of the catalogue that `init` makes, without names that differ.
 async fn made(database: &Database) -> Vec<Vec<Option<String>>> {
