@@ -1,15 +1,17 @@
 //! Topics of a test's own, by Kafka's admin interface.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rdkafka::admin::{
-    AdminClient, AdminOptions, AlterConfig, NewPartitions, NewTopic, ResourceSpecifier,
-    TopicReplication,
+    AdminClient, AdminOptions, AlterConfig, ConfigSource, NewPartitions, NewTopic,
+    ResourceSpecifier, TopicReplication,
 };
 use rdkafka::client::DefaultClientContext;
 use rdkafka::config::ClientConfig;
 use rdkafka::metadata::MetadataTopic;
 use rdkafka::types::RDKafkaErrorCode;
+use tokio::runtime::Handle;
 use uuid::Uuid;
 
 use super::wait::{wait_blocked, wait_until};
@@ -113,15 +115,25 @@ impl Topics {
         results.into_iter().for_each(|result| drop(result.unwrap()));
     }
 
-    /// Replaces all settings of a topic that are not defaults.
+    /// Replaces all settings of a topic that are not defaults, and waits until a broker reports the new ones.
     pub(crate) async fn configure(&self, word: &str, config: &[(&str, &str)]) {
         let name = self.name(word);
         let mut change = AlterConfig::new(ResourceSpecifier::Topic(&name));
         for (key, value) in config {
             change = change.set(key, value);
         }
-        let results = self.admin().alter_configs([&change], &options()).await.unwrap();
+        let admin = self.admin();
+        let results = admin.alter_configs([&change], &options()).await.unwrap();
         results.into_iter().for_each(|result| drop(result.unwrap()));
+
+        // The controller accepts a change before the broker knows it.
+        let expected: BTreeMap<_, _> =
+            config.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
+        wait_blocked(&format!("the settings {expected:?} of {name}"), || {
+            let found = Handle::current().block_on(own_settings(&admin, &name));
+            found.is_some_and(|found| found == expected)
+        })
+        .await;
     }
 
     /// Whether a topic is there; all are asked for, since to ask for one by its name may create it.
@@ -148,6 +160,18 @@ impl Topics {
         })
         .await;
     }
+}
+
+/// The settings of a topic that are not defaults, or `None` if no broker answers in time.
+async fn own_settings(
+    admin: &AdminClient<DefaultClientContext>,
+    topic: &str,
+) -> Option<BTreeMap<String, String>> {
+    let options = AdminOptions::new().request_timeout(Some(LOOK));
+    let resource = ResourceSpecifier::Topic(topic);
+    let described = admin.describe_configs([&resource], &options).await.ok()?.pop()?.ok()?;
+    let own = described.entries.into_iter().filter(|it| it.source == ConfigSource::DynamicTopic);
+    Some(own.map(|it| (it.name, it.value.unwrap_or_default())).collect())
 }
 
 fn options() -> AdminOptions {
