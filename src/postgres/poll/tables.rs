@@ -45,10 +45,13 @@ impl Poller {
         });
         let mut observed = ledger.state.clone();
         observed.observe(&source, &catalog);
-        // A new or changed pin invalidates the table's cursor.
         self.cursors.retain(|oid, _| observed.entry(*oid).is_some());
+
+        // Another order column, `xid` column or pin changes which rows a read returns, and invalidates its cursor.
         let has_changed = |oid: u32| {
-            let read = |state: &State| state.entry(oid).map(|it| (it.order, it.pin.clone()));
+            let read = |state: &State| {
+                state.entry(oid).map(|entry| (entry.order, entry.xid_column, entry.pin.clone()))
+            };
             read(&observed) != read(&ledger.state)
         };
         self.must_reopen |= self.cursors.keys().any(|oid| has_changed(*oid));
