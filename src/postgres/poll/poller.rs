@@ -65,7 +65,8 @@ pub(super) struct Poller {
     with_stored: Option<HashSet<TableName>>,
     /// Per table, the stored events that the current read must omit.
     pub(super) stored: HashMap<u32, Digests>,
-    /// The tables that were pinned for a backfill after the session had compared its parked events with them.
+    /// The tables that were pinned for a backfill during this session, until their next page is prepared. Only the start of
+    /// a session removes parked copies, so none were removed for these backfills.
     pub(super) late_backfills: HashSet<u32>,
     pub(super) locations: RowLocations,
     pub(super) new_slot: NewSlot,
@@ -218,7 +219,7 @@ impl Poller {
                 Some(copies) => copies,
                 None => holder.copies(session, source, table, &state.pending(table)).await?,
             };
-            // The backfill may repeat an earlier event of a parked key, which would queue behind the parked one.
+            // If one of these events is parked, the backfill may repeat an earlier one of its key, which would queue behind it.
             if self.late_backfills.remove(&table.oid) && !copies.is_empty() {
                 self.must_reopen = true;
             }

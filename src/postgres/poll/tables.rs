@@ -157,8 +157,8 @@ impl Poller {
         self.feed.ledger.record(move |state| state.pin(oid, repair, reason));
     }
 
-    /// Forgets which stored events a read of the table must omit. A backfill also reads the rows of the events that
-    /// were parked or skipped since that list was made.
+    /// Makes [`Poller::prepare_page`] list the table's stored events again, and end the session if the backfill would read
+    /// any of their rows. An earlier list lacks the events that were parked or skipped after it was made.
     fn expect_backfill(&mut self, oid: u32) {
         self.stored.remove(&oid);
         self.polling.kept_copies.remove(&oid);

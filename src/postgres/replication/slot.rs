@@ -197,7 +197,7 @@ pub async fn create(
             _ = looks.tick() => {
                 // A look that fails is no reason to leave: the server would go on, and make a slot without a marker.
                 let found = look_for_waited(watcher, name, pid).await.unwrap_or_default();
-                // A look just after the timeout finds nothing, and the error must still name the transaction.
+                // A lookup just after the timeout finds nothing, and the error must still name the transaction.
                 if !found.is_empty() {
                     waited_for = found;
                 }

@@ -12,7 +12,8 @@ on_postgres!(
 );
 on_each_postgres!(init_makes_all_that_check_asks_for);
 
-/// `init` looks up the blocking transaction every 5 s, so its second lookup races with this timeout.
+/// `init` looks up the blocking transaction every 5 s, so this timeout deliberately coincides with its second lookup. The
+/// error must name the transaction even if that lookup finds nothing.
 const SLOT_TIMEOUT: &str = "10s";
 
 /// The parts of the catalogue that `init` makes, without names that differ.

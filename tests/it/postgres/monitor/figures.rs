@@ -144,8 +144,9 @@ async fn the_lag_counts_what_nobody_has_read(server: Server) {
     scene.report("a look before it", |_| true).await;
     scene.write(MIB).await;
     // After a slow start, even a report from before the write has a lag of two seconds.
-    let has_write =
-        |report: &Value| report["slot"]["confirmed_lag_bytes"].as_u64() >= Some(MIB as u64);
+    let has_write = |report: &Value| {
+        report["slot"]["confirmed_lag_bytes"].as_u64().is_some_and(|lag| lag >= MIB as u64)
+    };
     scene.report("a look after it", has_write).await;
     let late = |report: &Value| report["lag_seconds"].as_f64().unwrap() >= 2.0;
     let found = scene.report("a lag of two seconds", late).await;

@@ -37,10 +37,10 @@ async fn the_end_comes_when_it_was_foretold(server: Server) {
     writer.abort();
 
     assert_eq!(looks.last().unwrap().foretold, Some(0.0));
-    // The relay averages the growth since its own first look, so an idle head start lengthens its forecast. The slot
-    // has lagged all that time, so the lag is an upper bound for the head start.
+    // The relay averages the growth from its own first sample, which may precede the writer's start. That idle time
+    // lengthens the forecast, and is at most the slot's lag. The tolerance is 20%, or 10% plus the idle time's share.
     let head_start = first.lag.unwrap();
-    let told: Vec<(f64, f64, f64)> = looks
+    let told: Vec<_> = looks
         .iter()
         .filter(|look| look.at - first.at > 5.0 && look.room > 0.0)
         .map(|look| {

@@ -168,7 +168,8 @@ async fn a_relay_that_reconnects_during_the_handover_does_not_adopt_its_slot(ser
 /// Kills `reshard` while it waits for the old set, which must be stopped and in WAL mode.
 async fn leave_pending(scene: &Scene, to: &Set) {
     let mut reshard = scene.start_reshard(to);
-    // The creation of a slot also logs that it is waiting, if a transaction of another test delays it.
+    // This is the padded label of the progress line, and the start of a slot's quoted name. The word alone also appears
+    // if a transaction of another test delays the creation of a slot.
     reshard.wait_for_log(&["waiting  `"]).await;
     reshard.kill();
 }

@@ -89,7 +89,8 @@ async fn a_stop_without_a_broker_ends_in_time_and_says_what_is_sent_again(server
     kafka.signal(0, "STOP");
     scene.write(4..=4).await;
     // Without an unacknowledged event, the relay would exit at once.
-    let has_read_all = |status: &Value| status["events_received"].as_u64() >= Some(4);
+    let has_read_all =
+        |status: &Value| status["events_received"].as_u64().is_some_and(|count| count >= 4);
     relay.wait_status("the fourth event", has_read_all).await;
     relay.signal("TERM");
     relay.wait_state("stopping").await;
