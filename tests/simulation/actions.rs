@@ -21,6 +21,8 @@ impl fmt::Display for History {
 pub enum Setting {
     Refused(&'static str),
     DeadLetterTopic,
+    /// The route of this topic has `refused: halt`, whatever the policy of the others. Never generated.
+    HaltingRoute(Topic),
     AttemptLimit,
     OnUnmatched(&'static str),
     SmallWindow,

@@ -58,7 +58,8 @@ fn parse(settings: &[Setting], routing: Routing) -> Config {
             Setting::SmallStore => parking.push("max_events: 3"),
             Setting::AttemptLimit => parking.push("max_attempts: 2"),
             Setting::RateLimit => rest += "max_rate: 20\n",
-            Setting::LeakyClient
+            Setting::HaltingRoute(_)
+            | Setting::LeakyClient
             | Setting::ResendDuringBacklog
             | Setting::Receipts
             | Setting::Registry
@@ -68,6 +69,8 @@ fn parse(settings: &[Setting], routing: Routing) -> Config {
     rest += &format!("parking: {{{}}}\n", parking.join(", "));
     let route = |topic| {
         let (name, sink) = (TOPIC_NAMES[topic], routing.sink_name(routing.broker(topic)?));
+        let halts = settings.contains(&Setting::HaltingRoute(topic));
+        let policy = if halts { "refused: halt" } else { &policy };
         Some(format!(
             "  - {{match: {{event_type: {name}}}, sink: {sink}, topic: {name}, {policy}}}\n"
         ))

@@ -390,3 +390,31 @@ fn a_resend_ends_on_an_event_that_waited_for_its_schema() {
         Insert(2, 2, Valid), RunSource, Resend(3), Insert(2, 2, Evolved), Deny(2), RunSink(RabbitMq),
     ]);
 }
+
+#[test]
+#[rustfmt::skip]
+fn the_copy_of_a_halted_event_is_removed_although_it_waited_for_its_schema() {
+    replay(&[Refused("halt"), Registry], &[
+        Insert(1, 2, Unsendable), Insert(1, 2, Evolved), Run, RetryAll, RunStore, RunStore,
+    ]);
+}
+
+/// The second event is copied to the store because it waits behind a halted one. Its own route then
+/// applies `policy` to it.
+#[rustfmt::skip]
+fn give_up_a_copied_event(policy: Setting) {
+    replay(&[policy, HaltingRoute(2)], &[
+        Insert(1, 2, Unsendable), Insert(1, 3, Unsendable), Run, RetryAll, RunStore, RunStore, Run,
+        Skip(0), RunStore, RunStore, AcceptPoison(true), Run, Run,
+    ]);
+}
+
+#[test]
+fn the_copy_of_a_dropped_event_is_removed() {
+    give_up_a_copied_event(Refused("drop"));
+}
+
+#[test]
+fn the_copy_of_a_dead_lettered_event_is_removed() {
+    give_up_a_copied_event(DeadLetterTopic);
+}

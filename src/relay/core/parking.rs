@@ -163,6 +163,7 @@ impl Parker {
         let Some(barrier) = self.queues.replay.on_event(place, id) else { return false };
         cx.marks.depends(number, barrier);
         cx.marks.settle(number);
+        self.queues.forget_copy(number);
         true
     }
 
@@ -202,12 +203,18 @@ impl Parker {
     /// The event needs no further delivery.
     fn settle(&mut self, cx: &mut Context<'_>, origin: Origin, place: Place) {
         match origin {
-            Origin::Live { number } | Origin::Held { number, .. } => cx.marks.settle(number),
+            Origin::Live { number } | Origin::Held { number, .. } => self.settle_number(cx, number),
             Origin::Stored { .. } => sabotage::die_at(Fault::DieWhileDraining),
             Origin::Resent(_) | Origin::Probe => {}
         }
         self.may_retry |= origin.retry().is_some();
         self.queues.on_settled(origin, place);
+    }
+
+    /// Settles an event from the source that was delivered or discarded, rather than stored.
+    fn settle_number(&mut self, cx: &mut Context<'_>, number: u64) {
+        cx.marks.settle(number);
+        self.queues.remove_copy(number);
     }
 
     pub(super) fn on_outcomes(&mut self, cx: &mut Context<'_>, outcomes: &mut Outcomes) {

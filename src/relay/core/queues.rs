@@ -8,6 +8,7 @@
 mod backoff;
 mod key;
 mod held;
+mod copies;
 mod groups;
 mod replay;
 mod precedence;
@@ -51,6 +52,8 @@ pub struct Queues {
     /// Never empty. A dead letter waits here for its write, without an entry in `keys`.
     held: HashMap<QueueId, HeldEvents, FixedState>,
     held_count: usize,
+    /// The place of each [copy](copies) in the store, by the number of its event.
+    copies: HashMap<u64, Place, FixedState>,
     /// The keys in [`KeyState::Due`] and in [`KeyState::Stale`].
     due: VecDeque<QueueId>,
     stale: Vec<QueueId>,

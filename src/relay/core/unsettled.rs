@@ -25,11 +25,10 @@ pub enum Origin {
     Live {
         number: u64,
     },
-    /// From the memory of a blocked key. The store may have a copy to remove.
+    /// From the memory of a blocked key.
     Held {
         number: u64,
         retry: RetryId,
-        is_copied: bool,
     },
     Stored {
         retry: RetryId,

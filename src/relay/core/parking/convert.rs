@@ -22,14 +22,13 @@ pub(super) fn held(
     refusal: Option<Refusal>,
     fate: Fate,
 ) -> HeldEvent {
-    let Unsettled { place, event, share, origin, refusal: earlier } = event;
+    let Unsettled { place, event, share, refusal: earlier, .. } = event;
     let refusal = refusal.or(earlier.filter(|it| it.letter.is_some()).map(|it| *it));
     let age = refusal.as_ref().map(|it| age(cx, it.first_at)).unwrap_or_default();
     HeldEvent {
         since: cx.now.instant.checked_sub(age).unwrap_or(cx.now.instant),
         id: String::from_utf8_lossy(&event.id).into_owned(),
         destination: event.destination.name().into_owned(),
-        is_copied: matches!(origin, Origin::Held { is_copied: true, .. }),
         refusal,
         fate,
         ..held_row(cx, event.event, event.transaction, number, place, &share)
@@ -59,7 +58,6 @@ pub(super) fn held_row(
         destination: String::new(),
         refusal: None,
         fate: Fate::Parked,
-        is_copied: false,
         is_partial,
         since: cx.now.instant,
         share,

@@ -73,7 +73,7 @@ impl Parker {
             return self.reject_stored(cx, retry, event.place, fate, cause, refusal);
         }
         let Some(number) = number else { return };
-        let Some(fate) = fate else { return cx.marks.settle(number) };
+        let Some(fate) = fate else { return self.settle_number(cx, number) };
         let (sink, destination, queue) =
             (event.event.sink, event.event.destination.clone(), event.queue());
         // An event that may be at fault itself says nothing about its destination.
@@ -136,7 +136,7 @@ impl Parker {
         );
         let fate = self.decide(cx, &row, route, &cause, true, 1);
         record_if_dead(cx, &row, fate, &cause);
-        let Some(fate) = fate else { return cx.marks.settle(held.number) };
+        let Some(fate) = fate else { return self.settle_number(cx, held.number) };
         let refusal = Some(convert::refusal(None, &cause, 1));
         self.hold(cx, queue, HeldEvent { refusal, fate, since: cx.now.instant, ..held }, cause);
     }

@@ -56,19 +56,8 @@ impl Parker {
     }
 
     pub(super) fn retry_held(&mut self, cx: &mut Context<'_>, retry: RetryId, held: HeldEvent) {
-        let HeldEvent {
-            number,
-            place,
-            event,
-            transaction,
-            refusal,
-            share,
-            id,
-            is_copied,
-            since,
-            ..
-        } = held;
-        let origin = Origin::Held { number, retry, is_copied };
+        let HeldEvent { number, place, event, transaction, refusal, share, id, since, .. } = held;
+        let origin = Origin::Held { number, retry };
         let letter = refusal.as_ref().and_then(Refusal::letter);
         let (row, route) = match cx.pipeline.router.reroute(event, &transaction, letter) {
             Routed::Deliver(event) => {

@@ -23,8 +23,6 @@ pub struct HeldEvent {
     pub refusal: Option<Refusal>,
     /// A halted event stays in memory until it is delivered or skipped.
     pub fate: Fate,
-    /// The store has a copy of it.
-    pub is_copied: bool,
     /// A value is too large, so the store can only refer to the outbox row.
     pub is_partial: bool,
     pub since: Instant,
@@ -64,9 +62,5 @@ impl HeldEvents {
 
     pub(super) fn is_halted(&self) -> bool {
         self.events.iter().any(|event| event.fate == Fate::Halted)
-    }
-
-    pub(super) fn is_copied(&self) -> bool {
-        self.events.iter().all(|event| event.is_copied)
     }
 }

@@ -74,8 +74,10 @@ impl Queues {
     pub fn retry_now(&mut self, firsts: &HashSet<Place>, now: Instant) {
         let is_selected = |id: &QueueId| self.head(*id).is_some_and(|it| firsts.contains(&it));
         let selected: HashSet<_> = self.keys.keys().copied().filter(is_selected).collect();
-        let unstored = self.held.iter().filter(|(_, held)| !held.is_copied()).map(|(id, _)| id);
-        for key in selected.iter().chain(unstored).filter_map(|id| self.keys.get(id)) {
+        let unstored =
+            self.held.iter().filter(|(_, held)| !self.is_copied(held)).map(|(id, _)| *id);
+        let unstored: Vec<QueueId> = unstored.collect();
+        for key in selected.iter().chain(&unstored).filter_map(|id| self.keys.get(id)) {
             self.groups.get_mut(key.group).reset_backoff(now);
         }
         self.make_due(|id| selected.contains(&id));

@@ -135,8 +135,6 @@ impl Queues {
         if let Origin::Stored { .. } = origin {
             self.retry_mut(retry).unremoved += 1;
             self.retries.delivered.push((place, Some(retry)));
-        } else if let Origin::Held { is_copied: true, .. } = origin {
-            self.retries.delivered.push((place, None));
         }
         self.end_attempt(retry);
     }

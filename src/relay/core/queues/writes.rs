@@ -110,7 +110,7 @@ impl Queues {
                 && self.awaits_recovery(*id);
             let is_withheld =
                 is_metered && allowance == 0 || self.stays_for_schemas(*id, held, now);
-            let optional = || optional_write(held, flush, is_overdue, is_withheld);
+            let optional = || self.optional_write(held, flush, is_overdue, is_withheld);
             Some((
                 first.number,
                 *id,
@@ -178,20 +178,44 @@ impl Queues {
         (earlier > 0 || stalls_replay).then_some(WriteMode::Park)
     }
 
+    /// A write that lets the position advance, or shows events to an operator.
+    fn optional_write(
+        &self,
+        held: &HeldEvents,
+        flush: Flush,
+        is_overdue: bool,
+        is_withheld: bool,
+    ) -> Option<WriteMode> {
+        if held.is_halted() {
+            return (flush == Flush::ForRequest && !self.is_copied(held))
+                .then_some(WriteMode::Copy);
+        }
+        let is_wanted = match flush {
+            Flush::Overdue => is_overdue || held.events.front()?.fate == Fate::Dead,
+            Flush::All => true,
+            Flush::ForRequest => !self.is_copied(held) || held.events.front()?.fate == Fate::Dead,
+        };
+        (is_wanted && !is_withheld).then_some(WriteMode::Park)
+    }
+
     /// The store has all events of the write but the `missing` ones. Returns the numbers and the size of those that this settles.
     pub fn on_written(&mut self, missing: &[Place], now: Instant) -> (Vec<u64>, u64) {
         self.store.failure = None;
         let (mut settled, before) = (Vec::new(), self.store.bytes);
         for (id, mode) in std::mem::take(&mut self.store.writing) {
             let Some(mut held) = self.held.remove(&id) else { continue };
-            held.events
-                .range_mut(..held.writing)
-                .for_each(|it| it.is_copied = !missing.contains(&it.place));
-            if mode != WriteMode::Copy {
-                let count = held.events.range(..held.writing).take_while(|it| it.is_copied).count();
+            let is_written = |event: &&HeldEvent| !missing.contains(&event.place);
+            let submitted = held.events.range(..held.writing);
+            if mode == WriteMode::Copy {
+                for event in submitted.filter(is_written) {
+                    self.copies.insert(event.number, event.place);
+                }
+            } else {
+                let count = submitted.take_while(is_written).count();
                 held.next_write = (count < held.writing).then_some(now + MISSING_ROW_DELAY);
                 for event in held.events.drain(..count) {
                     settled.push(event.number);
+                    self.forget_copy(event.number);
                     self.count_stored(id, &event);
                 }
             }
@@ -251,24 +275,6 @@ impl Queues {
         !self.held.get(&id).is_some_and(is_letter)
             && cause.is_some_and(|it| it.sink.is_some() && it.failure.is_unavailability())
     }
-}
-
-/// A write that lets the position advance, or shows events to an operator.
-fn optional_write(
-    held: &HeldEvents,
-    flush: Flush,
-    is_overdue: bool,
-    is_withheld: bool,
-) -> Option<WriteMode> {
-    if held.is_halted() {
-        return (flush == Flush::ForRequest && !held.is_copied()).then_some(WriteMode::Copy);
-    }
-    let is_wanted = match flush {
-        Flush::Overdue => is_overdue || held.events.front()?.fate == Fate::Dead,
-        Flush::All => true,
-        Flush::ForRequest => !held.is_copied() || held.events.front()?.fate == Fate::Dead,
-    };
-    (is_wanted && !is_withheld).then_some(WriteMode::Park)
 }
 
 /// A dead letter has a queue of its own.
