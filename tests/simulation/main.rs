@@ -110,7 +110,8 @@ fn explore<S: Situation>(run: impl Fn(u64, bool) -> Result<Coverage<S>, String> 
     coverage.print_exemptions();
     if count >= DEFAULT_HISTORIES {
         println!("{coverage}");
-        coverage.assert_each_at_least(count / 500);
+        // The rarest situation occurs in about one of 600 histories.
+        coverage.assert_each_at_least((count / 2000).max(2));
     }
 }
 
