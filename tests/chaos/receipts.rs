@@ -43,7 +43,9 @@ impl Walk<'_> {
 
     /// Requires `wait` to succeed and `audit` to list nothing. Returns false if the relay has no receipts.
     pub fn check_audit(&mut self, relay: usize) -> Result<bool> {
-        let waited = self.cli(relay, &["wait", "--timeout", "25s"], UNINTERRUPTED)?;
+        // Delivered rows with a NULL `xid` may need the poller's next search before they count as processed.
+        // That search follows after 10 s plus 100 times the duration of the last one.
+        let waited = self.cli(relay, &["wait", "--timeout", "90s"], 2 * UNINTERRUPTED)?;
         // An earlier release has no receipts.
         if waited.text.contains("unrecognized subcommand") {
             return Ok(false);
