@@ -54,10 +54,11 @@ pub fn drop(walk: &mut Walk, relay: usize) -> Result<bool> {
     walk.check()?;
     let still_scheduled = walk.still_scheduled()?;
     let limit = walk.command_limit();
-    let first = walk.cli(relay, &["drop"], limit)?.code;
-    let code =
-        if first.is_some() { first } else { walk.cli(relay, &["drop"], UNINTERRUPTED)?.code };
-    if code != Some(0) {
+    let mut output = walk.cli(relay, &["drop"], limit)?;
+    if output.code.is_none() {
+        output = walk.cli(relay, &["drop"], UNINTERRUPTED)?;
+    }
+    if output.code != Some(0) {
         return Ok(true);
     }
     walk.stop(relay);
@@ -67,9 +68,29 @@ pub fn drop(walk: &mut Walk, relay: usize) -> Result<bool> {
     // `drop` keeps the schedule table, so those events wait there for the next relay.
     let waiting = owed.extract_if(.., |(_, number)| still_scheduled.contains(number)).count();
     walk.totals.add("exempt from the check of `drop`", "still in the schedule table", waiting);
+    if output.text.contains("another client created it") && drop_adopted_slot(walk, relay)? {
+        walk.totals.add("exempt from the check of `drop`", "still in an adopted slot", owed.len());
+        owed.clear();
+    }
     walk.reject("lost: `drop` discarded events without --force", &owed)?;
     // An instance that was still running may have recreated its slot.
     walk.cli(relay, &["drop", "--force"], UNINTERRUPTED)?;
     walk.relays[relay].dropped = true;
     Ok(!walk.live_relays().is_empty() || second_relay(walk, relay)?)
+}
+
+/// Removes a slot that `drop` has kept, and returns whether it still held events.
+///
+/// If `init` is interrupted between creating the slot and storing the relay's state, the next `init`
+/// adopts that slot as another client's. `drop` then keeps it, with its events, unless it is named.
+fn drop_adopted_slot(walk: &mut Walk, relay: usize) -> Result<bool> {
+    let mut held_events = false;
+    for slot in walk.slots(relay) {
+        let output = walk.cli(relay, &["drop", "--slot", &slot], UNINTERRUPTED)?;
+        if output.code != Some(0) && output.text.contains("to deliver") {
+            held_events = true;
+        }
+        walk.cli(relay, &["drop", "--slot", &slot, "--force"], UNINTERRUPTED)?;
+    }
+    Ok(held_events)
 }
