@@ -224,4 +224,6 @@ pub enum Execution {
     Uncertain,
     /// A load has room for one event; a write does not find the rows of oversized events.
     Partial,
+    /// A write omits its first event, as if another event's row had its place. Never generated.
+    OmitsFirst,
 }

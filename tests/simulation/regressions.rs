@@ -418,3 +418,11 @@ fn the_copy_of_a_dropped_event_is_removed() {
 fn the_copy_of_a_dead_lettered_event_is_removed() {
     give_up_a_copied_event(DeadLetterTopic);
 }
+
+/// Every write omits the first event, so both stay in memory until their retry delivers them.
+#[test]
+fn a_row_that_was_written_behind_a_missing_one_is_removed_after_its_delivery() {
+    let rejection = [Insert(1, 2, Unsendable), Insert(1, 2, Valid), Run, AcceptPoison(true)];
+    let partial_write = [Wait(5500), Execute(OmitsFirst), Answer, RunSink(RabbitMq)];
+    replay(&[], &[&rejection[..], &partial_write.repeat(15)].concat());
+}

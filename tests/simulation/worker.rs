@@ -40,6 +40,7 @@ impl Worker {
                     events.extract_if(.., |event| needs_row(event)).map(|event| event.place),
                 );
             }
+            (Execution::OmitsFirst, StoreJob::Park(events)) => missing.push(events.remove(0).place),
             _ => {}
         }
         let mut answer = None;
@@ -68,7 +69,8 @@ impl Worker {
         }
         let failure = || Failure::transient("the store failed");
         self.answers.extend(match (execution, &job) {
-            (Execution::Complete | Execution::Partial, _) | (_, StoreJob::Refuse(..)) => answer,
+            (Execution::Complete | Execution::Partial | Execution::OmitsFirst, _)
+            | (_, StoreJob::Refuse(..)) => answer,
             (Execution::Failed, StoreJob::Park(_)) => Some(StoreAnswer::Parked(Err(failure()))),
             (_, StoreJob::Load(..)) => Some(StoreAnswer::Loaded(Err(failure()))),
             (_, StoreJob::Ask(_)) => Some(StoreAnswer::Asked(Err(failure()))),

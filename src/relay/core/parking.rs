@@ -163,7 +163,7 @@ impl Parker {
         let Some(barrier) = self.queues.replay.on_event(place, id) else { return false };
         cx.marks.depends(number, barrier);
         cx.marks.settle(number);
-        self.queues.forget_copy(number);
+        self.queues.keep_stored_row(number);
         true
     }
 
@@ -214,7 +214,7 @@ impl Parker {
     /// Settles an event from the source that was delivered or discarded, rather than stored.
     fn settle_number(&mut self, cx: &mut Context<'_>, number: u64) {
         cx.marks.settle(number);
-        self.queues.remove_copy(number);
+        self.queues.schedule_copy_removal(number);
     }
 
     pub(super) fn on_outcomes(&mut self, cx: &mut Context<'_>, outcomes: &mut Outcomes) {

@@ -27,6 +27,7 @@ use foldhash::fast::FixedState;
 use tokio::time::Instant;
 
 use self::backoff::{KeyBackoff, ticks};
+use self::copies::StoredCopy;
 use self::groups::FailureGroups;
 pub use self::groups::{Cause, GroupId, behind};
 pub use self::held::HeldEvent;
@@ -52,8 +53,8 @@ pub struct Queues {
     /// Never empty. A dead letter waits here for its write, without an entry in `keys`.
     held: HashMap<QueueId, HeldEvents, FixedState>,
     held_count: usize,
-    /// The place of each [copy](copies) in the store, by the number of its event.
-    copies: HashMap<u64, Place, FixedState>,
+    /// The stored [`copies`] of events in memory, by the number of their event.
+    copies: HashMap<u64, StoredCopy, FixedState>,
     /// The keys in [`KeyState::Due`] and in [`KeyState::Stale`].
     due: VecDeque<QueueId>,
     stale: Vec<QueueId>,

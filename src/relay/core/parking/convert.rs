@@ -9,7 +9,7 @@ use crate::primitives::window::Share;
 use crate::relay::core::context::Context;
 use crate::relay::core::doubts::Doubts;
 use crate::relay::core::queues::{Cause, HeldEvent, QueueId, StoredQueue, behind};
-use crate::relay::core::unsettled::{Origin, Unsettled};
+use crate::relay::core::unsettled::Unsettled;
 use crate::relay::parked::{Fate, ParkedEvent, ParkedUnit, PendingLetter, Refusal};
 use crate::relay::store::StoreContent;
 use crate::routing::{DeadLetterCause, RoutedEvent, Undeliverable, ordering_hash};

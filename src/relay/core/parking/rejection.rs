@@ -88,6 +88,7 @@ impl Parker {
     /// A stored event first moves to a queue of its own, so that no restart sends it after the later events of its key.
     fn send_letter(&mut self, cx: &mut Context<'_>, letter: Unsettled, refusal: Refusal) {
         if let Some(number) = letter.origin.number() {
+            self.queues.mark_copy_outdated(number);
             return cx.send(
                 Unsettled { origin: Origin::Live { number }, ..letter }.with_refusal(Some(refusal)),
             );

@@ -256,7 +256,7 @@ impl Parker {
         for event in self.queues.reconcile(stored, is_skipped, cx.now.instant) {
             if !self.settle_if_stored(cx, event.number, event.place, event.id.as_bytes()) {
                 cx.marks.settle(event.number);
-                self.queues.forget_copy(event.number);
+                self.queues.keep_stored_row(event.number);
                 convert::relocate_doubt(cx, &event);
                 unstored.push(event.place);
             }

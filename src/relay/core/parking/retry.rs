@@ -73,6 +73,7 @@ impl Parker {
             }
             Routed::Undeliverable(event) => {
                 self.queues.on_recalled(origin, place);
+                self.queues.mark_copy_outdated(number);
                 let held =
                     convert::held_row(cx, event.event.clone(), transaction, number, place, &share);
                 return self.on_held_unroutable(cx, event, HeldEvent { since, refusal, ..held });

@@ -1,27 +1,48 @@
 //! Remembers which events in memory also have a copy in the store.
 //!
 //! A halted queue stays in memory, and is copied to the store so that an operator's request finds it.
-//! A copy that outlived its event would be listed as halted although nothing waits. The copies are
-//! therefore tracked by the event's number, which stays the same while the event is retried, held
-//! again or turned into a dead letter.
+//! A write that stores only some of a queue's events can leave copies too. A copy that outlived its
+//! event would be listed as waiting, or even be sent again. The copies are therefore tracked by the
+//! event's number, which stays the same while the event is retried, held again or dead-lettered.
 
-use super::{HeldEvents, Queues};
+use super::{HeldEvent, HeldEvents, Queues};
+use crate::outbox::Place;
+
+#[derive(Debug)]
+pub(super) struct StoredCopy {
+    place: Place,
+    /// The row no longer shows why or where the event waits, so the next request writes it again.
+    is_outdated: bool,
+}
 
 impl Queues {
-    /// Whether the store has a copy of each of these events.
-    pub(super) fn is_copied(&self, held: &HeldEvents) -> bool {
-        held.events.iter().all(|event| self.copies.contains_key(&event.number))
+    /// Records that the store has just written this event.
+    pub(super) fn record_copy(&mut self, event: &HeldEvent) {
+        self.copies.insert(event.number, StoredCopy { place: event.place, is_outdated: false });
     }
 
-    /// Adds the copy of an event that was delivered or discarded to the next removal, if there is one.
-    pub fn remove_copy(&mut self, number: u64) {
-        if let Some(place) = self.copies.remove(&number) {
-            self.retries.delivered.push((place, None));
+    /// Whether the store has an up-to-date copy of each of these events.
+    pub(super) fn is_copied(&self, held: &HeldEvents) -> bool {
+        let copy_of = |event: &HeldEvent| self.copies.get(&event.number);
+        held.events.iter().all(|event| copy_of(event).is_some_and(|copy| !copy.is_outdated))
+    }
+
+    /// Notes that an event has a new error or has become a dead letter, which its copy does not show.
+    pub fn mark_copy_outdated(&mut self, number: u64) {
+        if let Some(copy) = self.copies.get_mut(&number) {
+            copy.is_outdated = true;
         }
     }
 
-    /// Leaves an event's row in the store, because it has become a parked, dead or skipped event.
-    pub fn forget_copy(&mut self, number: u64) {
+    /// Schedules the deletion of a delivered or discarded event's copy. Does nothing if it has none.
+    pub fn schedule_copy_removal(&mut self, number: u64) {
+        if let Some(copy) = self.copies.remove(&number) {
+            self.retries.delivered.push((copy.place, None));
+        }
+    }
+
+    /// Stops tracking a copy without deleting it, because that row now is a parked, dead or skipped event.
+    pub fn keep_stored_row(&mut self, number: u64) {
         self.copies.remove(&number);
     }
 }

@@ -206,18 +206,21 @@ impl Queues {
             let Some(mut held) = self.held.remove(&id) else { continue };
             let is_written = |event: &&HeldEvent| !missing.contains(&event.place);
             let submitted = held.events.range(..held.writing);
-            if mode == WriteMode::Copy {
-                for event in submitted.filter(is_written) {
-                    self.copies.insert(event.number, event.place);
-                }
-            } else {
-                let count = submitted.take_while(is_written).count();
-                held.next_write = (count < held.writing).then_some(now + MISSING_ROW_DELAY);
-                for event in held.events.drain(..count) {
-                    settled.push(event.number);
-                    self.forget_copy(event.number);
-                    self.count_stored(id, &event);
-                }
+            // An event behind a missing one must stay in memory, so its row is only a copy too.
+            let moved = match mode {
+                WriteMode::Copy => 0,
+                _ => submitted.clone().take_while(is_written).count(),
+            };
+            for event in submitted.skip(moved).filter(is_written) {
+                self.record_copy(event);
+            }
+            if mode != WriteMode::Copy {
+                held.next_write = (moved < held.writing).then_some(now + MISSING_ROW_DELAY);
+            }
+            for event in held.events.drain(..moved) {
+                settled.push(event.number);
+                self.keep_stored_row(event.number);
+                self.count_stored(id, &event);
             }
             held.end_write();
             self.held.extend((!held.events.is_empty()).then_some((id, held)));
