@@ -47,7 +47,8 @@ pub enum Exemption {
     LastRecordOfSupersededRelay,
     /// A key ends on this old event, and is listed for its destination.
     KeyListedAsIncomplete,
-    /// The event is late or the last of its key, which was unfinished when its table was listed.
+    /// The event arrived out of order, or its key ends on it. A resend had not finished that key when
+    /// it listed the whole table as incomplete.
     TableListedAsIncomplete,
 }
 

@@ -110,7 +110,8 @@ fn explore<S: Situation>(run: impl Fn(u64, bool) -> Result<Coverage<S>, String> 
     coverage.print_exemptions();
     if count >= DEFAULT_HISTORIES {
         println!("{coverage}");
-        // The rarest situation occurs in about one of 600 histories.
+        // Each situation must occur in one of 2,000 histories, and at least twice. The rarest occurs
+        // in about one of 600.
         coverage.assert_each_at_least((count / 2000).max(2));
     }
 }

@@ -11,6 +11,8 @@ use crate::table::MAX_RELAYS;
 use crate::walk::Walk;
 
 impl Walk<'_> {
+    /// Runs a command, kills it after a random time limit, and ignores its exit code. Returns true,
+    /// because an action reports whether it was possible.
     pub fn try_command(&mut self, relay: usize, args: &[&str]) -> Result<bool> {
         let limit = self.command_limit();
         self.cli(relay, args, limit).map(|_| true)
@@ -40,8 +42,9 @@ pub fn resend(walk: &mut Walk, relay: usize) -> Result<bool> {
     walk.try_command(relay, &["resend", "--no-wait", "--key", &key])
 }
 
-/// Without `--force`, `drop` may succeed only if the relay owes nothing.
+/// Checks that `drop` without `--force` discards no undelivered event.
 pub fn drop(walk: &mut Walk, relay: usize) -> Result<bool> {
+    // The walk may need a new relay to replace the dropped one.
     if walk.relays.len() == MAX_RELAYS {
         return Ok(false);
     }
@@ -56,6 +59,7 @@ pub fn drop(walk: &mut Walk, relay: usize) -> Result<bool> {
     let limit = walk.command_limit();
     let mut output = walk.cli(relay, &["drop"], limit)?;
     if output.code.is_none() {
+        // The time limit killed the command, so run it again to its end.
         output = walk.cli(relay, &["drop"], UNINTERRUPTED)?;
     }
     if output.code != Some(0) {
