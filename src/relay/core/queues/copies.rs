@@ -11,7 +11,7 @@ use crate::outbox::Place;
 #[derive(Debug)]
 pub(super) struct StoredCopy {
     place: Place,
-    /// The row no longer shows why or where the event waits, so the next request writes it again.
+    /// The row no longer shows why or where the event waits, so an operator's next request rewrites it.
     is_outdated: bool,
 }
 

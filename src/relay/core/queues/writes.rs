@@ -206,7 +206,7 @@ impl Queues {
             let Some(mut held) = self.held.remove(&id) else { continue };
             let is_written = |event: &&HeldEvent| !missing.contains(&event.place);
             let submitted = held.events.range(..held.writing);
-            // An event behind a missing one must stay in memory, so its row is only a copy too.
+            // How many leading events now live only in the store. Those behind a missing one stay in memory.
             let moved = match mode {
                 WriteMode::Copy => 0,
                 _ => submitted.clone().take_while(is_written).count(),
