@@ -7,6 +7,10 @@ use crate::postgres::schedule::ScheduleStatus;
 use crate::relay::report::state::{SinkStatus, State};
 use crate::service::status::{RankedGaps, confirmed_lag};
 
+/// After a lost connection, a relay can stand by for 15 s behind its own previous walsender. Only after
+/// longer than that does it assume that another relay is active.
+const HANDOVER_SECONDS: f64 = 30.0;
+
 impl Readings {
     /// `None` if it is not known, infinite if there is no limit to run into.
     pub(super) fn value(&self, metric: M) -> Option<f64> {
@@ -19,6 +23,9 @@ impl Readings {
         // An unknown value would keep these alerts firing for a slot that retains nothing.
         let has_no_slot =
             relay.slot.is_some() && monitor.is_some() && slot.is_none_or(SlotFigures::is_lost);
+        let is_standby = matches!(relay.state, State::Standby { .. });
+        let has_handed_over =
+            is_standby && self.time.seconds_since(relay.state_since) >= HANDOVER_SECONDS;
         match metric {
             M::SlotConfirmedLagBytes
             | M::SlotRetainedWalBytes
@@ -34,6 +41,13 @@ impl Readings {
             M::WindowEvents => Some(relay.window_events as f64),
             M::WindowBytes => Some(relay.window_bytes as f64),
             M::WindowFull => flag(relay.window_full),
+            // The active relay reports parked events. An unknown value would keep these alerts firing
+            // after a relay becomes a standby.
+            M::ParkedEvents | M::ParkedBytes | M::ParkedKeys | M::ParkedShare
+                if has_handed_over =>
+            {
+                Some(0.0)
+            }
             M::ParkedEvents => Some(relay.parked.table()?.events as f64),
             M::ParkedBytes => Some(relay.parked.table()?.bytes as f64),
             M::ParkedKeys => Some(relay.parked.table()?.keys as f64),
@@ -52,7 +66,7 @@ impl Readings {
             M::PartitionsChanged => Some(self.changed_topics().count() as f64),
             M::TopicsRecreated => Some(self.relay.recreated_topics().count() as f64),
             M::MissingPartitions => Some(self.missing_partitions as f64),
-            M::RelayActive => flag(self.is_active || matches!(relay.state, State::Standby { .. })),
+            M::RelayActive => flag(self.is_active || is_standby),
             M::Halted => flag(matches!(relay.state, State::Halted { .. })),
             M::PublicationGap => flag(relay.publication_gap.is_some()),
             M::TableGaps => Some(monitor?.gaps.len() as f64),

@@ -262,6 +262,21 @@ fn parked(events: u64) -> ParkedStatus {
 }
 
 #[test]
+fn a_relay_that_stays_a_standby_has_no_parked_events() {
+    let standby_for = |seconds: i64| {
+        let mut relay = RelayStatus { parked: parked(190), ..relay() };
+        relay.state = State::Standby { holder: "another relay".to_owned() };
+        relay.state_since = Timestamp::now().plus_micros(-seconds * 1_000_000);
+        relay.clear_session();
+        read(relay, report())
+    };
+    for metric in [M::ParkedEvents, M::ParkedBytes, M::ParkedKeys, M::ParkedShare] {
+        assert_eq!(standby_for(0).value(metric), None, "{metric:?}");
+        assert_eq!(standby_for(60).value(metric), Some(0.0), "{metric:?}");
+    }
+}
+
+#[test]
 fn parked_events_are_told_with_what_refuses_them() {
     let readings = read(RelayStatus { parked: parked(43), ..relay() }, report());
     check(&readings, M::ParkedEvents, 43.0);
