@@ -23,6 +23,7 @@ mod postgres;
 #[path = "../common/shared_servers.rs"]
 mod shared_servers;
 mod batching;
+mod catch_up;
 mod conformance;
 mod registry;
 mod regressions;

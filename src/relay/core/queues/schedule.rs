@@ -14,6 +14,7 @@ use crate::relay::core::budget::RetryBudget;
 
 /// The most stored events that are with the sinks.
 const MAX_LOADED: usize = 1000;
+/// Up to this many recovered keys are all served at once. More keys take turns.
 const MAX_KEYS_PER_LOAD: usize = 100;
 /// The most keys of one list that a step passes over.
 const MAX_DEFERRED: usize = 1000;
@@ -57,6 +58,8 @@ pub struct RetryBatch {
     /// Where each page to load starts, and the most events of each.
     pub pages: Vec<Place>,
     pub page_size: usize,
+    /// The blocked keys whose destination has recovered, whether or not they are in this batch.
+    recovered_keys: usize,
 }
 
 enum KeyReadiness {
@@ -74,7 +77,9 @@ impl Queues {
 
     /// Starts the retries of due keys and recovered groups, and of groups and keys whose backoff has ended.
     pub fn begin_retries(&mut self, now: Instant) -> RetryBatch {
-        let mut batch = RetryBatch::default();
+        let recovered_groups = self.groups.all.values().filter(|group| group.has_recovered());
+        let recovered_keys = recovered_groups.map(|group| group.keys).sum();
+        let mut batch = RetryBatch { recovered_keys, ..RetryBatch::default() };
         self.begin_listed(Candidates::Due, usize::MAX, &mut batch);
         let mut only_probes = batch.pages.is_empty();
         let mut probes = HashMap::<_, usize>::new();
@@ -109,10 +114,33 @@ impl Queues {
                 *probes += 1;
             }
         }
-        batch.page_size =
-            if only_probes { 1 } else { (MAX_LOADED - self.retries.loaded) / batch.pages.len() };
+        batch.page_size = if only_probes { 1 } else { self.page_size(&batch) };
         batch.held.sort_by_key(|(_, event)| event.number);
         batch
+    }
+
+    /// The most events of each page in this batch, which must have at least one page.
+    ///
+    /// Most sinks send a key's events one at a time, so a catch-up is as fast as its number of active keys.
+    /// A page therefore leaves room for the recovered keys that are not in this batch, for example because
+    /// their previous page is still being removed.
+    fn page_size(&self, batch: &RetryBatch) -> usize {
+        let fair_share = MAX_LOADED / batch.recovered_keys.clamp(1, MAX_KEYS_PER_LOAD);
+        let room = MAX_LOADED - self.retries.loaded;
+        fair_share.min(room / batch.pages.len())
+    }
+
+    /// Whether one more key may load a page in this batch.
+    fn has_room_for_page(&self, batch: &RetryBatch) -> bool {
+        if batch.pages.len() >= MAX_KEYS_PER_LOAD {
+            return false;
+        }
+        if batch.recovered_keys > MAX_KEYS_PER_LOAD {
+            // Keys that take turns wait until one query can load many of them.
+            return self.retries.loaded < MAX_LOADED / 2;
+        }
+        // Each page needs room for at least one event.
+        self.retries.loaded + batch.pages.len() < MAX_LOADED
     }
 
     /// Makes the waiting keys of the selected groups due, which no budget limits.
@@ -225,9 +253,8 @@ impl Queues {
                 return KeyReadiness::Deferred;
             }
             Some(_) => {
-                self.retries.loading.len() > batch.pages.len()
-                    || batch.pages.len() >= MAX_KEYS_PER_LOAD
-                    || self.retries.loaded >= MAX_LOADED / 2
+                let awaits_earlier_load = self.retries.loading.len() > batch.pages.len();
+                awaits_earlier_load || !self.has_room_for_page(batch)
             }
         };
         if is_busy { KeyReadiness::Busy } else { KeyReadiness::Ready }
