@@ -103,6 +103,15 @@ async fn parked_events_keep_their_commit_order_although_their_rows_count_as_unpu
     let mut relay = Relay::streaming(&scene.settings).await;
     let state = "slot LIKE '%/state'";
     sql.run(&format!("CREATE TABLE earlier AS SELECT polled::jsonb -> 'progress' AS progress FROM pgoutbox.relay WHERE {state}")).await;
+    // Until the relay has found the new table empty, it would backfill the rows below instead of streaming them.
+    let streams_both_tables = format!(
+        "SELECT count(*) FROM pgoutbox.relay
+         WHERE {state} AND resend @? '$.tables.*.name.table ? (@ == \"second\")' AND NOT resend @? '$.tables.*.pin'"
+    );
+    wait_until("the second table to be streamed", async || {
+        (scene.number(&streams_both_tables).await == 1).then_some(())
+    })
+    .await;
     // The backfill repeats this event of key 1, so it must replace the parked ones of that key.
     scene.write(1, 2, 0).await;
     scene.verify().await;
