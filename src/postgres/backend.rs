@@ -296,6 +296,7 @@ impl Postgres {
             config.source.clone(),
             holder,
             position,
+            &content,
             receipts,
         );
         Ok((Storage::Ready(content), Some(store), Some(resender)))

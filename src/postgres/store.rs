@@ -26,6 +26,7 @@ pub mod resend_job;
 mod session;
 pub mod receipts;
 pub mod deployment;
+mod durability;
 pub mod worker;
 
 pub use access::state_failure;

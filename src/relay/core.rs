@@ -125,6 +125,11 @@ impl<'a> Core<'a> {
                 self.disconnect(Failure::transient(failure.to_string()));
             }
             Input::Store(StoreAnswer::Recorded) => self.cx.receipts.on_recorded(),
+            // This can arrive after the session has ended, so it must not send anything.
+            Input::Store(StoreAnswer::Durable(position)) => {
+                self.cx.marks.on_durable(position);
+                return self.confirm(effects);
+            }
             Input::Store(answer) => self.parker.on_store_answer(&mut self.cx, answer, effects),
             Input::Resend(order) => resend::execute(&mut self.cx, &mut self.parker, order),
             Input::Request(request) => self.parker.on_request(&mut self.cx, request, effects),
@@ -197,7 +202,8 @@ impl<'a> Core<'a> {
         self.redeliveries() == 0 && !self.intake.has_discarded()
     }
 
-    /// Whether parked events are stored, but may be confirmed only after a further [`Input::FinalBatch`].
+    /// Whether parked events are stored, but may be confirmed only after a further [`Input::FinalBatch`] or
+    /// [`StoreAnswer::Durable`].
     pub fn awaits_barrier(&self) -> bool {
         self.cx.marks.awaits_barrier()
     }

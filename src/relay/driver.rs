@@ -16,7 +16,7 @@ use super::report::publisher::Publisher;
 use super::resend::Resender;
 use super::source::{Batch, Source};
 use super::stop::Stop;
-use super::store::Store;
+use super::store::{Store, StoreAnswer};
 use crate::outbox::Position;
 use crate::primitives::failure::Failure;
 
@@ -230,11 +230,19 @@ impl<'a, S: Source> Driver<'a, S> {
         }
     }
 
+    /// Waits for the source's `last` position if the core can still confirm it, and for the last writes to be durable.
     async fn confirm_up_to(&mut self, last: Position) {
-        while (self.effects.confirm < last && self.core.is_idle() || self.core.awaits_barrier())
-            && let Some(batch) = self.batches.recv().await
-        {
-            self.step(Input::FinalBatch(batch));
+        while self.effects.confirm < last && self.core.is_idle() || self.core.awaits_barrier() {
+            let awaits_barrier = self.core.awaits_barrier();
+            tokio::select! {
+                Some(batch) = self.batches.recv() => self.step(Input::FinalBatch(batch)),
+                Some(answer) = async { self.store.as_mut()?.answer().await }, if awaits_barrier => {
+                    if let StoreAnswer::Durable(_) = answer {
+                        self.step(Input::Store(answer));
+                    }
+                }
+                else => return,
+            }
         }
     }
 }

@@ -7,7 +7,8 @@
 //! Before a session, the store assigns its events to queues with a [`Rerouter`](super::parked::Rerouter).
 //!
 //! A *barrier* is a position of the source from which on a write is as durable as the stream itself (guarantee 3). It is
-//! `None` if the write already is.
+//! `None` if the write already is. Behind a backlog, the stream reaches a barrier only much later, so a store that has
+//! barriers also sends [`StoreAnswer::Durable`] as soon as it knows.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -56,6 +57,8 @@ pub enum StoreAnswer {
     Asked(Result<(Vec<Place>, StoreContent), Failure>),
     /// The receipts are stored, or the store has discarded them and exempts their events.
     Recorded,
+    /// Every barrier up to this position has been met, also in later answers. This answers no job, and may never come.
+    Durable(Position),
     /// The session must end: another process owns the stream, or the outcome of a write cannot be determined.
     Fenced(Failure),
 }

@@ -141,6 +141,8 @@ pub enum Action {
     ExpectConfirmed,
     /// The sink must have this many unacknowledged messages. Never generated.
     ExpectInFlight(Broker, usize),
+    /// Delivers everything that waits, and checks that every key and the confirmed position keep moving. Never generated.
+    ExpectSteadyCatchUp,
     AcceptPoison(bool),
     AddPartition,
     /// Starts a refresh of the schema if one is due, or else answers the pending one.
@@ -150,6 +152,8 @@ pub enum Action {
     Execute(Execution),
     /// The core takes the store's next answer.
     Answer,
+    /// The store finds that all writes so far are durable, and queues that answer. This needs the standby.
+    ReportDurable,
 
     Refresh,
     RetryAll,
@@ -201,6 +205,7 @@ impl Action {
                 | Self::AcceptPoison(_)
                 | Self::Execute(Execution::Complete)
                 | Self::Answer
+                | Self::ReportDurable
                 | Self::Resend(_)
         )
     }

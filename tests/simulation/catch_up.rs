@@ -1,12 +1,15 @@
 //! Histories in which the relay delivers many parked events after their destination has recovered.
 
 use crate::actions::Action::{
-    self, Allow, Deny, ExpectInFlight, Insert, Run, RunSink, RunStore, Wait,
+    self, Allow, Commit, Deny, ExpectInFlight, ExpectSteadyCatchUp, Insert, LoseStandby, Run,
+    RunSink, RunStore, Wait,
 };
 use crate::actions::Broker::RabbitMq;
-use crate::actions::Key;
 use crate::actions::Kind::Valid;
+use crate::actions::{History, Key, Setting};
+use crate::checks::Check;
 use crate::regressions::replay;
+use crate::world;
 
 /// A RabbitMQ exchange, for which each key has one event in flight at a time.
 const EXCHANGE: usize = 2;
@@ -33,6 +36,33 @@ fn a_key_with_many_parked_events_does_not_keep_the_others_waiting() {
     for _ in 0..10 {
         actions.extend([RunStore, RunSink(RabbitMq)]);
     }
-    actions.push(ExpectInFlight(RabbitMq, 3));
+    actions.extend([ExpectInFlight(RabbitMq, 3), ExpectSteadyCatchUp]);
     replay(&[], &actions);
+}
+
+/// Parks one event, and then commits a backlog that is many windows long. The event's removal follows that backlog in the WAL.
+fn one_parked_event_before_a_backlog() -> Vec<Action> {
+    let mut actions = vec![Deny(EXCHANGE), Insert(0, EXCHANGE, Valid), Insert(0, 0, Valid)];
+    actions.extend([Run, Wait(11_000), Run, Run]);
+    for _ in 0..200 {
+        actions.extend([Insert(1, EXCHANGE + 1, Valid), Commit]);
+    }
+    actions.extend([Allow(EXCHANGE), Wait(60_000)]);
+    actions
+}
+
+#[test]
+fn the_position_advances_through_a_backlog_behind_parked_events() {
+    let mut actions = one_parked_event_before_a_backlog();
+    actions.push(ExpectSteadyCatchUp);
+    replay(&[], &actions);
+    replay(&[Setting::Receipts], &actions);
+}
+
+#[test]
+fn without_the_standby_the_position_waits_until_the_stream_has_passed_the_removal() {
+    let mut actions = one_parked_event_before_a_backlog();
+    actions.extend([LoseStandby, ExpectSteadyCatchUp]);
+    let violation = world::run(&History { settings: Vec::new(), actions }).err().unwrap();
+    assert_eq!(violation.check, Check::Standstill, "{violation}");
 }

@@ -36,6 +36,10 @@ pub enum Check {
     Outage,
     Isolation,
     Timeliness,
+    /// A key gets no delivery for a long time, although its destination accepts events.
+    Starvation,
+    /// The confirmed position stands still, although events are being delivered.
+    Standstill,
     Drain,
     Panic,
 }
@@ -379,12 +383,13 @@ impl World<'_> {
                 facts.is_settled(),
                 "event {id} was confirmed before it was settled"
             );
+            let durable = stream.received().max(stream.reported_durable);
             let is_durable =
-                facts.is_written || facts.is_disposed || facts.stored_at <= Some(stream.received());
+                facts.is_written || facts.is_disposed || facts.stored_at <= Some(durable);
             ensure!(
                 Durability,
                 is_durable,
-                "event {id} was confirmed before the stream passed its row"
+                "event {id} was confirmed before its row was known to be durable"
             );
         }
         (self.confirmed_events..end).try_for_each(|id| self.check_accounted(id))?;

@@ -33,7 +33,7 @@ situations! {
     WriteAfterTakeover, CleanStop, Reconnect, CarriedReceipts, Rerouted, UnroutedAndRouted, TableReadParked, TableReadBeforeParked,
     Outage, Lookahead, Withdrawn, SkippedInDoubt, BreakerOpen, TimedOut, Isolated, ResendRestarted,
     KeyIncomplete, KeyRepaired, WalPressure, ParkingCapped, SlotReleased, ResendAwaitedVisibility, ResendAwaitedBacklog,
-    ReconfiguredAfterTakeover,
+    ReconfiguredAfterTakeover, DurableAheadOfStream,
 }
 
 /// Why a check was not applied to an event.

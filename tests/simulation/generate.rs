@@ -51,6 +51,7 @@ const CHOICES: &[Choice] = &[
     (4, 0.3, |_| Action::Execute(Execution::Uncertain)),
     (8, 0.4, |_| Action::Execute(Execution::Partial)),
     (4, 1.0, |_| Action::Answer),
+    (3, 0.5, |_| Action::ReportDurable),
     (2, 0.3, |_| Action::Refresh),
     (2, 0.3, |_| Action::RetryAll),
     (2, 0.3, |it| Action::Retry(it.nth())),

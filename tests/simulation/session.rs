@@ -1,6 +1,7 @@
 //! Plays the driver's part: turns actions into inputs of the core, and checks the effects of every step.
 
 mod outage;
+mod progress;
 mod timeliness;
 
 use std::iter;
@@ -197,6 +198,7 @@ impl<'a, 'h> Session<'a, 'h> {
             }
             Action::OtherWal(bytes) => self.world.wal.write_other(bytes),
             Action::ExpectConfirmed => self.expect_confirmed()?,
+            Action::ExpectSteadyCatchUp => self.expect_steady_catch_up()?,
             Action::ExpectInFlight(broker, count) => {
                 let in_flight = self.clients[broker as usize].0.lock().in_flight();
                 ensure!(Delivery, in_flight == count, "{in_flight} in flight instead of {count}");
@@ -208,6 +210,10 @@ impl<'a, 'h> Session<'a, 'h> {
             Action::RefreshSchema => self.schema.refresh(self.world.now.instant),
             Action::Execute(execution) => self.execute(execution)?,
             Action::Answer => self.answer()?,
+            Action::ReportDurable => {
+                let position = self.world.wal.durable_position();
+                self.worker.answers.extend(position.map(StoreAnswer::Durable));
+            }
             Action::Refresh => self.request(Some(ParkedRequest::Refresh))?,
             Action::RetryAll => self.request(Some(store::retry_all()))?,
             Action::Retry(nth) => {
@@ -488,6 +494,11 @@ impl<'a, 'h> Session<'a, 'h> {
     fn answer(&mut self) -> Checked {
         let Some(answer) = self.worker.answers.pop_front() else { return Ok(()) };
         self.world.coverage.mark_if(Reached::Fenced, matches!(answer, StoreAnswer::Fenced(_)));
+        if let StoreAnswer::Durable(position) = answer {
+            self.stream.reported_durable = position;
+            let is_ahead = self.core.awaits_barrier() && position > self.stream.received();
+            self.world.coverage.mark_if(Reached::DurableAheadOfStream, is_ahead);
+        }
         let affected = match &answer {
             StoreAnswer::Asked(Ok((places, _))) => places.iter().map(|it| self.id(it)).collect(),
             _ => Vec::new(),

@@ -64,6 +64,8 @@ pub struct Stream {
     pub positions: Vec<Position>,
     /// The IDs of the events sent.
     pub events: Range<usize>,
+    /// The store has told this stream's session that every write up to here is durable.
+    pub reported_durable: Position,
 }
 
 impl Wal {
@@ -109,6 +111,11 @@ impl Wal {
 
     pub fn restore_standby(&mut self) {
         self.visible_until = None;
+    }
+
+    /// The position up to which the standby has every write. `None` while it is missing, and for a table read, which has no barriers.
+    pub fn durable_position(&self) -> Option<Position> {
+        self.barrier().filter(|_| self.visible_until.is_none())
     }
 
     /// Makes the commits so far visible. A missing standby still delays later ones.
@@ -158,7 +165,7 @@ impl Wal {
     pub fn stream(&self, start: Position) -> Stream {
         let next = self.entries.partition_point(|(lsn, _)| Lsn::new(*lsn) < start.lsn());
         let first = self.events_before(start);
-        Stream { next, positions: vec![start], events: first..first }
+        Stream { next, positions: vec![start], events: first..first, reported_durable: start }
     }
 }
 

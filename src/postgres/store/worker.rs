@@ -1,5 +1,7 @@
 //! Reads and writes `pgoutbox.parked` and stores receipts for the relay, one job after the other, so that the relay never waits for it.
 //!
+//! Between jobs, it tells the relay when its writes have become [durable](super::durability).
+//!
 //! The connection is opened by the first job. With receipts it stays open, because a full server would not provide another.
 
 use std::time::Duration;
@@ -8,11 +10,12 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::{debug, warn};
 
+use super::durability::{DurabilityChecks, durable_position};
 use super::parked::{self, ParkedWrite, ParkingHolder};
 use super::receipts::ReceiptWriter;
 use super::session::RenewedSession;
 use crate::config::PostgresConfig;
-use crate::outbox::Place;
+use crate::outbox::{Place, Position};
 use crate::postgres::client::{Settings, SqlSession, renew_after};
 use crate::primitives::backoff::Pauses;
 use crate::primitives::failure::Failure;
@@ -49,18 +52,23 @@ pub async fn content(
     })
 }
 
-/// Starts the worker for the relay named `relay`.
+/// Starts the worker for the relay named `relay`, which begins its session with `content`.
 pub fn start(
     settings: Settings,
     relay: &str,
     source: PostgresConfig,
     holder: ParkingHolder,
     position: Lsn,
+    content: &StoreContent,
     receipts: Option<ReceiptWriter>,
 ) -> Store {
     let name = format!("pgoutbox:{relay} parking");
     let session = RenewedSession::new(settings, name, renew_after(source.wal_sender_timeout));
-    let work = Work { source, holder, position, session, receipts };
+    let mut durability = DurabilityChecks::new();
+    if let Some(barrier) = awaited_barrier(content) {
+        durability.on_barrier(barrier);
+    }
+    let work = Work { source, holder, position, session, receipts, durability };
     Store::spawn(|jobs, answers| work.run(jobs, answers))
 }
 
@@ -71,16 +79,56 @@ struct Work {
     position: Lsn,
     session: RenewedSession,
     receipts: Option<ReceiptWriter>,
+    durability: DurabilityChecks,
+}
+
+/// What the worker does next.
+enum Task {
+    Job(StoreJob),
+    CheckDurability,
 }
 
 impl Work {
     async fn run(mut self, mut jobs: mpsc::Receiver<StoreJob>, answers: mpsc::Sender<StoreAnswer>) {
-        while let Some(job) = self.next_job(&mut jobs).await {
-            let Some(answer) = self.work(job).await else { continue };
+        while let Some(task) = self.next_task(&mut jobs).await {
+            let answer = match task {
+                Task::Job(job) => self.work(job).await,
+                Task::CheckDurability => self.check_durability().await,
+            };
+            let Some(answer) = answer else { continue };
+            if let Some(barrier) = barrier_of(&answer) {
+                self.durability.on_barrier(barrier);
+            }
             if answers.send(answer).await.is_err() {
                 return;
             }
         }
+    }
+
+    /// `None` once the session has ended.
+    async fn next_task(&mut self, jobs: &mut mpsc::Receiver<StoreJob>) -> Option<Task> {
+        let Some(check_at) = self.durability.due_at() else {
+            return self.next_job(jobs).await.map(Task::Job);
+        };
+        // A check that is due goes first, because a catch-up always has another job.
+        if check_at <= Instant::now() {
+            return Some(Task::CheckDurability);
+        }
+        match timeout_at(check_at, jobs.recv()).await {
+            Ok(job) => job.map(Task::Job),
+            Err(_) => Some(Task::CheckDurability),
+        }
+    }
+
+    /// Has an answer only if further writes are durable. Otherwise the relay keeps waiting for its stream to pass them.
+    async fn check_durability(&mut self) -> Option<StoreAnswer> {
+        let checked =
+            async { durable_position(self.session.get().await?, &self.holder.incarnation).await };
+        let found = checked.await.unwrap_or_else(|failure| {
+            debug!(%failure, "cannot check whether the parked events are durable");
+            None
+        });
+        self.durability.on_checked(found).map(StoreAnswer::Durable)
     }
 
     async fn next_job(&mut self, jobs: &mut mpsc::Receiver<StoreJob>) -> Option<StoreJob> {
@@ -230,6 +278,21 @@ impl Work {
         };
         Ok((places, content(self.session.get().await?, &holder, position).await?))
     }
+}
+
+/// The barrier that the relay will wait for because of this answer.
+fn barrier_of(answer: &StoreAnswer) -> Option<Position> {
+    match answer {
+        StoreAnswer::Parked(Ok(receipt)) => receipt.barrier,
+        StoreAnswer::Removed { barrier, .. } => *barrier,
+        StoreAnswer::Asked(Ok((_, content))) => awaited_barrier(content),
+        _ => None,
+    }
+}
+
+/// The content's barrier matters only for stored events that the source delivers again.
+fn awaited_barrier(content: &StoreContent) -> Option<Position> {
+    content.barrier.filter(|_| !content.kept.is_empty())
 }
 
 /// Whether nothing was written for certain: the server has said so itself, and not since it ends the connection.

@@ -3,8 +3,8 @@
 //! A source can only be told "everything up to here is safe", and brokers acknowledge out of order.
 //! So events are numbered in commit order, and a position is confirmed once every event before it is
 //! settled. Positions are those of commits and of idle keepalives only, never one inside a transaction
-//! (guarantee 1). What was settled by a write to the database holds only once the source has brought
-//! what comes after that write (guarantee 3).
+//! (guarantee 1). An event that a write to the database has settled is confirmed only once that write
+//! is durable (guarantee 3). Either the source shows that by passing the write, or the store reports it.
 //!
 //! Pure: no clock, no I/O. The tests below hold it against a slow and obvious model.
 
@@ -23,8 +23,10 @@ const POSITIONS: usize = 64 * 1024;
 pub struct Marks {
     book: Book,
     waiting: VecDeque<Mark>,
-    /// Nothing past the event with this number is confirmed before the position has been received.
+    /// Nothing past the event with this number is confirmed before the position is durable.
     writes: Vec<(u64, Position)>,
+    /// Every write up to here is known to be durable. This can be far ahead of `received`.
+    durable: Position,
     /// How far the source has come.
     received: Position,
     in_transaction: bool,
@@ -41,8 +43,15 @@ struct Mark {
 impl Marks {
     /// Everything up to `confirmed` is settled.
     pub fn new(confirmed: Position) -> Self {
-        let (book, waiting, writes) = (Book::default(), VecDeque::new(), Vec::new());
-        Self { book, waiting, writes, received: confirmed, in_transaction: false, confirmed }
+        Self {
+            book: Book::default(),
+            waiting: VecDeque::new(),
+            writes: Vec::new(),
+            durable: confirmed,
+            received: confirmed,
+            in_transaction: false,
+            confirmed,
+        }
     }
 
     /// The events that follow belong to one transaction, until [`Marks::commit`].
@@ -60,9 +69,8 @@ impl Marks {
         self.book.settle(event);
     }
 
-    /// Nothing past the event with this number is confirmed before the source has brought `position`: it, or one before
-    /// it in its key, depends on a write that a copy of the server may lack until then. A walsender sends nothing that
-    /// the standbys in `synchronized_standby_slots` lack.
+    /// Confirms nothing past the event with this number until `position` is [durable](Marks::on_durable). The event, or an
+    /// earlier one of its key, depends on a write that a standby may lack until then.
     ///
     /// The confirmed position itself may be before the write. If it had to be past it, it would never move while events
     /// are parked without a pause: each is written after its own commit.
@@ -90,6 +98,8 @@ impl Marks {
     pub fn progress(&mut self, position: Position) {
         if !self.in_transaction {
             self.received = self.received.max(position);
+            // A walsender sends nothing that the standbys in `synchronized_standby_slots` lack.
+            self.on_durable(position);
         }
         let before = self.book.next();
         match self.waiting.back_mut() {
@@ -107,12 +117,12 @@ impl Marks {
         }
     }
 
-    /// The source has sent `position`, but the events before it were discarded. That still proves the earlier writes.
-    pub fn pass_writes(&mut self, position: Position) {
-        self.writes.retain(|(_, end)| *end > position);
+    /// Records that every write up to `position` is durable, whether or not the events before it have been read.
+    pub fn on_durable(&mut self, position: Position) {
+        self.durable = self.durable.max(position);
     }
 
-    /// Whether only a later position from the source keeps [`Marks::advance`] from confirming more.
+    /// Whether only a write that is not known to be durable keeps [`Marks::advance`] from confirming more.
     pub fn awaits_barrier(&self) -> bool {
         self.waiting
             .front()
@@ -124,14 +134,14 @@ impl Marks {
         let first = self.oldest().unwrap_or(self.book.next());
         while let Some(mark) = self.waiting.front().filter(|mark| mark.before <= first) {
             let is_early =
-                |(event, end): &(u64, Position)| *event < mark.before && *end > self.received;
+                |(event, end): &(u64, Position)| *event < mark.before && *end > self.durable;
             if self.writes.iter().any(is_early) {
                 break;
             }
             self.confirmed = self.confirmed.max(mark.position);
             self.waiting.pop_front();
         }
-        self.writes.retain(|(_, end)| *end > self.received);
+        self.writes.retain(|(_, end)| *end > self.durable);
     }
 
     /// Everything before this is settled. Never goes back.
@@ -267,6 +277,8 @@ mod tests {
         Settle(usize),
         /// The same, by a write that ends so far after the last position.
         Write(usize, u64),
+        /// The store reports that writes are durable up to this far after the last position.
+        Durable(u64),
     }
 
     fn steps() -> impl Strategy<Value = Vec<Step>> {
@@ -276,6 +288,7 @@ mod tests {
             any::<usize>().prop_map(Step::Settle),
             any::<usize>().prop_map(Step::Settle),
             (any::<usize>(), 0u64..30).prop_map(|(which, after)| Step::Write(which, after)),
+            (0u64..30).prop_map(Step::Durable),
         ];
         prop::collection::vec(step, 0..200)
     }
@@ -287,6 +300,7 @@ mod tests {
             let mut marks = Marks::new(at(1));
             let mut settled = Vec::<Option<u64>>::new();
             let (mut positions, mut end, mut confirmed) = (Vec::<(usize, u64)>::new(), 1, 1);
+            let mut durable = 1;
             for step in steps {
                 match step {
                     Step::Transaction(events) => {
@@ -317,11 +331,15 @@ mod tests {
                             marks.settle(which as u64);
                         }
                     }
+                    Step::Durable(after) => {
+                        durable = durable.max(end + after);
+                        marks.on_durable(at(end + after));
+                    }
                     Step::Settle(_) | Step::Write(..) => {}
                 }
                 marks.advance();
                 let is_safe = |(before, _): &&(usize, u64)| {
-                    settled[..*before].iter().all(|it| it.is_some_and(|write| write <= end))
+                    settled[..*before].iter().all(|it| it.is_some_and(|write| write <= end.max(durable)))
                 };
                 let safe = positions.iter().filter(is_safe).map(|(_, position)| *position).max();
                 confirmed = confirmed.max(safe.unwrap_or(1));

@@ -168,7 +168,7 @@ impl Intake {
                 }
                 Change::Progress(position) | Change::Commit(position) => {
                     self.has_discarded = true;
-                    cx.marks.pass_writes(position);
+                    cx.marks.on_durable(position);
                 }
                 _ => self.has_discarded = true,
             }

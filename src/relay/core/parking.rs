@@ -265,7 +265,7 @@ impl Parker {
             StoreAnswer::Removed { events, barrier } => self.on_removed(cx, events, barrier),
             StoreAnswer::Asked(result) => effects.reply = self.complete_request(cx, result),
             // The core handles these.
-            StoreAnswer::Fenced(_) | StoreAnswer::Recorded => return,
+            StoreAnswer::Fenced(_) | StoreAnswer::Recorded | StoreAnswer::Durable(_) => return,
         }
         self.may_retry = true;
         self.advance_request(cx);

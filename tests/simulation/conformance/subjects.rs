@@ -108,8 +108,9 @@ impl Subject for Postgres {
         let (source, start) =
             (fixtures::config(&[]).source.postgres().unwrap().clone(), Lsn::new(start));
         let content = postgres::store::content(&self.session, &holder, start).await.unwrap();
-        self.worker =
-            Some(postgres::store::start(self.settings.clone(), NAME, source, holder, start, None));
+        let settings = self.settings.clone();
+        let worker = postgres::store::start(settings, NAME, source, holder, start, &content, None);
+        self.worker = Some(worker);
         content
     }
 
@@ -122,6 +123,12 @@ impl Subject for Postgres {
     }
 
     async fn answer(&mut self) -> StoreAnswer {
-        self.worker.as_mut().unwrap().answer().await.unwrap()
+        loop {
+            let answer = self.worker.as_mut().unwrap().answer().await.unwrap();
+            // A report of durability answers no job, and can come at any time.
+            if !matches!(answer, StoreAnswer::Durable(_)) {
+                return answer;
+            }
+        }
     }
 }

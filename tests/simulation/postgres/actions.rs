@@ -100,6 +100,8 @@ pub enum Action {
     RunStore,
     /// All of the above, repeatedly.
     Run,
+    /// The standby receives the whole WAL, and the store tells the core, however far the stream has come.
+    ReportDurable,
     /// Advances the clock by this many milliseconds.
     Wait(u64),
     AcceptPoison(bool),

@@ -54,6 +54,7 @@ const CHOICES: &[Choice] = &[
     (6, 0.9, |_| Action::Survey),
     (6, 1.0, |_| Action::RunSink),
     (4, 1.0, |_| Action::RunStore),
+    (3, 0.5, |_| Action::ReportDurable),
     (5, 0.7, |_| Action::Run),
     (12, 1.0, |it| Action::Wait(pick(&mut it.rng, &[10, 300, 300, 1100, 2500, 6000, 11_000]))),
     (2, 0.5, |it| Action::AcceptPoison(it.rng.random())),

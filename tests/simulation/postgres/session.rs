@@ -133,6 +133,13 @@ impl Session<'_, '_> {
             (Action::Survey, Source::Stream(stream)) => stream.guard.survey(world),
             (Action::RunSink, _) => self.run_sink()?,
             (Action::RunStore, _) => self.run_store()?,
+            (Action::ReportDurable, Source::Stream(_))
+                if world.is_synchronized && self.fence.holds(&world.server) =>
+            {
+                world.server.replicated = world.server.wal.len();
+                let position = server::lsn(world.server.replicated).into();
+                self.step(Input::Store(StoreAnswer::Durable(position)))?;
+            }
             (Action::Wait(_), _) => self.tick()?,
             (Action::LoseSource, _) => self.lose_source()?,
             (Action::Stop, _) if self.core.accepts_stop() => self.step(Input::Stop)?,

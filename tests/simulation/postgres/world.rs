@@ -277,6 +277,7 @@ impl<'h> World<'h> {
             | Action::Survey => {}
             Action::RunSink
             | Action::RunStore
+            | Action::ReportDurable
             | Action::Run
             | Action::LoseSource
             | Action::Stop => {}

@@ -1,0 +1,94 @@
+//! Finds out when the writes to `pgoutbox.parked` would survive a failover (guarantee 3).
+//!
+//! Each write has a *barrier*: a position that must be durable before the relay may confirm the events that depend on the write.
+//! The stream shows that by passing the barrier, but with a backlog it gets there only at the backlog's end, and the slot would
+//! stand still until then. So the store's [worker](super::worker) also asks the server between its jobs.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::outbox::Position;
+use crate::postgres::client::SqlSession;
+use crate::postgres::table::Incarnation;
+use crate::primitives::backoff::Pauses;
+use crate::primitives::failure::Failure;
+use crate::primitives::lsn::Lsn;
+
+/// The time between two checks. It grows while the durable position stands still, for example because a standby is down.
+const CHECK_INTERVAL: Pauses =
+    Pauses { first: Duration::from_millis(50), longest: Duration::from_secs(2) };
+
+/// Selects the lowest position that the standbys in `synchronized_standby_slots` have flushed, and no row if one of them has no
+/// usable physical slot. If none is listed, it selects the end of the WAL, because every write of parked events has already
+/// waited for this server's disk. The caller extends the final `HAVING` clause.
+///
+/// Before PostgreSQL 17, the extension `pg_failover_slots` has the equivalent of `synchronized_standby_slots`.
+const DURABLE_POSITION: &str = r#"
+SELECT coalesce(min(slot.restart_lsn), pg_current_wal_insert_lsn())::text
+FROM regexp_split_to_table(
+         concat(current_setting('synchronized_standby_slots', true), ',',
+                current_setting('pg_failover_slots.standby_slot_names', true)),
+         '[[:space:],"]+') AS listed (name)
+LEFT JOIN pg_replication_slots AS slot
+       ON slot.slot_name::text = lower(listed.name)
+      AND slot.slot_type = 'physical' AND slot.wal_status <> 'lost'
+WHERE listed.name <> ''
+HAVING count(*) = count(slot.restart_lsn)"#;
+
+/// The position up to which the relay's writes are durable. `None` if that is unknown, or if `session` is not connected to
+/// `server`, where the writes were made.
+pub(super) async fn durable_position(
+    session: &SqlSession,
+    server: &Incarnation,
+) -> Result<Option<Position>, Failure> {
+    let doing = "checking whether the standbys have the parked events";
+    let sql = format!("{DURABLE_POSITION} AND {}", server.condition());
+    let row = session.query_opt(doing, &sql, &[]).await?;
+    let position = row.and_then(|row| row.get::<_, &str>(0).parse::<Lsn>().ok());
+    Ok(position.map(Position::from))
+}
+
+/// Decides when to ask for the [`durable_position`]: only while the relay waits for a barrier.
+#[derive(Debug)]
+pub(super) struct DurabilityChecks {
+    /// The latest barrier that the relay has been given.
+    barrier: Position,
+    /// The latest position that was found to be durable.
+    durable: Position,
+    checks_without_progress: u32,
+    next_check: Instant,
+}
+
+impl DurabilityChecks {
+    pub(super) fn new() -> Self {
+        Self {
+            barrier: Position::default(),
+            durable: Position::default(),
+            checks_without_progress: 0,
+            next_check: Instant::now(),
+        }
+    }
+
+    pub(super) fn on_barrier(&mut self, barrier: Position) {
+        self.barrier = self.barrier.max(barrier);
+    }
+
+    /// When the next check is due. `None` if every barrier has been met.
+    pub(super) fn due_at(&self) -> Option<Instant> {
+        (self.barrier > self.durable).then_some(self.next_check)
+    }
+
+    /// Takes the result of a check. Returns the durable position if it has advanced.
+    pub(super) fn on_checked(&mut self, found: Option<Position>) -> Option<Position> {
+        let advanced = found.filter(|position| *position > self.durable);
+        if let Some(position) = advanced {
+            self.durable = position;
+            self.checks_without_progress = 0;
+        } else {
+            self.checks_without_progress = self.checks_without_progress.saturating_add(1);
+        }
+        self.next_check = Instant::now() + CHECK_INTERVAL.whole(self.checks_without_progress);
+        advanced
+    }
+}
