@@ -79,6 +79,12 @@ impl WaitingKeys {
         }
     }
 
+    /// The key whose backoff ends first, among those that have failed.
+    pub(super) fn pop_failed(&mut self, due: impl Fn(&QueueId) -> Ticks) -> Option<QueueId> {
+        let lists = self.failed.iter_mut().filter(|list| !list.is_empty());
+        lists.min_by_key(|list| list.front().map(&due))?.pop_front()
+    }
+
     pub(super) fn pop_due(
         &mut self,
         now: Ticks,

@@ -267,10 +267,10 @@ impl Queues {
             self.transition(id, key.group, KeyState::Due);
         } else {
             self.transition(id, key.group, KeyState::Waiting);
-            // The key keeps its turn unless it has failed, for which its own event may be to blame.
-            let group = self.groups.get_mut(key.group);
-            let keeps_turn = group.has_recovered() || key.state == KeyState::Loading(retry);
-            group.waiting.list(key.backoff).rotate_right(keeps_turn.into());
+            // A key whose page was not loaded keeps its turn. Any other goes behind the keys that have been waiting.
+            if key.state == KeyState::Loading(retry) {
+                self.groups.get_mut(key.group).waiting.list(key.backoff).rotate_right(1);
+            }
         }
         Vec::new()
     }

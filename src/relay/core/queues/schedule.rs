@@ -47,6 +47,8 @@ enum Candidates {
     Due,
     /// Any waiting keys of a group.
     Any(GroupId),
+    /// Those that have failed themselves, regardless of their backoff.
+    Failed(GroupId),
     /// Those whose own backoff has ended.
     Expired(GroupId, Instant),
 }
@@ -96,9 +98,13 @@ impl Queues {
             let (allowance, untried) = (group.allowance(now), group.waiting.untried());
             let probes = probes.entry(group.cause.sink).or_default();
             if group.has_recovered() {
-                let started = self.begin_listed(Candidates::Any(id), allowance, &mut batch);
+                // Keys that have failed go first. While the others take turns, there would never be room behind them.
+                let for_failed_keys = allowance.saturating_sub(untried);
+                let started =
+                    self.begin_listed(Candidates::Failed(id), for_failed_keys, &mut batch);
                 let early = &mut self.groups.get_mut(id).early;
-                *early = early.saturating_sub(started.saturating_sub(untried));
+                *early = early.saturating_sub(started);
+                self.begin_listed(Candidates::Any(id), untried, &mut batch);
                 only_probes &= batch.pages.len() == before;
             } else if *probes < MAX_PROBES {
                 let needs_token = has_many_groups && group.keys_fail_independently();
@@ -226,6 +232,7 @@ impl Queues {
                 let group = self.groups.get_mut(id);
                 group.waiting.pop(!group.has_recovered(), due)
             }
+            Candidates::Failed(id) => self.groups.get_mut(id).waiting.pop_failed(due),
             Candidates::Expired(id, now) => {
                 let now = self.ticks(now);
                 self.groups.get_mut(id).waiting.pop_due(now, due)
@@ -273,3 +280,6 @@ impl Queues {
         batch.pages.push(first);
     }
 }
+
+#[cfg(test)]
+mod tests;
