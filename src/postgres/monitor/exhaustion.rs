@@ -10,7 +10,7 @@ use super::forecast::{Growth, HORIZON_SECONDS};
 use super::look::Look;
 use super::report::{SlotReport, WalHolder};
 use crate::primitives::lsn::Lsn;
-use crate::relay::report::state::BudgetStatus;
+use crate::relay::report::state::{BudgetState, BudgetStatus};
 
 /// From the moment at which the lag exceeds the budget until `restart_lsn` advances.
 const RELEASE_SECONDS: f64 = 120.0;
@@ -20,6 +20,8 @@ pub(super) struct Exhaustion {
     slot: Growth,
     other_slot: Growth,
     archiver: Growth,
+    /// When the relay last reported an outage that holds back the slot.
+    outage_seen_at: Option<Duration>,
 }
 
 /// The WAL's volume, in bytes.
@@ -48,6 +50,7 @@ impl Exhaustion {
             slot: Growth::new(interval),
             other_slot: Growth::new(interval),
             archiver: Growth::new(interval),
+            outage_seen_at: None,
         }
     }
 
@@ -63,16 +66,32 @@ impl Exhaustion {
         self.archiver.look(now, end, archiver, None);
     }
 
-    /// Sets the forecasts in the report of the latest sample. If the slot `has_other_reader`, now or once the budget is exceeded,
-    /// parking is assumed to release it until it retains more than that allows. The same holds for another shard's slot.
+    /// Notes the relay's budget, and returns whether an outage has just ended. The slot's trend then still describes the outage,
+    /// and `restart_lsn` has not had time to follow the catch-up.
+    pub(super) fn has_outage_just_ended(
+        &mut self,
+        now: Duration,
+        budget: Option<BudgetStatus>,
+    ) -> bool {
+        // A relay without a session has no budget, and will not advance the slot.
+        let Some(budget) = budget else { return false };
+        if budget.state != BudgetState::Idle {
+            self.outage_seen_at = Some(now);
+            return false;
+        }
+        self.outage_seen_at.is_some_and(|at| now.saturating_sub(at).as_secs_f64() < RELEASE_SECONDS)
+    }
+
+    /// Sets the forecasts in the report of the latest sample. With `expects_release`, the slot is assumed to advance until it
+    /// retains more than the budget allows. The same holds for another shard's slot.
     pub(super) fn forecast(
         &self,
         look: &mut Look,
         volume: Option<VolumeUsage>,
         budget: Option<BudgetStatus>,
-        has_other_reader: bool,
+        expects_release: bool,
     ) {
-        let assumed = look.wal_budget.filter(|_| has_other_reader).map(|bytes| BudgetStatus {
+        let assumed = look.wal_budget.filter(|_| expects_release).map(|bytes| BudgetStatus {
             bytes,
             parking_headroom: Some(u64::MAX),
             ..BudgetStatus::default()

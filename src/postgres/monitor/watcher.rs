@@ -87,7 +87,9 @@ impl Watcher {
     ) -> SlotReport {
         let missing = self.missing(&look, disk, relay);
         let volume = self.volume(&look, disk);
-        self.exhaustion.forecast(&mut look, volume, relay.wal_budget, leaves_slot_to_others(relay));
+        let has_outage_just_ended = self.exhaustion.has_outage_just_ended(now, relay.wal_budget);
+        let expects_release = has_outage_just_ended || leaves_slot_to_others(relay);
+        self.exhaustion.forecast(&mut look, volume, relay.wal_budget, expects_release);
         let mut report = look.report;
         report.lag.looked_at = Some(Timestamp::now());
         if let Some(slot) = &mut report.slot {

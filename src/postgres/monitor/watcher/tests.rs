@@ -264,3 +264,25 @@ fn a_standby_expects_its_own_and_other_shards_to_park_until_the_peak_is_exceeded
     assert_eq!(filled_by(10, None, true), Some(WalHolder::Slot));
     assert_eq!(filled_by(40, Some(60 * MIB), true), Some(WalHolder::Slot));
 }
+
+#[test]
+fn the_trend_of_an_outage_is_ignored_until_the_slot_has_had_time_to_advance() {
+    let mut scene = Scene::new(None);
+    let budget = BudgetStatus { bytes: 100 * MIB, ..BudgetStatus::default() };
+    // The slot never advances. The WAL grows by 1 MiB/s, and its limit is 400 MiB.
+    let mut forecast_at = |seconds: u64, state: BudgetState| {
+        scene.relay.wal_budget = Some(BudgetStatus { state, ..budget });
+        let mut look = look(seconds * MIB);
+        look.wal_budget = Some(budget.bytes);
+        look.report.slot.as_mut().unwrap().safe_wal_size = Some(((400 - seconds) * MIB) as i64);
+        scene.report(seconds, look).seconds_to_exhaustion
+    };
+
+    for seconds in (5..=50).step_by(5) {
+        forecast_at(seconds, BudgetState::Waiting);
+    }
+    for seconds in (55..170).step_by(5) {
+        assert_eq!(forecast_at(seconds, BudgetState::Idle), None, "after {seconds} s");
+    }
+    assert_eq!(forecast_at(170, BudgetState::Idle), Some(230.0));
+}
