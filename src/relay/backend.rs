@@ -70,7 +70,8 @@ pub struct OpenContext<'a, S = SourceConfig> {
     pub journal: &'a Journal,
     /// Whether the last [`Setback`] still stands.
     pub has_setback: bool,
-    /// Takes the relay's state while `open` waits for another process to release the stream.
+    /// Takes the relay's state while `open` waits for another process to release the stream. [`State::Starting`] says that
+    /// this relay owns the stream, and is still preparing the session.
     pub waiting: &'a watch::Sender<State>,
 }
 

@@ -38,15 +38,20 @@ impl Readiness {
         let mut is_waiting = false;
         loop {
             tokio::select! {
-                Ok(()) = waiting.changed() => is_waiting = true,
+                Ok(()) = waiting.changed() => {
+                    is_waiting = !matches!(*waiting.borrow(), State::Starting { .. });
+                }
                 result = &mut test, if is_waiting && !matches!(self.0, Some(Ok(()))) => {
                     self.0 = Some(result);
                     test.set(test_brokers(config, RETEST));
                 }
                 else => return std::future::pending().await,
             }
+            let reported = waiting.borrow().clone();
             publish(match &self.0 {
-                Some(Ok(())) => waiting.borrow().clone(),
+                // The relay owns the stream, so its readiness to take over no longer matters.
+                _ if !is_waiting => reported,
+                Some(Ok(())) => reported,
                 Some(Err(failure)) => not_ready(failure),
                 None => State::default(),
             });

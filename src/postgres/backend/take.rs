@@ -23,10 +23,14 @@ use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::relay::backend::OpenContext;
 use crate::relay::report::journal::Tone;
+use crate::relay::report::state::State;
 use crate::relay::store::SessionStart;
 
 /// Stands for the end of the WAL until a streaming session can read it.
 const UNKNOWN: Lsn = Lsn::new(u64::MAX);
+
+/// From this many parked events on, reading them delays a session noticeably.
+const MANY_PARKED_EVENTS: u64 = 1000;
 
 /// The digests of the events that consecutive sessions of this process have read from the tables.
 #[derive(Debug, Default)]
@@ -103,6 +107,7 @@ impl Postgres {
             self.overlap.digests = Arc::default();
         }
         let (config, catalog) = (context.config, view.catalog);
+        announce_loading(context, session, name).await?;
         parked::reroute(session, &owner.holder, config).await?;
         let uncompared =
             UncomparedTables::release_copies(session, &self.settings, config, &owner, &catalog)
@@ -121,6 +126,23 @@ impl Postgres {
         }
         Ok(Takeover { owner, catalog, uncompared, start })
     }
+}
+
+/// Publishes the state `starting` if the session must first read many parked events. The relay would otherwise keep its previous
+/// state meanwhile, and call itself a standby although it holds the slot.
+async fn announce_loading(
+    context: OpenContext<'_, PostgresConfig>,
+    session: &SqlSession,
+    slot: &str,
+) -> Result<(), Failure> {
+    let events = parked::totals(session, slot).await?.events;
+    // A halted relay stays halted until it gets past the cause.
+    if events >= MANY_PARKED_EVENTS && !context.has_setback {
+        let reason = format!("reading {events} parked events; delivery then starts automatically");
+        info!("{reason}");
+        context.waiting.send_replace(State::Starting { reason });
+    }
+    Ok(())
 }
 
 /// Whether no other client holds the slot. A walsender releases it at its first error, which the session must still reach.
