@@ -260,6 +260,13 @@ async fn plan(
     Ok(Some(Ok(job)))
 }
 
+/// Whether the relay should deliver these parked events without help, in which case a resend waits for them.
+fn waits_only_for_outage(unit: &ParkedUnit) -> bool {
+    // An event without a refusal has only waited behind an earlier one.
+    let is_unavailable = unit.refusal.as_ref().is_none_or(|it| it.failure.is_unavailability());
+    unit.sink.is_some() && is_unavailable
+}
+
 /// Adds the selected rows of one table to `forecast`.
 async fn count_table(
     session: &SqlSession,
@@ -273,6 +280,7 @@ async fn count_table(
     for unit in parked_units {
         if unit.schema == shape.schema
             && unit.table == shape.table
+            && !waits_only_for_outage(unit)
             && let Some(key) = &unit.key
         {
             forecast.omit_parked_key(ordering_hash(&unit.schema, &unit.table, key));

@@ -49,7 +49,7 @@ pub struct WatchRequest {
 pub struct WatchedKeys {
     /// Streamed transactions whose events were sent, and which a query may not see yet.
     pub recent: Vec<u32>,
-    /// Keys with events that wait for something.
+    /// Keys with events that wait for something other than an outage or its catch-up.
     pub parked: HashSet<u64>,
 }
 

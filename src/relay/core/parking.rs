@@ -2,7 +2,8 @@
 //!
 //! This file decides which events must wait and when they are stored. [`rejection`] applies the routes' policies,
 //! [`retry`] sends waiting events again, [`requests`] serves operators, [`outage`] suspends parking up to the [`wal_budget`], and [`recall`]
-//! takes events back from the sinks. [`schema_wait`] defers the policies until the schemas are refreshed.
+//! takes events back from the sinks. [`schema_wait`] defers the policies until the schemas are refreshed, and [`resends`] tells a resend which
+//! keys to wait for.
 
 mod convert;
 mod schema_wait;
@@ -12,6 +13,7 @@ mod requests;
 mod outage;
 mod wal_budget;
 mod recall;
+mod resends;
 
 use std::collections::HashSet;
 use std::time::Duration;

@@ -90,8 +90,9 @@ impl Queues {
         self.held.values().flat_map(|it| &it.events)
     }
 
-    pub fn ordering_keys(&self) -> HashSet<u64> {
-        self.keys.keys().map(|id| id.ordering_key()).collect()
+    /// The queue of each blocked key, with its group.
+    pub fn blocked_keys(&self) -> impl Iterator<Item = (QueueId, GroupId)> {
+        self.keys.iter().map(|(id, key)| (*id, key.group))
     }
 
     /// Whether a write, load or removal awaits the store's answer.

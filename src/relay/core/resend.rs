@@ -20,8 +20,8 @@ pub(super) fn execute(cx: &mut Context<'_>, parker: &mut Parker, order: ResendOr
     }
     match order {
         ResendOrder::Watch(WatchRequest { keys, incomplete, reports, reply }) => {
-            let waiting = parker.queues().ordering_keys();
-            let parked = keys.iter().copied().filter(|key| waiting.contains(key)).collect();
+            let omitted = parker.keys_to_omit(cx);
+            let parked = keys.iter().copied().filter(|key| omitted.contains(key)).collect();
             cx.resending.reporter.watch(&keys, incomplete, reports);
             if cx.resending.reporter.in_flight() > 0 {
                 parker.recall_blocked(cx);
@@ -133,7 +133,7 @@ fn send(cx: &mut Context<'_>, parker: &Parker, ticket: ResendTicket, event: Unse
     } else if parker.blocking_group(routed, event.place).is_some()
         || cx.resending.reporter.must_withhold(ticket, routed.ordering_key)
     {
-        resent::on_blocked(cx, ticket, &event);
+        resent::on_blocked(cx, parker, ticket, &event);
     } else {
         cx.send(event);
     }

@@ -1,8 +1,9 @@
 //! Classifies the outcomes of resent events. None of them is ever parked.
 
 use super::context::Context;
+use super::parking::Parker;
 use super::unsettled::{Origin, Unsettled};
-use crate::primitives::advice::PARKED_LIST;
+use crate::primitives::advice::{PARKED_LIST, STATUS};
 use crate::primitives::failure::Failure;
 use crate::relay::resend::{
     FailedAttempt, ResendOutcome, ResendRejection, ResendResult, ResendTicket,
@@ -47,9 +48,23 @@ pub(super) fn on_failure(
 }
 
 /// The event's key is paused, or has parked events.
-pub(super) fn on_blocked(cx: &mut Context<'_>, ticket: ResendTicket, event: &Unsettled) {
+pub(super) fn on_blocked(
+    cx: &mut Context<'_>,
+    parker: &Parker,
+    ticket: ResendTicket,
+    event: &Unsettled,
+) {
     if cx.resending.reporter.must_withhold(ticket, event.event.ordering_key) {
         return report(cx, ticket, event, ResendResult::Withheld);
+    }
+    if parker.waits_behind_outage(cx, event) {
+        let failure = Failure::transient(
+            "events that an outage has delayed must be delivered first",
+        )
+        .fix(format!("the resend then continues automatically; `{STATUS}` shows their progress"));
+        // Without `healthy_at`, the attempt does not count against the key.
+        let attempt = FailedAttempt { failure, healthy_at: None, is_blocked: true };
+        return report(cx, ticket, event, ResendResult::Failed(attempt));
     }
     let sink = cx.pipeline.dispatch.sink_mut(event.event.sink);
     let is_healthy = !sink.is_away() && sink.breakers.why_open(&event.event, None).is_none();

@@ -267,6 +267,12 @@ impl Outgoing {
             || self.blocked.failure(destination).is_some_and(Failure::is_unavailability)
     }
 
+    /// Whether the broker is unreachable, or a circuit breaker is open for the sink or this destination.
+    pub fn is_down_for(&self, destination: &str) -> bool {
+        let mut open_breakers = self.breakers.open();
+        self.is_away() || open_breakers.any(|(name, _)| name.is_none_or(|name| name == destination))
+    }
+
     /// What the sink itself reports as unavailable.
     pub fn unavailability(&self) -> Option<&Failure> {
         self.blocked.unavailability()

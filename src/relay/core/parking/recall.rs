@@ -40,7 +40,7 @@ impl Parker {
                 self.hold_or_send(cx, event, group);
             }
             Origin::Stored { .. } => self.queues.on_recalled(event.origin, event.place),
-            Origin::Resent(ticket) => resent::on_blocked(cx, ticket, &event),
+            Origin::Resent(ticket) => resent::on_blocked(cx, self, ticket, &event),
             Origin::Probe => {}
         }
     }

@@ -85,6 +85,11 @@ impl FailureGroup {
         self.failures == 0
     }
 
+    /// Whether the group's keys only wait for their turn. The delivery of one invalid event says nothing about the others.
+    pub(super) fn is_catching_up(&self) -> bool {
+        self.has_recovered() && self.keys > 0 && !self.cause.failure.is_of_event()
+    }
+
     /// How many keys may start a retry now, regardless of their own backoff.
     pub(super) fn allowance(&self, now: Instant) -> usize {
         if !self.has_recovered() {
@@ -149,6 +154,11 @@ impl FailureGroups {
 
     pub fn cause(&self, id: GroupId) -> Option<&Cause> {
         self.all.get(&id).map(|it| &it.cause)
+    }
+
+    /// Whether the group's keys only wait for their turn, because their destination accepts events again.
+    pub fn is_catching_up(&self, id: GroupId) -> bool {
+        self.all.get(&id).is_some_and(FailureGroup::is_catching_up)
     }
 
     /// Returns the group with this cause, and logs a new one. Several failures of one retry extend the backoff once.

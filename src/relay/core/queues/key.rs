@@ -53,7 +53,7 @@ impl QueueId {
         Self { sink, key: key.to_be_bytes() }
     }
 
-    pub(super) fn ordering_key(self) -> u64 {
+    pub fn ordering_key(self) -> u64 {
         u64::from_be_bytes(self.key)
     }
 
