@@ -21,7 +21,7 @@ const LONGEST: Duration = Duration::from_secs(365 * 24 * 3600);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The problems that can delay a relay's events. One that is merely not streaming may not know the cause yet.
-const DELAYS: [ProblemKind; 9] = [
+const DELAYS: [ProblemKind; 10] = [
     ProblemKind::SlotLost,
     ProblemKind::Halted,
     ProblemKind::SourceUnreachable,
@@ -31,6 +31,7 @@ const DELAYS: [ProblemKind; 9] = [
     ProblemKind::Gap,
     ProblemKind::Parked,
     ProblemKind::Backfill,
+    ProblemKind::CatchUp,
 ];
 
 const EXAMPLES: &str = "\

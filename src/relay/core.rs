@@ -254,6 +254,7 @@ impl<'a> Core<'a> {
         }
         startup_failure.take_if(|_| dispatch.sinks().all(|it| it.is_away() || it.is_connected()));
         self.sweep();
+        self.parker.observe_catch_up(self.cx.now.instant);
         let must_reread = self.look_ahead();
         effects.status = Some(self.status().snapshot());
         self.cx.pipeline.dispatch.publish_traffic(self.cx.now.instant);

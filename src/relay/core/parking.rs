@@ -150,6 +150,10 @@ impl Parker {
                 || queues.has_unwritten(self.outage_allowance(cx), cx.now.instant))
     }
 
+    pub(super) fn observe_catch_up(&mut self, now: Instant) {
+        self.queues.observe_catch_up(now);
+    }
+
     pub(super) fn on_position(&mut self, position: Position) {
         self.queues.replay.on_position(position);
     }
@@ -251,6 +255,7 @@ impl Parker {
         answer: StoreAnswer,
         effects: &mut Effects,
     ) {
+        self.queues.catch_up.on_store_answer();
         match answer {
             StoreAnswer::Parked(Ok(receipt)) => self.on_parked(cx, &receipt),
             StoreAnswer::Parked(Err(failure)) => {
@@ -259,9 +264,13 @@ impl Parker {
                 }
                 self.queues.on_write_failed(failure, cx.now.instant);
             }
-            StoreAnswer::Loaded(Ok(pages)) => self.on_loaded(cx, pages),
+            StoreAnswer::Loaded(Ok(pages)) => {
+                self.queues.catch_up.on_loaded();
+                self.on_loaded(cx, pages);
+            }
             StoreAnswer::Loaded(Err(failure)) => {
                 warn!(%failure, "cannot read parked events");
+                self.queues.catch_up.on_load_failed(failure, cx.now.instant);
                 self.queues.on_load_failed(cx.now.instant);
             }
             StoreAnswer::Removed { events, barrier } => self.on_removed(cx, events, barrier),

@@ -17,6 +17,7 @@ mod schedule;
 mod retries;
 mod reconcile;
 mod schema_wait;
+mod catch_up;
 mod report;
 #[cfg(feature = "internals")]
 mod invariants;
@@ -27,6 +28,7 @@ use foldhash::fast::FixedState;
 use tokio::time::Instant;
 
 use self::backoff::{KeyBackoff, ticks};
+use self::catch_up::CatchUpObserver;
 use self::copies::StoredCopy;
 use self::groups::FailureGroups;
 pub use self::groups::{Cause, GroupId, behind};
@@ -66,6 +68,7 @@ pub struct Queues {
     pub groups: FailureGroups,
     pub store: StoreWrites,
     pub replay: Replay,
+    pub catch_up: CatchUpObserver,
     /// Their stored events are not retried in this session.
     pub deferred: HashSet<QueueId, FixedState>,
 }

@@ -67,6 +67,9 @@ impl StatusView<'_> {
         let gap = |gap: &Failure| {
             PublicationGap::new(gap.to_string(), gap.known_fix().map(str::to_owned))
         };
+        let sink_name = |index| pipeline.dispatch.name(index).unwrap_or_default();
+        let is_reachable =
+            |index| pipeline.dispatch.sinks().any(|sink| sink.index == index && !sink.is_away());
         SessionSnapshot {
             state: self.state(),
             confirmed,
@@ -77,7 +80,7 @@ impl StatusView<'_> {
             can_deliver: self.can_deliver(),
             blocked_by: self.oldest_unsettled(),
             sinks: pipeline.dispatch.sinks().map(|sink| self.sink_status(sink)).collect(),
-            parked: queues.report(|sink| pipeline.dispatch.name(sink).unwrap_or_default()),
+            parked: queues.report(sink_name, is_reachable, self.cx.now.instant),
             wal_budget: pipeline.pressure.status,
             halted_events: queues.halted_events(),
             publication_gap: self.health.gap.as_ref().map(gap),

@@ -252,6 +252,8 @@ impl RelayStatus {
     pub fn clear_session(&mut self) {
         (self.window_full, self.state_error, self.wal_budget) = (false, None, None);
         self.can_deliver = false;
+        self.parked.catch_up_seconds_left = None;
+        self.parked.retry_failure = None;
         self.blocked_by
             .iter_mut()
             .for_each(|it| it.reason = Some("the relay is not reading".to_owned()));

@@ -66,7 +66,8 @@ impl Readings {
         let is_redundant = problem.cause.contains(&headline)
             || matches!(
                 (problem.kind, metric),
-                (ProblemKind::Parked, M::ParkedEvents) | (ProblemKind::SlotLost, M::SlotWalStatus)
+                (ProblemKind::Parked | ProblemKind::CatchUp, M::ParkedEvents)
+                    | (ProblemKind::SlotLost, M::SlotWalStatus)
             );
         let others = problems.take(LISTED).map(|it| it.cause);
         Explanation {

@@ -45,6 +45,8 @@ pub enum ProblemKind {
     /// A firing alert that no other problem explains.
     Alert,
     Backfill,
+    /// Parked events are being delivered, because their destination has recovered.
+    CatchUp,
     Throttled,
     /// Reported by a newer relay.
     #[serde(other)]

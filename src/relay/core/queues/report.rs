@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use tokio::time::Instant;
+
 use super::groups::code;
 use super::retries::{KeyRetry, RetryKind};
 use super::{Cause, HeldEvent, Queues};
@@ -18,23 +20,35 @@ const LISTED: usize = 100;
 /// The most halted events that the relay's state names.
 const NAMED: usize = 3;
 
+/// The fix for events whose destination has recovered.
+const NO_ACTION: &str = "no action is needed; the relay delivers these events automatically";
+
 #[derive(Default)]
 struct GroupCounts {
     stored: u64,
     held: u64,
     retried: u64,
     is_halted: bool,
+    /// This session retries at least one of its keys.
+    is_retried: bool,
 }
 
 impl Queues {
-    /// `sink` returns the name of a sink.
-    pub fn report(&self, sink: impl Fn(SinkIndex) -> String) -> ParkedStatus {
+    /// `sink` returns the name of a sink, and `is_reachable` whether its broker is up.
+    pub fn report(
+        &self,
+        sink: impl Fn(SinkIndex) -> String,
+        is_reachable: impl Fn(SinkIndex) -> bool,
+        now: Instant,
+    ) -> ParkedStatus {
+        let retry_failure = self.catch_up.store_failure(now).filter(|_| self.store.parked > 0);
         let (mut counts, mut keys) = (BTreeMap::<_, GroupCounts>::new(), 0);
         for (id, key) in &self.keys {
             let (group, held) = (counts.entry(key.group).or_default(), self.held.get(id));
             group.stored += u64::from(key.stored);
             group.held += held.map_or(0, |it| it.events.len() as u64);
             group.is_halted |= held.is_some_and(super::HeldEvents::is_halted);
+            group.is_retried |= !self.deferred.contains(id);
             keys += u64::from(key.stored > 0);
         }
         for retry in self.probes() {
@@ -46,15 +60,28 @@ impl Queues {
             it.stored == 0 && self.groups.cause(*id).is_some_and(Cause::is_schema_wait)
         };
         let unreported: u64 = counts.extract_if(.., is_brief).map(|(_, it)| it.held).sum();
-        let status = |(id, GroupCounts { stored, held, retried, is_halted })| {
+        let status = |(id, GroupCounts { stored, held, retried, is_halted, is_retried })| {
             let group = self.groups.all.get(&id)?;
             let Cause { sink: index, destination, failure, event, since, .. } = group.cause.clone();
+            let is_held_up_by_store = stored > 0 && retry_failure.is_some();
+            let catching_up = group.is_catching_up()
+                && is_retried
+                && index.is_none_or(&is_reachable)
+                && !is_held_up_by_store
+                && !is_halted;
+            let fix = if is_held_up_by_store {
+                Some(restore_store_access())
+            } else if catching_up {
+                Some(NO_ACTION.to_owned())
+            } else {
+                fix(&failure)
+            };
             Some(ObstacleStatus {
                 sink: index.map(&sink).unwrap_or_default(),
                 destination,
                 code: code(&failure),
                 reason: failure.to_string(),
-                fix: fix(&failure),
+                fix,
                 since,
                 event,
                 // A key is unblocked while its held events are retried.
@@ -62,10 +89,13 @@ impl Queues {
                 keys: if group.keys == 0 { group.retries } else { group.keys } as u64,
                 parked: stored,
                 halts: is_halted,
+                catching_up,
             })
         };
         let mut obstacles: Vec<_> = counts.into_iter().filter_map(status).collect();
         obstacles.sort_by_key(|it| it.since);
+        let catching_up = obstacles.iter().filter(|obstacle| obstacle.catching_up);
+        let catch_up_events = catching_up.map(|obstacle| obstacle.events).sum();
         ParkedStatus {
             events: self.store.parked,
             settled: self.store.dead,
@@ -75,6 +105,8 @@ impl Queues {
             max_events: self.store.limits.events,
             max_bytes: self.store.limits.bytes,
             failure: self.write_failure().filter(|_| !self.is_empty()),
+            retry_failure,
+            catch_up_seconds_left: self.catch_up.seconds_to_deliver(catch_up_events),
             more_obstacles: obstacles.split_off(LISTED.min(obstacles.len())).len() as u64,
             obstacles,
         }
@@ -206,6 +238,13 @@ fn restore() -> String {
     )
 }
 
+/// The fix for parked events that cannot be read or removed.
+fn restore_store_access() -> String {
+    format!(
+        "restore the relay's access to the database, which `{CHECK}` tests; its log has the error, and it then continues automatically"
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -220,10 +259,10 @@ mod tests {
 
     #[test]
     fn dead_events_fill_the_table_though_nothing_waits() {
-        let mut queues =
-            Queues::new(ParkedTotals { events: 10, bytes: 10_000 }, tokio::time::Instant::now());
+        let now = Instant::now();
+        let mut queues = Queues::new(ParkedTotals { events: 10, bytes: 10_000 }, now);
         queues.store.set_usage(9, 900);
-        let status = queues.report(|_| String::new());
+        let status = queues.report(|_| String::new(), |_| true, now);
         assert_eq!((status.events, status.settled, status.share()), (0, 9, Some(0.9)));
     }
 }

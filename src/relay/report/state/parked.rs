@@ -28,6 +28,11 @@ pub struct ParkedStatus {
     pub max_bytes: u64,
     /// Why nothing can be written to the table now.
     pub failure: Option<String>,
+    /// Why parked events cannot be read or removed now, so that none of them is delivered.
+    pub retry_failure: Option<String>,
+    /// When the events of the obstacles that are [catching up](ObstacleStatus::catching_up) should be delivered. `None`
+    /// unless their number has been falling for some seconds.
+    pub catch_up_seconds_left: Option<u64>,
     /// What keeps events from their destinations, the oldest first; a bounded number of it.
     pub obstacles: Vec<ObstacleStatus>,
     /// How many more there are.
@@ -58,6 +63,8 @@ pub struct ObstacleStatus {
     pub keys: u64,
     /// `refused: halt`: they hold the position.
     pub halts: bool,
+    /// The destination accepts events again, so these only wait for their turn. `reason` then describes the past.
+    pub catching_up: bool,
 }
 
 impl ParkedStatus {
@@ -117,6 +124,11 @@ impl ObstacleStatus {
         // Where each has a key of its own, there is nothing to say of them.
         if keys < events {
             text.push_str(&format!(" with {}", counted(*keys, "key")));
+        }
+        if self.catching_up {
+            let are = if *events == 1 { "is" } else { "are" };
+            let since = since.clock(now);
+            return format!("{text} {are} left to deliver; the failure of {since} has ended");
         }
         let have = if *events == 1 { "has" } else { "have" };
         let state = match *parked {

@@ -17,14 +17,20 @@ const NEARLY_FULL: f64 = 0.5;
 /// Each cause with what to type; nothing if no event waits.
 pub(super) fn lines(status: &StatusAnswer) -> Vec<StatusLine> {
     let StatusAnswer { relay, uptime_seconds, .. } = status;
-    let ParkedStatus { obstacles, more_obstacles, failure, .. } = &relay.parked;
+    let ParkedStatus { obstacles, more_obstacles, failure, retry_failure, .. } = &relay.parked;
     let now = now(relay, *uptime_seconds);
     let mut lines: Vec<StatusLine> = full(relay).into_iter().collect();
 
     for obstacle in obstacles.iter().take(NAMED) {
         if relay.outage_of(&obstacle.sink).is_some() {
             let reason = format!("sink `{}` is down", obstacle.sink);
-            lines.push(line(ObstacleStatus { reason, ..obstacle.clone() }.sentence(now)));
+            lines.push(line(
+                ObstacleStatus { reason, catching_up: false, ..obstacle.clone() }.sentence(now),
+            ));
+            continue;
+        }
+        if obstacle.catching_up {
+            lines.push(line(obstacle.sentence(now)));
             continue;
         }
         lines.push(line(obstacle.sentence(now)).tone(Tone::Warning));
@@ -33,6 +39,9 @@ pub(super) fn lines(status: &StatusAnswer) -> Vec<StatusLine> {
     let more = obstacles.len().saturating_sub(NAMED) as u64 + more_obstacles;
     if more > 0 {
         lines.push(line(format!("and {more} more causes: `{PARKED_LIST}`")));
+    }
+    if let Some(failure) = retry_failure {
+        lines.push(line(format!("cannot deliver parked events: {failure}")).tone(Tone::Bad));
     }
     lines.extend(limits(&relay.parked));
     let unwritable = |failure| line(format!("cannot park events: {failure}"));

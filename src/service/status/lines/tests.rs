@@ -314,6 +314,7 @@ fn a_relay_with_events_that_wait() {
         failure: None,
         obstacles: vec![order, refund],
         more_obstacles: 3,
+        ..ParkedStatus::default()
     };
     let parked = |relay: &RelayStatus| {
         let shown = shown(&answer(relay, &monitor), None);

@@ -17,7 +17,9 @@ const DELAYS: &[Kind] = &[
     Kind::Backfill,
     Kind::Throttled,
 ];
-const REJECTIONS: &[Kind] = &[Kind::Parked, Kind::SinkDown, Kind::Blocked, Kind::Halted];
+/// The problems that leave events parked or waiting.
+const REJECTIONS: &[Kind] =
+    &[Kind::Parked, Kind::SinkDown, Kind::Blocked, Kind::Halted, Kind::CatchUp];
 const DELAYED: &str = "events are delayed";
 
 /// The problems that explain an alert on `metric`, the most likely first.

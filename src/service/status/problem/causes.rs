@@ -7,12 +7,13 @@ use crate::postgres::schedule::ScheduleStatus;
 use crate::postgres::store::members::SetStatus;
 use crate::postgres::store::receipts::ReceiptStatus;
 use crate::primitives::advice::{CHECK, CLEAN, PARKED_LIST};
-use crate::primitives::unit::counted;
+use crate::primitives::unit::{counted, show_seconds};
 use crate::relay::report::state::{ObstacleStatus, ParkedStatus, RelayStatus, SinkStatus, State};
 use crate::report::lag::UnreadStatus;
 use crate::service::status::{RankedGaps, StatusAnswer};
 
 const STOPPED: &str = "no events are delivered; they wait in the database";
+const KEYS_WAIT: &str = "later events with the same ordering keys wait behind them";
 const NO_ACTION: &str = "no action is needed";
 
 pub(super) fn find(status: &StatusAnswer) -> Vec<Problem> {
@@ -27,7 +28,8 @@ pub(super) fn find(status: &StatusAnswer) -> Vec<Problem> {
         unavailable_state(relay),
         gap(current),
         backfill(relay, current),
-        parked(relay),
+        unreadable_parked_events(relay).or_else(|| parked(relay)),
+        catch_up(relay),
         retention(status),
         recreated_topic(relay),
         stale_schemas(relay),
@@ -158,9 +160,42 @@ fn throttled(sink: &SinkStatus) -> Option<Problem> {
     })
 }
 
-/// Omits the events of a sink that is down, and those that already determine the relay's state.
+/// While the relay cannot read or remove parked events, it cannot know whether their own causes still apply.
+fn unreadable_parked_events(relay: &RelayStatus) -> Option<Problem> {
+    let failure = relay.parked.retry_failure.as_ref()?;
+    let events = counted(relay.parked.events, "parked event");
+    let cause = format!("{events} cannot be delivered: {failure}");
+    let stored = relay.parked.obstacles.iter().find(|obstacle| obstacle.parked > 0);
+    let problem = Problem::new(Kind::Parked, Warning, cause, KEYS_WAIT);
+    Some(problem.with_fix(stored.map(ObstacleStatus::way_out)))
+}
+
+fn catch_up(relay: &RelayStatus) -> Option<Problem> {
+    let obstacles = relay.parked.obstacles.iter();
+    let recovered = obstacles.filter(|it| it.catching_up && relay.outage_of(&it.sink).is_none());
+    let events: u64 = recovered.map(|obstacle| obstacle.events).sum();
+    // A relay that has stopped delivering reports the reason as a problem of its own.
+    if events == 0 || !relay.can_deliver {
+        return None;
+    }
+    let progress = format!("parked events are being delivered: {} left", counted(events, "event"));
+    let (cause, fix) = match relay.parked.catch_up_seconds_left {
+        Some(seconds) => {
+            let cause = format!("{progress}, done in about {}", show_seconds(seconds as f64));
+            (cause, NO_ACTION)
+        }
+        None => (
+            progress,
+            "no action is needed, unless that number keeps growing: then new events arrive faster than the destination takes them",
+        ),
+    };
+    Some(Problem::new(Kind::CatchUp, Info, cause, KEYS_WAIT).with_fix(fix.to_owned()))
+}
+
+/// Omits the events of a sink that is down, those of a catch-up, and those that already determine the relay's state.
 fn parked(relay: &RelayStatus) -> Option<Problem> {
     let mut parked = relay.parked.clone();
+    parked.obstacles.retain(|obstacle| !obstacle.catching_up);
     parked
         .obstacles
         .retain(|it| relay.outage_of(&it.sink).is_none() && (!it.halts || relay.state.is_ready()));
@@ -171,12 +206,11 @@ fn parked(relay: &RelayStatus) -> Option<Problem> {
             ..parked
         };
     }
-    let effect = "later events with the same ordering keys wait behind them";
     let more = (parked.obstacles.len() > 1).then(|| format!("; `{PARKED_LIST}` shows every cause"));
     Some(Problem {
         since: parked.obstacles.first()?.since,
         fix: parked.main_obstacle()?.way_out() + &more.unwrap_or_default(),
-        ..Problem::new(Kind::Parked, Warning, parked.summary()?, effect)
+        ..Problem::new(Kind::Parked, Warning, parked.summary()?, KEYS_WAIT)
     })
 }
 
