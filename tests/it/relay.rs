@@ -7,4 +7,5 @@ pub(crate) mod parking;
 pub(crate) mod start;
 pub(crate) mod losses;
 pub(crate) mod wal_budget;
+pub(crate) mod catch_up;
 pub(crate) mod slot_recovery;

@@ -26,7 +26,7 @@ pub(crate) struct OutageScene {
     pub(crate) database: Database,
     pub(crate) settings: Settings,
     pub(crate) sink: OutageSink,
-    _server: PrivatePostgres,
+    pub(crate) server: PrivatePostgres,
 }
 
 impl OutageSink {
@@ -107,7 +107,7 @@ impl OutageScene {
             Relay::command(&settings, "init", &["--url", &database.admin_url(), "--create-table"]);
         assert!(output.status.success(), "{output:?}");
         database.sql().run("CREATE SEQUENCE number").await;
-        Self { database, settings, sink, _server: server }
+        Self { database, settings, sink, server }
     }
 
     /// Commits events of about 400 bytes, spread over `keys`, and then `other` bytes of unrelated WAL.
@@ -154,6 +154,11 @@ impl OutageScene {
     /// Waits for every event, checks each key's order, and returns the number of duplicates.
     pub(crate) async fn verify(&self) -> usize {
         let written = self.number("SELECT last_value FROM number").await as usize;
+        self.verify_count(written).await
+    }
+
+    /// The same for a known number of events, without asking the database.
+    pub(crate) async fn verify_count(&self, written: usize) -> usize {
         let mut arrivals = Arrivals::default();
         match &self.sink {
             OutageSink::Kafka(topics, _) | OutageSink::ProxiedKafka(topics, _) => {
