@@ -91,6 +91,8 @@ mod bare_kafka;
 mod bare_rabbitmq;
 #[path = "relay/cassandra.rs"]
 mod cassandra;
+#[path = "relay/catch_up.rs"]
+mod catch_up;
 #[path = "relay/child.rs"]
 mod child;
 #[path = "relay/compare.rs"]
@@ -180,6 +182,10 @@ fn main() {
             outage::all(&mut report).await;
             return report.finish();
         }
+        if report.wants_only("catch-up") {
+            catch_up::all(&mut report).await;
+            return report.finish();
+        }
         routes::all(&mut report);
         if report.wants_only("routes") {
             return report.finish();
@@ -209,6 +215,7 @@ fn main() {
         parking::all(&bench, &mut report).await;
         parked_key::all(&bench, &mut report).await;
         parked_backlog::all(&bench, &mut report).await;
+        catch_up::all(&mut report).await;
         degraded::all(&mut report).await;
         resend::all(&mut report).await;
         shards::all(&bench, &mut report).await;
