@@ -4,9 +4,11 @@
 //! the same backlog from the WAL, with `wal_budget: off`. Both runs have the same live traffic, and both end by checking that no
 //! event was lost or overtaken.
 //!
-//! A `BENCH_ROWS` below its default of a million shrinks every backlog in proportion.
+//! A `BENCH_ROWS` below its default of a million shrinks every backlog in proportion. With `BENCH_OLD`, the older build runs each
+//! catch-up too.
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use serde_json::json;
@@ -17,7 +19,7 @@ use crate::common::proxy::Proxy;
 use crate::delay::Delay;
 use crate::load::variable;
 use crate::report::Report;
-use crate::run::reached;
+use crate::run::{old_build, reached};
 use crate::support::{
     KafkaListener, KafkaOptions, OutageScene, OutageSink, PrivateKafka, QueueKind, Rabbit, Relay,
     Server, Settings, Topics, wait_while_moving,
@@ -89,8 +91,8 @@ async fn report_sink(report: &mut Report, kind: SinkKind) {
     let mut sink = Box::pin(kind.start()).await;
     for keys in key_counts {
         let workload = Workload::new(kind, keys);
-        let parked = Box::pin(run(sink, workload, BacklogLocation::Parked)).await;
-        let wal = Box::pin(run(parked.sink, workload, BacklogLocation::Wal)).await;
+        let parked = Box::pin(run(sink, workload, BacklogLocation::Parked, None)).await;
+        let wal = Box::pin(run(parked.sink, workload, BacklogLocation::Wal, None)).await;
         sink = wal.sink;
 
         let name = kind.figure_name(keys);
@@ -99,11 +101,24 @@ async fn report_sink(report: &mut Report, kind: SinkKind) {
             "{name}: a backlog of {} events; {} duplicates when parked, {} from the WAL",
             workload.backlog_events, parked.duplicates, wal.duplicates
         ));
+
+        if let Some(program) = old_build() {
+            let old = Box::pin(run(sink, workload, BacklogLocation::Parked, Some(program))).await;
+            sink = old.sink;
+            let name = format!("{name}/beside-old");
+            report.figure(&name, parked.events_per_second, "events/s", Some(old.events_per_second));
+        }
     }
 }
 
 /// Builds up a backlog during an outage, ends the outage, and times the delivery. Each run has its own PostgreSQL server.
-async fn run(mut sink: OutageSink, workload: Workload, location: BacklogLocation) -> FinishedRun {
+/// `program` replaces the build under test.
+async fn run(
+    mut sink: OutageSink,
+    workload: Workload,
+    location: BacklogLocation,
+    program: Option<PathBuf>,
+) -> FinishedRun {
     Box::pin(use_empty_destination(&mut sink)).await;
     let wal_budget = match location {
         BacklogLocation::Parked => "1MiB",
@@ -114,7 +129,11 @@ async fn run(mut sink: OutageSink, workload: Workload, location: BacklogLocation
     let mut link = SinkLink::start(&scene.sink).await;
 
     // Only a build with the feature `sabotage` shortens its waits. Any other build waits 30 s before it parks.
-    let settings = link.relay_settings(&scene).with("monitor.interval", "1s").with_short_waits();
+    let mut settings =
+        link.relay_settings(&scene).with("monitor.interval", "1s").with_short_waits();
+    if let Some(program) = program {
+        settings.program = program;
+    }
     let mut relay = Relay::streaming(&settings).await;
 
     link.proxy.close().await;
