@@ -94,15 +94,24 @@ impl SqlSession {
         self.due_preamble().map_or(sql.into(), |preamble| format!("{preamble}{sql}").into())
     }
 
-    /// Runs a query of the extended protocol. The first poll queues all three requests, so cancellation leaves no
-    /// transaction open.
+    /// Runs a query of the extended protocol.
     fn extended<T>(
         &self,
         query: impl Future<Output = Result<T, Error>>,
     ) -> impl Future<Output = Result<T, Error>> {
+        self.extended_after(self.due_preamble(), query)
+    }
+
+    /// Runs `query`, in one transaction with the statements of `preamble` if there are any. The first poll queues all three requests,
+    /// so cancellation leaves no transaction open.
+    fn extended_after<T>(
+        &self,
+        preamble: Option<&str>,
+        query: impl Future<Output = Result<T, Error>>,
+    ) -> impl Future<Output = Result<T, Error>> {
         // Boxed, because it is part of nearly every caller's future.
         Box::pin(async move {
-            let Some(preamble) = self.due_preamble() else { return query.await };
+            let Some(preamble) = preamble else { return query.await };
             let begin = format!("BEGIN; {preamble}");
             let (begin, commit) =
                 (self.client.batch_execute(&begin), self.client.batch_execute("COMMIT"));
@@ -201,6 +210,23 @@ impl SqlSession {
     ) -> Result<Vec<Row>, Failure> {
         let parameters = typed(parameters);
         let rows = self.extended(self.client.query_typed(sql, &parameters));
+        self.answer(doing, sql, rows).await
+    }
+
+    /// Like [`query`](Self::query), but an `ORDER BY` follows an index wherever one has that order. With outdated statistics, the
+    /// planner would otherwise sort all remaining rows for each page. An open transaction keeps its own planner settings.
+    pub async fn query_in_index_order(
+        &self,
+        doing: &str,
+        sql: &str,
+        parameters: &[&(dyn ToSql + Sync)],
+    ) -> Result<Vec<Row>, Failure> {
+        if self.is_in_transaction.load(Ordering::Relaxed) {
+            return self.query(doing, sql, parameters).await;
+        }
+        let preamble = self.simple("SET LOCAL enable_sort = off");
+        let parameters = typed(parameters);
+        let rows = self.extended_after(Some(&preamble), self.client.query_typed(sql, &parameters));
         self.answer(doing, sql, rows).await
     }
 

@@ -5,6 +5,7 @@
 
 mod text;
 mod stored;
+mod lookup;
 mod holder;
 mod own_row;
 mod write;

@@ -2,6 +2,7 @@
 
 mod operator;
 mod rerouting;
+mod statistics;
 mod values;
 
 use std::sync::Arc;

@@ -2,6 +2,7 @@
 
 use tokio_postgres::SimpleQueryRow;
 
+use super::lookup::{place_arrays, rows_at};
 use super::stored::text_of;
 use crate::config::TableConfig;
 use crate::outbox::{Column, Place, receipt_column, time_micros, types};
@@ -31,22 +32,30 @@ pub async fn stored_identities<'a>(
     places: Option<&[Place]>,
     config: impl Fn(&TableName) -> Option<&'a TableConfig>,
 ) -> Result<Vec<StoredIdentity>, Failure> {
-    let at_places = places.map(|places| {
-        let (positions, ordinals) = super::write::columns(places);
-        let positions = literal(&format!("{{{}}}", positions.join(",")));
-        format!("AND (commit_lsn, ordinal) IN (SELECT * FROM unnest({positions}::pg_lsn[], ARRAY{ordinals:?}::bigint[]))")
-    });
+    let slots = text_array(slots);
+    let condition = match places {
+        None => format!("slot = ANY ({slots})"),
+        Some(places) => {
+            let (positions, ordinals) = place_arrays(places);
+            let positions = literal(&format!("{{{}}}", positions.join(",")));
+            let rows_at_place = rows_at("relay.slot", "place");
+            format!(
+                "ctid = ANY (ARRAY(
+                     SELECT found.ctid FROM unnest({slots}::text[]) AS relay (slot)
+                     CROSS JOIN unnest({positions}::pg_lsn[], ARRAY{ordinals:?}::bigint[]) AS place (commit_lsn, ordinal)
+                     CROSS JOIN LATERAL {rows_at_place} AS found))"
+            )
+        }
+    };
     let sql = format!(
         "SELECT table_schema, table_name, id, xmin,
                 to_json(ARRAY(SELECT json_build_array(name, type, column_values[n])
                               FROM unnest(column_names, column_types) WITH ORDINALITY AS stored (name, type, n)
                               WHERE type IN ({}, {}))),
                 fate = 'parked'
-         FROM pgoutbox.parked WHERE slot = ANY ({}) {}",
+         FROM pgoutbox.parked WHERE {condition}",
         types::TIMESTAMP,
         types::TIMESTAMPTZ,
-        text_array(slots),
-        at_places.unwrap_or_default()
     );
     let mut found = Vec::new();
     let take = |row: &SimpleQueryRow| {

@@ -5,11 +5,12 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use serde::Deserialize;
-use tokio_postgres::types::ToSql;
+use tokio_postgres::Row;
+use tokio_postgres::types::{PgLsn, ToSql};
 
+use super::lookup::{place_arrays, rows_at};
 use super::own_row;
-use super::stored::{COLUMNS, StoredEvent, StoredRefusal, key_of, text_of};
-use super::write::columns;
+use super::stored::{COLUMNS, DecodeError, StoredEvent, StoredRefusal, key_of, text_of};
 use crate::config::PostgresConfig;
 use crate::outbox::{OutboxEvent, Place, RoleSource, Shape, Transaction, Tuple, Value};
 use crate::postgres::client::SqlSession;
@@ -22,20 +23,24 @@ const DOING: &str = "reading `pgoutbox.parked`";
 /// Shapes that are compared with the next event's.
 const KNOWN_SHAPES: usize = 32;
 
-// An event without a key has a `unit_hash` of its own. The smallest array is that of the first place.
-const UNITS: &str = "\
-SELECT first.sink, first.table_schema, first.table_name, first.key, first.commit_lsn, first.ordinal,
-       first.destination, first.id, first.code, first.reason, first.fix, first.class, first.attempts,
-       first.first_tried_at, first.last_tried_at, unit.events
-FROM (SELECT min(ARRAY[(commit_lsn - '0/0'::pg_lsn)::bigint, ordinal]) AS place,
-             count(*) AS events
-      FROM pgoutbox.parked
-      WHERE slot = $1 AND fate = 'parked'
-      GROUP BY unit_hash, sink, table_schema, table_name, key) AS unit
-JOIN pgoutbox.parked AS first
-  ON first.slot = $1 AND first.fate = 'parked'
- AND first.commit_lsn = '0/0'::pg_lsn + unit.place[1]::numeric AND first.ordinal = unit.place[2]
-ORDER BY first.commit_lsn, first.ordinal";
+/// Selects the first event of each unit, and the number of its events. An event without a key has a `unit_hash` of its own.
+fn units_query() -> String {
+    let rows_at_first_place = rows_at("$1", "unit");
+    // The smallest array is that of the first place.
+    format!(
+        "SELECT first.sink, first.table_schema, first.table_name, first.key, first.commit_lsn, first.ordinal,
+                first.destination, first.id, first.code, first.reason, first.fix, first.class, first.attempts,
+                first.first_tried_at, first.last_tried_at, unit.events
+         FROM (SELECT '0/0'::pg_lsn + place[1]::numeric AS commit_lsn, place[2] AS ordinal, events
+               FROM (SELECT min(ARRAY[(commit_lsn - '0/0'::pg_lsn)::bigint, ordinal]) AS place, count(*) AS events
+                     FROM pgoutbox.parked
+                     WHERE slot = $1 AND fate = 'parked'
+                     GROUP BY unit_hash, sink, table_schema, table_name, key) AS grouped) AS unit
+         CROSS JOIN LATERAL {rows_at_first_place} AS first
+         WHERE first.fate = 'parked'
+         ORDER BY first.commit_lsn, first.ordinal"
+    )
+}
 
 #[derive(Deserialize)]
 struct UnitRow {
@@ -54,7 +59,7 @@ struct UnitRow {
 
 /// All units, oldest first.
 pub async fn units(session: &SqlSession, slot: &str) -> Result<Vec<ParkedUnit>, Failure> {
-    let found = session.read::<UnitRow>(DOING, UNITS, &[&slot]).await?;
+    let found = session.read::<UnitRow>(DOING, &units_query(), &[&slot]).await?;
     let unit = |row: UnitRow| ParkedUnit {
         sink: row.sink.as_deref().map(text_of),
         schema: text_of(&row.table_schema),
@@ -131,22 +136,20 @@ pub async fn load(
     rows: usize,
     bytes: usize,
 ) -> Result<Vec<ParkedPage>, Failure> {
-    let (positions, ordinals) = columns(firsts);
+    let (positions, ordinals) = place_arrays(firsts);
     let limit = |number| i64::try_from(number).unwrap_or(i64::MAX);
     // One more than is wanted says where the unit goes on.
     let (rows, bytes) = (limit(rows).saturating_add(1), limit(bytes));
     let parameters: [&(dyn ToSql + Sync); 5] = [&slot, &positions, &ordinals, &rows, &bytes];
-    let found = session.query(DOING, &next_events(), &parameters).await?;
+    let found = session.query_in_index_order(DOING, &pages_query(), &parameters).await?;
     let mut pages: Vec<ParkedPage> = Vec::new();
     let mut shapes = Vec::new();
     for row in &found {
-        let stored: StoredEvent<'_> = serde_json::from_str(row.get(2))
-            .map_err(|error| Failure::definite(DOING).cause(error))?;
-        let first = usize::try_from(row.get::<_, i64>(0)).ok().and_then(|nth| firsts.get(nth - 1));
-        let Some(first) = first.copied() else { continue };
+        let PageRow { stored, page_index, next } =
+            PageRow::decode(row).map_err(|error| Failure::definite(DOING).cause(error))?;
+        let Some(first) = firsts.get(page_index).copied() else { continue };
         let mut event = event(source, &stored, &mut shapes);
         fetch_omitted(session, source, &stored, &mut event).await?;
-        let next = row.get::<_, Option<&str>>(1).and_then(|place| place.parse().ok());
         match pages.last_mut().filter(|page| page.first == first) {
             Some(page) => {
                 page.events.push(event);
@@ -182,38 +185,66 @@ async fn declare(
     Ok(())
 }
 
-/// Finds the events first, without their values: only those that fit are read.
-fn next_events() -> String {
+/// Selects a [`PageRow`] for each event to load. It finds the events without their values, and then reads those that fit.
+///
+/// `unit_hash` is bounded from both sides instead of compared for equality, so that it stays part of the order. Only the index
+/// `parked_unit` has that order. The primary key would pass over the events of all other keys.
+fn pages_query() -> String {
     let event = COLUMNS.map(|(name, _)| format!("event.{name}")).join(", ");
+    let rows_at_wanted_place = rows_at("$1", "wanted");
     format!(
-        "SELECT found.nth, found.next, (SELECT to_json(stored)::text FROM (SELECT {event}) AS stored)
+        "SELECT {event}, found.nth - 1 AS page_index, found.next_commit_lsn, found.next_ordinal
          FROM (
              SELECT wanted.nth, unit.*,
-                    row_number() OVER its AS number,
-                    lead(concat(unit.commit_lsn, ':', unit.ordinal)) OVER its AS next,
+                    row_number() OVER page AS number,
+                    lead(unit.commit_lsn) OVER page AS next_commit_lsn,
+                    lead(unit.ordinal) OVER page AS next_ordinal,
                     sum(unit.size) OVER (ORDER BY wanted.nth, unit.commit_lsn, unit.ordinal) AS total
              FROM unnest($2::text[]::pg_lsn[], $3::bigint[]) WITH ORDINALITY
                   AS wanted (commit_lsn, ordinal, nth)
              CROSS JOIN LATERAL (
-                 SELECT * FROM pgoutbox.parked
-                 WHERE slot = $1 AND (commit_lsn, ordinal) = (wanted.commit_lsn, wanted.ordinal)
+                 SELECT * FROM {rows_at_wanted_place} AS at_place
                  ORDER BY fate = 'parked' DESC LIMIT 1) AS first
              CROSS JOIN LATERAL (
-                 SELECT its.commit_lsn, its.ordinal, its.id_hash, its.size
-                 FROM pgoutbox.parked AS its
-                 WHERE its.slot = $1 AND its.fate = 'parked' AND its.unit_hash = first.unit_hash
-                   AND (its.commit_lsn, its.ordinal) >= (wanted.commit_lsn, wanted.ordinal)
-                   AND (its.sink, its.table_schema, its.table_name, its.key)
+                 SELECT queued.ctid AS location, queued.commit_lsn, queued.ordinal, queued.size
+                 FROM pgoutbox.parked AS queued
+                 WHERE queued.slot = $1 AND queued.fate = 'parked'
+                   AND (queued.unit_hash, queued.commit_lsn, queued.ordinal)
+                       >= (first.unit_hash, wanted.commit_lsn, wanted.ordinal)
+                   AND queued.unit_hash <= first.unit_hash
+                   AND (queued.sink, queued.table_schema, queued.table_name, queued.key)
                        IS NOT DISTINCT FROM (first.sink, first.table_schema, first.table_name, first.key)
-                 ORDER BY its.commit_lsn, its.ordinal LIMIT $4::bigint) AS unit
-             WINDOW its AS (PARTITION BY wanted.nth ORDER BY unit.commit_lsn, unit.ordinal)
+                 ORDER BY queued.unit_hash, queued.commit_lsn, queued.ordinal LIMIT $4::bigint) AS unit
+             WINDOW page AS (PARTITION BY wanted.nth ORDER BY unit.commit_lsn, unit.ordinal)
          ) AS found
-         JOIN pgoutbox.parked AS event
-           ON event.slot = $1 AND event.commit_lsn = found.commit_lsn AND event.ordinal = found.ordinal
-          AND event.id_hash = found.id_hash
+         CROSS JOIN LATERAL (SELECT * FROM pgoutbox.parked WHERE ctid = found.location OFFSET 0) AS event
          WHERE found.number < $4::bigint AND (found.total <= $5::bigint OR found.total = found.size)
          ORDER BY found.nth, found.commit_lsn, found.ordinal"
     )
+}
+
+/// One event of a loaded page.
+struct PageRow<'a> {
+    stored: StoredEvent<'a>,
+    /// Which of the requested pages the event belongs to.
+    page_index: usize,
+    /// The following event of its unit, whether or not that was loaded too.
+    next: Option<Place>,
+}
+
+impl<'a> PageRow<'a> {
+    fn decode(row: &'a Row) -> Result<Self, DecodeError> {
+        let page_index: i64 = row.try_get("page_index")?;
+        let next_commit_lsn: Option<PgLsn> = row.try_get("next_commit_lsn")?;
+        let next_ordinal: Option<i64> = row.try_get("next_ordinal")?;
+        let next = match next_commit_lsn.zip(next_ordinal) {
+            Some((lsn, ordinal)) => {
+                Some(Place { commit_lsn: Lsn::new(lsn.into()), ordinal: ordinal.try_into()? })
+            }
+            None => None,
+        };
+        Ok(Self { stored: StoredEvent::decode(row)?, page_index: page_index.try_into()?, next })
+    }
 }
 
 /// Adds empty pages for units that are not in the table any more. Others may be missing at the end, for lack of room.

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use serde::Deserialize;
 use serde_json::{Value, json};
+use tokio_postgres::Row;
+use tokio_postgres::types::ToSql;
 use tracing::{info, warn};
 
+use super::lookup::rows_at;
 use super::renamed_columns::ColumnCache;
-use super::stored::{COLUMNS, StoredEvent};
+use super::stored::{COLUMNS, DecodeError, StoredEvent};
 use super::text::TextColumn;
 use super::write::unit_hash;
 use super::{ParkingHolder, read};
@@ -27,11 +29,15 @@ const PAGE_BYTES: usize = 4 << 20;
 /// A row's primary key within its slot: `commit_lsn`, `ordinal` and `id_hash`.
 type Cursor = (Lsn, i64, i64);
 
-#[derive(Deserialize)]
-struct PageRow {
+struct PageRow<'a> {
     id_hash: i64,
-    #[serde(flatten)]
-    stored: StoredEvent<'static>,
+    stored: StoredEvent<'a>,
+}
+
+impl<'a> PageRow<'a> {
+    fn decode(row: &'a Row) -> Result<Self, DecodeError> {
+        Ok(Self { id_hash: row.try_get("id_hash")?, stored: StoredEvent::decode(row)? })
+    }
 }
 
 /// Gives every stored event its current column names, sink, destination and ordering key. This includes dead and skipped
@@ -47,10 +53,14 @@ pub async fn reroute(
     let (mut cursor, mut events, mut unmapped) = ((Lsn::ZERO, -1, 0), 0, BTreeSet::new());
     loop {
         let rows = page(session, &holder.slot, cursor).await?;
-        let Some(last) = rows.last() else { break };
-        cursor = (last.stored.commit_lsn, last.stored.ordinal.into(), last.id_hash);
+        if rows.is_empty() {
+            break;
+        }
         let (mut shapes, mut changes) = (Vec::new(), Vec::new());
-        for mut row in rows {
+        for row in &rows {
+            let mut row =
+                PageRow::decode(row).map_err(|error| Failure::definite(DOING).cause(error))?;
+            cursor = (row.stored.commit_lsn, row.stored.ordinal.into(), row.id_hash);
             let is_renamed = catalog.rename(session, &mut row.stored, holder.column).await?;
             let mut event = read::event(&config.source, &row.stored, &mut shapes);
             let mut assignment = rerouter.assign(&event);
@@ -116,7 +126,7 @@ pub async fn rename_tables(
         .map(drop)
 }
 
-async fn page(session: &SqlSession, slot: &str, after: Cursor) -> Result<Vec<PageRow>, Failure> {
+async fn page(session: &SqlSession, slot: &str, after: Cursor) -> Result<Vec<Row>, Failure> {
     let names = COLUMNS.map(|(name, _)| name).join(", ");
     let sql = format!(
         "SELECT id_hash, {names}
@@ -128,11 +138,13 @@ async fn page(session: &SqlSession, slot: &str, after: Cursor) -> Result<Vec<Pag
          WHERE bytes_before < {PAGE_BYTES}
          ORDER BY commit_lsn, ordinal, id_hash"
     );
-    session.read(DOING, &sql, &[&slot, &after.0.to_string(), &after.1, &after.2]).await
+    let (commit_lsn, ordinal, id_hash) = after;
+    let parameters: [&(dyn ToSql + Sync); 4] = [&slot, &commit_lsn.to_string(), &ordinal, &id_hash];
+    session.query_in_index_order(DOING, &sql, &parameters).await
 }
 
 /// One record for [`update`].
-fn change(PageRow { id_hash, stored }: &PageRow, to: &Assignment, column: TextColumn) -> Value {
+fn change(PageRow { id_hash, stored }: &PageRow<'_>, to: &Assignment, column: TextColumn) -> Value {
     let key: Option<Vec<_>> = to.key.as_ref().map(|parts| {
         parts.iter().map(|part| part.as_ref().map(|part| column.escape(part))).collect()
     });
@@ -144,7 +156,7 @@ fn change(PageRow { id_hash, stored }: &PageRow, to: &Assignment, column: TextCo
     })
 }
 
-/// One index lookup per row keeps the plan linear on a table that has not been analyzed.
+/// Writes the records that [`change`] has built.
 async fn update(
     session: &SqlSession,
     holder: &ParkingHolder,
@@ -157,13 +169,10 @@ async fn update(
          FROM holder, json_to_recordset($3::text::json) AS given (
                   commit_lsn pg_lsn, ordinal bigint, id_hash bigint,
                   sink text, destination text, key text[], column_names text[])
-         CROSS JOIN LATERAL (
-             SELECT own.ctid FROM pgoutbox.parked AS own
-             WHERE (own.slot, own.commit_lsn, own.ordinal, own.id_hash)
-                 = ($1, given.commit_lsn, given.ordinal, given.id_hash)
-             OFFSET 0) AS found
-         WHERE kept.ctid = found.ctid",
-        unit_hash("given", "kept")
+         CROSS JOIN LATERAL {} AS found
+         WHERE found.id_hash = given.id_hash AND kept.ctid = found.ctid",
+        unit_hash("given", "kept"),
+        rows_at("$1", "given")
     );
     let (expected, changes) = (changes.len(), Value::from(changes).to_string());
     if holder.change(session, DOING, &sql, &[&changes]).await?.len() < expected {

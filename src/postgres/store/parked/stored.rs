@@ -1,11 +1,14 @@
 //! One event as a row of the table.
 
+mod decode;
+
 use std::borrow::Cow;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+pub(super) use self::decode::DecodeError;
 use super::text::{TextColumn, unescape};
 use crate::outbox::{Column, Place, Role, Value};
 use crate::primitives::failure::{CLASSES, Class, Failure};
@@ -56,7 +59,7 @@ pub(super) const IS_LETTER: &str = "((class LIKE '% {%') IS TRUE)";
 pub(super) const REFUSAL: [&str; 7] =
     ["code", "reason", "fix", "class", "attempts", "first_tried_at", "last_tried_at"];
 
-/// The row, without what only the server computes. Its JSON is how it goes there and comes back.
+/// The row, without what only the server computes. It is written as JSON, and read as JSON or [column by column](decode).
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct StoredEvent<'a> {
     pub(super) commit_lsn: Lsn,

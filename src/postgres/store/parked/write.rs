@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 
+use super::lookup::{place_arrays, rows_at};
 use super::stored::{COLUMNS, REFUSAL, StoredEvent, StoredRefusal};
 use super::{ParkingHolder, own_row};
 use crate::outbox::Place;
@@ -67,16 +68,14 @@ fn insert() -> String {
         format!("{name} = CASE WHEN kept.fate = 'halted' THEN excluded.{name} ELSE kept.{name} END")
     });
     let hash = unit_hash("given", "given");
+    let rows_at_place = rows_at("$1", "given");
     format!(
         "INSERT INTO pgoutbox.parked AS kept (slot, {names}, id_hash, unit_hash)
          SELECT holder.slot, {given}, hashtextextended(given.id, 0), {hash}
          FROM holder CROSS JOIN json_to_recordset($3::text::json) AS given ({typed})
          WHERE NOT EXISTS (
-             SELECT FROM pgoutbox.parked AS other
-             WHERE other.slot = holder.slot
-               AND (other.commit_lsn, other.ordinal) = (given.commit_lsn, given.ordinal)
-               AND other.id <> given.id
-               AND other.fate IN ('parked', 'halted'))
+             SELECT FROM {rows_at_place} AS other
+             WHERE other.id <> given.id AND other.fate IN ('parked', 'halted'))
          ON CONFLICT (slot, commit_lsn, ordinal, id_hash) DO UPDATE
          SET fate = CASE
                  WHEN kept.fate = 'halted' THEN excluded.fate
@@ -99,23 +98,15 @@ pub(super) fn unit_hash(route: &str, table: &str) -> String {
     )
 }
 
-/// Rows at the places in `$3` and `$4`.
-///
-/// Each is looked up by itself: before the table is analyzed for the first time, PostgreSQL would compare every row with
-/// every place.
-const AT_PLACES: &str = "\
-kept.slot = holder.slot AND kept.fate IN ('parked', 'halted') AND kept.ctid = ANY (ARRAY(
-    SELECT found.ctid
-    FROM unnest($3::text[]::pg_lsn[], $4::bigint[]) AS place (commit_lsn, ordinal)
-    CROSS JOIN LATERAL (
-        SELECT own.ctid FROM pgoutbox.parked AS own
-        WHERE own.slot = $1 AND own.commit_lsn = place.commit_lsn AND own.ordinal = place.ordinal
-        OFFSET 0
-    ) AS found))";
-
-/// The parameters of [`AT_PLACES`].
-pub(super) fn columns(places: &[Place]) -> (Vec<String>, Vec<i64>) {
-    places.iter().map(|place| (place.commit_lsn.to_string(), i64::from(place.ordinal))).unzip()
+/// The condition that the row `kept` is a waiting event of the slot `$1` at one of the places in `$3` and `$4`.
+fn is_at_places() -> String {
+    let rows_at_place = rows_at("$1", "place");
+    format!(
+        "kept.fate IN ('parked', 'halted') AND kept.ctid = ANY (ARRAY(
+             SELECT found.ctid
+             FROM unnest($3::text[]::pg_lsn[], $4::bigint[]) AS place (commit_lsn, ordinal)
+             CROSS JOIN LATERAL {rows_at_place} AS found))"
+    )
 }
 
 /// Forgets events that were delivered. Gives the end of the WAL after the commit.
@@ -124,8 +115,8 @@ pub async fn remove(
     holder: &ParkingHolder,
     places: &[Place],
 ) -> Result<Lsn, Failure> {
-    let (positions, ordinals) = columns(places);
-    let sql = format!("DELETE FROM pgoutbox.parked AS kept USING holder WHERE {AT_PLACES}");
+    let (positions, ordinals) = place_arrays(places);
+    let sql = format!("DELETE FROM pgoutbox.parked AS kept USING holder WHERE {}", is_at_places());
     let doing = "removing from `pgoutbox.parked`";
     holder.change(session, doing, &sql, &[&positions, &ordinals]).await?;
     holder.barrier(session).await
@@ -168,7 +159,7 @@ async fn note(
     change: &str,
 ) -> Result<(), Failure> {
     let doing = "updating `pgoutbox.parked`";
-    let (positions, ordinals) = columns(&[place]);
+    let (positions, ordinals) = place_arrays(&[place]);
     let refusal = serde_json::to_string(&StoredRefusal::new(Some(refusal), holder.column))
         .map_err(|error| Failure::definite(doing).cause(error))?;
     let names = REFUSAL.join(", ");
@@ -177,8 +168,9 @@ async fn note(
     let sql = format!(
         "UPDATE pgoutbox.parked AS kept SET {change}, ({names}) = (
              SELECT {names} FROM json_to_record($5::text::json) AS given ({}))
-         FROM holder WHERE {AT_PLACES}",
-        typed.join(", ")
+         FROM holder WHERE {}",
+        typed.join(", "),
+        is_at_places()
     );
     holder.change(session, doing, &sql, &[&positions, &ordinals, &refusal]).await.map(drop)
 }
