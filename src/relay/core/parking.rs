@@ -28,7 +28,7 @@ use super::context::Context;
 use super::dispatch::{Outcomes, Outgoing};
 use super::doubts::Doubts;
 use super::interface::Effects;
-use super::queues::{Flush, GroupId, QueueId, Queues};
+use super::queues::{Flush, GroupId, LoadCapacity, QueueId, Queues};
 use super::resent;
 use super::unsettled::{Origin, Unsettled};
 use crate::outbox::{Place, Position};
@@ -80,8 +80,10 @@ impl Parker {
             Storage::Ready(content) => (cx.pipeline.limits.parked, std::mem::take(content)),
             Storage::Ephemeral(_) | Storage::Unavailable(_) => Default::default(),
         };
+        let window = &cx.pipeline.limits;
+        let capacity = LoadCapacity::for_window(window.window_events, window.window_bytes);
         let mut parker = Self {
-            queues: Queues::new(limits, cx.now.instant),
+            queues: Queues::new(limits, capacity, cx.now.instant),
             storage,
             jobs: Vec::new(),
             dead: Vec::new(),

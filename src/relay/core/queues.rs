@@ -6,6 +6,7 @@
 //! This module is pure. [`parking`](super::parking) routes and sends events, and submits the store's jobs.
 
 mod backoff;
+mod capacity;
 mod key;
 mod held;
 mod copies;
@@ -28,6 +29,7 @@ use foldhash::fast::FixedState;
 use tokio::time::Instant;
 
 use self::backoff::{KeyBackoff, ticks};
+pub use self::capacity::LoadCapacity;
 use self::catch_up::CatchUpObserver;
 use self::copies::StoredCopy;
 use self::groups::FailureGroups;
@@ -64,6 +66,9 @@ pub struct Queues {
     pub has_uncertain_change: bool,
     retries: Retries,
     budgets: Budgets,
+    capacity: LoadCapacity,
+    /// How many pages the recovered groups have requested in this session.
+    turns_taken: u64,
     started_at: Option<Instant>,
     pub groups: FailureGroups,
     pub store: StoreWrites,
@@ -74,9 +79,9 @@ pub struct Queues {
 }
 
 impl Queues {
-    pub fn new(limits: ParkedTotals, now: Instant) -> Self {
+    pub fn new(limits: ParkedTotals, capacity: LoadCapacity, now: Instant) -> Self {
         let store = StoreWrites { limits, ..StoreWrites::default() };
-        Self { store, started_at: Some(now), ..Self::default() }
+        Self { store, capacity, started_at: Some(now), ..Self::default() }
     }
 
     /// Whether no key or destination is blocked.

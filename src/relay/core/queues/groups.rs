@@ -56,6 +56,10 @@ pub(super) struct FailureGroup {
     /// How many keys and retries refer to the group.
     pub(super) keys: usize,
     pub(super) retries: usize,
+    /// What the events of those retries take of the [capacity](super::capacity).
+    pub(super) loaded_cost: usize,
+    /// The number of the latest turn that one of its keys took since the group recovered, or 0. The lowest goes next.
+    pub(super) last_turn: u64,
     /// Consecutive failed retries. 0 after a success.
     pub(super) failures: u32,
     /// How many more keys may skip their backoff.
@@ -126,7 +130,9 @@ impl FailureGroup {
 
     pub(super) fn back_off(&mut self, now: Instant) {
         self.retry_at = now + self.cause.pauses().whole(self.failures);
-        (self.failures, self.early) = (self.failures + 1, 0);
+        self.failures += 1;
+        self.early = 0;
+        self.last_turn = 0;
     }
 
     pub(super) fn reset_backoff(&mut self, now: Instant) {
@@ -212,6 +218,8 @@ impl FailureGroups {
             waiting,
             keys: 0,
             retries: 0,
+            loaded_cost: 0,
+            last_turn: 0,
             failures: 0,
             early: 0,
             retry_at: now,

@@ -12,12 +12,16 @@ impl Queues {
         assert_eq!(self.held_count, self.held().count());
         assert_eq!(store.parked, keys.values().map(|it| u64::from(it.stored)).sum::<u64>());
         let loaded = origins.iter().filter(|it| matches!(it, Origin::Stored { .. }));
-        assert_eq!(retries.loaded, loaded.count());
+        let loaded: Vec<_> = loaded.filter_map(|it| retries.all.get(&it.retry()?)).collect();
+        assert!(loaded.iter().all(|it| it.cost_per_event > 0));
+        assert_eq!(retries.loaded_cost, loaded.iter().map(|it| it.cost_per_event).sum::<usize>());
         assert!(origins.iter().filter_map(|it| it.retry()).all(|it| retries.all.contains_key(&it)));
         let waiting: usize = groups.all.values().map(|it| it.waiting.iter().count()).sum();
         let listed = keys.values().filter(|it| it.retry().is_none()).count();
         assert_eq!(listed, waiting + due.len() + stale.len());
         for (id, group) in &groups.all {
+            let of_group = loaded.iter().filter(|it| it.group == *id);
+            assert_eq!(group.loaded_cost, of_group.map(|it| it.cost_per_event).sum::<usize>());
             assert_eq!(group.keys, keys.values().filter(|it| it.group == *id).count());
             assert_eq!(group.retries, retries.all.values().filter(|it| it.group == *id).count());
         }

@@ -260,7 +260,8 @@ mod tests {
     #[test]
     fn dead_events_fill_the_table_though_nothing_waits() {
         let now = Instant::now();
-        let mut queues = Queues::new(ParkedTotals { events: 10, bytes: 10_000 }, now);
+        let mut queues =
+            Queues::new(ParkedTotals { events: 10, bytes: 10_000 }, Default::default(), now);
         queues.store.set_usage(9, 900);
         let status = queues.report(|_| String::new(), |_| true, now);
         assert_eq!((status.events, status.settled, status.share()), (0, 9, Some(0.9)));

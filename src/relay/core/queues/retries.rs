@@ -22,6 +22,8 @@ pub(super) struct KeyRetry {
     pub(super) kind: RetryKind,
     /// Events that are queued for the sink or in flight.
     pub(super) in_flight: usize,
+    /// What each of them takes of the [capacity](super::capacity): the average of its page, or 0 for held events.
+    pub(super) cost_per_event: usize,
     /// Delivered events of a page that are still stored.
     pub(super) unremoved: usize,
 }
@@ -45,8 +47,8 @@ pub(super) struct StoredPage {
 pub(super) struct Retries {
     pub(super) all: HashMap<RetryId, KeyRetry, FixedState>,
     last: RetryId,
-    /// The events in flight of all stored pages.
-    pub(super) loaded: usize,
+    /// The cost of the events in flight of all stored pages.
+    pub(super) loaded_cost: usize,
     /// The pending load.
     pub(super) loading: Vec<RetryId>,
     /// The rows of the next removal and of the pending one. The copy of a held event belongs to no retry.
@@ -108,9 +110,16 @@ impl Queues {
         });
         events.truncate(count);
         let page = StoredPage { first, last: events.last().map_or(first, |it| it.place) };
+        let costs = events.iter().map(|it| self.capacity.event_cost(it.event.tuple.size()));
+        let cost_per_event = costs.sum::<usize>().checked_div(count).unwrap_or(0);
+
         let record = self.retry_mut(retry);
-        (record.kind, record.in_flight) = (RetryKind::Stored(page), count);
-        self.retries.loaded += count;
+        record.kind = RetryKind::Stored(page);
+        record.in_flight = count;
+        record.cost_per_event = cost_per_event;
+        let group = record.group;
+        self.groups.get_mut(group).loaded_cost += count * cost_per_event;
+        self.retries.loaded_cost += count * cost_per_event;
         events
     }
 
@@ -215,7 +224,10 @@ impl Queues {
     ) -> RetryId {
         let Retries { all, last, .. } = &mut self.retries;
         last.0 = last.0.wrapping_add(1);
-        all.insert(*last, KeyRetry { queue, group, kind, in_flight, unremoved: 0 });
+        all.insert(
+            *last,
+            KeyRetry { queue, group, kind, in_flight, cost_per_event: 0, unremoved: 0 },
+        );
         self.groups.get_mut(group).retries += 1;
         *last
     }
@@ -240,8 +252,9 @@ impl Queues {
     fn end_attempt(&mut self, retry: RetryId) {
         let record = self.retry_mut(retry);
         record.in_flight -= 1;
-        let is_stored = matches!(record.kind, RetryKind::Stored(_));
-        self.retries.loaded -= usize::from(is_stored);
+        let KeyRetry { group, cost_per_event, .. } = *record;
+        self.groups.get_mut(group).loaded_cost -= cost_per_event;
+        self.retries.loaded_cost -= cost_per_event;
         self.advance_retry(retry);
     }
 

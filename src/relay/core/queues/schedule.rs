@@ -1,4 +1,7 @@
 //! Chooses the keys to retry: `Waiting` or `Due` to `Loading`, or to unblocked if all their events are held.
+//!
+//! A key of a failing group *probes* its destination. Once the group has recovered, each of its keys takes a *turn* of one page, as far as
+//! the [capacity](super::capacity) allows. The pages of one step are read in one load, and only one load is pending at a time.
 
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet, VecDeque};
@@ -6,15 +9,16 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::capacity::PagePlan;
 use super::retries::{RetryKind, StoredPage};
 use super::{Cause, GroupId, HeldEvent, KeyState, QueueId, Queues, RetryId};
 use crate::outbox::Place;
 use crate::primitives::sabotage::{self, Fault};
 use crate::relay::core::budget::RetryBudget;
 
-/// The most stored events that are with the sinks.
-const MAX_LOADED: usize = 1000;
-/// Up to this many recovered keys are all served at once. More keys take turns.
+/// The most events of one load. The store runs one job at a time, so a larger load would delay the removals that other keys wait for.
+const MAX_EVENTS_PER_LOAD: usize = 1000;
+/// The most turns in one load, and the most pages of failing groups besides those.
 const MAX_KEYS_PER_LOAD: usize = 100;
 /// The most keys of one list that a step passes over.
 const MAX_DEFERRED: usize = 1000;
@@ -60,8 +64,9 @@ pub struct RetryBatch {
     /// Where each page to load starts, and the most events of each.
     pub pages: Vec<Place>,
     pub page_size: usize,
-    /// The blocked keys whose destination has recovered, whether or not they are in this batch.
-    recovered_keys: usize,
+    /// How many of the pages belong to recovered groups.
+    turns: usize,
+    plan: PagePlan,
 }
 
 enum KeyReadiness {
@@ -81,7 +86,9 @@ impl Queues {
     pub fn begin_retries(&mut self, now: Instant) -> RetryBatch {
         let recovered_groups = self.groups.all.values().filter(|group| group.has_recovered());
         let recovered_keys = recovered_groups.map(|group| group.keys).sum();
-        let mut batch = RetryBatch { recovered_keys, ..RetryBatch::default() };
+        let event_size = self.store.average_event_size();
+        let plan = self.capacity.plan_pages(recovered_keys, event_size, MAX_EVENTS_PER_LOAD);
+        let mut batch = RetryBatch { plan, ..RetryBatch::default() };
         self.begin_listed(Candidates::Due, usize::MAX, &mut batch);
         let mut only_probes = batch.pages.is_empty();
         let mut probes = HashMap::<_, usize>::new();
@@ -89,8 +96,9 @@ impl Queues {
             *probes.entry(group.cause.sink).or_default() += group.retries;
         }
         let ready = self.groups.all.iter().filter(|(_, it)| it.may_retry(now));
-        let mut ready: Vec<_> =
-            ready.map(|(id, it)| (it.failures > 1, it.retry_at, Reverse(*id))).collect();
+        let mut ready: Vec<_> = ready
+            .map(|(id, it)| (it.failures > 1, it.last_turn, it.retry_at, Reverse(*id)))
+            .collect();
         ready.sort_unstable();
         let has_many_groups = self.groups.all.len() > MANY_GROUPS;
         for (.., Reverse(id)) in ready {
@@ -120,33 +128,28 @@ impl Queues {
                 *probes += 1;
             }
         }
-        batch.page_size = if only_probes { 1 } else { self.page_size(&batch) };
+        batch.page_size =
+            if only_probes { 1 } else { plan.events.min(MAX_EVENTS_PER_LOAD / batch.pages.len()) };
         batch.held.sort_by_key(|(_, event)| event.number);
         batch
     }
 
-    /// The most events of each page in this batch, which must have at least one page.
-    ///
-    /// Most sinks send a key's events one at a time, so a catch-up is as fast as its number of active keys.
-    /// A page therefore leaves room for the recovered keys that are not in this batch, for example because
-    /// their previous page is still being removed.
-    fn page_size(&self, batch: &RetryBatch) -> usize {
-        let fair_share = MAX_LOADED / batch.recovered_keys.clamp(1, MAX_KEYS_PER_LOAD);
-        let room = MAX_LOADED - self.retries.loaded;
-        fair_share.min(room / batch.pages.len())
-    }
-
-    /// Whether one more key may load a page in this batch.
-    fn has_room_for_page(&self, batch: &RetryBatch) -> bool {
-        if batch.pages.len() >= MAX_KEYS_PER_LOAD {
+    /// Whether this key may add a page to the batch.
+    fn has_room_for_page(&self, id: QueueId, batch: &RetryBatch) -> bool {
+        let Some(group) = self.group_of(id).and_then(|group| self.groups.all.get(&group)) else {
             return false;
+        };
+        let room = self.capacity.room(group.loaded_cost, self.retries.loaded_cost);
+        // Turns can fill every load of a long catch-up, so probes do not compete with them.
+        if !group.has_recovered() {
+            let pages_of_failing_groups = batch.pages.len() - batch.turns;
+            return room > 0 && pages_of_failing_groups < MAX_KEYS_PER_LOAD;
         }
-        if batch.recovered_keys > MAX_KEYS_PER_LOAD {
-            // Keys that take turns wait until one query can load many of them.
-            return self.retries.loaded < MAX_LOADED / 2;
+        if batch.turns == 0 {
+            return room > batch.plan.refill_threshold;
         }
-        // Each page needs room for at least one event.
-        self.retries.loaded + batch.pages.len() < MAX_LOADED
+        let max_turns = MAX_KEYS_PER_LOAD.min(MAX_EVENTS_PER_LOAD / batch.plan.events);
+        batch.turns < max_turns && room > batch.turns * batch.plan.cost
     }
 
     /// Makes the waiting keys of the selected groups due, which no budget limits.
@@ -261,7 +264,7 @@ impl Queues {
             }
             Some(_) => {
                 let awaits_earlier_load = self.retries.loading.len() > batch.pages.len();
-                awaits_earlier_load || !self.has_room_for_page(batch)
+                awaits_earlier_load || !self.has_room_for_page(id, batch)
             }
         };
         if is_busy { KeyReadiness::Busy } else { KeyReadiness::Ready }
@@ -278,6 +281,13 @@ impl Queues {
         self.transition(id, key.group, KeyState::Loading(retry));
         self.retries.loading.push(retry);
         batch.pages.push(first);
+
+        let group = self.groups.get_mut(key.group);
+        if group.has_recovered() {
+            batch.turns += 1;
+            self.turns_taken += 1;
+            group.last_turn = self.turns_taken;
+        }
     }
 }
 

@@ -1,47 +1,27 @@
-//! Keys take turns when there are more of them than one load can serve.
+//! How keys and destinations share the loads of a catch-up.
 
 use std::sync::Arc;
 
 use super::*;
-use crate::outbox::{OutboxEvent, RoleSource, Shape, Transaction, Tuple};
+use crate::outbox::{OutboxEvent, RoleSource, Shape, Transaction, Tuple, Value};
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
-use crate::relay::core::queues::StoredQueue;
+use crate::relay::core::queues::{LoadCapacity, StoredQueue};
 use crate::relay::core::unsettled::Origin;
 use crate::relay::parked::{Fate, ParkedEvent, ParkedPage, ParkedTotals};
 use crate::routing::SinkIndex;
 
-const KEYS: u64 = 300;
-const EVENTS_PER_KEY: u32 = 100;
+const WINDOW_EVENTS: usize = 15_000;
+const WINDOW_BYTES: usize = 16 << 20;
+const EVENTS_PER_KEY: u32 = 100_000;
 
 /// Each key's events were committed in a transaction of their own, whose LSN is the key.
 fn place(key: u64, ordinal: u32) -> Place {
     Place { commit_lsn: Lsn::new(key), ordinal }
 }
 
-/// The queues after an outage. The first `failed_key_count` keys were attempted, and so have a backoff of their own.
-fn queues_after_outage(failed_key_count: u64, now: Instant) -> Queues {
-    let sink = Some(SinkIndex(0));
-    let stored_queue = |key: u64| {
-        let cause = Cause {
-            sink,
-            destination: "orders".to_owned(),
-            failure: Failure::transient("connection refused"),
-            event: key.to_string(),
-            since: Timestamp::from_micros(0),
-            age: (key < failed_key_count).then_some(Duration::from_secs(60)),
-        };
-        let first = place(key, 0);
-        let id = QueueId::new(sink, Some(key), first);
-        StoredQueue { id, first, events: EVENTS_PER_KEY, cause }
-    };
-    let mut queues = Queues::new(ParkedTotals::default(), now);
-    queues.reconcile((0..KEYS).map(stored_queue).collect(), |_| false, now);
-    queues
-}
-
-fn parked_event(place: Place) -> ParkedEvent {
+fn parked_event(place: Place, tuple: Tuple) -> ParkedEvent {
     let shape = Shape {
         schema: "public".to_owned(),
         table: "outbox".to_owned(),
@@ -54,7 +34,7 @@ fn parked_event(place: Place) -> ParkedEvent {
     ParkedEvent {
         place,
         transaction: Transaction::default(),
-        event: OutboxEvent { shape: Arc::new(shape), tuple: Tuple::from_values([]) },
+        event: OutboxEvent { shape: Arc::new(shape), tuple },
         id: place.to_string(),
         sink: None,
         destination: String::new(),
@@ -64,34 +44,109 @@ fn parked_event(place: Place) -> ParkedEvent {
     }
 }
 
-/// Loads, delivers and removes one batch of pages. Returns the keys that it served.
-fn deliver_one_load(queues: &mut Queues, now: Instant) -> Vec<u64> {
-    let batch = queues.begin_retries(now);
-    let read_page = |first: &Place| {
-        let key = first.commit_lsn.as_u64();
-        let end = first.ordinal + u32::try_from(batch.page_size).unwrap();
-        let events = (first.ordinal..end).map(|ordinal| parked_event(place(key, ordinal)));
-        ParkedPage { first: *first, events: events.collect(), next: Some(place(key, end)) }
-    };
-    for (_, retry, event) in queues.on_loaded(batch.pages.iter().map(read_page).collect()) {
-        queues.on_settled(Origin::Stored { retry }, event.place);
+/// The queues after an outage, with a store that answers every load.
+struct CatchUp {
+    queues: Queues,
+    now: Instant,
+    /// The row of every event.
+    row: Tuple,
+}
+
+struct LoadedEvent {
+    key: u64,
+    retry: RetryId,
+    place: Place,
+}
+
+impl CatchUp {
+    /// Key `n` goes to destination `n % destinations`. The first `failed_keys` were attempted, and so have a backoff of their own.
+    fn new(keys: u64, destinations: u64, failed_keys: u64) -> Self {
+        let sink = Some(SinkIndex(0));
+        let stored_queue = |key: u64| {
+            let cause = Cause {
+                sink,
+                destination: (key % destinations).to_string(),
+                failure: Failure::transient("connection refused"),
+                event: key.to_string(),
+                since: Timestamp::from_micros(0),
+                age: (key < failed_keys).then_some(Duration::from_secs(60)),
+            };
+            let first = place(key, 0);
+            let id = QueueId::new(sink, Some(key), first);
+            StoredQueue { id, first, events: EVENTS_PER_KEY, cause }
+        };
+        let now = Instant::now();
+        let capacity = LoadCapacity::for_window(WINDOW_EVENTS, WINDOW_BYTES);
+        let mut queues = Queues::new(ParkedTotals::default(), capacity, now);
+        queues.reconcile((0..keys).map(stored_queue).collect(), |_| false, now);
+        Self { queues, now, row: Tuple::from_values([]) }
     }
-    let delivered = queues.begin_removal().unwrap();
-    queues.on_removed(delivered.len());
-    batch.pages.iter().map(|first| first.commit_lsn.as_u64()).collect()
+
+    /// Like [`new`](Self::new), but each destination has accepted its probe.
+    fn recovered(keys: u64, destinations: u64, failed_keys: u64) -> Self {
+        let mut catch_up = Self::new(keys, destinations, failed_keys);
+        let probes = catch_up.deliver_one_load();
+        assert_eq!(probes.len() as u64, destinations, "one key probes each destination");
+        catch_up
+    }
+
+    fn load(&mut self) -> Vec<LoadedEvent> {
+        let batch = self.queues.begin_retries(self.now);
+        let read_page = |first: &Place| {
+            let key = first.commit_lsn.as_u64();
+            let end = first.ordinal + u32::try_from(batch.page_size).unwrap();
+            let events = (first.ordinal..end)
+                .map(|ordinal| parked_event(place(key, ordinal), self.row.clone()));
+            ParkedPage { first: *first, events: events.collect(), next: Some(place(key, end)) }
+        };
+        let loaded = self.queues.on_loaded(batch.pages.iter().map(read_page).collect());
+        loaded
+            .into_iter()
+            .map(|(queue, retry, event)| LoadedEvent {
+                key: queue.ordering_key(),
+                retry,
+                place: event.place,
+            })
+            .collect()
+    }
+
+    /// Loads all that the capacity allows while nothing is delivered.
+    fn load_until_full(&mut self) -> Vec<LoadedEvent> {
+        let loads = std::iter::repeat_with(|| self.load());
+        loads.take_while(|events| !events.is_empty()).flatten().collect()
+    }
+
+    fn deliver_and_remove(&mut self, events: &[LoadedEvent]) {
+        for event in events {
+            self.queues.on_settled(Origin::Stored { retry: event.retry }, event.place);
+        }
+        let delivered = self.queues.begin_removal().unwrap();
+        self.queues.on_removed(delivered.len());
+    }
+
+    /// Returns the keys that the load served.
+    fn deliver_one_load(&mut self) -> Vec<u64> {
+        let events = self.load();
+        self.deliver_and_remove(&events);
+        keys_of(&events)
+    }
+}
+
+/// The key of each page.
+fn keys_of(events: &[LoadedEvent]) -> Vec<u64> {
+    let mut keys: Vec<_> = events.iter().map(|event| event.key).collect();
+    keys.dedup();
+    keys
 }
 
 #[track_caller]
-fn assert_every_key_is_served_once_per_round(failed_key_count: u64) {
-    let now = Instant::now();
-    let mut queues = queues_after_outage(failed_key_count, now);
-    assert_eq!(deliver_one_load(&mut queues, now).len(), 1, "one key probes the destination");
-
-    let every_key: Vec<u64> = (0..KEYS).collect();
+fn assert_every_key_is_served_once_per_round(destinations: u64, failed_keys: u64) {
+    let mut catch_up = CatchUp::recovered(600, destinations, failed_keys);
+    let every_key: Vec<u64> = (0..600).collect();
     for _round in 0..2 {
         let mut served_keys = Vec::new();
         for _ in 0..every_key.len() / MAX_KEYS_PER_LOAD {
-            served_keys.extend(deliver_one_load(&mut queues, now));
+            served_keys.extend(catch_up.deliver_one_load());
         }
         served_keys.sort_unstable();
         assert_eq!(served_keys, every_key);
@@ -100,10 +155,55 @@ fn assert_every_key_is_served_once_per_round(failed_key_count: u64) {
 
 #[test]
 fn keys_take_turns() {
-    assert_every_key_is_served_once_per_round(0);
+    assert_every_key_is_served_once_per_round(1, 0);
 }
 
 #[test]
 fn keys_that_failed_during_the_outage_get_their_turns_too() {
-    assert_every_key_is_served_once_per_round(10);
+    assert_every_key_is_served_once_per_round(1, 10);
+}
+
+#[test]
+fn destinations_take_turns() {
+    assert_every_key_is_served_once_per_round(3, 0);
+}
+
+#[test]
+fn up_to_400_keys_are_active_at_once() {
+    for keys in [5, 100, 400] {
+        let loaded = CatchUp::recovered(keys, 1, 0).load_until_full();
+        assert_eq!(keys_of(&loaded).len() as u64, keys);
+    }
+}
+
+#[test]
+fn a_slow_destination_leaves_room_for_one_that_recovers_later() {
+    let mut catch_up = CatchUp::new(2000, 2, 0);
+    let probes = catch_up.load();
+    catch_up.deliver_and_remove(&probes[..1]);
+    let of_slow_destination = catch_up.load_until_full();
+
+    catch_up.deliver_and_remove(&probes[1..]);
+    let of_later_destination = catch_up.load_until_full();
+    assert!(of_later_destination.iter().all(|event| event.key % 2 == probes[1].key % 2));
+    assert!(of_later_destination.len() > of_slow_destination.len() / 3);
+}
+
+#[test]
+fn many_destinations_together_leave_half_of_the_window_free() {
+    let loaded = CatchUp::recovered(3000, 30, 0).load_until_full();
+    assert!((WINDOW_EVENTS / 4..WINDOW_EVENTS / 2).contains(&loaded.len()), "{}", loaded.len());
+}
+
+#[test]
+fn large_events_are_limited_by_their_size_and_spread_over_the_keys() {
+    let event_size = 100_000;
+    let mut catch_up = CatchUp::recovered(1000, 1, 0);
+    catch_up.row = Tuple::from_values([Value::Text(&vec![b'x'; event_size])]);
+    let stored_bytes = catch_up.queues.store.events() * event_size as u64;
+    catch_up.queues.store.set_usage(0, stored_bytes);
+
+    let loaded = catch_up.load_until_full();
+    assert!((WINDOW_BYTES / 4..WINDOW_BYTES).contains(&(loaded.len() * event_size)));
+    assert_eq!(keys_of(&loaded).len(), loaded.len());
 }

@@ -1,0 +1,82 @@
+//! Limits the memory of *loaded* events: parked events that were read from the store, and are queued for a sink or in flight.
+//!
+//! The [scheduler](super::schedule) asks how large a page may be, and whether a group has room for another. A group may hold only as
+//! much as it leaves free. A single group therefore stops at half of the capacity, and a slow destination cannot keep one that
+//! recovers later from loading its events.
+
+/// The capacity allows this many small events even if the window is tiny, because each load costs a query.
+const MIN_CAPACITY_EVENTS: usize = 2000;
+/// An event counts as at most this fraction of the capacity, so that a huge one does not stop all other groups.
+const MAX_EVENT_COST_DIVISOR: usize = 8;
+/// Up to this many keys have a page loaded at once. More keys take turns, because smaller pages would cost the store too much.
+const MAX_ACTIVE_KEYS: usize = 400;
+/// Keys that take turns wait until this fraction of the capacity is available, so that one query loads many of them.
+const REFILL_DIVISOR: usize = 16;
+
+/// How much may be loaded. Costs are in bytes, and a minimum cost per event also limits the number of events.
+#[derive(Clone, Copy, Debug)]
+pub struct LoadCapacity {
+    bytes: usize,
+    min_event_cost: usize,
+}
+
+/// How the keys of recovered groups share the capacity.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct PagePlan {
+    /// The most events of one page.
+    pub(super) events: usize,
+    /// The expected cost of a full page.
+    pub(super) cost: usize,
+    /// A group starts a load only if it has more room than this.
+    pub(super) refill_threshold: usize,
+}
+
+impl LoadCapacity {
+    /// Loaded events count toward the window's events. They get less than half of those, because a window that is half full makes the
+    /// relay park live events at once.
+    pub fn for_window(window_events: usize, window_bytes: usize) -> Self {
+        let events = (window_events / 2).max(MIN_CAPACITY_EVENTS);
+        let bytes = window_bytes.max(events);
+        Self { bytes, min_event_cost: bytes / events }
+    }
+
+    /// What an event of `size` bytes takes of the capacity.
+    pub(super) fn event_cost(self, size: usize) -> usize {
+        size.clamp(self.min_event_cost, self.bytes / MAX_EVENT_COST_DIVISOR)
+    }
+
+    /// How much more a group may load. `total_cost` is that of all loaded events, including the group's own.
+    pub(super) fn room(self, group_cost: usize, total_cost: usize) -> usize {
+        let free = self.bytes.saturating_sub(total_cost);
+        // Each further byte both adds to the group's cost and reduces what is free.
+        free.saturating_sub(group_cost) / 2
+    }
+
+    /// Divides the room of a single group among `keys`, in pages of at most `max_events`.
+    ///
+    /// Most sinks send a key's events one at a time, so a catch-up is as fast as its number of active keys. But a key idles between
+    /// two of its pages, so each page is as large as that number allows.
+    pub(super) fn plan_pages(
+        self,
+        keys: usize,
+        average_event_size: usize,
+        max_events: usize,
+    ) -> PagePlan {
+        let room = self.room(0, 0);
+        let event_cost = self.event_cost(average_event_size);
+        let room_per_key = room / keys.clamp(1, MAX_ACTIVE_KEYS);
+        let events = (room_per_key / event_cost).clamp(1, max_events);
+        let cost = events * event_cost;
+
+        let keys_take_turns = keys.saturating_mul(cost) > room;
+        let refill_threshold = if keys_take_turns { self.bytes / REFILL_DIVISOR } else { 0 };
+        PagePlan { events, cost, refill_threshold }
+    }
+}
+
+impl Default for LoadCapacity {
+    /// The smallest capacity.
+    fn default() -> Self {
+        Self::for_window(0, 0)
+    }
+}
