@@ -206,9 +206,28 @@ async fn a_failing_key_at_the_end_of_a_backfill_holds_back_no_other() {
 
     outbox.database.insert("order", "healthy", 1).await;
     outbox.settle([0]).await;
+    assert_dry_run_does_not_promise_the_failing_key(&outbox);
     server.respond_with(|_| 204);
     outbox.settle([]).await;
     assert_eq!(Vec::from_iter(server.read(0).iter().map(|it| number(&it.body))), [1, 0]);
+}
+
+/// Expects one delivered event of the key `healthy`, and one event of the key `failing` that a 503 has parked.
+fn assert_dry_run_does_not_promise_the_failing_key(outbox: &SinkOutbox) {
+    let dry_run =
+        |arguments: &[&str]| run(&outbox.settings, "resend", &[arguments, &["--dry-run"]].concat());
+    for arguments in [["--all", "--strict"], ["--key", "failing"]] {
+        let (passed, output) = dry_run(&arguments);
+        assert!(!passed && output.contains("may be omitted"), "{output}");
+    }
+
+    // The key still counts as sendable, because a real resend must wait for it if the 503 is an outage.
+    let (passed, output) = dry_run(&["--all"]);
+    assert!(passed && output.contains("resend      2 events of 2 keys"), "{output}");
+    assert!(output.contains("may omit    1 event whose key has parked events"), "{output}");
+
+    let (passed, output) = dry_run(&["--key", "healthy", "--strict"]);
+    assert!(passed, "{output}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
