@@ -2,12 +2,14 @@
 
 mod forecast;
 mod history;
+mod parked_key;
 mod repair;
 
 use std::collections::BTreeSet;
 
 pub use self::forecast::{DestinationCount, ResendForecast};
 use self::history::note_on_previous;
+use self::parked_key::ParkedKeyOutcome;
 use super::connection;
 use crate::admin::check::compacted;
 use crate::config::{Config, NameRules, PostgresConfig, SinkConfig, TargetConfig};
@@ -222,7 +224,8 @@ async fn plan(
     let mut events = 0;
     let mut keys = 0;
     for table in &tables {
-        let totals = count_table(session, table, &parked_units, &mut router, forecast).await?;
+        let totals =
+            count_table(session, config, table, &parked_units, &mut router, forecast).await?;
         if totals.events > 0 && !table.has_order && !options.only {
             return Err(unordered(&table.table.name.to_string(), &table.table.name.sql()));
         }
@@ -260,16 +263,10 @@ async fn plan(
     Ok(Some(Ok(job)))
 }
 
-/// Whether the relay should deliver these parked events without help, in which case a resend waits for them.
-fn waits_only_for_outage(unit: &ParkedUnit) -> bool {
-    // An event without a refusal has only waited behind an earlier one.
-    let is_unavailable = unit.refusal.as_ref().is_none_or(|it| it.failure.is_unavailability());
-    unit.sink.is_some() && is_unavailable
-}
-
 /// Adds the selected rows of one table to `forecast`.
 async fn count_table(
     session: &SqlSession,
+    config: &Config<PostgresConfig>,
     table: &ResendTable,
     parked_units: &[ParkedUnit],
     router: &mut Router,
@@ -280,15 +277,19 @@ async fn count_table(
     for unit in parked_units {
         if unit.schema == shape.schema
             && unit.table == shape.table
-            && !waits_only_for_outage(unit)
             && let Some(key) = &unit.key
         {
-            forecast.omit_parked_key(ordering_hash(&unit.schema, &unit.table, key));
+            let ordering_key = ordering_hash(&unit.schema, &unit.table, key);
+            match ParkedKeyOutcome::predict(unit, &config.sinks) {
+                ParkedKeyOutcome::Awaited => continue,
+                ParkedKeyOutcome::Uncertain => forecast.mark_key_uncertain(ordering_key),
+                ParkedKeyOutcome::Omitted => forecast.omit_parked_key(ordering_key),
+            }
             has_parked_keys = true;
         }
     }
 
-    // Grouping by key returns a row for every key, so it is done only if some keys will be omitted.
+    // Grouping by key returns a row for every key, so it is done only if some keys may be omitted.
     let mut parts = router.deciding_parts(shape);
     if has_parked_keys {
         parts.extend(router.key_columns(shape).parts);

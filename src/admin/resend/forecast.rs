@@ -13,8 +13,10 @@ const MAX_DESTINATIONS_PER_SINK: usize = 1000;
 #[derive(Debug, Default)]
 pub struct ResendForecast {
     pub redirect: Option<ResendTarget>,
-    /// The events that will be sent.
+    /// The events that the relay is expected to send.
     pub sendable: u64,
+    /// Those of the sendable events that the relay omits unless their key's parked events wait for an outage to end.
+    pub uncertain: u64,
     /// Those of the sendable events that the redirect takes away from their routed destination.
     pub diverted: u64,
     /// The events that are omitted because their key has parked events.
@@ -28,6 +30,8 @@ pub struct ResendForecast {
     by_destination: BTreeMap<SinkIndex, HashMap<Destination, u64>>,
     /// The ordering keys that the relay will omit.
     parked_keys: HashSet<u64>,
+    /// The ordering keys that the relay may omit.
+    uncertain_keys: HashSet<u64>,
 }
 
 /// The sendable events that the routes assign to one destination.
@@ -50,6 +54,11 @@ impl ResendForecast {
         self.parked_keys.insert(ordering_key);
     }
 
+    /// Records that the relay may omit this ordering key. Call it before adding the key's events.
+    pub fn mark_key_uncertain(&mut self, ordering_key: u64) {
+        self.uncertain_keys.insert(ordering_key);
+    }
+
     /// Adds `count` events that are routed like `event`.
     pub fn add(&mut self, router: &mut Router, event: &OutboxEvent, count: u64) {
         let Some((sink, routed)) = router.destination(event) else {
@@ -60,12 +69,16 @@ impl ResendForecast {
             self.not_redirectable += count;
             return;
         };
-        if router.ordering_key(event).is_some_and(|key| self.parked_keys.contains(&key)) {
+        let ordering_key = router.ordering_key(event);
+        if ordering_key.is_some_and(|key| self.parked_keys.contains(&key)) {
             self.parked += count;
             return;
         }
 
         self.sendable += count;
+        if ordering_key.is_some_and(|key| self.uncertain_keys.contains(&key)) {
+            self.uncertain += count;
+        }
         if actual != routed {
             self.diverted += count;
         }

@@ -34,6 +34,9 @@ pub(super) fn lines<R>(plan: &ResendPlan<R>, config: &Config) -> Vec<StatusLine>
     for omission in omissions(forecast) {
         lines.push(StatusLine::new("omit", omission).tone(Tone::Warning));
     }
+    if forecast.uncertain > 0 {
+        lines.push(StatusLine::new("may omit", possible_omission(forecast)).tone(Tone::Warning));
+    }
     lines.push(StatusLine::new("relay", &plan.relay));
     lines
 }
@@ -56,6 +59,12 @@ pub(super) fn omissions(forecast: &ResendForecast) -> Vec<String> {
         .filter(|(events, _)| *events > 0)
         .map(|(events, cause)| format!("{} {cause}", counted(events, "event")))
         .collect()
+}
+
+/// Describes the events of which the plan cannot tell whether they will be sent.
+pub(super) fn possible_omission(forecast: &ResendForecast) -> String {
+    let events = counted(forecast.uncertain, "event");
+    format!("{events} whose key has parked events, if the webhook fails only for some keys")
 }
 
 fn describe_destination(count: &DestinationCount<'_>, config: &Config) -> String {

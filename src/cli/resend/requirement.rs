@@ -1,6 +1,6 @@
 //! Decides whether a resend that omits events has failed, from its plan or from its result.
 
-use super::plan::omissions;
+use super::plan::{omissions, possible_omission};
 use crate::admin::resend::ResendForecast;
 use crate::primitives::advice::PARKED_LIST;
 use crate::primitives::failure::Failure;
@@ -19,17 +19,26 @@ pub(super) enum Requirement {
 }
 
 impl Requirement {
-    /// Fails if the plan already shows that the requirement will not be met.
+    /// Fails if the plan already shows that the requirement will not be met, or may not be.
     pub(super) fn check_plan(self, forecast: &ResendForecast) -> Result<(), Failure> {
         let summary = match self {
             Self::AnyEvent | Self::EveryEvent if forecast.sendable == 0 => {
                 "no selected event can be resent"
             }
             Self::EveryEvent if forecast.omitted() > 0 => "some selected events cannot be resent",
+            Self::EveryEvent if forecast.uncertain > 0 => "some selected events may be omitted",
+            Self::AnyEvent if forecast.uncertain == forecast.sendable => {
+                "all selected events may be omitted"
+            }
             _ => return Ok(()),
         };
 
+        let mut causes = omissions(forecast);
         let mut fixes = Vec::new();
+        if forecast.uncertain > 0 {
+            causes.push(possible_omission(forecast));
+            fixes.push(format!("fix the webhook's failure, which `{PARKED_LIST}` shows"));
+        }
         if forecast.parked > 0 {
             fixes.push(parked_fix());
         }
@@ -45,7 +54,7 @@ impl Requirement {
         if forecast.unrouted > 0 {
             fixes.push("add a route for the events, reload the relay, and resend them".to_owned());
         }
-        let causes = omissions(forecast).join("; ");
+        let causes = causes.join("; ");
         Err(Failure::fixable(format!("{summary}: {causes}")).fix(fixes.join("; ")))
     }
 
