@@ -115,7 +115,8 @@ impl Wal {
 
     /// The position up to which the standby has every write. `None` while it is missing, and for a table read, which has no barriers.
     pub fn durable_position(&self) -> Option<Position> {
-        self.barrier().filter(|_| self.visible_until.is_none())
+        let is_standby_missing = self.visible_until.is_some();
+        if is_standby_missing { None } else { self.barrier() }
     }
 
     /// Makes the commits so far visible. A missing standby still delays later ones.

@@ -91,12 +91,15 @@ impl Exhaustion {
         budget: Option<BudgetStatus>,
         expects_release: bool,
     ) {
-        let assumed = look.wal_budget.filter(|_| expects_release).map(|bytes| BudgetStatus {
-            bytes,
-            parking_headroom: Some(u64::MAX),
-            ..BudgetStatus::default()
-        });
-        let budget = assumed.or(budget);
+        let budget = if expects_release && let Some(bytes) = look.wal_budget {
+            Some(BudgetStatus {
+                bytes,
+                parking_headroom: Some(u64::MAX),
+                ..BudgetStatus::default()
+            })
+        } else {
+            budget
+        };
         let report = &mut look.report;
         report.wal_bytes_per_second = self.slot.bytes_per_second();
         report.seconds_to_full_parking =

@@ -292,7 +292,7 @@ fn barrier_of(answer: &StoreAnswer) -> Option<Position> {
 
 /// The content's barrier matters only for stored events that the source delivers again.
 fn awaited_barrier(content: &StoreContent) -> Option<Position> {
-    content.barrier.filter(|_| !content.kept.is_empty())
+    if content.kept.is_empty() { None } else { content.barrier }
 }
 
 /// Whether nothing was written for certain: the server has said so itself, and not since it ends the connection.

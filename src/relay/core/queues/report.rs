@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use tokio::time::Instant;
 
-use super::groups::code;
+use super::groups::{FailureGroup, code};
 use super::retries::{KeyRetry, RetryKind};
-use super::{Cause, HeldEvent, Queues};
+use super::{Cause, GroupId, HeldEvent, Queues};
 use crate::primitives::advice::{CHECK, PARKED_LIST};
 use crate::primitives::failure::{Class, Failure};
 use crate::relay::parked::{Fate, may_skip};
@@ -23,14 +23,17 @@ const NAMED: usize = 3;
 /// The fix for events whose destination has recovered.
 const NO_ACTION: &str = "no action is needed; the relay delivers these events automatically";
 
+/// A summary of the keys and retries of one failure group.
 #[derive(Default)]
 struct GroupCounts {
     stored: u64,
     held: u64,
-    retried: u64,
+    /// The events that are in flight to test whether the destination has recovered.
+    probes_in_flight: u64,
+    keys_with_stored_events: u64,
+    /// The keys whose stored events this session does not retry.
+    deferred_keys: usize,
     is_halted: bool,
-    /// This session retries at least one of its keys.
-    is_retried: bool,
 }
 
 impl Queues {
@@ -41,59 +44,30 @@ impl Queues {
         is_reachable: impl Fn(SinkIndex) -> bool,
         now: Instant,
     ) -> ParkedStatus {
-        let retry_failure = self.catch_up.store_failure(now).filter(|_| self.store.parked > 0);
-        let (mut counts, mut keys) = (BTreeMap::<_, GroupCounts>::new(), 0);
-        for (id, key) in &self.keys {
-            let (group, held) = (counts.entry(key.group).or_default(), self.held.get(id));
-            group.stored += u64::from(key.stored);
-            group.held += held.map_or(0, |it| it.events.len() as u64);
-            group.is_halted |= held.is_some_and(super::HeldEvents::is_halted);
-            group.is_retried |= !self.deferred.contains(id);
-            keys += u64::from(key.stored > 0);
+        let retry_failure =
+            if self.store.parked > 0 { self.catch_up.store_failure(now) } else { None };
+
+        let mut obstacles = Vec::new();
+        let mut keys = 0;
+        let mut unreported = 0;
+        for (id, counts) in self.count_by_group() {
+            keys += counts.keys_with_stored_events;
+            let Some(group) = self.groups.all.get(&id) else { continue };
+            // A wait for a schema refresh is too brief to report, unless it has stored events.
+            if counts.stored == 0 && group.cause.is_schema_wait() {
+                unreported += counts.held;
+                continue;
+            }
+            obstacles.push(describe_group(
+                group,
+                &counts,
+                &sink,
+                &is_reachable,
+                retry_failure.is_some(),
+            ));
         }
-        for retry in self.probes() {
-            let group = counts.entry(retry.group).or_default();
-            group.retried += retry.in_flight as u64;
-            group.is_halted |= matches!(retry.kind, RetryKind::Held { is_halted: true });
-        }
-        let is_brief = |id: &_, it: &mut GroupCounts| {
-            it.stored == 0 && self.groups.cause(*id).is_some_and(Cause::is_schema_wait)
-        };
-        let unreported: u64 = counts.extract_if(.., is_brief).map(|(_, it)| it.held).sum();
-        let status = |(id, GroupCounts { stored, held, retried, is_halted, is_retried })| {
-            let group = self.groups.all.get(&id)?;
-            let Cause { sink: index, destination, failure, event, since, .. } = group.cause.clone();
-            let is_held_up_by_store = stored > 0 && retry_failure.is_some();
-            let catching_up = group.is_catching_up()
-                && is_retried
-                && index.is_none_or(&is_reachable)
-                && !is_held_up_by_store
-                && !is_halted;
-            let fix = if is_held_up_by_store {
-                Some(restore_store_access())
-            } else if catching_up {
-                Some(NO_ACTION.to_owned())
-            } else {
-                fix(&failure)
-            };
-            Some(ObstacleStatus {
-                sink: index.map(&sink).unwrap_or_default(),
-                destination,
-                code: code(&failure),
-                reason: failure.to_string(),
-                fix,
-                since,
-                event,
-                // A key is unblocked while its held events are retried.
-                events: if group.keys == 0 { retried } else { stored + held },
-                keys: if group.keys == 0 { group.retries } else { group.keys } as u64,
-                parked: stored,
-                halts: is_halted,
-                catching_up,
-            })
-        };
-        let mut obstacles: Vec<_> = counts.into_iter().filter_map(status).collect();
         obstacles.sort_by_key(|it| it.since);
+
         let catching_up = obstacles.iter().filter(|obstacle| obstacle.catching_up);
         let catch_up_events = catching_up.map(|obstacle| obstacle.events).sum();
         ParkedStatus {
@@ -110,6 +84,35 @@ impl Queues {
             more_obstacles: obstacles.split_off(LISTED.min(obstacles.len())).len() as u64,
             obstacles,
         }
+    }
+
+    fn count_by_group(&self) -> BTreeMap<GroupId, GroupCounts> {
+        let mut by_group = BTreeMap::<GroupId, GroupCounts>::new();
+        for (id, key) in &self.keys {
+            let counts = by_group.entry(key.group).or_default();
+            if key.stored > 0 {
+                counts.stored += u64::from(key.stored);
+                counts.keys_with_stored_events += 1;
+            }
+            if self.deferred.contains(id) {
+                counts.deferred_keys += 1;
+            }
+            if let Some(held) = self.held.get(id) {
+                counts.held += held.events.len() as u64;
+                if held.is_halted() {
+                    counts.is_halted = true;
+                }
+            }
+        }
+
+        for retry in self.probes() {
+            let counts = by_group.entry(retry.group).or_default();
+            counts.probes_in_flight += retry.in_flight as u64;
+            if matches!(retry.kind, RetryKind::Held { is_halted: true }) {
+                counts.is_halted = true;
+            }
+        }
+        by_group
     }
 
     /// Why the store accepts no events.
@@ -226,6 +229,46 @@ impl Queues {
     }
 }
 
+/// Says what the events of one group wait for, and what the operator should do.
+fn describe_group(
+    group: &FailureGroup,
+    counts: &GroupCounts,
+    sink_name: impl Fn(SinkIndex) -> String,
+    is_reachable: impl Fn(SinkIndex) -> bool,
+    is_store_failing: bool,
+) -> ObstacleStatus {
+    let Cause { sink, destination, failure, event, since, .. } = group.cause.clone();
+    let is_held_up_by_store = counts.stored > 0 && is_store_failing;
+    let catching_up = group.is_catching_up()
+        && counts.deferred_keys < group.keys
+        && sink.is_none_or(is_reachable)
+        && !is_held_up_by_store
+        && !counts.is_halted;
+    let fix = if is_held_up_by_store {
+        Some(restore_store_access())
+    } else if catching_up {
+        Some(NO_ACTION.to_owned())
+    } else {
+        fix(&failure)
+    };
+
+    ObstacleStatus {
+        sink: sink.map(sink_name).unwrap_or_default(),
+        destination,
+        code: code(&failure),
+        reason: failure.to_string(),
+        fix,
+        since,
+        event,
+        // A key is unblocked while its held events are retried.
+        events: if group.keys == 0 { counts.probes_in_flight } else { counts.stored + counts.held },
+        keys: if group.keys == 0 { group.retries } else { group.keys } as u64,
+        parked: counts.stored,
+        halts: counts.is_halted,
+        catching_up,
+    }
+}
+
 /// `None` only if the event may be skipped, which the status then suggests.
 fn fix(failure: &Failure) -> Option<String> {
     failure.known_fix().map(str::to_owned).or_else(|| (!may_skip(failure)).then(restore))
@@ -241,7 +284,7 @@ fn restore() -> String {
 /// The fix for parked events that cannot be read or removed.
 fn restore_store_access() -> String {
     format!(
-        "restore the relay's access to the database, which `{CHECK}` tests; its log has the error, and it then continues automatically"
+        "restore the relay's access to the database, which `{CHECK}` tests; the relay logs the error, and continues automatically once access is restored"
     )
 }
 
