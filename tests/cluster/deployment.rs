@@ -33,7 +33,20 @@ impl<'a> Deployment<'a> {
         cluster: &'a mut Patroni,
         destination: Destination,
     ) -> Result<Self> {
-        let config = config(binary, cluster, &destination)?;
+        Self::start_with(binary, cluster, destination, &json!({}))
+    }
+
+    /// Starts relays whose configuration also has the top-level keys of `settings`.
+    pub fn start_with(
+        binary: &Path,
+        cluster: &'a mut Patroni,
+        destination: Destination,
+        settings: &Value,
+    ) -> Result<Self> {
+        let mut config = config(binary, cluster, &destination)?;
+        for (key, value) in settings.as_object().ok_or("the settings are not an object")? {
+            config[key] = value.clone();
+        }
         let relay = |id| {
             Relay::new(format!("relay{id}-{}", destination.name), binary, cluster, config.clone())
         };

@@ -1,6 +1,7 @@
 //! The application: one writer of numbered events, and the comparison of its rows with the deliveries.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -17,9 +18,20 @@ const INTERVAL: Duration = Duration::from_millis(80);
 /// Numbers are never reused, and with one writer their order is the commit order.
 static NEXT: AtomicU64 = AtomicU64::new(EVENTS_PER_TRANSACTION);
 
+/// The writer does not pause between transactions until it has reached this number.
+static BURST_END: AtomicU64 = AtomicU64::new(0);
+
 /// The lowest number that no transaction has used yet.
 pub fn next_number() -> u64 {
     NEXT.load(Ordering::SeqCst)
+}
+
+/// Makes the writer insert its next events as fast as it can, and returns their numbers.
+pub fn start_burst(events: u64) -> Range<u64> {
+    let start = next_number();
+    let end = start + events;
+    BURST_END.store(end, Ordering::SeqCst);
+    start..end
 }
 
 pub struct Load {
@@ -126,7 +138,9 @@ async fn write(port: u16) -> std::result::Result<(), tokio_postgres::Error> {
              FROM generate_series({first}, {last}) AS n; {end}"
         );
         client.batch_execute(&transaction).await?;
-        sleep(INTERVAL).await;
+        if next_number() >= BURST_END.load(Ordering::SeqCst) {
+            sleep(INTERVAL).await;
+        }
     }
 }
 

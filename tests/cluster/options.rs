@@ -27,6 +27,10 @@ impl Options {
         Ok(Self { binary, phases })
     }
 
+    pub fn selects_any(&self, phases: &[&str]) -> bool {
+        phases.iter().any(|phase| self.selects(phase))
+    }
+
     pub fn selects(&self, phase: &str) -> bool {
         self.phases.iter().any(|name| name == phase)
     }

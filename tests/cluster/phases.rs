@@ -1,6 +1,7 @@
 //! The phases and their order. A broker cluster runs only during its own phases.
 
 mod brokers;
+mod catch_up;
 mod failover;
 mod fixes;
 
@@ -29,6 +30,9 @@ const FAILOVERS: [(&str, Phase); 4] = [
 const KAFKA: [&str; 2] = ["kafka-one", "kafka-two"];
 const RABBITMQ: [&str; 2] = ["rabbitmq-one", "rabbitmq-two"];
 
+/// Uses the Kafka cluster, with relays of its own.
+const CATCH_UP: &str = "catch-up";
+
 /// Runs only if selected, on clusters of its own.
 pub const FIXES: &str = "fixes";
 
@@ -43,15 +47,23 @@ pub trait Brokers: Sized {
 }
 
 pub fn names() -> impl Iterator<Item = &'static str> {
-    FAILOVERS.into_iter().map(|(name, _)| name).chain(KAFKA).chain(RABBITMQ).chain([FIXES])
+    let failovers = FAILOVERS.into_iter().map(|(name, _)| name);
+    failovers.chain(KAFKA).chain([CATCH_UP]).chain(RABBITMQ).chain([FIXES])
 }
 
 pub fn run(options: &Options) -> Result {
     if names().any(|name| name != FIXES && options.selects(name)) {
         let mut cluster = step("start of Patroni", start_patroni)?;
         run_failovers(options, &mut cluster)?;
-        run_outages::<Kafka>(options, &mut cluster, "start of Kafka", KAFKA)?;
-        run_outages::<Rabbit>(options, &mut cluster, "start of RabbitMQ", RABBITMQ)?;
+        if options.selects_any(&KAFKA) || options.selects(CATCH_UP) {
+            let mut kafka = step("start of Kafka", Kafka::start)?;
+            run_outages(options, &mut cluster, &mut kafka, KAFKA)?;
+            run_catch_up(options, &mut cluster, &mut kafka)?;
+        }
+        if options.selects_any(&RABBITMQ) {
+            let mut rabbit = step("start of RabbitMQ", Rabbit::start)?;
+            run_outages(options, &mut cluster, &mut rabbit, RABBITMQ)?;
+        }
     }
     if options.selects(FIXES) {
         step(FIXES, || fixes::run(&options.binary))?;
@@ -90,24 +102,37 @@ fn run_failovers(options: &Options, cluster: &mut Patroni) -> Result {
     deployment.stop()
 }
 
-fn run_outages<B: Brokers>(
+fn run_catch_up(options: &Options, cluster: &mut Patroni, kafka: &mut Kafka) -> Result {
+    if !options.selects(CATCH_UP) {
+        return Ok(());
+    }
+    let mut destination = kafka.destination()?;
+    // The relays' logs and configuration files are named after their destination.
+    destination.name = CATCH_UP;
+    let mut deployment = step("start of the relays", || {
+        Deployment::start_with(&options.binary, cluster, destination, &catch_up::settings())
+    })?;
+    step(CATCH_UP, || catch_up::run(&mut deployment, kafka))?;
+    deployment.stop()
+}
+
+fn run_outages(
     options: &Options,
     cluster: &mut Patroni,
-    start: &'static str,
+    brokers: &mut impl Brokers,
     [one, two]: [&'static str; 2],
 ) -> Result {
     if !options.selects(one) && !options.selects(two) {
         return Ok(());
     }
-    let mut brokers = step(start, B::start)?;
     let mut deployment = step("start of the relays", || {
         Deployment::start(&options.binary, cluster, brokers.destination()?)
     })?;
     if options.selects(one) {
-        step(one, || brokers::lose_one(&mut deployment, &mut brokers))?;
+        step(one, || brokers::lose_one(&mut deployment, brokers))?;
     }
     if options.selects(two) {
-        step(two, || brokers::lose_two(&mut deployment, &mut brokers))?;
+        step(two, || brokers::lose_two(&mut deployment, brokers))?;
     }
     deployment.stop()
 }

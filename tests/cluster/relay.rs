@@ -27,7 +27,8 @@ impl Relay {
     pub fn new(name: String, binary: &Path, cluster: &Patroni, mut config: Value) -> Result<Self> {
         let (file, port) = (Path::new(LOGS).join(format!("{name}.yaml")), free_port());
         config["name"] = json!("orders");
-        config["source"] = json!({"postgres": {"url": cluster.relay_url(), "slot": "orders"}});
+        config["source"]["postgres"]["url"] = json!(cluster.relay_url());
+        config["source"]["postgres"]["slot"] = json!("orders");
         config["http"] = json!({"listen": format!("127.0.0.1:{port}")});
         let binary = Binary { program: binary.to_owned(), config: file };
         binary.configure(&format!("{config:#}"));

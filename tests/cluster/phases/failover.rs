@@ -11,7 +11,7 @@ use crate::load::{Promoted, Promotion};
 use crate::report::{ensure, expect, expect_throughout, fail, note, until};
 use crate::{Result, sql};
 
-const STANDBY_SLOTS: &str = "synchronized_standby_slots";
+pub const STANDBY_SLOTS: &str = "synchronized_standby_slots";
 
 /// Seconds from the promotion to the first delivery.
 const GOAL: f64 = 5.0;
@@ -113,11 +113,14 @@ fn switch(deployment: &mut Deployment<'_>) -> Result {
 }
 
 /// Returns the index of the primary, and the promotion of its standby.
-fn watch_standby(deployment: &Deployment<'_>) -> (usize, Promotion) {
+pub fn watch_standby(deployment: &Deployment<'_>) -> (usize, Promotion) {
     (deployment.cluster.primary, deployment.load.follow(deployment.cluster.standby().port))
 }
 
-fn wait_for_promotion(deployment: &mut Deployment<'_>, promotion: &Promotion) -> Result<Promoted> {
+pub fn wait_for_promotion(
+    deployment: &mut Deployment<'_>,
+    promotion: &Promotion,
+) -> Result<Promoted> {
     let promoted = until("a promotion", 90, || promotion.result())?;
     deployment.cluster.primary = 1 - deployment.cluster.primary;
     Ok(promoted)
@@ -142,7 +145,7 @@ fn conclude_failover(deployment: &mut Deployment<'_>) -> Result {
 }
 
 /// The relay must drop the old primary's stale slot. If it does not, the test does, so that later phases can run.
-fn expect_slot_copy(deployment: &Deployment<'_>) -> Result {
+pub fn expect_slot_copy(deployment: &Deployment<'_>) -> Result {
     let cluster = &*deployment.cluster;
     if expect("a synchronized slot on the old primary", 45, || cluster.has_slot_copy()).is_none() {
         let drop_stale = "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots \

@@ -1,0 +1,144 @@
+//! A PostgreSQL failover while the relay delivers the events that a broker outage has parked.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+use super::Brokers;
+use super::failover::{STANDBY_SLOTS, expect_slot_copy, wait_for_promotion, watch_standby};
+use crate::Result;
+use crate::deployment::Deployment;
+use crate::load::{next_number, start_burst};
+use crate::report::{ensure, expect, expect_now, note, until};
+
+/// The size of the backlog, including the tenth that the writer rolls back.
+const BACKLOG_EVENTS: u64 = 6000;
+/// At this rate the backlog takes 36 s, which leaves a busy machine enough time to interrupt it.
+const MAX_EVENTS_PER_SECOND: u64 = 150;
+/// A catch-up is in its middle if it has delivered the first number of events, and has the second left.
+const MIN_EVENTS_DELIVERED: usize = 500;
+const MIN_EVENTS_LEFT: usize = 1000;
+/// Parking may take a tenth of the WAL that is written during an outage, so this allows about 11,000 events.
+const UNRELATED_WAL_MIB: usize = 80;
+
+/// The events that the writer's burst has committed during the outage.
+struct Backlog {
+    numbers: Range<u64>,
+    committed_events: usize,
+}
+
+impl Backlog {
+    fn write(deployment: &Deployment<'_>) -> Result<Self> {
+        let numbers = start_burst(BACKLOG_EVENTS);
+        // The last transaction of the burst has ended once the writer has begun another.
+        until("the end of the burst", 120, || {
+            ensure(next_number() > numbers.end, "the writer has not finished")
+        })?;
+        let committed_events = count_rows(deployment, &numbers, "true")?;
+        Ok(Self { numbers, committed_events })
+    }
+
+    fn parked_events(&self, deployment: &Deployment<'_>) -> Result<usize> {
+        count_rows(deployment, &self.numbers, "id::text IN (SELECT event_id FROM pgoutbox.parked)")
+    }
+
+    /// Succeeds if both the consumer and the primary show that some events are delivered, and that many are left.
+    fn is_partly_delivered(&self, deployment: &Deployment<'_>) -> Result {
+        let mut received = BTreeSet::from_iter(deployment.destination.deliveries.numbers());
+        received.retain(|number| self.numbers.contains(number));
+        let delivered = received.len();
+        let parked = self.parked_events(deployment)?;
+        let total = self.committed_events;
+
+        let progress = format!("of {total} events, {delivered} are delivered and {parked} parked");
+        let middle = MIN_EVENTS_LEFT..=total.saturating_sub(MIN_EVENTS_DELIVERED);
+        let undelivered = total.saturating_sub(delivered);
+        ensure(middle.contains(&undelivered) && middle.contains(&parked), progress.as_str())?;
+        note(&progress);
+        Ok(())
+    }
+}
+
+/// Counts the outbox rows that have one of these event numbers and meet an SQL condition.
+fn count_rows(deployment: &Deployment<'_>, numbers: &Range<u64>, condition: &str) -> Result<usize> {
+    let Range { start, end } = numbers;
+    let query = format!(
+        "SELECT count(*) FROM outbox WHERE payload::int >= {start} AND payload::int < {end} AND {condition}"
+    );
+    Ok(deployment.cluster.sql(&query)?.parse()?)
+}
+
+/// The settings that the relays have only in this phase.
+pub fn settings() -> Value {
+    json!({"max_rate": MAX_EVENTS_PER_SECOND, "source": {"postgres": {"wal_budget": "1MiB"}}})
+}
+
+pub fn run(deployment: &mut Deployment<'_>, brokers: &mut impl Brokers) -> Result {
+    // Only a listed standby is guaranteed to have the parked events. The standby itself lists none,
+    // so that delivery does not wait for the old primary after the promotion.
+    let old_primary = deployment.cluster.primary;
+    let standby_slot = deployment.cluster.standby().server.name.clone();
+    deployment.cluster.members[old_primary].configure(Some((STANDBY_SLOTS, &standby_slot)))?;
+
+    brokers.kill(2);
+    let backlog = park_backlog(deployment)?;
+    brokers.restart(2)?;
+    // A consumer can stall in a broker outage, and would then miss the middle of the catch-up.
+    let destination = &mut deployment.destination;
+    if let Some(reread) = &destination.reread {
+        (destination.deliveries, destination.consumer) = reread()?;
+    }
+    expect("the middle of the catch-up", 120, || backlog.is_partly_delivered(deployment));
+
+    let (_, promotion) = watch_standby(deployment);
+    deployment.cluster.members[old_primary].signal(Signal::KILL);
+    wait_for_promotion(deployment, &promotion)?;
+    expect_now("an unfinished catch-up at the promotion", backlog.is_partly_delivered(deployment));
+
+    deployment.cluster.members[old_primary].write_file(None)?;
+    deployment.cluster.members[old_primary].start()?;
+    expect("the end of the catch-up", 300, || {
+        let parked = deployment.cluster.sql("SELECT count(*) FROM pgoutbox.parked")?;
+        ensure(parked == "0", format!("{parked} events are parked"))
+    });
+    deployment.expect_delivery("after the catch-up", 120);
+    deployment.cluster.wait_for_standby()?;
+    expect_slot_copy(deployment)?;
+    expect("every alert to resolve", 120, || has_no_alerts(deployment));
+    deployment.conclude()
+}
+
+/// Writes a backlog and more WAL than the budget, and waits until the whole backlog is parked.
+fn park_backlog(deployment: &Deployment<'_>) -> Result<Backlog> {
+    let backlog = Backlog::write(deployment)?;
+    let write_one_mib = "SELECT pg_logical_emit_message(true, 'other', repeat('x', 1 << 20))";
+    for _ in 0..UNRELATED_WAL_MIB {
+        deployment.cluster.sql(write_one_mib)?;
+    }
+    // After the failover, `pg_rewind` needs the old primary's WAL since the last checkpoint.
+    deployment.cluster.sql("CHECKPOINT")?;
+
+    expect("the whole backlog to be parked", 180, || {
+        let parked = backlog.parked_events(deployment)?;
+        let total = backlog.committed_events;
+        ensure(parked == total, format!("{parked} of {total} events are parked"))
+    });
+    expect("an alert about the parked events", 30, || {
+        let is_firing = deployment.relays.iter().any(|relay| relay.fires("PgoutboxParked").is_ok());
+        ensure(is_firing, "none is firing")
+    });
+    Ok(backlog)
+}
+
+/// Unlike [`Deployment::expect_health`], this makes no exception for `PgoutboxPublishErrors`.
+fn has_no_alerts(deployment: &Deployment<'_>) -> Result {
+    for relay in &deployment.relays {
+        for severity in ["critical", "warning"] {
+            let alerts = relay.alerts("severity", severity)?;
+            ensure(alerts.is_empty(), format!("{} has {alerts:?}", relay.name))?;
+        }
+    }
+    Ok(())
+}
