@@ -84,6 +84,7 @@ pub static ACTIONS: &[Action] = actions![
     leaks::quote_rows 25,
     outage::sink_outage 7,
     pressure::wal_pressure 5,
+    pressure::disturb_catch_up 8,
     pressure::invalidate_slots 8,
     replays::long_backfill 10,
     replays::dead_letter 8,

@@ -66,7 +66,7 @@ impl Walk<'_> {
             route["trace_context"] = json!({"column": "trace", "optional": true});
             rules.push(json!({"schedule_errors": {"above": 0, "for": "0s"}}));
         }
-        json!({
+        let mut config = json!({
             "name": format!("r{index}"),
             "alerts": {"rules": rules},
             "source": {"postgres": source},
@@ -74,7 +74,11 @@ impl Walk<'_> {
             "routes": self.with_schema_route(route),
             "grace_period": "1s",
             "monitor": {"interval": "1s"},
-        })
+        });
+        if let Some(rate) = relay.max_rate {
+            config["max_rate"] = json!(rate);
+        }
+        config
     }
 
     /// Adds the routes of invalid and versioned events, unless an old binary may read the file.

@@ -54,6 +54,8 @@ pub struct Relay {
     pub has_only_polled: bool,
     /// `window.events`, if it is not the default.
     pub window: Option<usize>,
+    /// `max_rate` of each shard, if there is a limit.
+    pub max_rate: Option<usize>,
     /// Applies to new instances.
     pub has_short_waits: bool,
     /// `large_transactions: stream`.

@@ -1,4 +1,4 @@
-//! Outages that exceed `wal_budget`, and slots that PostgreSQL invalidates.
+//! Outages that exceed `wal_budget`, the catch-up after them, and slots that PostgreSQL invalidates.
 
 use rand::Rng;
 
@@ -6,10 +6,19 @@ use super::outage::wait_up_to;
 use super::{deployment, processes};
 use crate::Result;
 use crate::common::blocking::{RUNTIME, pause};
+use crate::ledger::Kind;
+use crate::operator::UNINTERRUPTED;
 use crate::walk::Walk;
+use crate::writer::KEYS_PER_SOURCE;
 
 /// Twice the budget.
 const OTHER_WAL: &str = "SELECT pg_logical_emit_message(true, 'other', repeat('x', 2 << 20))";
+
+/// Each transaction of a backlog has keys of its own. That makes about 115 keys, and more than 100 take turns in a catch-up.
+const BACKLOG_TRANSACTIONS: usize = 32;
+const EVENTS_PER_TRANSACTION: usize = 2 * KEYS_PER_SOURCE;
+/// The rate limit of all shards together, at which the catch-up takes about 4 s.
+const CATCH_UP_EVENTS_PER_SECOND: usize = 60;
 
 /// The slot must advance without a broker. The walk then continues with the events still parked.
 pub fn wal_pressure(walk: &mut Walk, relay: usize) -> Result<bool> {
@@ -34,6 +43,83 @@ pub fn wal_pressure(walk: &mut Walk, relay: usize) -> Result<bool> {
     pause(walk.rng.random_range(0..2000));
     walk.relays[relay].has_short_waits = false;
     walk.restart(relay).map(|()| true)
+}
+
+/// Parks a backlog over many keys, ends the outage, and disturbs the relay while it delivers that backlog.
+pub fn disturb_catch_up(walk: &mut Walk, relay: usize) -> Result<bool> {
+    let has_wal_budget = !walk.relays[relay].polls && walk.options.old_binary.is_none();
+    if !has_wal_budget {
+        return Ok(false);
+    }
+    let Some(table) = walk.pick_table(|_| true) else { return Ok(false) };
+    // The rate limit follows the settle point, so that it does not slow down earlier events and resends.
+    walk.settle()?;
+    let shards = usize::from(walk.relays[relay].shards);
+    walk.relays[relay].max_rate = Some(CATCH_UP_EVENTS_PER_SECOND / shards);
+    walk.relays[relay].has_short_waits = true;
+    walk.restart(relay)?;
+    walk.await_delivery()?;
+
+    let sink = walk.relays[relay].sink;
+    walk.begin_step(&format!("sink {sink} refuses connections until a backlog is parked"));
+    RUNTIME.block_on(walk.destinations[sink].proxy.close());
+    park_backlog(walk, relay, table)?;
+    let backlog = count_undelivered(walk, relay)?;
+    RUNTIME.block_on(walk.destinations[sink].proxy.listen());
+
+    let target = backlog * walk.rng.random_range(60..90) / 100;
+    wait_up_to(30, || Ok(count_undelivered(walk, relay)? <= target))?;
+    let left = count_undelivered(walk, relay)?;
+    walk.begin_step(&format!("the catch-up has {left} of {backlog} events left"));
+    let disturbance = apply_catch_up_disturbance(walk, relay)?;
+    let timing = if (1..backlog).contains(&left) { "in the middle" } else { "too early or late" };
+    walk.totals.add("disturbed catch-ups", format!("{disturbance}, {timing}"), 1);
+    walk.write()?;
+    walk.await_delivery()?;
+
+    walk.relays[relay].max_rate = None;
+    walk.relays[relay].has_short_waits = false;
+    walk.restart(relay).map(|()| true)
+}
+
+fn park_backlog(walk: &mut Walk, relay: usize, table: usize) -> Result {
+    for _ in 0..BACKLOG_TRANSACTIONS {
+        walk.retired_keys += KEYS_PER_SOURCE;
+        walk.write_to(Some(table), Kind::Plain, EVENTS_PER_TRANSACTION)?;
+    }
+    // Parking may take a tenth of the outage's WAL, so the backlog needs more than `release_slots` writes.
+    walk.sql.execute(&format!("{OTHER_WAL}; {OTHER_WAL}"))?;
+    release_slots(walk, relay)
+}
+
+fn count_undelivered(walk: &mut Walk, relay: usize) -> Result<usize> {
+    walk.consume(false)?;
+    Ok(walk.events.iter().filter(|event| event.is_pending(relay)).count())
+}
+
+/// Stops, kills or reloads all instances of the relay, or starts a resend. Returns the name of its choice.
+fn apply_catch_up_disturbance(walk: &mut Walk, relay: usize) -> Result<&'static str> {
+    match walk.rng.random_range(0..4) {
+        0 => {
+            walk.restart(relay)?;
+            Ok("stop")
+        }
+        1 => {
+            walk.note(format!("kill r{relay}"));
+            walk.relays[relay].instances.clear();
+            walk.supervise(relay)?;
+            Ok("kill")
+        }
+        2 => {
+            walk.relays[relay].max_rate = None;
+            deployment::reload(walk, relay)?;
+            Ok("reload")
+        }
+        _ => {
+            walk.cli(relay, &["resend", "--all", "--no-wait"], UNINTERRUPTED)?;
+            Ok("resend")
+        }
+    }
 }
 
 fn release_slots(walk: &mut Walk, relay: usize) -> Result {
