@@ -41,7 +41,9 @@ impl Backlog {
     }
 
     fn parked_events(&self, deployment: &Deployment<'_>) -> Result<usize> {
-        count_rows(deployment, &self.numbers, "id::text IN (SELECT event_id FROM pgoutbox.parked)")
+        // `IS TRUE` makes PostgreSQL hash the subquery. With stale statistics, a join could be quadratic.
+        let is_parked = "(outbox.id::text IN (SELECT parked.id FROM pgoutbox.parked)) IS TRUE";
+        count_rows(deployment, &self.numbers, is_parked)
     }
 
     /// Succeeds if both the consumer and the primary show that some events are delivered, and that many are left.
