@@ -22,6 +22,8 @@ mod catch_up;
 mod report;
 #[cfg(feature = "internals")]
 mod invariants;
+#[cfg(test)]
+pub mod fixture;
 
 use std::collections::{HashMap, HashSet, VecDeque};
 

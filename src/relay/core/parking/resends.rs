@@ -8,15 +8,16 @@ use std::collections::HashSet;
 use super::Parker;
 use crate::primitives::failure::{BEHIND, FailureScope};
 use crate::relay::core::context::Context;
-use crate::relay::core::queues::{GroupId, QueueId};
+use crate::relay::core::queues::{Cause, GroupId, QueueId, Queues};
 use crate::relay::core::unsettled::Unsettled;
 
 impl Parker {
     /// The ordering keys that are blocked for a reason other than an outage.
     pub(in crate::relay::core) fn keys_to_omit(&self, cx: &Context<'_>) -> HashSet<u64> {
         let blocked = self.queues.blocked_keys();
-        let omitted =
-            blocked.filter(|(queue, group)| !self.is_blocked_by_outage(cx, *queue, *group));
+        let is_down = |cause: &Cause| is_destination_down(cx, cause);
+        let omitted = blocked
+            .filter(|(queue, group)| !is_blocked_by_outage(&self.queues, *queue, *group, is_down));
         omitted.map(|(queue, _)| queue.ordering_key()).collect()
     }
 
@@ -27,29 +28,68 @@ impl Parker {
         event: &Unsettled,
     ) -> bool {
         let group = self.group_of_key(&event.event, event.place);
-        group.is_some_and(|group| self.is_blocked_by_outage(cx, event.queue(), group))
+        let is_down = |cause: &Cause| is_destination_down(cx, cause);
+        group.is_some_and(|group| is_blocked_by_outage(&self.queues, event.queue(), group, is_down))
+    }
+}
+
+/// Whether a key in this group waits for an outage to end, or for its turn afterwards.
+fn is_blocked_by_outage(
+    queues: &Queues,
+    queue: QueueId,
+    group: GroupId,
+    is_down: impl Fn(&Cause) -> bool,
+) -> bool {
+    // This session does not retry the key, whatever becomes of its destination.
+    if queues.deferred.contains(&queue) {
+        return false;
+    }
+    let Some(cause) = queues.groups.cause(group) else { return false };
+    // Events without a sink need an operator.
+    if cause.sink.is_none() {
+        return false;
+    }
+    // A session that starts during a catch-up finds keys whose first parked event has never been attempted.
+    let is_untried = cause.failure.peer_code() == Some(BEHIND);
+    if is_untried || queues.groups.is_catching_up(group) {
+        return true;
+    }
+    // A webhook's 503 can concern a single key. It counts as an outage only once a circuit breaker has opened.
+    let affects_all_keys = cause.failure.scope() != FailureScope::Unknown || is_down(cause);
+    cause.failure.is_unavailability() && affects_all_keys
+}
+
+/// Whether the failing destination's broker is unreachable, or its circuit breaker is open.
+fn is_destination_down(cx: &Context<'_>, cause: &Cause) -> bool {
+    let sink = cx.pipeline.dispatch.sinks().find(|sink| Some(sink.index) == cause.sink);
+    sink.is_some_and(|sink| sink.is_down_for(&cause.destination))
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::Instant;
+
+    use super::*;
+    use crate::primitives::failure::Failure;
+    use crate::relay::core::queues::fixture::ParkedKey;
+
+    #[test]
+    fn a_resend_does_not_wait_for_a_deferred_key() {
+        let now = Instant::now();
+        let during_outage = ParkedKey::failing(Failure::transient("connection refused"), now);
+        for ParkedKey { mut queues, queue, group } in [during_outage, ParkedKey::after_outage(now)]
+        {
+            assert!(is_blocked_by_outage(&queues, queue, group, |_| false));
+            queues.deferred.insert(queue);
+            assert!(!is_blocked_by_outage(&queues, queue, group, |_| false));
+        }
     }
 
-    /// Whether a key in this group waits for an outage to end, or for its turn afterwards.
-    fn is_blocked_by_outage(&self, cx: &Context<'_>, queue: QueueId, group: GroupId) -> bool {
-        // This session does not retry the key, whatever becomes of its destination.
-        if self.queues.deferred.contains(&queue) {
-            return false;
-        }
-        let Some(cause) = self.queues.groups.cause(group) else { return false };
-        // Events without a sink need an operator.
-        let Some(sink) = cx.pipeline.dispatch.sinks().find(|it| Some(it.index) == cause.sink)
-        else {
-            return false;
-        };
-        // A session that starts during a catch-up finds keys whose first parked event has never been attempted.
-        let is_untried = cause.failure.peer_code() == Some(BEHIND);
-        if is_untried || self.queues.groups.is_catching_up(group) {
-            return true;
-        }
-        // A webhook's 503 can concern a single key. It counts as an outage only once a circuit breaker has opened.
-        let affects_all_keys =
-            cause.failure.scope() != FailureScope::Unknown || sink.is_down_for(&cause.destination);
-        cause.failure.is_unavailability() && affects_all_keys
+    #[test]
+    fn a_resend_waits_behind_a_503_only_if_the_destination_is_down() {
+        let failure = Failure::transient("503").with_scope(FailureScope::Unknown);
+        let ParkedKey { queues, queue, group } = ParkedKey::failing(failure, Instant::now());
+        assert!(is_blocked_by_outage(&queues, queue, group, |_| true));
+        assert!(!is_blocked_by_outage(&queues, queue, group, |_| false));
     }
 }

@@ -290,8 +290,58 @@ fn restore_store_access() -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
+    use crate::relay::core::queues::fixture::ParkedKey;
     use crate::relay::parked::ParkedTotals;
+
+    /// Takes a sample as a tick does, and returns the status while every broker is up.
+    fn status_at(queues: &mut Queues, now: Instant) -> ParkedStatus {
+        queues.observe_catch_up(now);
+        queues.report(|_| String::new(), |_| true, now)
+    }
+
+    #[test]
+    fn a_store_that_is_silent_for_ten_seconds_is_blamed_until_it_answers() {
+        let start = Instant::now();
+        let after = |seconds| start + Duration::from_secs(seconds);
+        let ParkedKey { mut queues, .. } = ParkedKey::after_outage(start);
+        assert_eq!(queues.begin_retries(start).pages.len(), 1);
+        assert_eq!(status_at(&mut queues, start).retry_failure, None);
+        assert_eq!(status_at(&mut queues, after(9)).retry_failure, None);
+
+        let silent = status_at(&mut queues, after(10));
+        assert!(!silent.obstacles[0].catching_up);
+        assert_eq!(silent.obstacles[0].fix, Some(restore_store_access()));
+        assert!(silent.retry_failure.unwrap().contains("has not completed a read"));
+
+        queues.catch_up.on_store_answer();
+        let answered = status_at(&mut queues, after(11));
+        assert_eq!(answered.retry_failure, None);
+        assert!(answered.obstacles[0].catching_up);
+    }
+
+    #[test]
+    fn a_store_without_a_pending_job_is_not_blamed_for_its_silence() {
+        let start = Instant::now();
+        let ParkedKey { mut queues, .. } = ParkedKey::after_outage(start);
+        for now in [start, start + Duration::from_secs(60)] {
+            assert_eq!(status_at(&mut queues, now).retry_failure, None);
+        }
+    }
+
+    #[test]
+    fn a_group_of_deferred_keys_is_not_reported_as_catching_up() {
+        let now = Instant::now();
+        let ParkedKey { mut queues, queue, .. } = ParkedKey::after_outage(now);
+        assert!(status_at(&mut queues, now).obstacles[0].catching_up);
+
+        queues.deferred.insert(queue);
+        let status = status_at(&mut queues, now);
+        assert!(!status.obstacles[0].catching_up);
+        assert_ne!(status.obstacles[0].fix.as_deref(), Some(NO_ACTION));
+    }
 
     #[test]
     fn only_an_invalid_event_is_left_without_a_fix() {
