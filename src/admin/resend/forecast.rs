@@ -15,7 +15,7 @@ pub struct ResendForecast {
     pub redirect: Option<ResendTarget>,
     /// The events that the relay is expected to send.
     pub sendable: u64,
-    /// Those of the sendable events that the relay omits unless their key's parked events wait for an outage to end.
+    /// Those of the sendable events whose key is parked for an unclear reason. The relay sends them only if that is an outage.
     pub uncertain: u64,
     /// Those of the sendable events that the redirect takes away from their routed destination.
     pub diverted: u64,

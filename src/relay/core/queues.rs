@@ -69,8 +69,10 @@ pub struct Queues {
     retries: Retries,
     budgets: Budgets,
     capacity: LoadCapacity,
-    /// How many pages the recovered groups have requested in this session.
+    /// How many pages the recovered groups have loaded in this session.
     turns_taken: u64,
+    /// The average size in bytes of the events of the latest load, from which the next one is planned.
+    recent_event_size: usize,
     started_at: Option<Instant>,
     pub groups: FailureGroups,
     pub store: StoreWrites,

@@ -8,7 +8,7 @@ use crate::outbox::Place;
 /// A subquery for the rows at one place, with their `ctid`. `slot` is an SQL expression, and `place` names a relation that has
 /// the columns `commit_lsn` and `ordinal`.
 ///
-/// `OFFSET 0` keeps the planner from turning the lookup into a join. The order makes it prefer the primary key to the index
+/// `OFFSET 0` keeps the planner from turning the lookup into a join. `ORDER BY id_hash` makes it prefer the primary key to the index
 /// `parked_unit`, which also has these columns, but behind `unit_hash`.
 pub(super) fn rows_at(slot: &str, place: &str) -> String {
     format!(

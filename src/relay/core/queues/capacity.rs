@@ -1,16 +1,18 @@
 //! Limits the memory of *loaded* events: parked events that were read from the store, and are queued for a sink or in flight.
 //!
-//! The [scheduler](super::schedule) asks how large a page may be, and whether a group has room for another. A group may hold only as
-//! much as it leaves free. A single group therefore stops at half of the capacity, and a slow destination cannot keep one that
-//! recovers later from loading its events.
+//! The [scheduler](super::schedule) asks how large a page may be, and whether a group has room for another. A group stops loading once its
+//! own events take as much of the capacity as is still free. A single group therefore stops at half, and a slow destination cannot keep
+//! one that recovers later from loading its events.
 
+/// A store answers a load with up to 4 MiB. Even if its events are larger than planned, that must leave room for other groups.
+const MIN_CAPACITY_BYTES: usize = 16 << 20;
 /// The capacity allows this many small events even if the window is tiny, because each load costs a query.
 const MIN_CAPACITY_EVENTS: usize = 2000;
-/// An event counts as at most this fraction of the capacity, so that a huge one does not stop all other groups.
+/// An event counts as at most the capacity divided by this, so that a huge one does not stop all other groups.
 const MAX_EVENT_COST_DIVISOR: usize = 8;
-/// Up to this many keys have a page loaded at once. More keys take turns, because smaller pages would cost the store too much.
-const MAX_ACTIVE_KEYS: usize = 400;
-/// Keys that take turns wait until this fraction of the capacity is available, so that one query loads many of them.
+/// The room is divided among at most this many keys. More keys take turns, because smaller pages would cost the store too much.
+const MAX_SHARING_KEYS: usize = 400;
+/// Keys that take turns wait until their room exceeds the capacity divided by this, so that one query loads many of them.
 const REFILL_DIVISOR: usize = 16;
 
 /// How much may be loaded. Costs are in bytes, and a minimum cost per event also limits the number of events.
@@ -32,11 +34,11 @@ pub(super) struct PagePlan {
 }
 
 impl LoadCapacity {
-    /// Loaded events count toward the window's events. They get less than half of those, because a window that is half full makes the
-    /// relay park live events at once.
+    /// Loaded events count toward the window's events, but not its bytes. Unless the window is small, they get half of its events,
+    /// because a fuller window makes the relay park live events at once.
     pub fn for_window(window_events: usize, window_bytes: usize) -> Self {
         let events = (window_events / 2).max(MIN_CAPACITY_EVENTS);
-        let bytes = window_bytes.max(events);
+        let bytes = window_bytes.max(MIN_CAPACITY_BYTES).max(events);
         Self { bytes, min_event_cost: bytes / events }
     }
 
@@ -55,7 +57,7 @@ impl LoadCapacity {
     /// Divides the room of a single group among `keys`, in pages of at most `max_events`.
     ///
     /// Most sinks send a key's events one at a time, so a catch-up is as fast as its number of active keys. But a key idles between
-    /// two of its pages, so each page is as large as that number allows.
+    /// two of its pages, so a page takes the key's whole share.
     pub(super) fn plan_pages(
         self,
         keys: usize,
@@ -64,7 +66,7 @@ impl LoadCapacity {
     ) -> PagePlan {
         let room = self.room(0, 0);
         let event_cost = self.event_cost(average_event_size);
-        let room_per_key = room / keys.clamp(1, MAX_ACTIVE_KEYS);
+        let room_per_key = room / keys.clamp(1, MAX_SHARING_KEYS);
         let events = (room_per_key / event_cost).clamp(1, max_events);
         let cost = events * event_cost;
 

@@ -58,7 +58,7 @@ pub(super) struct FailureGroup {
     pub(super) retries: usize,
     /// What the events of those retries take of the [capacity](super::capacity).
     pub(super) loaded_cost: usize,
-    /// The number of the latest turn that one of its keys took since the group recovered, or 0. The lowest goes next.
+    /// The value of `Queues::turns_taken` when the group last loaded a page, or 0 while it fails. The lowest is served first.
     pub(super) last_turn: u64,
     /// Consecutive failed retries. 0 after a success.
     pub(super) failures: u32,

@@ -93,6 +93,10 @@ impl Queues {
             }
             self.advance_retry(retry);
         }
+        let bytes: usize = events.iter().map(|(.., loaded)| loaded.event.tuple.size()).sum();
+        if let Some(average) = bytes.checked_div(events.len()) {
+            self.recent_event_size = average;
+        }
         events
     }
 
@@ -118,8 +122,15 @@ impl Queues {
         record.in_flight = count;
         record.cost_per_event = cost_per_event;
         let group = record.group;
-        self.groups.get_mut(group).loaded_cost += count * cost_per_event;
+
+        let group = self.groups.get_mut(group);
+        group.loaded_cost += count * cost_per_event;
         self.retries.loaded_cost += count * cost_per_event;
+        // A turn counts only now, because the store omits the pages that do not fit into its answer.
+        if group.has_recovered() {
+            self.turns_taken += 1;
+            group.last_turn = self.turns_taken;
+        }
         events
     }
 

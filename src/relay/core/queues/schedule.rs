@@ -18,7 +18,7 @@ use crate::relay::core::budget::RetryBudget;
 
 /// The most events of one load. The store runs one job at a time, so a larger load would delay the removals that other keys wait for.
 const MAX_EVENTS_PER_LOAD: usize = 1000;
-/// The most turns in one load, and the most pages of failing groups besides those.
+/// One load serves up to this many keys of recovered groups, and separately up to this many keys of failing groups.
 const MAX_KEYS_PER_LOAD: usize = 100;
 /// The most keys of one list that a step passes over.
 const MAX_DEFERRED: usize = 1000;
@@ -86,8 +86,8 @@ impl Queues {
     pub fn begin_retries(&mut self, now: Instant) -> RetryBatch {
         let recovered_groups = self.groups.all.values().filter(|group| group.has_recovered());
         let recovered_keys = recovered_groups.map(|group| group.keys).sum();
-        let event_size = self.store.average_event_size();
-        let plan = self.capacity.plan_pages(recovered_keys, event_size, MAX_EVENTS_PER_LOAD);
+        let plan =
+            self.capacity.plan_pages(recovered_keys, self.recent_event_size, MAX_EVENTS_PER_LOAD);
         let mut batch = RetryBatch { plan, ..RetryBatch::default() };
         self.begin_listed(Candidates::Due, usize::MAX, &mut batch);
         let mut only_probes = batch.pages.is_empty();
@@ -128,10 +128,17 @@ impl Queues {
                 *probes += 1;
             }
         }
-        batch.page_size =
-            if only_probes { 1 } else { plan.events.min(MAX_EVENTS_PER_LOAD / batch.pages.len()) };
+        batch.page_size = if only_probes { 1 } else { self.page_size(&batch) };
         batch.held.sort_by_key(|(_, event)| event.number);
         batch
+    }
+
+    /// The most events of each page in this batch, which must have a page. A load takes at most half of the free capacity.
+    fn page_size(&self, batch: &RetryBatch) -> usize {
+        let room = self.capacity.room(0, self.retries.loaded_cost);
+        let events_that_fit = room / self.capacity.event_cost(self.recent_event_size);
+        let events_per_page = events_that_fit.min(MAX_EVENTS_PER_LOAD) / batch.pages.len();
+        events_per_page.clamp(1, batch.plan.events)
     }
 
     /// Whether this key may add a page to the batch.
@@ -282,11 +289,8 @@ impl Queues {
         self.retries.loading.push(retry);
         batch.pages.push(first);
 
-        let group = self.groups.get_mut(key.group);
-        if group.has_recovered() {
+        if self.groups.get_mut(key.group).has_recovered() {
             batch.turns += 1;
-            self.turns_taken += 1;
-            group.last_turn = self.turns_taken;
         }
     }
 }

@@ -58,12 +58,6 @@ impl StoreWrites {
         self.parked + self.dead
     }
 
-    /// In bytes, or 0 if nothing is stored.
-    pub(super) fn average_event_size(&self) -> usize {
-        let average = self.bytes.checked_div(self.events()).unwrap_or(0);
-        usize::try_from(average).unwrap_or(usize::MAX)
-    }
-
     pub fn is_full(&self) -> bool {
         self.events() >= self.limits.events || self.bytes >= self.limits.bytes
     }

@@ -198,10 +198,9 @@ fn many_destinations_together_leave_half_of_the_window_free() {
 #[test]
 fn large_events_are_limited_by_their_size_and_spread_over_the_keys() {
     let event_size = 100_000;
-    let mut catch_up = CatchUp::recovered(1000, 1, 0);
+    let mut catch_up = CatchUp::new(1000, 1, 0);
     catch_up.row = Tuple::from_values([Value::Text(&vec![b'x'; event_size])]);
-    let stored_bytes = catch_up.queues.store.events() * event_size as u64;
-    catch_up.queues.store.set_usage(0, stored_bytes);
+    catch_up.deliver_one_load();
 
     let loaded = catch_up.load_until_full();
     assert!((WINDOW_BYTES / 4..WINDOW_BYTES).contains(&(loaded.len() * event_size)));
