@@ -24,7 +24,7 @@ fn park_transaction(key: Key) -> Vec<Action> {
     actions
 }
 
-/// The relay loads at most 1,000 parked events at a time, and the second key could take them all.
+/// With the simulation's small window, a destination has room for 1,000 loaded events, and the second key could take most of it.
 #[test]
 fn a_key_with_many_parked_events_does_not_keep_the_others_waiting() {
     let mut actions = vec![Deny(EXCHANGE)];

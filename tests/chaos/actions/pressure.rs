@@ -14,7 +14,7 @@ use crate::writer::KEYS_PER_SOURCE;
 /// Twice the budget.
 const OTHER_WAL: &str = "SELECT pg_logical_emit_message(true, 'other', repeat('x', 2 << 20))";
 
-/// Each transaction of a backlog has keys of its own. That makes about 115 keys, and more than 100 take turns in a catch-up.
+/// Each transaction of a backlog has keys of its own. That makes about 115 keys, which are more than one load serves.
 const BACKLOG_TRANSACTIONS: usize = 32;
 const EVENTS_PER_TRANSACTION: usize = 2 * KEYS_PER_SOURCE;
 /// The rate limit of all shards together, at which the catch-up takes about 4 s.
@@ -87,7 +87,7 @@ fn park_backlog(walk: &mut Walk, relay: usize, table: usize) -> Result {
         walk.retired_keys += KEYS_PER_SOURCE;
         walk.write_to(Some(table), Kind::Plain, EVENTS_PER_TRANSACTION)?;
     }
-    // Parking may take a tenth of the outage's WAL, so the backlog needs more than `release_slots` writes.
+    // Parking may take a tenth of the outage's WAL, and the WAL that `release_slots` writes is too little for this backlog.
     walk.sql.execute(&format!("{OTHER_WAL}; {OTHER_WAL}"))?;
     release_slots(walk, relay)
 }
