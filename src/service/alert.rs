@@ -31,7 +31,7 @@ use crate::primitives::metrics::Metrics;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::report::journal::{Journal, Tone};
 use readings::{History, Moment, Readings};
-use receiver::Latest;
+use receiver::{Latest, has_new_fix};
 use rule::{Alert, RuleState};
 
 /// How often the rules are evaluated.
@@ -98,9 +98,10 @@ async fn evaluate(
         }
         status.show_alerts(rules.iter().map(RuleState::status).collect());
         latest.send_if_modified(|latest| {
-            let is_news = !changed.is_empty();
-            // Firing alerts have new figures and causes, for which no receiver needs to wake up.
-            let firing = rules.iter().filter_map(|rule| rule.alert.clone());
+            // Firing alerts have new figures every second, for which no receiver needs to wake up. A new fix is different.
+            let firing: Vec<Alert> = rules.iter().filter_map(|rule| rule.alert.clone()).collect();
+            let is_news =
+                !changed.is_empty() || firing.iter().any(|alert| has_new_fix(alert, latest));
             latest.extend(changed.into_iter().chain(firing).map(|it| (it.labels.clone(), it)));
             is_news
         });

@@ -45,7 +45,7 @@ pub(super) async fn serve(
     loop {
         let is_round = Instant::now() >= next_round;
         let current = latest.borrow_and_update().clone();
-        let due = due(&current, &sent, is_round);
+        let due = due(&current, &sent, is_round, receiver.kind);
         if !due.is_empty() {
             if let Err(failure) = send(&config, &receiver, &due).await {
                 metrics.alerts.failed.with_label_values(&[kind]).inc();
@@ -79,13 +79,32 @@ pub(super) async fn serve(
 }
 
 /// What has begun or ended since `sent`; in a round, also everything that fires.
-fn due<'a>(latest: &'a Latest, sent: &Latest, is_round: bool) -> Vec<&'a Alert> {
+///
+/// Alertmanager also gets an alert whose fix has changed. It notifies with the text that it has when an inhibition ends, which would
+/// otherwise describe an outage that is over. A webhook does not, because it may notify somebody of each request.
+fn due<'a>(
+    latest: &'a Latest,
+    sent: &Latest,
+    is_round: bool,
+    kind: ReceiverKind,
+) -> Vec<&'a Alert> {
     let is_sent = |alert: &Alert| {
         let times = |alert: &Alert| (alert.starts_at, alert.ends_at);
         sent.get(&alert.labels).is_some_and(|sent| times(sent) == times(alert))
     };
-    let is_due = |alert: &&Alert| !is_sent(alert) || (is_round && alert.ends_at.is_none());
+    let is_outdated =
+        |alert: &Alert| matches!(kind, ReceiverKind::Alertmanager) && has_new_fix(alert, sent);
+    let is_due = |alert: &&Alert| {
+        !is_sent(alert) || is_outdated(alert) || (is_round && alert.ends_at.is_none())
+    };
     latest.values().filter(is_due).collect()
+}
+
+/// Whether `earlier` has this alert with a different fix.
+pub(super) fn has_new_fix(alert: &Alert, earlier: &Latest) -> bool {
+    earlier
+        .get(&alert.labels)
+        .is_some_and(|it| it.annotations.get("fix") != alert.annotations.get("fix"))
 }
 
 /// Sends `alerts` in one request.
@@ -170,6 +189,7 @@ fn with(mut document: Value, name: &str, value: &str) -> Value {
 mod tests {
     use super::super::rule::tests::{alert, config};
     use super::*;
+    use crate::config::ReceiverKind::{Alertmanager, Webhook};
 
     fn over(name: &str) -> Alert {
         Alert { ends_at: Some(Timestamp::from_micros(50_000_000)), ..alert(name) }
@@ -187,17 +207,30 @@ mod tests {
     #[test]
     fn a_change_is_sent_once_and_what_fires_in_every_round() {
         let both = latest([alert("a"), alert("b")]);
-        assert_eq!(names(&due(&both, &Latest::new(), false)), ["a firing", "b firing"]);
-        assert!(due(&both, &both, false).is_empty());
+        assert_eq!(names(&due(&both, &Latest::new(), false, Webhook)), ["a firing", "b firing"]);
+        assert!(due(&both, &both, false, Webhook).is_empty());
 
         let one = latest([over("a"), Alert { value: 12.0, ..alert("b") }]);
-        assert_eq!(names(&due(&one, &both, false)), ["a resolved"]);
-        assert_eq!(names(&due(&one, &both, true)), ["a resolved", "b firing"]);
-        assert_eq!(names(&due(&one, &one, true)), ["b firing"]);
+        assert_eq!(names(&due(&one, &both, false, Webhook)), ["a resolved"]);
+        assert_eq!(names(&due(&one, &both, true, Webhook)), ["a resolved", "b firing"]);
+        assert_eq!(names(&due(&one, &one, true, Webhook)), ["b firing"]);
 
         // Over, and firing again, since it was last sent.
         let again = latest([Alert { starts_at: Timestamp::from_micros(60_000_000), ..alert("b") }]);
-        assert_eq!(names(&due(&again, &both, false)), ["b firing"]);
+        assert_eq!(names(&due(&again, &both, false, Webhook)), ["b firing"]);
+    }
+
+    #[test]
+    fn only_alertmanager_gets_a_new_fix_before_the_next_round() {
+        let with_fix = |fix: &str| {
+            let annotations = BTreeMap::from([("fix", fix.to_owned())]);
+            latest([Alert { annotations, ..alert("a") }])
+        };
+        let outage = with_fix("restore the destination");
+        let catch_up = with_fix("no action is needed");
+        assert_eq!(names(&due(&catch_up, &outage, false, Alertmanager)), ["a firing"]);
+        assert!(due(&catch_up, &catch_up, false, Alertmanager).is_empty());
+        assert!(due(&catch_up, &outage, false, Webhook).is_empty());
     }
 
     #[test]
@@ -205,7 +238,10 @@ mod tests {
         let labels = BTreeMap::from([("severity".to_owned(), "critical".to_owned())]);
         let worse = Alert { labels, ..alert("a") };
         let both = latest([over("a"), worse]);
-        assert_eq!(names(&due(&both, &latest([alert("a")]), false)), ["a resolved", "a firing"]);
+        assert_eq!(
+            names(&due(&both, &latest([alert("a")]), false, Webhook)),
+            ["a resolved", "a firing"]
+        );
     }
 
     #[test]
