@@ -218,8 +218,11 @@ impl Queues {
         // A dead letter has no group, and waits only for room in the store.
         let cause = self.group_of(*id).and_then(|group| self.groups.cause(group));
         let own = event.refusal.as_ref().map(|refusal| &refusal.failure);
+        let is_catching_up = !self.deferred.contains(id)
+            && self.group_of(*id).is_some_and(|group| self.groups.is_catching_up(group));
         let reason = match (own, cause) {
             (Some(own), cause) if cause.is_none() || own.is_of_event() => own.to_string(),
+            _ if is_catching_up => "waiting for its key's turn in the catch-up".to_owned(),
             (_, Some(Cause { event: first, failure, .. })) if *first != event.id => {
                 format!("waiting on the failure first seen for event `{first}`: {failure}")
             }
