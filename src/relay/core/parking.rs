@@ -305,7 +305,7 @@ impl Parker {
         self.track_outage(cx);
         self.evict_from_unreachable_sinks(cx);
         self.write_held(cx, self.flush_mode(cx));
-        if !cx.shutdown.is_running() && cx.shutdown.is_connected() {
+        if cx.shutdown.is_connected() {
             self.remove_delivered();
         }
         self.refresh_if_stale(cx);

@@ -20,7 +20,9 @@ impl Parker {
         if !std::mem::take(&mut self.may_retry) || !cx.shutdown.is_running() {
             return;
         }
-        self.remove_delivered();
+        if self.has_request() || self.queues.is_removal_urgent() {
+            self.remove_delivered();
+        }
         if self.has_request() {
             return;
         }

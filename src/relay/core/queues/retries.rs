@@ -10,6 +10,9 @@ use crate::outbox::Place;
 use crate::relay::core::unsettled::Origin;
 use crate::relay::parked::{Fate, ParkedEvent, ParkedPage};
 
+/// Delivered rows are removed without delay once one in this many retries has nothing else left to do.
+const RETRIES_PER_FINISHED_PAGE: usize = 16;
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct RetryId(u32);
 
@@ -49,6 +52,8 @@ pub(super) struct Retries {
     last: RetryId,
     /// The cost of the events in flight of all stored pages.
     pub(super) loaded_cost: usize,
+    /// How many pages have got their last outcome since the latest removal began. Their keys idle until the next one.
+    finished_pages: usize,
     /// The pending load.
     pub(super) loading: Vec<RetryId>,
     /// The rows of the next removal and of the pending one. The copy of a held event belongs to no retry.
@@ -182,6 +187,12 @@ impl Queues {
         !(self.retries.removing.is_empty() && self.retries.delivered.is_empty())
     }
 
+    /// Whether so many keys idle that the removal should not wait for the next sweep. A removal has the fixed cost of a commit, so
+    /// one for every acknowledgement would keep the database busy throughout a catch-up.
+    pub fn is_removal_urgent(&self) -> bool {
+        self.retries.finished_pages * RETRIES_PER_FINISHED_PAGE >= self.retries.all.len()
+    }
+
     /// The rows to remove, unless a removal is pending.
     pub fn begin_removal(&mut self) -> Option<Vec<Place>> {
         if !self.retries.removing.is_empty() || self.retries.delivered.is_empty() {
@@ -189,6 +200,7 @@ impl Queues {
         }
         let places = self.delivered().collect();
         self.retries.removing = std::mem::take(&mut self.retries.delivered);
+        self.retries.finished_pages = 0;
         Some(places)
     }
 
@@ -263,7 +275,10 @@ impl Queues {
     fn end_attempt(&mut self, retry: RetryId) {
         let record = self.retry_mut(retry);
         record.in_flight -= 1;
-        let KeyRetry { group, cost_per_event, .. } = *record;
+        let KeyRetry { group, cost_per_event, in_flight, unremoved, .. } = *record;
+        if in_flight == 0 && unremoved > 0 {
+            self.retries.finished_pages += 1;
+        }
         self.groups.get_mut(group).loaded_cost -= cost_per_event;
         self.retries.loaded_cost -= cost_per_event;
         self.advance_retry(retry);

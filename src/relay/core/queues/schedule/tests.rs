@@ -206,3 +206,17 @@ fn large_events_are_limited_by_their_size_and_spread_over_the_keys() {
     assert!((WINDOW_BYTES / 4..WINDOW_BYTES).contains(&(loaded.len() * event_size)));
     assert_eq!(keys_of(&loaded).len(), loaded.len());
 }
+
+#[test]
+fn a_removal_becomes_urgent_only_when_enough_keys_idle() {
+    for (keys, idle_keys) in [(5, 1), (100, 7)] {
+        let mut catch_up = CatchUp::recovered(keys, 1, 0);
+        let loaded = catch_up.load_until_full();
+        let pages = loaded.chunk_by(|event, next| event.key == next.key);
+        for event in pages.take(idle_keys).flatten() {
+            assert!(!catch_up.queues.is_removal_urgent());
+            catch_up.queues.on_settled(Origin::Stored { retry: event.retry }, event.place);
+        }
+        assert!(catch_up.queues.is_removal_urgent());
+    }
+}
