@@ -88,6 +88,7 @@ impl Walk<'_> {
         let exemption = self
             .exemption_of_relay(relay)
             .or_else(|| self.exemption_of_moved_route(relay, sink, last, newest))
+            .or_else(|| self.exemption_of_renamed_table(relay, sink, record))
             .or_else(|| exemption_of_events(relay, last, newest))
             .or(record.delayed_by.map(DelayCause::describe));
         if exemption.is_some() {
@@ -123,6 +124,23 @@ impl Walk<'_> {
         } else {
             None
         }
+    }
+
+    /// A deduplication ID covers the table's name. A receiver therefore accepts the repeat of an event that it got before a rename,
+    /// and discards the repeats of later events.
+    fn exemption_of_renamed_table(
+        &self,
+        relay: usize,
+        sink: usize,
+        record: &LastRecord,
+    ) -> Option<&'static str> {
+        let deduplicates = matches!(self.scenario.sinks[sink], Broker::Http | Broker::Nats);
+        let last = &self.events[record.event];
+        let predates_rename = last.number < self.tables[last.source?].events_before_rename;
+        let deliveries = last.duties.get(&relay)?.deliveries.iter().filter(|&&other| other == sink);
+        let is_unrequested_repeat = record.resent_at.is_none() && deliveries.count() > 1;
+        (deduplicates && predates_rename && is_unrequested_repeat)
+            .then_some("a rename changed the deduplication ID of a repeated event")
     }
 
     fn exemption_of_moved_route(

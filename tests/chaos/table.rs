@@ -84,6 +84,8 @@ pub struct Table {
     pub has_cached_sequence: bool,
     /// The length of the ledger when the table was created or last truncated.
     pub first_event: usize,
+    /// The length of the ledger when the table or its schema was last renamed, or 0.
+    pub events_before_rename: usize,
 }
 
 impl Table {

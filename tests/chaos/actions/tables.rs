@@ -34,7 +34,15 @@ impl Walk<'_> {
         self.note(format!("t{index} is {name} {shape:?}"));
         let has_cached_sequence = shape.seq && self.scenario.database.sequence_cache;
         let first_event = self.events.len();
-        let mut table = Table { index, name, shape, children: 0, has_cached_sequence, first_event };
+        let mut table = Table {
+            index,
+            name,
+            shape,
+            children: 0,
+            has_cached_sequence,
+            first_event,
+            events_before_rename: 0,
+        };
         let mut sql = table.create_sql(self.scenario.retention);
         if shape.layout != Layout::Plain {
             sql += &format!("; {}", table.next_child_sql());
@@ -180,6 +188,7 @@ pub fn rename_table(walk: &mut Walk, _: usize) -> Result<bool> {
         return Ok(false);
     }
     walk.tables[table].name = name;
+    walk.tables[table].events_before_rename = walk.events.len();
     let is_tenant = walk.tables[table].is_tenant();
     for relay in walk.live_relays() {
         walk.expose(
