@@ -10,7 +10,7 @@ use tokio_postgres::types::{PgLsn, ToSql};
 
 use super::lookup::{place_arrays, rows_at};
 use super::own_row;
-use super::stored::{COLUMNS, DecodeError, StoredEvent, StoredRefusal, key_of, text_of};
+use super::stored::{COLUMNS, StoredEvent, StoredRefusal, StoredRowError, key_of, text_of};
 use crate::config::PostgresConfig;
 use crate::outbox::{OutboxEvent, Place, RoleSource, Shape, Transaction, Tuple, Value};
 use crate::postgres::client::SqlSession;
@@ -145,8 +145,8 @@ pub async fn load(
     let mut pages: Vec<ParkedPage> = Vec::new();
     let mut shapes = Vec::new();
     for row in &found {
-        let PageRow { stored, page_index, next } =
-            PageRow::decode(row).map_err(|error| Failure::definite(DOING).cause(error))?;
+        let LoadedRow { stored, page_index, next } =
+            LoadedRow::decode(row).map_err(|error| Failure::definite(DOING).cause(error))?;
         let Some(first) = firsts.get(page_index).copied() else { continue };
         let mut event = event(source, &stored, &mut shapes);
         fetch_omitted(session, source, &stored, &mut event).await?;
@@ -185,7 +185,7 @@ async fn declare(
     Ok(())
 }
 
-/// Selects a [`PageRow`] for each event to load. It finds the events without their values, and then reads those that fit.
+/// Selects a [`LoadedRow`] for each event to load. It finds the events without their values, and then reads those that fit.
 ///
 /// `unit_hash` is bounded from both sides instead of compared for equality, so that it stays part of the order. Only the index
 /// `parked_unit` has that order. The primary key would pass over the events of all other keys.
@@ -224,7 +224,7 @@ fn pages_query() -> String {
 }
 
 /// One event of a loaded page.
-struct PageRow<'a> {
+struct LoadedRow<'a> {
     stored: StoredEvent<'a>,
     /// Which of the requested pages the event belongs to.
     page_index: usize,
@@ -232,8 +232,8 @@ struct PageRow<'a> {
     next: Option<Place>,
 }
 
-impl<'a> PageRow<'a> {
-    fn decode(row: &'a Row) -> Result<Self, DecodeError> {
+impl<'a> LoadedRow<'a> {
+    fn decode(row: &'a Row) -> Result<Self, StoredRowError> {
         let page_index: i64 = row.try_get("page_index")?;
         let next_commit_lsn: Option<PgLsn> = row.try_get("next_commit_lsn")?;
         let next_ordinal: Option<i64> = row.try_get("next_ordinal")?;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-pub(super) use self::decode::DecodeError;
+pub(super) use self::decode::StoredRowError;
 use super::text::{TextColumn, unescape};
 use crate::outbox::{Column, Place, Role, Value};
 use crate::primitives::failure::{CLASSES, Class, Failure};

@@ -19,7 +19,7 @@ use crate::relay::parked::Fate;
 
 /// A row has a value that the relay cannot have written.
 #[derive(Debug, thiserror::Error)]
-pub enum DecodeError {
+pub enum StoredRowError {
     #[error(transparent)]
     Column(#[from] tokio_postgres::Error),
     #[error("a stored number is out of range")]
@@ -30,7 +30,7 @@ pub enum DecodeError {
 
 impl<'a> StoredEvent<'a> {
     /// `row` must have all [`COLUMNS`](super::COLUMNS).
-    pub fn decode(row: &'a Row) -> Result<Self, DecodeError> {
+    pub fn decode(row: &'a Row) -> Result<Self, StoredRowError> {
         let text = |name: &str| row.try_get(name).map(Cow::Borrowed);
         let optional_text = |name: &str| row.try_get(name).map(borrow);
         let number = |name: &str| row.try_get::<_, i64>(name);
@@ -66,7 +66,7 @@ impl<'a> StoredEvent<'a> {
     }
 }
 
-fn decode_refusal(row: &Row) -> Result<StoredRefusal, DecodeError> {
+fn decode_refusal(row: &Row) -> Result<StoredRefusal, StoredRowError> {
     let attempts: i64 = row.try_get("attempts")?;
     let first_tried_at: Option<SystemTime> = row.try_get("first_tried_at")?;
     let last_tried_at: Option<SystemTime> = row.try_get("last_tried_at")?;
