@@ -1,4 +1,4 @@
-//! SQL that finds parked rows by their place, with a plan that does not depend on the table's statistics.
+//! SQL that finds parked rows by their place, through the primary key even if the table's statistics are missing or stale.
 //!
 //! The table is nearly empty until an outage fills it. The planner then still believes that a slot has one row, and would scan all
 //! of them for each place.

@@ -10,7 +10,9 @@ use tokio_postgres::types::{PgLsn, ToSql};
 
 use super::lookup::{place_arrays, rows_at};
 use super::own_row;
-use super::stored::{COLUMNS, StoredEvent, StoredRefusal, StoredRowError, key_of, text_of};
+use super::stored::{
+    COLUMNS, ColumnReader, StoredEvent, StoredRefusal, StoredRowError, key_of, text_of,
+};
 use crate::config::PostgresConfig;
 use crate::outbox::{OutboxEvent, Place, RoleSource, Shape, Transaction, Tuple, Value};
 use crate::postgres::client::SqlSession;
@@ -234,16 +236,18 @@ struct LoadedRow<'a> {
 
 impl<'a> LoadedRow<'a> {
     fn decode(row: &'a Row) -> Result<Self, StoredRowError> {
-        let page_index: i64 = row.try_get("page_index")?;
-        let next_commit_lsn: Option<PgLsn> = row.try_get("next_commit_lsn")?;
-        let next_ordinal: Option<i64> = row.try_get("next_ordinal")?;
+        let mut columns = ColumnReader::new(row);
+        let stored = StoredEvent::decode(&mut columns)?;
+        let page_index: i64 = columns.read("page_index")?;
+        let next_commit_lsn: Option<PgLsn> = columns.read("next_commit_lsn")?;
+        let next_ordinal: Option<i64> = columns.read("next_ordinal")?;
         let next = match next_commit_lsn.zip(next_ordinal) {
             Some((lsn, ordinal)) => {
                 Some(Place { commit_lsn: Lsn::new(lsn.into()), ordinal: ordinal.try_into()? })
             }
             None => None,
         };
-        Ok(Self { stored: StoredEvent::decode(row)?, page_index: page_index.try_into()?, next })
+        Ok(Self { stored, page_index: page_index.try_into()?, next })
     }
 }
 
@@ -325,13 +329,12 @@ fn shape(
     stored: &StoredEvent<'_>,
     shapes: &mut Vec<Arc<Shape>>,
 ) -> Arc<Shape> {
-    let (schema, table) = (text_of(&stored.table_schema), text_of(&stored.table_name));
-    let columns = stored.columns();
-    let is_same =
-        |it: &&Arc<Shape>| it.schema == schema && it.table == table && it.columns == columns;
-    if let Some(known) = shapes.iter().rev().take(KNOWN_SHAPES).find(is_same) {
+    if let Some(known) = shapes.iter().rev().take(KNOWN_SHAPES).find(|it| stored.has_shape(it)) {
         return Arc::clone(known);
     }
+    let schema = text_of(&stored.table_schema);
+    let table = text_of(&stored.table_name);
+    let columns = stored.columns();
     let shape = Arc::new(match source.table(&schema, &table) {
         Some(config) => Shape::of(&config, columns),
         None => {

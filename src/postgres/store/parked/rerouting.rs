@@ -9,7 +9,7 @@ use tracing::{info, warn};
 
 use super::lookup::rows_at;
 use super::renamed_columns::ColumnCache;
-use super::stored::{COLUMNS, StoredEvent, StoredRowError};
+use super::stored::{COLUMNS, ColumnReader, StoredEvent, StoredRowError};
 use super::text::TextColumn;
 use super::write::unit_hash;
 use super::{ParkingHolder, read};
@@ -36,7 +36,8 @@ struct PageRow<'a> {
 
 impl<'a> PageRow<'a> {
     fn decode(row: &'a Row) -> Result<Self, StoredRowError> {
-        Ok(Self { id_hash: row.try_get("id_hash")?, stored: StoredEvent::decode(row)? })
+        let mut columns = ColumnReader::new(row);
+        Ok(Self { id_hash: columns.read("id_hash")?, stored: StoredEvent::decode(&mut columns)? })
     }
 }
 

@@ -8,9 +8,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-pub(super) use self::decode::StoredRowError;
+pub(super) use self::decode::{ColumnReader, StoredRowError};
 use super::text::{TextColumn, unescape};
-use crate::outbox::{Column, Place, Role, Value};
+use crate::outbox::{Column, Place, Role, Shape, Value};
 use crate::primitives::failure::{CLASSES, Class, Failure};
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
@@ -155,6 +155,16 @@ impl<'a> StoredEvent<'a> {
         typed.map(|(name, oid)| Column { name: text_of(name), type_oid: *oid }).collect()
     }
 
+    /// Whether `shape` has this event's table and columns.
+    pub(super) fn has_shape(&self, shape: &Shape) -> bool {
+        let names = self.column_names.iter().map(|name| unescaped_text(name));
+        let type_oids = self.column_types.iter().copied();
+        shape.schema == unescaped_text(&self.table_schema)
+            && shape.table == unescaped_text(&self.table_name)
+            && names.eq(shape.columns.iter().map(|column| column.name.as_str()))
+            && type_oids.eq(shape.columns.iter().map(|column| column.type_oid))
+    }
+
     pub(super) fn place(&self) -> Place {
         Place { commit_lsn: self.commit_lsn, ordinal: self.ordinal }
     }
@@ -186,7 +196,14 @@ pub(super) fn key_of(parts: Option<&[Option<Cow<'_, str>>]>) -> Option<Vec<Optio
 
 /// A text that was escaped.
 pub(super) fn text_of(text: &str) -> String {
-    String::from_utf8_lossy(&unescape(text)).into_owned()
+    unescaped_text(text).into_owned()
+}
+
+fn unescaped_text(text: &str) -> Cow<'_, str> {
+    if !text.contains('\\') {
+        return Cow::Borrowed(text);
+    }
+    Cow::Owned(String::from_utf8_lossy(&unescape(text)).into_owned())
 }
 
 impl StoredRefusal {

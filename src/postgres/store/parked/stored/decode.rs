@@ -9,8 +9,8 @@ use std::time::{Duration, SystemTime};
 
 use serde::Deserialize as _;
 use serde::de::value::{Error as VariantError, StrDeserializer};
-use tokio_postgres::Row;
-use tokio_postgres::types::PgLsn;
+use tokio_postgres::types::{FromSql, PgLsn};
+use tokio_postgres::{Column, Row};
 
 use super::{StoredEvent, StoredRefusal};
 use crate::primitives::lsn::Lsn;
@@ -28,57 +28,75 @@ pub enum StoredRowError {
     Fate(#[from] VariantError),
 }
 
-impl<'a> StoredEvent<'a> {
-    /// `row` must have all [`COLUMNS`](super::COLUMNS).
-    pub fn decode(row: &'a Row) -> Result<Self, StoredRowError> {
-        let text = |name: &str| row.try_get(name).map(Cow::Borrowed);
-        let optional_text = |name: &str| row.try_get(name).map(borrow);
-        let number = |name: &str| row.try_get::<_, i64>(name);
+/// Reads the columns of a row in their order. A lookup by name would search the list of columns for every value.
+pub struct ColumnReader<'a> {
+    row: &'a Row,
+    next_index: usize,
+}
 
-        let commit_lsn: PgLsn = row.try_get("commit_lsn")?;
-        let fate = StrDeserializer::<VariantError>::new(row.try_get("fate")?);
-        let key: Option<Vec<Option<&str>>> = row.try_get("key")?;
-        let names: Vec<&str> = row.try_get("column_names")?;
-        let types: Vec<i64> = row.try_get("column_types")?;
-        let lengths: Option<Vec<Option<i64>>> = row.try_get("column_lengths")?;
+impl<'a> ColumnReader<'a> {
+    pub fn new(row: &'a Row) -> Self {
+        Self { row, next_index: 0 }
+    }
+
+    /// Returns the value of the next column, which must be called `name`.
+    pub fn read<T: FromSql<'a>>(&mut self, name: &str) -> Result<T, StoredRowError> {
+        let index = self.next_index;
+        debug_assert_eq!(self.row.columns().get(index).map(Column::name), Some(name));
+        self.next_index += 1;
+        Ok(self.row.try_get(index)?)
+    }
+}
+
+impl<'a> StoredEvent<'a> {
+    /// The reader's next columns must be [`COLUMNS`](super::COLUMNS).
+    pub fn decode(columns: &mut ColumnReader<'a>) -> Result<Self, StoredRowError> {
         Ok(Self {
-            commit_lsn: Lsn::new(commit_lsn.into()),
-            ordinal: number("ordinal")?.try_into()?,
-            id: text("id")?,
-            fate: Fate::deserialize(fate)?,
-            sink: optional_text("sink")?,
-            destination: text("destination")?,
-            key: key.map(borrow_all),
-            aggregate_id: optional_text("aggregate_id")?,
-            event_type: optional_text("event_type")?,
-            refusal: decode_refusal(row)?,
-            committed_at: timestamp(row.try_get("committed_at")?),
-            xid: number("xid")?.try_into()?,
-            table_schema: text("table_schema")?,
-            table_name: text("table_name")?,
-            column_names: names.into_iter().map(Cow::Borrowed).collect(),
-            column_types: types.into_iter().map(u32::try_from).collect::<Result<_, _>>()?,
-            column_values: borrow_all(row.try_get("column_values")?),
-            column_lengths: lengths.map(lengths_as_u32).transpose()?,
-            is_escaped: row.try_get("is_escaped")?,
-            size: number("size")?.try_into()?,
+            commit_lsn: Lsn::new(columns.read::<PgLsn>("commit_lsn")?.into()),
+            ordinal: columns.read::<i64>("ordinal")?.try_into()?,
+            id: Cow::Borrowed(columns.read("id")?),
+            fate: Fate::deserialize(StrDeserializer::<VariantError>::new(columns.read("fate")?))?,
+            sink: borrow(columns.read("sink")?),
+            destination: Cow::Borrowed(columns.read("destination")?),
+            key: columns.read::<Option<_>>("key")?.map(borrow_all),
+            aggregate_id: borrow(columns.read("aggregate_id")?),
+            event_type: borrow(columns.read("event_type")?),
+            refusal: decode_refusal(columns)?,
+            committed_at: timestamp(columns.read("committed_at")?),
+            xid: columns.read::<i64>("xid")?.try_into()?,
+            table_schema: Cow::Borrowed(columns.read("table_schema")?),
+            table_name: Cow::Borrowed(columns.read("table_name")?),
+            column_names: borrow_names(columns.read("column_names")?),
+            column_types: type_oids(columns.read("column_types")?)?,
+            column_values: borrow_all(columns.read("column_values")?),
+            column_lengths: columns
+                .read::<Option<_>>("column_lengths")?
+                .map(lengths_as_u32)
+                .transpose()?,
+            is_escaped: columns.read("is_escaped")?,
+            size: columns.read::<i64>("size")?.try_into()?,
         })
     }
 }
 
-fn decode_refusal(row: &Row) -> Result<StoredRefusal, StoredRowError> {
-    let attempts: i64 = row.try_get("attempts")?;
-    let first_tried_at: Option<SystemTime> = row.try_get("first_tried_at")?;
-    let last_tried_at: Option<SystemTime> = row.try_get("last_tried_at")?;
+fn decode_refusal(columns: &mut ColumnReader<'_>) -> Result<StoredRefusal, StoredRowError> {
     Ok(StoredRefusal {
-        code: row.try_get("code")?,
-        reason: row.try_get("reason")?,
-        fix: row.try_get("fix")?,
-        class: row.try_get("class")?,
-        attempts: attempts.try_into()?,
-        first_tried_at: first_tried_at.map(timestamp),
-        last_tried_at: last_tried_at.map(timestamp),
+        code: columns.read("code")?,
+        reason: columns.read("reason")?,
+        fix: columns.read("fix")?,
+        class: columns.read("class")?,
+        attempts: columns.read::<i64>("attempts")?.try_into()?,
+        first_tried_at: columns.read::<Option<_>>("first_tried_at")?.map(timestamp),
+        last_tried_at: columns.read::<Option<_>>("last_tried_at")?.map(timestamp),
     })
+}
+
+fn borrow_names(names: Vec<&str>) -> Vec<Cow<'_, str>> {
+    names.into_iter().map(Cow::Borrowed).collect()
+}
+
+fn type_oids(types: Vec<i64>) -> Result<Vec<u32>, TryFromIntError> {
+    types.into_iter().map(u32::try_from).collect()
 }
 
 fn borrow(text: Option<&str>) -> Option<Cow<'_, str>> {
