@@ -76,6 +76,10 @@ pub enum Fault {
     ConfirmEarly,
     /// Takes a failed delivery for an acknowledged one.
     SkipResend,
+    /// Sends several Kafka batches of a partition at once, although the broker may have forgotten the producer of such old records.
+    PipelineOldRecords,
+    /// Takes a Kafka delivery report without an offset as proof of delivery.
+    TrustMissingOffset,
     /// Takes an event that a broker has returned, since it could not route it, for an acknowledged one.
     IgnoreReturn,
     /// Takes an event that a broker has refused (nack) for an acknowledged one.

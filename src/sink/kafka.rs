@@ -11,7 +11,7 @@
 //! a whole session of the relay. The relay keeps order within lanes by what it hands over. The sink promises
 //! that after something has failed, nothing later of the same lane is written, by never using a producer again
 //! that has failed once (see [`replacement`]). What a failure means is read from all failures together
-//! ([`failures`]).
+//! ([`failures`]). [`pipelining`] covers a broker that has forgotten the producer.
 //!
 //! [`pool`] assigns partitions to producers, and decides when to resize or replace them, with the verdicts of [`health`]. The
 //! [`driver`] thread carries that out, and runs [`monitor`], which decides which topics accept events. Lookups can be slow, so
@@ -30,6 +30,7 @@ mod inspector;
 pub mod log;
 mod monitor;
 mod partition;
+pub mod pipelining;
 mod pool;
 mod producer;
 mod producers;
@@ -41,6 +42,7 @@ mod shared;
 mod size;
 pub mod size_settings;
 mod start;
+mod submission;
 mod throttle;
 mod time;
 mod token;
@@ -72,6 +74,7 @@ use self::producer::Producer;
 use self::shared::Shared;
 use self::size::Fit;
 pub use self::start::Start;
+use self::submission::RecordToSend;
 use self::topic::{Topic, Topics};
 use super::{DeliveryId, Lane, Lanes, Outcome, Report, SinkClient};
 use crate::primitives::failure::Failure;
@@ -227,8 +230,9 @@ impl SinkClient for KafkaSink {
         let leader =
             topic.lock().leader_if_open(partition).filter(|_| !producers.deliveries.has_failed());
         let index = leader.and_then(|it| pool.admit(lane, it, self.shared.mailbox.taken()));
-        let Some(producer) = index.and_then(|it| producers.iter().nth(it)) else { return false };
-        match send(producer, id, event, &topic.name, partition) {
+        let Some(producer_index) = index else { return false };
+        let record = RecordToSend { id, lane, topic: &topic.name, producer_index, event, size };
+        match producers.submit(&record) {
             Ok(()) => {
                 topic.lock().on_sent(partition as usize, size);
                 if pool.on_sent(lane, Instant::now) {
@@ -258,6 +262,13 @@ impl SinkClient for KafkaSink {
                 self.driver.unpark();
                 false
             }
+        }
+    }
+
+    /// Wakes the driver if it can send held events.
+    fn seal(&mut self) {
+        if self.active.lock().producers.as_ref().is_some_and(|it| it.can_release()) {
+            self.driver.unpark();
         }
     }
 

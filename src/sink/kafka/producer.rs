@@ -17,7 +17,9 @@ use tokio::time::Instant;
 
 use super::failures::Failed;
 use super::login::Newest;
+use super::pipelining::{PartitionPipelines, ReportVerdict};
 use super::shared::Shared;
+use super::submission::HeldRecord;
 use super::throttle::throttle_times;
 use super::{error, failures, partition, size};
 use crate::primitives::failure::Failure;
@@ -43,6 +45,7 @@ pub(super) struct Callbacks {
 pub(super) struct Deliveries {
     /// No producer may be given another event.
     has_failed: AtomicBool,
+    pub(super) pipelines: Mutex<PartitionPipelines<HeldRecord>>,
     failures: Mutex<Vec<Failed>>,
     acknowledged: Mutex<Vec<(Lane, Report)>>,
     /// The clients' errors. They count only once the producers are in use.
@@ -102,6 +105,16 @@ impl Deliveries {
         self.failures.lock().push(failed);
     }
 
+    /// Checks the client's report that an event was delivered.
+    fn verify(&self, lane: Lane, id: DeliveryId, offset: i64) -> Result<(), Code> {
+        match self.pipelines.lock().on_reported(lane, id, offset) {
+            ReportVerdict::Delivered => Ok(()),
+            ReportVerdict::NoOffset => Err(Code::NoOffset),
+            // The earlier event's failure is the one to diagnose.
+            ReportVerdict::BehindUndelivered => Err(Code::PurgeInflight),
+        }
+    }
+
     /// Reports the errors and the acknowledged events. Returns the partition of each event.
     pub(super) fn report(&self, shared: &Shared) -> Vec<Lane> {
         self.errors.lock().drain(..).for_each(|(code, reason)| shared.client_error(code, &reason));
@@ -128,29 +141,31 @@ impl ProducerContext for Callbacks {
         let topics = self.shared.topics();
         // Nothing is sent to a topic that is not in the table.
         let Some(topic) = topics.find(message.topic()) else { return };
-        match result {
-            Ok(message) => {
-                let partition = u32::try_from(message.partition()).unwrap_or(u32::MAX);
-                topic.lock().on_acknowledged(partition as usize, message.offset());
-                let lane = partition::lane(topic.index, partition);
-                failures::clear(&mut self.shared.suspects.lock(), id, lane);
-                // The offset is negative if the broker has recognized a duplicate without knowing its offset.
-                let record = |offset| Outcome::Appended(RecordOffset { partition, offset });
-                let outcome = u64::try_from(message.offset()).map_or(Outcome::Acknowledged, record);
-                self.deliveries.acknowledged.lock().push((lane, Report::Outcome(id, outcome)));
-            }
-            Err((error, message)) => {
-                let partition = u32::try_from(message.partition()).unwrap_or(u32::MAX);
-                self.deliveries.fail(Failed {
-                    id,
-                    lane: partition::lane(topic.index, partition),
-                    code: error::code(error),
-                    size: size_of(message),
-                    has_key: message.key().is_some(),
-                    may_be_written: may_be_written(message),
-                });
-            }
+        let partition = u32::try_from(message.partition()).unwrap_or(u32::MAX);
+        let lane = partition::lane(topic.index, partition);
+
+        let delivered = match result {
+            Ok(_) => self.deliveries.verify(lane, id, message.offset()),
+            Err((error, _)) => Err(error::code(error)),
+        };
+        if let Err(code) = delivered {
+            self.deliveries.fail(Failed {
+                id,
+                lane,
+                code,
+                size: size_of(message),
+                has_key: message.key().is_some(),
+                may_be_written: result.is_ok() || may_be_written(message),
+            });
+            return;
         }
+
+        topic.lock().on_acknowledged(partition as usize, message.offset());
+        failures::clear(&mut self.shared.suspects.lock(), id, lane);
+        // The offset is negative only if the broker never reports one.
+        let record = |offset| Outcome::Appended(RecordOffset { partition, offset });
+        let outcome = u64::try_from(message.offset()).map_or(Outcome::Acknowledged, record);
+        self.deliveries.acknowledged.lock().push((lane, Report::Outcome(id, outcome)));
     }
 }
 

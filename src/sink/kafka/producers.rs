@@ -13,6 +13,7 @@ use super::admin::{Lookup, PATIENCE, look};
 use super::producer::{self, Deliveries, Producer};
 use super::properties;
 use super::shared::Shared;
+use super::submission::ClientLimits;
 use crate::primitives::failure::Failure;
 use crate::sink::{Lane, Pace};
 
@@ -26,6 +27,7 @@ pub(super) struct Producers {
     pub(super) deliveries: Arc<Deliveries>,
     /// The most that a batch holds, in bytes.
     pub(super) batch_size: u32,
+    pub(super) limits: ClientLimits,
 }
 
 impl Producers {
@@ -46,16 +48,12 @@ impl Producers {
         batch_size: u32,
     ) -> Result<Self, Failure> {
         let deliveries = Arc::default();
-        let create = || {
-            producer::create(
-                shared,
-                properties::paced(&shared.producer, pace, batch_size),
-                &deliveries,
-            )
-        };
+        let properties = properties::paced(&shared.producer, pace, batch_size);
+        let limits = ClientLimits::of(&properties);
+        let create = || producer::create(shared, properties.clone(), &deliveries);
         let (first, others) =
             (Arc::new(create()?), (1..size).map(|_| create()).collect::<Result<_, _>>()?);
-        Ok(Self { shared: Arc::clone(shared), first, others, deliveries, batch_size })
+        Ok(Self { shared: Arc::clone(shared), first, others, deliveries, batch_size, limits })
     }
 
     /// Producers that have each reached every leader. `None` if one of them cannot. It blocks.
@@ -105,10 +103,13 @@ impl Producers {
         self.iter().find_map(|it| it.client().fatal_error())
     }
 
-    /// Runs the callbacks, and reports the acknowledged events in one batch. Returns the partition of each.
+    /// Runs the callbacks, reports the acknowledged events, and sends those that waited for them. Returns the partition of each
+    /// acknowledged event.
     pub(super) fn poll(&self) -> Vec<Lane> {
         self.iter().for_each(producer::poll);
-        self.deliveries.report(&self.shared)
+        let acknowledged = self.deliveries.report(&self.shared);
+        self.release_held();
+        acknowledged
     }
 
     /// Gives the events in flight a short time, and then purges them.
@@ -122,12 +123,14 @@ impl Producers {
 
     /// The same until `deadline` or the first failure.
     pub(super) fn close(&self, deadline: Instant) {
+        self.release_held();
         let timeout = deadline.saturating_duration_since(Instant::now());
         self.flush(|_| !self.deliveries.has_failed(), timeout, timeout);
         self.purge();
     }
 
     fn purge(&self) {
+        self.purge_held();
         self.iter().for_each(|it| it.purge(PurgeConfig::default().queue().inflight()));
         let timeout = Duration::from_secs(2);
         self.flush(|_| true, timeout, timeout);

@@ -7,8 +7,8 @@ use tokio::time::Instant;
 
 use crate::sink::{Lanes, Pace};
 
-/// A lane without an ack for this long starts slowly again. Well under the 24 h after which Kafka
-/// forgets an idle producer by default (`producer.id.expiration.ms`).
+/// A lane that has had no acknowledgement for this long starts with a single event again. By then, retention may have deleted the
+/// records by which a Kafka broker knows the producer.
 pub(super) const COLD_AFTER: Duration = Duration::from_secs(30 * 60);
 
 #[derive(Debug, Default)]

@@ -1,0 +1,234 @@
+//! Decides when a partition may have several batches in flight, and which delivery reports prove a delivery.
+//!
+//! An idempotent producer can send a batch behind another because the broker rejects a gap in the sequence numbers. But Kafka forgets a
+//! producer once the *timestamp of its last record* is older than `producer.id.expiration.ms`, and then accepts any sequence number. If the
+//! first batch fails, the second is written anyway, and librdkafka reports both as delivered. Two rules prevent the damage:
+//!
+//! 1. While a partition's records have old timestamps, its events are *held* here, and released to the client one batch at a time.
+//! 2. A report without an offset proves nothing, and neither does any later report of its partition. Those events are sent again. This
+//!    also covers a broker that forgets a producer for another reason.
+//!
+//! The code is pure. All times are in milliseconds since 1970, like the timestamps of records.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use foldhash::HashMap;
+
+use crate::primitives::sabotage::{self, Fault};
+use crate::sink::{DeliveryId, Lane};
+
+/// A broker is trusted to remember the producer of a record that is younger than this. Kafka's default expiry is 24 hours.
+const RECENT_MS: i64 = 30 * 60_000;
+/// Several batches must not stay in flight once the last acknowledged record is this old, as it becomes during an outage.
+const STALE_MS: i64 = 2 * RECENT_MS;
+/// The offset that a broker answers with if it does not know the real one.
+const UNKNOWN_OFFSET: i64 = -1;
+
+/// What the rules need to know about an event.
+#[derive(Clone, Copy, Debug)]
+pub struct RecordSummary {
+    pub id: DeliveryId,
+    pub timestamp_ms: i64,
+    /// An upper bound on the bytes that the record adds to a batch.
+    pub size: usize,
+}
+
+/// How much the client is certain to put into one batch.
+#[derive(Clone, Copy, Debug)]
+pub struct BatchLimit {
+    pub records: usize,
+    pub bytes: usize,
+}
+
+impl BatchLimit {
+    pub const ONE_RECORD: Self = Self { records: 1, bytes: 0 };
+
+    fn allows(self, records: usize, bytes: usize) -> bool {
+        records == 1 || (records <= self.records && bytes <= self.bytes)
+    }
+}
+
+/// What a successful delivery report proves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReportVerdict {
+    Delivered,
+    /// The client has only inferred the delivery from that of a later batch.
+    NoOffset,
+    /// The event may have overtaken an earlier one that is not known to be delivered.
+    BehindUndelivered,
+}
+
+/// The events of one set of producers that are held or in flight. `E` is what the caller needs to send a held event.
+#[derive(Debug)]
+pub struct PartitionPipelines<E> {
+    partitions: HashMap<Lane, PartitionPipeline<E>>,
+    /// The partitions that have held events.
+    holding: BTreeSet<Lane>,
+}
+
+#[derive(Debug)]
+struct PartitionPipeline<E> {
+    held: VecDeque<(RecordSummary, E)>,
+    /// The events that the client has, in order. One that fails stays here, so that no later one counts as delivered.
+    in_flight: VecDeque<SentRecord>,
+    /// How many of those had an old timestamp when they were sent.
+    old_in_flight: usize,
+    may_have_several_batches: bool,
+    /// The timestamp of the last record that was delivered.
+    acknowledged_ms: Option<i64>,
+    /// The broker gave no offset for the first event, which was alone in flight. Sending events again would never get one.
+    broker_omits_offsets: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct SentRecord {
+    id: DeliveryId,
+    timestamp_ms: i64,
+    is_old: bool,
+}
+
+impl<E> PartitionPipelines<E> {
+    /// Whether the partition's next event may go to the client at once. Otherwise the caller must [hold](Self::hold) it.
+    pub fn may_send(&self, lane: Lane, now_ms: i64) -> bool {
+        let Some(partition) = self.partitions.get(&lane) else { return true };
+        partition.held.is_empty() && partition.is_remembered(now_ms)
+    }
+
+    /// Records that the client has accepted an event which was not held.
+    pub fn on_sent(&mut self, lane: Lane, record: RecordSummary, now_ms: i64) {
+        let partition = self.partitions.entry(lane).or_default();
+        partition.may_have_several_batches = !partition.in_flight.is_empty();
+        partition.push_in_flight(record, now_ms);
+    }
+
+    pub fn hold(&mut self, lane: Lane, record: RecordSummary, event: E) {
+        self.partitions.entry(lane).or_default().held.push_back((record, event));
+        self.holding.insert(lane);
+    }
+
+    /// The partitions that can [release](Self::release) held events now, each with the first of them.
+    pub fn releasable(&self, now_ms: i64) -> impl Iterator<Item = (Lane, &E)> {
+        self.holding.iter().filter_map(move |lane| {
+            let partition = self.partitions.get(lane)?;
+            let (_, first_event) = partition.held.front()?;
+            let is_ready = partition.in_flight.is_empty() || partition.is_remembered(now_ms);
+            is_ready.then_some((*lane, first_event))
+        })
+    }
+
+    /// Passes to `send` the held events that may go now, and stops if `send` returns false. The caller must ensure that the events
+    /// within `limit` become a single batch.
+    pub fn release(
+        &mut self,
+        lane: Lane,
+        limit: BatchLimit,
+        now_ms: i64,
+        mut send: impl FnMut(RecordSummary, &E) -> bool,
+    ) {
+        let Some(partition) = self.partitions.get_mut(&lane) else { return };
+        let was_idle = partition.in_flight.is_empty();
+        let mut records = 0;
+        let mut bytes = 0;
+        while let Some(&(record, ref event)) = partition.held.front() {
+            records += 1;
+            bytes += record.size;
+            let fits_single_batch = was_idle && limit.allows(records, bytes);
+            let is_safe = fits_single_batch || partition.is_remembered(now_ms);
+            if !is_safe || !send(record, event) {
+                return;
+            }
+            partition.held.pop_front();
+            partition.may_have_several_batches = !fits_single_batch;
+            partition.push_in_flight(record, now_ms);
+        }
+        self.holding.remove(&lane);
+    }
+
+    /// Judges the client's report that an event was delivered. Unless it was, the caller must replace the producers.
+    pub fn on_reported(&mut self, lane: Lane, id: DeliveryId, offset: i64) -> ReportVerdict {
+        let partition = self.partitions.entry(lane).or_default();
+        let Some(record) = partition.in_flight.front().copied().filter(|it| it.id == id) else {
+            return ReportVerdict::BehindUndelivered;
+        };
+        if partition.acknowledged_ms.is_none() {
+            partition.broker_omits_offsets = offset == UNKNOWN_OFFSET;
+        }
+        // An inferred delivery has librdkafka's own invalid offset, which is -1001.
+        let is_omitted = partition.broker_omits_offsets && offset == UNKNOWN_OFFSET;
+        if offset < 0 && !is_omitted && !sabotage::active(Fault::TrustMissingOffset) {
+            return ReportVerdict::NoOffset;
+        }
+
+        partition.in_flight.pop_front();
+        partition.acknowledged_ms = Some(record.timestamp_ms);
+        if record.is_old {
+            partition.old_in_flight -= 1;
+        }
+        if partition.in_flight.len() <= 1 {
+            partition.may_have_several_batches = false;
+        }
+        ReportVerdict::Delivered
+    }
+
+    /// Whether several batches have been in flight for so long that the broker may forget the producer. The caller must then replace it.
+    pub fn has_stale_batches(&self, now_ms: i64) -> bool {
+        self.partitions.values().any(|partition| {
+            let is_stale = partition.acknowledged_ms.is_some_and(|at| at < now_ms - STALE_MS);
+            partition.may_have_several_batches && is_stale
+        })
+    }
+
+    /// Removes all held events. No broker has seen them.
+    pub fn take_held(&mut self) -> Vec<(Lane, RecordSummary, E)> {
+        let mut taken = Vec::new();
+        for lane in std::mem::take(&mut self.holding) {
+            let held = &mut self.partitions.entry(lane).or_default().held;
+            taken.extend(held.drain(..).map(|(record, event)| (lane, record, event)));
+        }
+        taken
+    }
+}
+
+impl<E> PartitionPipeline<E> {
+    /// Whether the broker will know the producer when a further batch arrives, whichever of the batches in flight it writes.
+    fn is_remembered(&self, now_ms: i64) -> bool {
+        let Some(acknowledged_ms) = self.acknowledged_ms else { return false };
+        self.old_in_flight == 0 && !is_old(acknowledged_ms, now_ms)
+    }
+
+    fn push_in_flight(&mut self, record: RecordSummary, now_ms: i64) {
+        // With `LogAppendTime`, the broker replaces a timestamp in the future with its own.
+        let timestamp_ms = record.timestamp_ms.min(now_ms);
+        let is_old = is_old(timestamp_ms, now_ms);
+        if is_old {
+            self.old_in_flight += 1;
+        }
+        self.in_flight.push_back(SentRecord { id: record.id, timestamp_ms, is_old });
+    }
+}
+
+fn is_old(timestamp_ms: i64, now_ms: i64) -> bool {
+    timestamp_ms < now_ms - RECENT_MS && !sabotage::active(Fault::PipelineOldRecords)
+}
+
+impl<E> Default for PartitionPipelines<E> {
+    fn default() -> Self {
+        Self { partitions: HashMap::default(), holding: BTreeSet::new() }
+    }
+}
+
+impl<E> Default for PartitionPipeline<E> {
+    fn default() -> Self {
+        Self {
+            held: VecDeque::new(),
+            in_flight: VecDeque::new(),
+            old_in_flight: 0,
+            may_have_several_batches: false,
+            acknowledged_ms: None,
+            broker_omits_offsets: false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

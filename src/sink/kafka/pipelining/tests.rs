@@ -1,0 +1,134 @@
+use super::ReportVerdict::{BehindUndelivered, Delivered, NoOffset};
+use super::*;
+
+const NOW: i64 = 1_800_000_000_000;
+const OLD: i64 = NOW - 3 * 24 * 3_600_000;
+const LANE: Lane = Lane(7);
+const RECORD_BYTES: usize = 100;
+const THREE_RECORDS: BatchLimit = BatchLimit { records: 3, bytes: usize::MAX };
+const INFERRED_OFFSET: i64 = -1001;
+
+/// One partition, whose events are numbered from 0.
+#[derive(Default)]
+struct PartitionFixture {
+    pipelines: PartitionPipelines<()>,
+    next_id: u64,
+}
+
+impl PartitionFixture {
+    /// Event 0 has this timestamp, and is delivered.
+    fn after_first_event(timestamp_ms: i64) -> Self {
+        let mut fixture = Self::default();
+        assert_eq!(fixture.submit(&[timestamp_ms]), [0]);
+        fixture.deliver(&[0]);
+        fixture
+    }
+
+    /// Returns the events that are sent at once.
+    fn submit(&mut self, timestamps: &[i64]) -> Vec<u64> {
+        let mut sent = Vec::new();
+        for &timestamp_ms in timestamps {
+            let record =
+                RecordSummary { id: DeliveryId(self.next_id), timestamp_ms, size: RECORD_BYTES };
+            self.next_id += 1;
+            if self.pipelines.may_send(LANE, NOW) {
+                self.pipelines.on_sent(LANE, record, NOW);
+                sent.push(record.id.0);
+            } else {
+                self.pipelines.hold(LANE, record, ());
+            }
+        }
+        sent
+    }
+
+    fn release(&mut self, limit: BatchLimit) -> Vec<u64> {
+        let is_releasable = self.pipelines.releasable(NOW).next().is_some();
+        let mut sent = Vec::new();
+        self.pipelines.release(LANE, limit, NOW, |record, ()| {
+            sent.push(record.id.0);
+            true
+        });
+        assert_eq!(is_releasable, !sent.is_empty());
+        sent
+    }
+
+    fn report(&mut self, id: u64, offset: i64) -> ReportVerdict {
+        self.pipelines.on_reported(LANE, DeliveryId(id), offset)
+    }
+
+    fn deliver(&mut self, ids: &[u64]) {
+        for id in ids {
+            assert_eq!(self.report(*id, id.cast_signed()), Delivered);
+        }
+    }
+}
+
+#[test]
+fn old_records_go_one_batch_at_a_time() {
+    let mut partition = PartitionFixture::after_first_event(OLD);
+    assert!(partition.submit(&[OLD; 7]).is_empty());
+    assert_eq!(partition.release(THREE_RECORDS), [1, 2, 3]);
+    partition.deliver(&[1, 2]);
+    assert!(partition.release(THREE_RECORDS).is_empty());
+
+    partition.deliver(&[3]);
+    assert_eq!(partition.release(BatchLimit { records: 9, bytes: 2 * RECORD_BYTES }), [4, 5]);
+    partition.deliver(&[4, 5]);
+    assert_eq!(partition.release(BatchLimit { records: 9, bytes: 1 }), [6]);
+}
+
+#[test]
+fn an_old_record_interrupts_pipelining_until_a_recent_one_is_delivered() {
+    let mut partition = PartitionFixture::after_first_event(NOW);
+    assert_eq!(partition.submit(&[NOW, OLD, NOW, NOW, NOW]), [1, 2]);
+    partition.deliver(&[1, 2]);
+    assert_eq!(partition.release(BatchLimit::ONE_RECORD), [3]);
+    partition.deliver(&[3]);
+
+    assert!(partition.submit(&[NOW]).is_empty(), "it would overtake held events");
+    assert_eq!(partition.release(BatchLimit::ONE_RECORD), [4, 5, 6]);
+    assert_eq!(partition.submit(&[NOW]), [7]);
+}
+
+#[test]
+fn an_event_that_the_client_refuses_stays_held() {
+    let mut partition = PartitionFixture::after_first_event(OLD);
+    partition.submit(&[OLD; 3]);
+    partition.pipelines.release(LANE, THREE_RECORDS, NOW, |record, ()| record.id.0 != 2);
+    let held = partition.pipelines.take_held();
+    assert_eq!(Vec::from_iter(held.iter().map(|(_, record, ())| record.id.0)), [2, 3]);
+}
+
+#[test]
+fn nothing_counts_as_delivered_from_the_first_report_without_an_offset() {
+    for offset in [INFERRED_OFFSET, UNKNOWN_OFFSET] {
+        let mut partition = PartitionFixture::after_first_event(NOW);
+        partition.submit(&[NOW; 2]);
+        assert_eq!(partition.report(1, offset), NoOffset);
+        assert_eq!(partition.report(2, 1), BehindUndelivered);
+    }
+}
+
+#[test]
+fn a_broker_that_never_reports_offsets_is_believed_but_the_clients_inference_is_not() {
+    let mut partition = PartitionFixture::default();
+    partition.submit(&[NOW]);
+    assert_eq!(partition.report(0, UNKNOWN_OFFSET), Delivered);
+    partition.submit(&[NOW; 2]);
+    assert_eq!(partition.report(1, UNKNOWN_OFFSET), Delivered);
+    assert_eq!(partition.report(2, INFERRED_OFFSET), NoOffset);
+}
+
+#[test]
+fn only_several_batches_become_stale_during_an_outage() {
+    let much_later = NOW + 2 * STALE_MS;
+    let mut pipelined = PartitionFixture::after_first_event(NOW);
+    pipelined.submit(&[NOW; 2]);
+    assert!(!pipelined.pipelines.has_stale_batches(NOW + RECENT_MS));
+    assert!(pipelined.pipelines.has_stale_batches(much_later));
+
+    let mut single = PartitionFixture::after_first_event(OLD);
+    single.submit(&[OLD; 5]);
+    single.release(THREE_RECORDS);
+    assert!(!single.pipelines.has_stale_batches(much_later));
+}

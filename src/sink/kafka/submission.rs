@@ -1,0 +1,206 @@
+//! Gives events to the producers, either at once or in single batches, as [`pipelining`](super::pipelining) decides.
+//!
+//! librdkafka cannot limit the batches in flight per partition, and sends an event as soon as it has it. To get exactly one batch, the
+//! driver's thread pauses the partition, gives the client as much as fits into a batch, and resumes the partition.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use rdkafka::TopicPartitionList;
+use rdkafka::bindings::{rd_kafka_flush, rd_kafka_pause_partitions, rd_kafka_resume_partitions};
+use rdkafka::config::ClientConfig;
+use rdkafka::error::RDKafkaErrorCode as Code;
+use rdkafka::producer::Producer as _;
+
+use super::failures::Failed;
+use super::pipelining::{BatchLimit, RecordSummary};
+use super::producer::Producer;
+use super::producers::Producers;
+use super::{millis, partition, properties, send};
+use crate::primitives::timestamp::Timestamp;
+use crate::routing::RoutedEvent;
+use crate::sink::{DeliveryId, Lane};
+
+/// librdkafka's default of `batch.num.messages`.
+const DEFAULT_BATCH_RECORDS: usize = 10_000;
+/// The client counts a request's headers toward `batch.size`. This covers them with the longest topic name, but without the client ID.
+const REQUEST_HEADER_BYTES: usize = 400;
+
+/// The limits that a producer's properties set.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ClientLimits {
+    batch: BatchLimit,
+    max_message_bytes: usize,
+}
+
+/// An event, and where it is to be sent.
+pub(super) struct RecordToSend<'a> {
+    pub(super) id: DeliveryId,
+    pub(super) lane: Lane,
+    pub(super) topic: &'a Arc<str>,
+    pub(super) producer_index: usize,
+    pub(super) event: &'a RoutedEvent,
+    /// The bytes of a batch that holds only this event.
+    pub(super) size: usize,
+}
+
+/// An event that waits for its partition's next batch.
+pub(super) struct HeldRecord {
+    topic: Arc<str>,
+    producer_index: usize,
+    /// The box keeps a partition's queue small, which retains its capacity.
+    event: Box<RoutedEvent>,
+}
+
+impl ClientLimits {
+    pub(super) fn of(producer: &ClientConfig) -> Self {
+        let number = |name| properties::number::<usize>(producer, name);
+        let max_message_bytes = number("message.max.bytes").unwrap_or(usize::MAX);
+        let request_bytes = number("batch.size").unwrap_or(0).min(max_message_bytes);
+        let header_bytes = REQUEST_HEADER_BYTES + producer.get("client.id").map_or(0, str::len);
+        let batch = BatchLimit {
+            records: number("batch.num.messages").unwrap_or(DEFAULT_BATCH_RECORDS),
+            bytes: request_bytes.saturating_sub(header_bytes),
+        };
+        Self { batch, max_message_bytes }
+    }
+}
+
+impl HeldRecord {
+    fn failure(&self, lane: Lane, record: RecordSummary, code: Code) -> Failed {
+        let has_key = self.event.key.is_some();
+        Failed { id: record.id, lane, code, size: record.size, has_key, may_be_written: false }
+    }
+}
+
+impl Producers {
+    /// Sends the event, or holds it for its partition's next batch. Either way, it is later acknowledged or fails.
+    pub(super) fn submit(&self, record: &RecordToSend<'_>) -> Result<(), Code> {
+        let RecordToSend { id, lane, topic, producer_index, event, size } = *record;
+        let producer = self.iter().nth(producer_index).ok_or(Code::State)?;
+        let now_ms = now_ms();
+        let summary = RecordSummary { id, timestamp_ms: millis(event).unwrap_or(now_ms), size };
+
+        // The lock covers the send, so that the delivery report cannot precede `on_sent`.
+        let mut pipelines = self.deliveries.pipelines.lock();
+        if pipelines.may_send(lane, now_ms) {
+            let (_, partition) = partition::parts(lane);
+            send(producer, id, event, topic, partition)?;
+            pipelines.on_sent(lane, summary, now_ms);
+            return Ok(());
+        }
+        // If the client refused the event later, the topic's limit would get the blame.
+        if size > self.limits.max_message_bytes {
+            return Err(Code::MessageSizeTooLarge);
+        }
+        let event = Box::new(event.clone());
+        pipelines.hold(
+            lane,
+            summary,
+            HeldRecord { topic: Arc::clone(topic), producer_index, event },
+        );
+        Ok(())
+    }
+
+    /// Whether [`Self::release_held`] has something to send.
+    pub(super) fn can_release(&self) -> bool {
+        self.deliveries.pipelines.lock().releasable(now_ms()).next().is_some()
+    }
+
+    /// Sends the next batch of every partition that is ready for one. It waits briefly for the clients' threads.
+    pub(super) fn release_held(&self) {
+        if self.deliveries.has_failed() {
+            return;
+        }
+        let mut by_producer = BTreeMap::<usize, Vec<_>>::new();
+        for (lane, first) in self.deliveries.pipelines.lock().releasable(now_ms()) {
+            let partitions = by_producer.entry(first.producer_index).or_default();
+            partitions.push((lane, Arc::clone(&first.topic)));
+        }
+
+        for (index, producer) in self.iter().enumerate() {
+            let Some(partitions) = by_producer.get(&index) else { continue };
+            let paused = PausedPartitions::new(producer, partitions);
+            for ((lane, _), result) in partitions.iter().zip(paused.list.elements()) {
+                // The client cannot pause a partition that is missing from its metadata.
+                let is_paused = result.error().is_ok();
+                let limit = if is_paused { self.limits.batch } else { BatchLimit::ONE_RECORD };
+                self.release_partition(producer, *lane, limit);
+            }
+        }
+    }
+
+    fn release_partition(&self, producer: &Producer, lane: Lane, limit: BatchLimit) {
+        let (_, partition) = partition::parts(lane);
+        let try_send = |record: RecordSummary, held: &HeldRecord| {
+            if self.deliveries.has_failed() {
+                return false;
+            }
+            match send(producer, record.id, &held.event, &held.topic, partition) {
+                Ok(()) => true,
+                Err(Code::QueueFull) => false,
+                // The event leaves the queue, like one that fails in flight.
+                Err(code) => {
+                    self.deliveries.fail(held.failure(lane, record, code));
+                    true
+                }
+            }
+        };
+        self.deliveries.pipelines.lock().release(lane, limit, now_ms(), try_send);
+    }
+
+    /// Fails the held events, as a purge fails those in the client's queue.
+    pub(super) fn purge_held(&self) {
+        let taken = self.deliveries.pipelines.lock().take_held();
+        for (lane, record, held) in taken {
+            self.deliveries.fail(held.failure(lane, record, Code::PurgeQueue));
+        }
+    }
+
+    /// Whether an outage has kept several batches of a partition in flight for so long that the producers must be replaced.
+    pub(super) fn has_stale_batches(&self) -> bool {
+        self.deliveries.pipelines.lock().has_stale_batches(now_ms())
+    }
+}
+
+/// Keeps a producer from sending to some partitions until it is dropped.
+struct PausedPartitions<'a> {
+    producer: &'a Producer,
+    /// An element has an error if its partition could not be paused.
+    list: TopicPartitionList,
+}
+
+impl<'a> PausedPartitions<'a> {
+    /// `partitions` has the lane and the topic's name of each.
+    #[expect(unsafe_code, reason = "rdkafka offers this call only for consumers")]
+    fn new(producer: &'a Producer, partitions: &[(Lane, Arc<str>)]) -> Self {
+        let mut list = TopicPartitionList::with_capacity(partitions.len());
+        for (lane, topic) in partitions {
+            let (_, partition) = partition::parts(*lane);
+            list.add_partition(topic, partition.cast_signed());
+        }
+        // SAFETY: both pointers are valid during the call, and the list does not outlive the producer.
+        unsafe { rd_kafka_pause_partitions(producer.client().native_ptr(), list.ptr()) };
+        Self { producer, list }
+    }
+}
+
+impl Drop for PausedPartitions<'_> {
+    #[expect(
+        unsafe_code,
+        reason = "rdkafka cannot resume a producer, and its flush can run callbacks"
+    )]
+    fn drop(&mut self) {
+        let client = self.producer.client().native_ptr();
+        // SAFETY: both pointers are valid during the calls.
+        unsafe {
+            rd_kafka_resume_partitions(client, self.list.ptr());
+            // Resuming does not wake the threads that send. A flush does, and returns at once with a timeout of 0.
+            rd_kafka_flush(client, 0);
+        }
+    }
+}
+
+fn now_ms() -> i64 {
+    Timestamp::now().as_micros().div_euclid(1000)
+}
