@@ -172,6 +172,9 @@ impl<E> PartitionPipelines<E> {
 
     /// Whether several batches have been in flight for so long that the broker may forget the producer. The caller must then replace it.
     pub fn has_stale_batches(&self, now_ms: i64) -> bool {
+        if sabotage::active(Fault::PipelineOldRecords) {
+            return false;
+        }
         self.partitions.values().any(|partition| {
             let is_stale = partition.acknowledged_ms.is_some_and(|at| at < now_ms - STALE_MS);
             partition.may_have_several_batches && is_stale
