@@ -38,6 +38,16 @@ pub enum Setting {
     Webhook,
     /// The JSON Schema is in a registry. Each process starts with its first version.
     Registry,
+    /// Kafka's client sends batches with sequence numbers, and its broker forgets a producer whose last record is two hours old.
+    KafkaBatches,
+}
+
+/// An error after which Kafka's client retries a batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BatchError {
+    NotLeader,
+    /// The leader writes the batch, but its replicas do not confirm that in time.
+    TimedOutAfterAppend,
 }
 
 /// How a destination misbehaves while its broker is up. Kafka only hangs or is slow.
@@ -117,6 +127,12 @@ pub enum Action {
     AckOnly(Broker, usize),
     /// RabbitMQ nacks a message.
     Nack(usize),
+    /// Kafka answers a batch with an error. This and the next two actions need [`Setting::KafkaBatches`].
+    FailBatch(usize, BatchError),
+    /// From now on, records are this many minutes old when Kafka's client gets them.
+    Backdate(u32),
+    /// The broker forgets the producer however recent its records are, as Redpanda does when it has too many. Never generated.
+    EvictProducer,
     /// The core takes the sinks' reports.
     Reports,
     ResetConnection(Broker),

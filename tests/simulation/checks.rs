@@ -240,7 +240,11 @@ impl World<'_> {
         } else if message.is_resent {
             self.check_backlog(message)?;
         } else {
-            self.check_order(message)?;
+            if message.follows_eviction {
+                self.coverage.exempt(Exemption::ProducerEvicted, 1);
+            } else {
+                self.check_order(message)?;
+            }
             if message.is_superseded {
                 // Its relay could not know what the successor would skip or send, or which partitions it would use.
                 self.coverage.exempt(Exemption::InFlightAtTakeover, 1);

@@ -33,7 +33,7 @@ situations! {
     WriteAfterTakeover, CleanStop, Reconnect, CarriedReceipts, Rerouted, UnroutedAndRouted, TableReadParked, TableReadBeforeParked,
     Outage, Lookahead, Withdrawn, SkippedInDoubt, BreakerOpen, TimedOut, Isolated, ResendRestarted,
     KeyIncomplete, KeyRepaired, WalPressure, ParkingCapped, SlotReleased, ResendAwaitedVisibility, ResendAwaitedBacklog,
-    ReconfiguredAfterTakeover, DurableAheadOfStream,
+    ReconfiguredAfterTakeover, DurableAheadOfStream, ProducerExpired, OutOfOrderSequence, ImplicitAck, StaleBatches,
 }
 
 /// Why a check was not applied to an event.
@@ -50,6 +50,8 @@ pub enum Exemption {
     /// The event arrived out of order, or its key ends on it. A resend had not finished that key when
     /// it listed the whole table as incomplete.
     TableListedAsIncomplete,
+    /// The event may have arrived out of order, because Kafka had evicted its producer. Only scripted histories have evictions.
+    ProducerEvicted,
 }
 
 #[derive(Debug)]

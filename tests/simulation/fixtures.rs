@@ -59,6 +59,7 @@ fn parse(settings: &[Setting], routing: Routing) -> Config {
             Setting::AttemptLimit => parking.push("max_attempts: 2"),
             Setting::RateLimit => rest += "max_rate: 20\n",
             Setting::HaltingRoute(_)
+            | Setting::KafkaBatches
             | Setting::LeakyClient
             | Setting::ResendDuringBacklog
             | Setting::Receipts

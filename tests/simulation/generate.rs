@@ -6,7 +6,8 @@ use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 
 use crate::actions::{
-    Action, Broker, Degradation, Edit, Execution, History, Kind, NO_KEY, Setting, TOPICS,
+    Action, BatchError, Broker, Degradation, Edit, Execution, History, Kind, NO_KEY, Setting,
+    TOPICS,
 };
 use crate::source::{MAX_BATCH, WAL_BUDGET};
 
@@ -122,6 +123,47 @@ pub fn history(seed: u64) -> History {
     let action = |_| CHOICES[generator.rng.sample(&weights)].2(&mut generator);
     actions.extend((0..length).map(action));
     History { settings, actions }
+}
+
+/// Mixes traffic to Kafka and failing batches into the beginning of the seed's ordinary [`history`].
+pub fn kafka_history(seed: u64) -> History {
+    let History { mut settings, actions: mut background } = history(seed);
+    settings.push(Setting::KafkaBatches);
+    // These need an idle relay.
+    background.retain(|action| {
+        !matches!(action, Action::Outage(..) | Action::LongOutage(..) | Action::Isolate(..))
+    });
+
+    let mut rng = SmallRng::seed_from_u64(!seed);
+    let mut actions = vec![Action::Run];
+    for other_actions in background.chunks(3).take(8) {
+        actions.extend(kafka_round(&mut rng));
+        actions.extend_from_slice(other_actions);
+    }
+    History { settings, actions }
+}
+
+/// Sends a few events to one topic, and lets some of their batches fail.
+fn kafka_round(rng: &mut SmallRng) -> Vec<Action> {
+    // The ages lie on both sides of the sink's limit for a recent record, and of the broker's expiry.
+    let mut actions = vec![Action::Backdate(pick(rng, &[0, 0, 0, 29, 31, 180, 180]))];
+    for _ in 0..rng.random_range(1..=3) {
+        actions.push(Action::Insert(rng.random_range(0..2), 0, Kind::Valid));
+    }
+    // The wait ends the core's own batching.
+    actions.extend([Action::RunSource, Action::Wait(100)]);
+    if rng.random_bool(0.1) {
+        let minutes: u64 = pick(rng, &[40, 180]);
+        actions.push(Action::Wait(minutes * 60_000));
+    }
+    for _ in 0..pick(rng, &[0, 1, 1, 2]) {
+        let error = pick(rng, &[BatchError::NotLeader, BatchError::TimedOutAfterAppend]);
+        actions.push(Action::FailBatch(rng.random_range(0..6), error));
+    }
+    for _ in 0..rng.random_range(0..=3) {
+        actions.push(Action::RunSink(Broker::Kafka));
+    }
+    actions
 }
 
 impl Generator {

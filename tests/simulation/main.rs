@@ -25,6 +25,7 @@ mod shared_servers;
 mod batching;
 mod catch_up;
 mod conformance;
+mod producer_expiry;
 mod registry;
 mod regressions;
 mod withdrawal;
@@ -34,10 +35,12 @@ mod sabotage;
 use std::collections::{BTreeMap, HashSet};
 use std::{env, thread};
 
-use self::actions::Action;
+use self::actions::{Action, History};
 use self::coverage::{Coverage, Situation};
 
 const DEFAULT_HISTORIES: u64 = 1000;
+/// One of this many seeds also runs a history with Kafka's batches.
+const SEEDS_PER_KAFKA_HISTORY: u64 = 6;
 /// A thread stops after this many failed histories.
 const MAX_FAILURES: usize = 10;
 
@@ -48,13 +51,21 @@ fn setting(name: &str) -> Option<u64> {
 #[test]
 fn generated_histories_keep_the_guarantees() {
     explore(|seed, is_verbose| {
-        let history = generate::history(seed);
-        world::run(&history).map(|summary| summary.coverage).map_err(|violation| {
-            let (history, violation) = shrink::shrink(history, violation);
-            drop(is_verbose.then(|| world::run_verbose(&history)));
-            format!("{violation}\n{history}")
-        })
+        let mut coverage = run_and_shrink(generate::history(seed), is_verbose)?;
+        if seed.is_multiple_of(SEEDS_PER_KAFKA_HISTORY) {
+            coverage.add(&run_and_shrink(generate::kafka_history(seed), is_verbose)?);
+        }
+        Ok(coverage)
     });
+}
+
+/// The error describes the violation, and the shrunk history that causes it.
+fn run_and_shrink(history: History, is_verbose: bool) -> Result<Coverage, String> {
+    world::run(&history).map(|summary| summary.coverage).map_err(|violation| {
+        let (history, violation) = shrink::shrink(history, violation);
+        drop(is_verbose.then(|| world::run_verbose(&history)));
+        format!("{violation}\n{history}")
+    })
 }
 
 /// Random histories rarely finish a resend before their first fault.

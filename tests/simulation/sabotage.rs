@@ -4,7 +4,7 @@ use pgoutbox::internals::sabotage::{Fault, THREAD_FAULT};
 
 use crate::actions::{Action, Broker, Degradation, Edit, History, Kind, Setting};
 use crate::checks::Check;
-use crate::{DEFAULT_HISTORIES, generate, shrink, world};
+use crate::{DEFAULT_HISTORIES, generate, producer_expiry, shrink, world};
 
 #[test]
 fn every_sabotage_of_the_core_is_caught() {
@@ -252,6 +252,34 @@ fn a_resend_does_not_overtake_the_backlog() {
     // Without its row, only the stream can deliver the first event.
     let resend = [Resend(2), DeleteRow(1), Resend(2), Resend(2), RunSink(Broker::RabbitMq)];
     is_caught(Fault::IgnoreBacklog, Check::Order, Setting::Webhook, &[&backlog, &resend]);
+}
+
+#[test]
+fn old_records_need_a_single_batch_in_flight() {
+    for parts in [producer_expiry::OLD_RECORDS, producer_expiry::LONG_OUTAGE] {
+        is_caught(Fault::PipelineOldRecords, Check::Order, Setting::KafkaBatches, parts);
+    }
+}
+
+#[test]
+fn generated_histories_catch_pipelined_old_records() {
+    THREAD_FAULT.set(Some(Fault::PipelineOldRecords));
+    let caught = (0..DEFAULT_HISTORIES).map(generate::kafka_history).find(|history| {
+        world::run(history).is_err_and(|violation| violation.check == Check::Order)
+    });
+    THREAD_FAULT.set(None);
+    let history = caught.expect("the fault was not caught");
+    assert!(world::run(&history).is_ok(), "fails without the fault too: {history}");
+}
+
+#[test]
+fn a_report_without_an_offset_proves_no_delivery() {
+    is_caught(
+        Fault::TrustMissingOffset,
+        Check::Confirmation,
+        Setting::KafkaBatches,
+        producer_expiry::EVICTION,
+    );
 }
 
 #[track_caller]

@@ -178,6 +178,11 @@ impl<'a, 'h> Session<'a, 'h> {
                 self.take_reports()?;
             }
             Action::Nack(nth) => self.with_client(Broker::RabbitMq, |it| it.nack(nth))?,
+            Action::FailBatch(nth, error) => {
+                self.with_client(Broker::Kafka, |it| it.fail_batch(nth, error))?;
+            }
+            Action::Backdate(minutes) => self.change(|it| it.record_age_minutes = minutes),
+            Action::EvictProducer => self.with_client(Broker::Kafka, Client::evict_producer)?,
             Action::Reports => self.take_reports()?,
             Action::ResetConnection(broker) => {
                 self.with_client(broker, |it| it.reset(Pace::SlowStart))?;
@@ -285,6 +290,8 @@ impl<'a, 'h> Session<'a, 'h> {
         self.change(|it| {
             *it = Conditions {
                 accepts_poison: true,
+                has_kafka_batches: it.has_kafka_batches,
+                record_age_minutes: it.record_age_minutes,
                 is_leaky: it.is_leaky,
                 is_webhook: it.is_webhook,
                 partitions: it.partitions,

@@ -1,5 +1,6 @@
 //! Models of the Kafka, RabbitMQ and HTTP sinks, with the reports and flow control of the real ones.
 
+mod batches;
 mod degraded;
 
 use std::sync::Arc;
@@ -14,6 +15,7 @@ use pgoutbox::internals::sink::{
     DeliveryId, Lane, Lanes, Mailbox, Outcome, Pace, Report, SinkClient,
 };
 
+use self::batches::Producer;
 pub use self::degraded::TIMEOUT;
 use crate::actions::{Broker, Degradation, Key, Kind, NO_KEY, TOPICS, Topic};
 use crate::coverage::Reached;
@@ -35,6 +37,9 @@ pub struct Conditions {
     pub partitions: u64,
     pub is_leaky: bool,
     pub is_webhook: bool,
+    pub has_kafka_batches: bool,
+    /// How old a record is when Kafka's client gets it.
+    pub record_age_minutes: u32,
     pub degraded: [Option<Degradation>; TOPICS],
 }
 
@@ -60,6 +65,8 @@ pub struct Message {
     pub key: Key,
     /// It was in flight when another relay took over.
     pub is_superseded: bool,
+    /// Kafka had evicted its producer, and so could not reject a gap before it.
+    pub follows_eviction: bool,
 }
 
 #[derive(Debug)]
@@ -99,6 +106,8 @@ pub struct Client {
     is_closed: [bool; TOPICS],
     /// Partitions that know this producer's sequence number.
     sequenced: Vec<Lane>,
+    /// It stays empty unless the history models Kafka's batches.
+    producer: Producer,
     is_given_back: bool,
     owes_room: bool,
 }
@@ -122,6 +131,7 @@ impl SharedClient {
             partitions: conditions.partitions,
             is_closed: [false; TOPICS],
             sequenced: Vec::new(),
+            producer: Producer::default(),
             is_given_back: false,
             owes_room: false,
         };
@@ -182,8 +192,13 @@ impl SinkClient for SharedClient {
             asked_at: asked_at.and_then(|(_, value)| value.cloned()),
             key: event.event.text(Role::AggregateId).map_or(NO_KEY, |it| it[0] - b'0'),
             is_superseded: false,
+            follows_eviction: false,
         };
         self.0.lock().enqueue(id, message)
+    }
+
+    fn seal(&mut self) {
+        self.0.lock().producer.release_held();
     }
 
     fn give_back(&mut self) {
@@ -260,6 +275,10 @@ impl Client {
     }
 
     pub fn write(&mut self, nth: usize) {
+        if self.has_batches() {
+            self.write_batch(nth);
+            return;
+        }
         let Some(index) = self.lane_head(nth, false) else { return };
         let message = self.in_flight[index].message.clone();
         if let Some(topic) = message.topic.filter(|topic| self.conditions.refuses(*topic)) {
@@ -278,6 +297,10 @@ impl Client {
     }
 
     pub fn ack(&mut self, nth: usize) {
+        if self.has_batches() {
+            self.read_response(nth);
+            return;
+        }
         let Some(index) = self.lane_head(nth, true) else { return };
         self.observations
             .extend((index > 0).then_some(Observation::Reached(Reached::ReorderedAck)));
@@ -302,6 +325,7 @@ impl Client {
         self.abandon();
         self.in_flight.clear();
         self.sequenced.clear();
+        self.producer = Producer::default();
         self.report(Report::Reset(pace));
         self.gate = self.reported;
     }
@@ -320,6 +344,7 @@ impl Client {
         self.report(Report::Withdrawn(unwritten.iter().map(|it| it.id).collect()));
         self.abandon();
         self.sequenced.clear();
+        self.producer = Producer::default();
         self.in_flight = if self.conditions.is_leaky { unwritten } else { Vec::new() };
     }
 
@@ -344,6 +369,9 @@ impl Client {
             }
         } else {
             self.requests += 1;
+            if self.has_batches() {
+                self.submit(id, message.lane);
+            }
             self.in_flight.push(InFlight { id, message, is_written: false, age: Duration::ZERO });
         }
         true

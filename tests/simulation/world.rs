@@ -106,6 +106,7 @@ impl<'h> World<'h> {
             conditions: Conditions {
                 partitions: 1,
                 is_webhook: history.settings.contains(&Setting::Webhook),
+                has_kafka_batches: history.settings.contains(&Setting::KafkaBatches),
                 is_leaky: history.settings.contains(&Setting::LeakyClient),
                 ..Conditions::default()
             },

@@ -23,6 +23,7 @@ impl Client {
         self.in_flight.iter_mut().for_each(|it| it.age += duration);
         let failure = self.scoped(Failure::transient("no response").unconfirmed());
         if self.broker == Broker::Kafka {
+            self.age_batches(duration);
             let stalled = self.in_flight.iter().filter(|it| self.has_hung(it, KAFKA_STALL));
             for (lane, topic) in
                 Vec::from_iter(stalled.map(|it| (it.message.lane, it.message.topic)))

@@ -1,0 +1,39 @@
+//! Scripted histories in which Kafka forgets the producer, and then fails the first of a partition's two batches.
+
+use crate::actions::Action::{
+    self, Backdate, EvictProducer, ExpectInFlight, FailBatch, Insert, Run, RunSink, RunSource, Wait,
+};
+use crate::actions::BatchError::NotLeader;
+use crate::actions::Broker::Kafka;
+use crate::actions::Kind::Valid;
+use crate::actions::Setting::KafkaBatches;
+use crate::regressions::replay;
+
+/// Delivers one event, which ends the partition's slow start, and gives the sink two more.
+#[rustfmt::skip]
+const TWO_IN_FLIGHT: &[Action] = &[
+    Insert(0, 0, Valid), Run, Run, Run,
+    Insert(0, 0, Valid), RunSource, Wait(100),
+    Insert(0, 0, Valid), RunSource, Wait(100),
+    ExpectInFlight(Kafka, 2),
+];
+const FIRST_FAILS: &[Action] = &[FailBatch(0, NotLeader), RunSink(Kafka)];
+
+pub const OLD_RECORDS: &[&[Action]] = &[&[Backdate(180)], TWO_IN_FLIGHT, FIRST_FAILS];
+pub const LONG_OUTAGE: &[&[Action]] = &[TWO_IN_FLIGHT, &[Wait(180 * 60_000)], FIRST_FAILS];
+pub const EVICTION: &[&[Action]] = &[TWO_IN_FLIGHT, &[EvictProducer], FIRST_FAILS];
+
+#[test]
+fn old_records_keep_their_order_when_a_batch_fails() {
+    replay(&[KafkaBatches], &OLD_RECORDS.concat());
+}
+
+#[test]
+fn records_that_grow_old_in_flight_keep_their_order() {
+    replay(&[KafkaBatches], &LONG_OUTAGE.concat());
+}
+
+#[test]
+fn an_evicted_producer_loses_no_event() {
+    replay(&[KafkaBatches], &EVICTION.concat());
+}

@@ -1,0 +1,322 @@
+//! Kafka's batches, for histories with `Setting::KafkaBatches`: librdkafka's retries, and a broker that can forget the producer.
+//!
+//! The production [`PartitionPipelines`] decides when an event is sent, and whether its delivery report counts. A batch moves from `Queued`
+//! through `Sent` to `Answered`, and a retriable error returns it to `Queued`.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::time::Duration;
+
+use pgoutbox::internals::sink::kafka::pipelining::{
+    BatchLimit, PartitionPipelines, RecordSummary, ReportVerdict,
+};
+use pgoutbox::internals::sink::{DeliveryId, Lane, Outcome, Pace};
+
+use super::{Client, Observation};
+use crate::actions::{BatchError, Broker};
+use crate::coverage::Reached;
+use crate::fixtures::select;
+
+const MINUTE_MS: i64 = 60_000;
+/// The broker's `producer.id.expiration.ms`.
+const PRODUCER_EXPIRY_MS: i64 = 120 * MINUTE_MS;
+const BATCH_LIMIT: BatchLimit = BatchLimit { records: 2, bytes: usize::MAX };
+/// The offset with which librdkafka reports a failed batch once a later one has succeeded.
+const INFERRED_OFFSET: i64 = -1001;
+
+/// One producer, and what the broker knows about it.
+#[derive(Debug, Default)]
+pub(super) struct Producer {
+    /// Only the age of a record matters, so each producer's clock starts at 0.
+    now_ms: i64,
+    pipelines: PartitionPipelines<()>,
+    /// The batches that have no delivery report yet, oldest first.
+    batches: Vec<RecordBatch>,
+    next_sequences: BTreeMap<Lane, i64>,
+    broker_states: BTreeMap<Lane, ProducerState>,
+    was_evicted: bool,
+}
+
+#[derive(Clone, Debug)]
+struct RecordBatch {
+    lane: Lane,
+    ids: Vec<DeliveryId>,
+    /// The sequence numbers of its records, which also serve as their offsets.
+    sequences: Range<i64>,
+    max_timestamp_ms: i64,
+    state: BatchState,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum BatchState {
+    Queued,
+    Sent,
+    /// The client has yet to read the response. Any error is retriable.
+    Answered {
+        is_success: bool,
+    },
+}
+
+/// What one partition remembers about the producer.
+#[derive(Debug)]
+struct ProducerState {
+    written_sequences: Range<i64>,
+    last_timestamp_ms: i64,
+}
+
+enum SequenceVerdict {
+    Append,
+    Duplicate,
+    OutOfOrder,
+}
+
+impl Client {
+    /// The broker answers a partition's next batch with a retriable error.
+    pub fn fail_batch(&mut self, nth: usize, error: BatchError) {
+        let Some(index) = self.select_batch(nth, |state| state == BatchState::Sent) else { return };
+        if error == BatchError::TimedOutAfterAppend {
+            self.handle_batch(index);
+        }
+        // A rejection has replaced the producer, and left no batches.
+        if let Some(batch) = self.producer.batches.get_mut(index) {
+            batch.state = BatchState::Answered { is_success: false };
+        }
+    }
+
+    pub fn evict_producer(&mut self) {
+        self.producer.broker_states.clear();
+        self.producer.was_evicted = true;
+    }
+
+    pub(super) fn has_batches(&self) -> bool {
+        self.conditions.has_kafka_batches && self.broker == Broker::Kafka
+    }
+
+    /// Sends the event in a batch of its own, as librdkafka may with `linger.ms=0`, or holds it.
+    pub(super) fn submit(&mut self, id: DeliveryId, lane: Lane) {
+        let now_ms = self.producer.now_ms;
+        let age_ms = i64::from(self.conditions.record_age_minutes) * MINUTE_MS;
+        let record = RecordSummary { id, timestamp_ms: now_ms - age_ms, size: 1 };
+        if self.producer.pipelines.may_send(lane, now_ms) {
+            self.producer.pipelines.on_sent(lane, record, now_ms);
+            self.producer.send_batch(lane, &[record]);
+        } else {
+            self.producer.pipelines.hold(lane, record, ());
+        }
+    }
+
+    /// A partition's next batch reaches the broker.
+    pub(super) fn write_batch(&mut self, nth: usize) {
+        if let Some(index) = self.select_batch(nth, |state| state == BatchState::Sent) {
+            self.handle_batch(index);
+        }
+    }
+
+    /// The client reads a partition's next response.
+    pub(super) fn read_response(&mut self, nth: usize) {
+        let is_answered = |state: BatchState| matches!(state, BatchState::Answered { .. });
+        let Some(index) = self.select_batch(nth, is_answered) else { return };
+        let lane = self.producer.batches[index].lane;
+        if matches!(self.producer.batches[index].state, BatchState::Answered { is_success: true }) {
+            self.report_success(index);
+        } else {
+            self.producer.batches[index].state = BatchState::Queued;
+        }
+        self.producer.retry_if_drained(lane);
+        self.producer.release_held();
+    }
+
+    /// Advances the producer's clock, and replaces a producer whose batches have become stale, as the sink's driver does.
+    pub(super) fn age_batches(&mut self, duration: Duration) {
+        self.producer.now_ms += duration.as_millis() as i64;
+        if self.producer.pipelines.has_stale_batches(self.producer.now_ms) {
+            self.observations.push(Observation::Reached(Reached::StaleBatches));
+            self.reset(Pace::SlowStart);
+        }
+    }
+
+    /// Selects a partition that has a batch in a wanted state, and returns the index of its first such batch.
+    fn select_batch(&self, nth: usize, is_wanted: impl Fn(BatchState) -> bool) -> Option<usize> {
+        if self.is_down() {
+            return None;
+        }
+        let batches = &self.producer.batches;
+        let candidates = batches.iter().filter(|batch| {
+            let first_message = &self.in_flight[self.position_of(batch.ids[0])];
+            is_wanted(batch.state) && !self.is_delayed(first_message)
+        });
+        let lane = select(candidates, nth)?.lane;
+        batches.iter().position(|batch| batch.lane == lane && is_wanted(batch.state))
+    }
+
+    /// Plays the broker's part.
+    fn handle_batch(&mut self, index: usize) {
+        let batch = self.producer.batches[index].clone();
+        let first = self.position_of(batch.ids[0]);
+        if let Some(topic) = self.in_flight[first].message.topic
+            && self.conditions.refuses(topic)
+        {
+            self.deny(first, topic);
+            return;
+        }
+        // Every request is preceded by a sweep, which is the worst case.
+        if self.producer.has_expired(batch.lane) {
+            self.producer.broker_states.remove(&batch.lane);
+            self.observations.push(Observation::Reached(Reached::ProducerExpired));
+        }
+
+        let is_success = match self.producer.check_sequence(&batch) {
+            SequenceVerdict::Append if self.has_poison(&batch) => {
+                self.reject_batch(&batch);
+                return;
+            }
+            SequenceVerdict::Append => {
+                self.append_batch(&batch);
+                true
+            }
+            SequenceVerdict::Duplicate => true,
+            SequenceVerdict::OutOfOrder => {
+                self.observations.push(Observation::Reached(Reached::OutOfOrderSequence));
+                false
+            }
+        };
+        self.producer.batches[index].state = BatchState::Answered { is_success };
+    }
+
+    fn has_poison(&self, batch: &RecordBatch) -> bool {
+        batch.ids.iter().any(|id| self.is_poison(&self.in_flight[self.position_of(*id)].message))
+    }
+
+    /// A rejection identifies the poison event only if that was alone in its batch.
+    fn reject_batch(&mut self, batch: &RecordBatch) {
+        let &[id] = batch.ids.as_slice() else {
+            self.reset(Pace::OneByOne);
+            return;
+        };
+        let position = self.position_of(id);
+        let rejected = self.in_flight.remove(position);
+        if rejected.is_written {
+            self.observations.push(Observation::Abandoned(rejected.message.event));
+        }
+        self.reject(id, rejected.message);
+        self.reset(Pace::SlowStart);
+    }
+
+    fn append_batch(&mut self, batch: &RecordBatch) {
+        for id in &batch.ids {
+            let position = self.position_of(*id);
+            let in_flight = &mut self.in_flight[position];
+            in_flight.message.follows_eviction = self.producer.was_evicted;
+            if in_flight.is_written {
+                // The first attempt's outcome was lost, and a broker that has forgotten the producer cannot recognize the retry.
+                self.observations.push(Observation::Abandoned(in_flight.message.event));
+            }
+            self.store(position);
+        }
+
+        let known = self.producer.broker_states.get(&batch.lane);
+        let start = known.map_or(batch.sequences.start, |state| state.written_sequences.start);
+        let state = ProducerState {
+            written_sequences: start..batch.sequences.end,
+            last_timestamp_ms: batch.max_timestamp_ms,
+        };
+        self.producer.broker_states.insert(batch.lane, state);
+    }
+
+    /// Reports the batch as delivered, and before it the earlier ones of its partition, like `rd_kafka_dr_implicit_ack`.
+    fn report_success(&mut self, index: usize) {
+        let RecordBatch { lane, ids, sequences, .. } = self.producer.batches.remove(index);
+        let mut reports = Vec::new();
+        for earlier in self.producer.batches.extract_if(..index, |batch| batch.lane == lane) {
+            self.observations.push(Observation::Reached(Reached::ImplicitAck));
+            reports.extend(earlier.ids.into_iter().map(|id| (id, INFERRED_OFFSET)));
+        }
+        reports.extend(ids.into_iter().zip(sequences));
+
+        let mut has_failed = false;
+        for (id, offset) in reports {
+            if self.producer.pipelines.on_reported(lane, id, offset) == ReportVerdict::Delivered {
+                let position = self.position_of(id);
+                self.complete(position, Outcome::Acknowledged);
+            } else {
+                has_failed = true;
+            }
+        }
+        if has_failed {
+            self.reset(Pace::SlowStart);
+        }
+    }
+
+    /// The index of an event among the messages in flight.
+    fn position_of(&self, id: DeliveryId) -> usize {
+        self.in_flight.iter().position(|it| it.id == id).expect("a batched event is in flight")
+    }
+}
+
+impl Producer {
+    pub(super) fn release_held(&mut self) {
+        let lanes: Vec<Lane> =
+            self.pipelines.releasable(self.now_ms).map(|(lane, _)| lane).collect();
+        for lane in lanes {
+            let mut released = Vec::new();
+            self.pipelines.release(lane, BATCH_LIMIT, self.now_ms, |record, _| {
+                released.push(record);
+                true
+            });
+            for records in released.chunks(BATCH_LIMIT.records) {
+                self.send_batch(lane, records);
+            }
+        }
+    }
+
+    fn send_batch(&mut self, lane: Lane, records: &[RecordSummary]) {
+        let first_sequence = self.next_sequences.get(&lane).copied().unwrap_or(0);
+        let sequences = first_sequence..first_sequence + records.len() as i64;
+        self.next_sequences.insert(lane, sequences.end);
+
+        let follows_retry = self
+            .batches
+            .iter()
+            .any(|batch| batch.lane == lane && batch.state == BatchState::Queued);
+        self.batches.push(RecordBatch {
+            lane,
+            ids: records.iter().map(|record| record.id).collect(),
+            sequences,
+            max_timestamp_ms: records.iter().map(|record| record.timestamp_ms).max().unwrap(),
+            state: if follows_retry { BatchState::Queued } else { BatchState::Sent },
+        });
+    }
+
+    /// librdkafka retries only once it has read all of the partition's responses.
+    fn retry_if_drained(&mut self, lane: Lane) {
+        let awaits_response = self
+            .batches
+            .iter()
+            .any(|batch| batch.lane == lane && batch.state != BatchState::Queued);
+        if awaits_response {
+            return;
+        }
+        for batch in self.batches.iter_mut().filter(|batch| batch.lane == lane) {
+            batch.state = BatchState::Sent;
+        }
+    }
+
+    fn has_expired(&self, lane: Lane) -> bool {
+        let state = self.broker_states.get(&lane);
+        state.is_some_and(|state| self.now_ms - state.last_timestamp_ms >= PRODUCER_EXPIRY_MS)
+    }
+
+    /// A partition accepts any sequence number from a producer that it does not know.
+    fn check_sequence(&self, batch: &RecordBatch) -> SequenceVerdict {
+        let Some(state) = self.broker_states.get(&batch.lane) else {
+            return SequenceVerdict::Append;
+        };
+        if batch.sequences.start == state.written_sequences.end {
+            SequenceVerdict::Append
+        } else if state.written_sequences.contains(&batch.sequences.start) {
+            SequenceVerdict::Duplicate
+        } else {
+            SequenceVerdict::OutOfOrder
+        }
+    }
+}
