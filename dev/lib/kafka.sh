@@ -131,6 +131,8 @@ share.coordinator.state.topic.replication.factor=1
 share.coordinator.state.topic.min.isr=1
 share.coordinator.state.topic.num.partitions=4
 group.initial.rebalance.delay.ms=0
+
+${PGOUTBOX_KAFKA_PROPERTIES:-}
 CONF
 }
 

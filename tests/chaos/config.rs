@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use crate::actions::schemas::SUBJECT;
+use crate::brokers::Broker;
 use crate::ledger::size_limit;
 use crate::relay::Relay;
 use crate::table::Mark;
@@ -60,6 +61,11 @@ impl Walk<'_> {
         // This leaves the records unchanged, but makes the relay look up column declarations.
         if (index + self.generation).is_multiple_of(2) {
             route["converters"] = json!({"headers": "simple"});
+        }
+        // Earlier releases can lose records with old timestamps.
+        let is_kafka = matches!(self.scenario.sinks[relay.sink], Broker::Kafka);
+        if is_kafka && self.options.old_binary.is_none() {
+            route["timestamp"] = json!({"column": "record_time"});
         }
         let mut rules = Vec::new();
         if self.has_schedule() {

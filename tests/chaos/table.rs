@@ -108,7 +108,7 @@ impl Table {
             "CREATE TABLE {name} (id {id}, aggregate_type text NOT NULL DEFAULT 'order', \
              aggregate_id text, event_type text NOT NULL, payload text, part int, note int, \
              trace text DEFAULT '00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01', \
-             {time} timestamptz NOT NULL DEFAULT clock_timestamp() - interval '{age}', "
+             record_time timestamptz, {time} timestamptz NOT NULL DEFAULT clock_timestamp() - interval '{age}', "
         );
         if shape.xid {
             let constraint = if shape.nulls { "" } else { "NOT NULL" };

@@ -14,6 +14,8 @@ use crate::table::{Ids, Layout};
 use crate::walk::Walk;
 
 pub const KEYS_PER_SOURCE: usize = 4;
+/// How many consecutive events have an old timestamp, before as many have a recent one.
+const EVENTS_PER_TIMESTAMP_PHASE: usize = 20;
 
 /// Statements that have yet to commit, and the events that they write.
 #[derive(Default)]
@@ -86,9 +88,11 @@ impl Walk<'_> {
         let part = self.rng.random_range(0..=table.children);
         let is_child = part > 0 && table.shape.layout == Layout::Inherited;
         let name = if is_child { table.child(part) } else { table.name.clone() };
+        let record_time = record_time_sql(event);
         let mut sql = format!(
-            "INSERT INTO {name} (id, aggregate_id, event_type, payload, part) \
-             VALUES ('{id}', nullif('{key}', ''), '{event_type}', nullif('{payload}', ''), {part});"
+            "INSERT INTO {name} (id, aggregate_id, event_type, payload, part, record_time) \
+             VALUES ('{id}', nullif('{key}', ''), '{event_type}', nullif('{payload}', ''), {part}, \
+             {record_time});"
         );
         if event.kind == Kind::Deleted {
             sql += &format!("DELETE FROM {name} WHERE event_type = '{event_type}';");
@@ -158,4 +162,11 @@ impl Walk<'_> {
             }
         }
     }
+}
+
+/// The timestamp of the event's Kafka record, where NULL stands for the commit time. An old one makes the broker forget the producer,
+/// because `dev/chaos` sets the expiry to two hours.
+fn record_time_sql(event: &Event) -> &'static str {
+    let phase = event.number / EVENTS_PER_TIMESTAMP_PHASE;
+    if phase.is_multiple_of(2) { "now() - interval '3 hours'" } else { "NULL" }
 }
