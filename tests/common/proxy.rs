@@ -181,16 +181,8 @@ impl Link {
     }
 
     fn replace_advertised(&self, bytes: &mut [u8]) {
-        if !self.ports.replaces_advertised {
-            return;
-        }
-        let address = |port: u16| [&b"127.0.0.1\0\0"[..], &port.to_be_bytes()].concat();
-        let (advertised, own) = (address(self.ports.upstream), address(self.ports.own));
-        // One read can hold several responses.
-        for at in 0..(bytes.len() + 1).saturating_sub(own.len()) {
-            if bytes[at] == b'1' && bytes[at..].starts_with(&advertised) {
-                bytes[at..at + own.len()].copy_from_slice(&own);
-            }
+        if self.ports.replaces_advertised {
+            replace_advertised_port(bytes, self.ports.upstream, self.ports.own);
         }
     }
 
@@ -207,5 +199,17 @@ impl Link {
             tokio::time::sleep(delay).await;
         }
         (mode != Mode::Cut).then_some(())
+    }
+}
+
+/// Replaces a Kafka broker's loopback address in its responses with that of a proxy.
+pub(crate) fn replace_advertised_port(bytes: &mut [u8], broker_port: u16, proxy_port: u16) {
+    let address = |port: u16| [&b"127.0.0.1\0\0"[..], &port.to_be_bytes()].concat();
+    let (advertised, own) = (address(broker_port), address(proxy_port));
+    // One read can hold several responses.
+    for at in 0..(bytes.len() + 1).saturating_sub(own.len()) {
+        if bytes[at] == b'1' && bytes[at..].starts_with(&advertised) {
+            bytes[at..at + own.len()].copy_from_slice(&own);
+        }
     }
 }

@@ -396,6 +396,30 @@ mod tests {
     }
 
     #[test]
+    fn the_connection_rate_limit_of_msk_is_transient() {
+        let reason =
+            "sasl_ssl://b:9098/1: SASL authentication error: [446c81dc]: Too many connects";
+        // A token for MSK can also come from a command.
+        for uses_iam in [true, false] {
+            let site = Site { uses_iam, has_token: true, ..Site::default() };
+            for code in [Code::Authentication, Code::SaslAuthenticationFailed] {
+                let failure = site.client(code, reason);
+                assert_eq!(failure.class(), Class::Transient);
+                assert!(failure.to_string().contains("rate of new connections"), "{failure}");
+                assert!(!failure.known_fix().unwrap().contains("policy"));
+
+                let denied = site.client(code, "[446c81dc]: Access denied");
+                assert_eq!(denied.class(), Class::Fixable);
+            }
+        }
+    }
+
+    #[test]
+    fn a_failed_admin_request_keeps_its_code() {
+        assert_eq!(code(&KafkaError::AdminOp(Code::OperationTimedOut)), Code::OperationTimedOut);
+    }
+
+    #[test]
     fn an_unsupported_format_is_fixed_in_the_configuration() {
         let failure = Site::default().topic("t", Code::UnsupportedForMessageFormat);
         assert_eq!(failure.class(), Class::Fixable);

@@ -5,6 +5,7 @@ mod away;
 mod broker;
 mod setup;
 mod login;
+mod protocol;
 mod sizes;
 mod stuck;
 mod tokens;

@@ -1,0 +1,245 @@
+//! Brokers that forget a producer, and services that implement Kafka's protocol differently. A proxy in front of the
+//! shared broker imitates them.
+
+use std::ops::Range;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use pgoutbox::internals::config::{KafkaConfig, Secret};
+use pgoutbox::internals::routing::RoutedEvent;
+use pgoutbox::internals::sink::kafka::cluster;
+use rdkafka::types::RDKafkaErrorCode as Code;
+use tokio::time::{Instant, timeout};
+
+use super::broker::{Broker, Topic};
+use super::{first_occurrences, setup};
+use crate::sink::driver::SinkDriver;
+use crate::support::{KafkaProxy, wait_until};
+
+/// Kafka forgets a producer whose last batch has timestamps that are a day old.
+const THREE_DAYS: Duration = Duration::from_secs(3 * 24 * 60 * 60);
+
+#[tokio::test(flavor = "multi_thread")]
+async fn old_events_stay_in_order_when_the_broker_has_forgotten_their_producer() {
+    let fixture = Fixture::new(1, THREE_DAYS).await;
+    let mut relay = fixture.start_and_deliver_event_0().await;
+    fixture.forget_producer_and_refuse_event_1(&mut relay).await;
+
+    relay.push(fixture.events(2..20));
+    // A sink that does not wait for the response sends the later events in this time.
+    relay.run_for(Duration::from_millis(500)).await;
+    fixture.proxy.release_responses();
+    relay.run_to_end().await;
+
+    assert_eq!(fixture.numbers_in_topic(), Vec::from_iter(0..20));
+    relay.stop().await;
+}
+
+/// Redpanda evicts producers regardless of their timestamps, so the sink cannot foresee it.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_overtaken_event_of_an_evicted_producer_is_redelivered_with_all_later_ones() {
+    let fixture = Fixture::new(1, Duration::ZERO).await;
+    let mut relay = fixture.start_and_deliver_event_0().await;
+    fixture.forget_producer_and_refuse_event_1(&mut relay).await;
+
+    fixture.send(&mut relay, 2..20).await;
+    fixture.proxy.release_responses();
+    relay.run_to_end().await;
+
+    let numbers = fixture.numbers_in_topic();
+    assert!(numbers.starts_with(&[0, 2]), "the broker must accept the gap: {numbers:?}");
+    assert!(numbers.ends_with(&Vec::from_iter(1..20)), "{numbers:?}");
+    relay.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn old_events_are_sent_in_large_batches_with_one_in_flight_per_partition() {
+    const PARTITIONS: u32 = 4;
+    const EVENTS: u32 = 4_000;
+    let fixture = Fixture::new(PARTITIONS, THREE_DAYS).await;
+    fixture.proxy.faults().produce_latency = Duration::from_millis(10);
+    let config = fixture.config(&[("batch.size", "8192")]);
+    let mut relay = setup::with(&config, &[&fixture.topic]).await.expect("the sink starts");
+
+    for number in 0..EVENTS {
+        let size = match number % 397 {
+            // This event exceeds `batch.size`.
+            100 => 10_000,
+            // A batch holds only two of these, and each partition gets three in a row.
+            200..212 => 3_000,
+            _ => 10 + number * 37 % 200,
+        };
+        relay.push([fixture.event(number, size as usize)]);
+        // Most events arrive while a batch of their partition is in flight.
+        if number.is_multiple_of(250) {
+            relay.run_for(Duration::from_millis(5)).await;
+        }
+    }
+    relay.run_to_end().await;
+
+    let produced = fixture.proxy.produced();
+    assert_eq!(produced.max_in_flight_per_partition, 1, "{produced:?}");
+    assert!(produced.records >= 10 * produced.requests, "the batches are small: {produced:?}");
+    let mut expected = Vec::from_iter(0..EVENTS);
+    expected.sort_by_key(|number| number % PARTITIONS);
+    assert_eq!(fixture.numbers_in_topic(), expected);
+    relay.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_broker_that_returns_no_offsets_gets_each_event_once() {
+    for event_age in [Duration::ZERO, THREE_DAYS] {
+        let fixture = Fixture::new(1, event_age).await;
+        fixture.proxy.faults().hides_offsets = true;
+        let mut relay = fixture.start().await;
+
+        for numbers in [0..1, 1..50, 50..51, 51..100] {
+            relay.push(fixture.events(numbers));
+            // A sink that redelivers these events would never finish.
+            let is_done = |relay: &SinkDriver| relay.unsettled() == 0 || relay.resets > 3;
+            relay.run_until("the acknowledgements", is_done).await;
+        }
+
+        assert_eq!(fixture.numbers_in_topic(), Vec::from_iter(0..100), "age: {event_age:?}");
+        assert_eq!(relay.acked.len(), 100);
+        relay.stop().await;
+    }
+}
+
+/// Azure Event Hubs answers like this when its throttling delay exceeds the request's timeout.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_policy_violation_with_a_throttle_time_closes_no_topic() {
+    let fixture = Fixture::new(1, Duration::ZERO).await;
+    let mut relay = fixture.start_and_deliver_event_0().await;
+    fixture.proxy.faults().throttle_time_ms = 1_000;
+    fixture.proxy.faults().produce_error = Some(Code::PolicyViolation);
+
+    fixture.send(&mut relay, 1..20).await;
+    let topic: &str = &fixture.topic;
+    let blocked = relay.run_until("a report", |relay| relay.blocked(Some(topic)).is_some());
+    timeout(Duration::from_secs(5), blocked).await.ok();
+    assert_eq!(relay.blocked(Some(topic)), None);
+    assert!(relay.poison.is_empty(), "{:?}", relay.poison);
+
+    fixture.proxy.faults().produce_error = None;
+    let throttling_ended = Instant::now();
+    relay.run_to_end().await;
+    let delay = throttling_ended.elapsed();
+
+    assert!(delay < Duration::from_secs(10), "delivery ended after {delay:?}");
+    let numbers_by_key = first_occurrences(fixture.broker.read_keyed(topic));
+    assert_eq!(numbers_by_key["k"], Vec::from_iter(0..20));
+    relay.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn topics_are_checked_on_a_service_without_describe_configs() {
+    let fixture = Fixture::new(1, Duration::ZERO).await;
+    fixture.proxy.faults().lacks_describe_configs = true;
+    let missing = fixture.broker.name().to_string();
+    let names = vec![fixture.topic.to_string(), missing.clone()];
+
+    let config = fixture.config(&[]);
+    let found = cluster::cluster(&config, "test", names).await.expect("the brokers respond");
+
+    assert_eq!(found.missing, [missing]);
+    assert_eq!(found.topics.len(), 1);
+    assert!(found.topics[0].settings.is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_trial_waits_out_the_connection_rate_limit_of_msk() {
+    let fixture = Fixture::new(1, Duration::ZERO).await;
+    fixture.proxy.faults().login_errors = vec!["[446c81dc]: Too many connects"; 2];
+    let config = fixture.config(&[
+        ("security.protocol", "sasl_plaintext"),
+        ("sasl.mechanism", "PLAIN"),
+        ("sasl.username", "relay"),
+        ("sasl.password", "secret"),
+    ]);
+
+    let relay = setup::trial(&config, &[&fixture.topic]).await.expect("the sink starts");
+
+    assert!(fixture.proxy.faults().login_errors.is_empty());
+    relay.stop().await;
+}
+
+/// A topic behind a proxy, and numbered events for it.
+struct Fixture {
+    broker: Broker,
+    proxy: KafkaProxy,
+    topic: Topic,
+    partitions: u32,
+    /// How far the events' timestamps are in the past.
+    event_age: Duration,
+}
+
+impl Fixture {
+    async fn new(partitions: u32, event_age: Duration) -> Self {
+        let broker = Broker::shared();
+        let topic = broker.create(partitions.try_into().unwrap(), &[]).await;
+        let proxy = KafkaProxy::start().await;
+        Self { broker, proxy, topic, partitions, event_age }
+    }
+
+    fn config(&self, properties: &[(&str, &str)]) -> KafkaConfig {
+        let mut config = self.broker.config();
+        config.brokers = vec![self.proxy.address()];
+        for &(name, value) in properties {
+            config.properties.insert(name.to_owned(), Secret::new(value));
+        }
+        config
+    }
+
+    async fn start(&self) -> SinkDriver {
+        setup::with(&self.config(&[]), &[&self.topic]).await.expect("the sink starts")
+    }
+
+    /// The first acknowledgement ends the lane's slow start, so that the sink gets several events at a time.
+    async fn start_and_deliver_event_0(&self) -> SinkDriver {
+        let mut relay = self.start().await;
+        relay.push(self.events(0..1));
+        relay.run_to_end().await;
+        relay
+    }
+
+    /// The event gets a retriable error, which the proxy holds back. It is alone in its batch, because librdkafka sends
+    /// nothing behind five or more unacknowledged records.
+    async fn forget_producer_and_refuse_event_1(&self, relay: &mut SinkDriver) {
+        self.proxy.faults().has_forgotten_producers = true;
+        self.proxy.faults().next_produce_error = Some(Code::NotLeaderForPartition);
+        self.proxy.hold_responses();
+        self.send(relay, 1..2).await;
+    }
+
+    /// Enqueues events, and runs the relay until the proxy has received another Produce request.
+    async fn send(&self, relay: &mut SinkDriver, numbers: Range<u32>) {
+        let earlier_requests = self.proxy.produced().requests;
+        relay.push(self.events(numbers));
+        wait_until("a Produce request", async || {
+            relay.run_for(Duration::from_millis(10)).await;
+            (self.proxy.produced().requests > earlier_requests).then_some(())
+        })
+        .await;
+    }
+
+    fn events(&self, numbers: Range<u32>) -> Vec<RoutedEvent> {
+        numbers.map(|number| self.event(number, 10)).collect()
+    }
+
+    /// The value is the number, padded to `size` bytes. Events go to the partitions in turn.
+    fn event(&self, number: u32, size: usize) -> RoutedEvent {
+        let timestamp = SystemTime::now().duration_since(UNIX_EPOCH).unwrap() - self.event_age;
+        let value = format!("{number:0size$}");
+        RoutedEvent {
+            timestamp_micros: Some(timestamp.as_micros().try_into().unwrap()),
+            partition: Some(number % self.partitions),
+            ..setup::event(&self.topic, "k", value.into_bytes())
+        }
+    }
+
+    /// The number of each record, including duplicates, ordered by partition and offset.
+    fn numbers_in_topic(&self) -> Vec<u32> {
+        let records = self.broker.read(&self.topic).into_iter();
+        records.map(|(_, value)| String::from_utf8(value).unwrap().parse().unwrap()).collect()
+    }
+}

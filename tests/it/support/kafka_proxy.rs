@@ -1,0 +1,249 @@
+//! A proxy that understands enough of Kafka's protocol to make the shared broker behave like a faulty one, or like
+//! another service.
+//!
+//! Like a broker, it reads requests while earlier ones are unanswered, and responds in the order of the requests.
+
+mod wire;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
+use rdkafka::types::RDKafkaErrorCode as Code;
+use tokio::net::tcp::{ReadHalf, WriteHalf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{mpsc, watch};
+use tokio::task::{JoinHandle, JoinSet};
+use tokio::time::{Instant, sleep_until};
+
+use self::wire::{ProduceRequest, TopicPartition};
+use super::{free_port, kafka_brokers};
+use crate::common::proxy::replace_advertised_port;
+
+/// The limit on a connection's unanswered requests, which is far above what a producer sends.
+const MAX_PENDING_REQUESTS: usize = 1024;
+
+pub(crate) struct KafkaProxy {
+    state: Arc<ProxyState>,
+    /// This task owns the listener and all connections.
+    task: JoinHandle<()>,
+}
+
+/// How the proxy differs from the broker. A change applies to the requests that arrive after it.
+#[derive(Default)]
+pub(crate) struct KafkaFaults {
+    /// The next Produce request gets this error, and does not reach the broker.
+    pub(crate) next_produce_error: Option<Code>,
+    /// Every Produce request gets this error, and does not reach the broker.
+    pub(crate) produce_error: Option<Code>,
+    /// The throttle time that accompanies those errors.
+    pub(crate) throttle_time_ms: i32,
+    /// The shortest time between a Produce request and its response.
+    pub(crate) produce_latency: Duration,
+    /// The broker sees each producer under a new ID, so it has no state for it and accepts any first sequence number.
+    pub(crate) has_forgotten_producers: bool,
+    /// Produce responses have the base offset -1.
+    pub(crate) hides_offsets: bool,
+    /// `DescribeConfigs` is missing from the list of supported APIs.
+    pub(crate) lacks_describe_configs: bool,
+    /// Each of these messages fails one SASL login. Any other login with the mechanism `PLAIN` succeeds.
+    pub(crate) login_errors: Vec<&'static str>,
+}
+
+/// The Produce requests that the proxy has received, including those that it refused.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ProduceCounts {
+    pub(crate) requests: usize,
+    pub(crate) records: usize,
+    /// The most requests for one partition that were unanswered at the same time, over all connections.
+    pub(crate) max_in_flight_per_partition: usize,
+}
+
+impl KafkaProxy {
+    pub(crate) async fn start() -> Self {
+        let state = Arc::new(ProxyState {
+            port: free_port(),
+            broker_port: kafka_brokers().rsplit(':').next().unwrap().parse().unwrap(),
+            faults: Mutex::default(),
+            counts: Mutex::default(),
+            in_flight: Mutex::default(),
+            holds_responses: watch::Sender::new(false),
+        });
+        let listener = TcpListener::bind(("127.0.0.1", state.port)).await.unwrap();
+        let task = tokio::spawn(Arc::clone(&state).accept(listener));
+        Self { state, task }
+    }
+
+    pub(crate) fn address(&self) -> String {
+        format!("127.0.0.1:{}", self.state.port)
+    }
+
+    pub(crate) fn faults(&self) -> MutexGuard<'_, KafkaFaults> {
+        self.state.faults.lock()
+    }
+
+    pub(crate) fn produced(&self) -> ProduceCounts {
+        *self.state.counts.lock()
+    }
+
+    /// Holds Produce responses back until they are released. Requests still reach the broker.
+    pub(crate) fn hold_responses(&self) {
+        self.state.holds_responses.send_replace(true);
+    }
+
+    pub(crate) fn release_responses(&self) {
+        self.state.holds_responses.send_replace(false);
+    }
+}
+
+impl Drop for KafkaProxy {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+/// What the test and all connections share.
+struct ProxyState {
+    port: u16,
+    broker_port: u16,
+    faults: Mutex<KafkaFaults>,
+    counts: Mutex<ProduceCounts>,
+    /// The number of unanswered Produce requests. A request whose connection has closed stays unanswered.
+    in_flight: Mutex<BTreeMap<TopicPartition, usize>>,
+    holds_responses: watch::Sender<bool>,
+}
+
+/// A request whose response the client is waiting for.
+struct PendingRequest {
+    api_key: i16,
+    /// The proxy's own response, if the request was not forwarded.
+    own_response: Option<Vec<u8>>,
+    produce: Option<PendingProduce>,
+}
+
+struct PendingProduce {
+    partition: TopicPartition,
+    respond_at: Instant,
+}
+
+impl ProxyState {
+    async fn accept(self: Arc<Self>, listener: TcpListener) {
+        let mut connections = JoinSet::new();
+        while let Ok((client, _)) = listener.accept().await {
+            connections.spawn(Arc::clone(&self).serve(client));
+        }
+    }
+
+    async fn serve(self: Arc<Self>, mut client: TcpStream) -> io::Result<()> {
+        let mut broker = TcpStream::connect(("127.0.0.1", self.broker_port)).await?;
+        client.set_nodelay(true)?;
+        broker.set_nodelay(true)?;
+
+        let (from_client, to_client) = client.split();
+        let (from_broker, to_broker) = broker.split();
+        let (sender, receiver) = mpsc::channel(MAX_PENDING_REQUESTS);
+        tokio::try_join!(
+            self.forward_requests(from_client, to_broker, sender),
+            self.forward_responses(from_broker, to_client, receiver),
+        )?;
+        Ok(())
+    }
+
+    async fn forward_requests(
+        &self,
+        mut client: ReadHalf<'_>,
+        mut broker: WriteHalf<'_>,
+        queue: mpsc::Sender<PendingRequest>,
+    ) -> io::Result<()> {
+        loop {
+            let mut request = wire::read_frame(&mut client).await?;
+            let pending = self.on_request(&mut request);
+            if pending.own_response.is_none() {
+                wire::write_frame(&mut broker, &request).await?;
+            }
+            queue.send(pending).await.map_err(io::Error::other)?;
+        }
+    }
+
+    async fn forward_responses(
+        &self,
+        mut broker: ReadHalf<'_>,
+        mut client: WriteHalf<'_>,
+        mut queue: mpsc::Receiver<PendingRequest>,
+    ) -> io::Result<()> {
+        let mut holds_responses = self.holds_responses.subscribe();
+        while let Some(pending) = queue.recv().await {
+            let mut response = match pending.own_response {
+                Some(response) => response,
+                None => wire::read_frame(&mut broker).await?,
+            };
+            self.rewrite_response(pending.api_key, &mut response);
+
+            if let Some(produce) = pending.produce {
+                sleep_until(produce.respond_at).await;
+                holds_responses.wait_for(|holds| !*holds).await.map_err(io::Error::other)?;
+                // This precedes the write, because the client may send its next request immediately.
+                self.count_response(&produce.partition);
+            }
+            wire::write_frame(&mut client, &response).await?;
+        }
+        Ok(())
+    }
+
+    fn on_request(&self, request: &mut [u8]) -> PendingRequest {
+        let api_key = wire::api_key(request);
+        let own_response = match api_key {
+            wire::PRODUCE => return self.on_produce(ProduceRequest::parse(request)),
+            wire::SASL_HANDSHAKE => Some(wire::handshake_response(request)),
+            wire::SASL_AUTHENTICATE => {
+                let error = self.faults.lock().login_errors.pop();
+                Some(wire::authenticate_response(request, error))
+            }
+            _ => None,
+        };
+        PendingRequest { api_key, own_response, produce: None }
+    }
+
+    fn on_produce(&self, mut request: ProduceRequest<'_>) -> PendingRequest {
+        let mut faults = self.faults.lock();
+        self.count_request(&request);
+        if faults.has_forgotten_producers {
+            request.change_producer_id();
+        }
+
+        let error = faults.next_produce_error.take().or(faults.produce_error);
+        let own_response = error.map(|code| request.error_response(code, faults.throttle_time_ms));
+        let respond_at = Instant::now() + faults.produce_latency;
+        let produce = PendingProduce { partition: request.partition, respond_at };
+        PendingRequest { api_key: wire::PRODUCE, own_response, produce: Some(produce) }
+    }
+
+    fn rewrite_response(&self, api_key: i16, response: &mut Vec<u8>) {
+        let faults = self.faults.lock();
+        match api_key {
+            wire::API_VERSIONS => {
+                let hidden_api = faults.lacks_describe_configs.then_some(wire::DESCRIBE_CONFIGS);
+                *response = wire::restrict_api_versions(response, hidden_api);
+            }
+            wire::PRODUCE if faults.hides_offsets => wire::hide_base_offset(response),
+            _ => replace_advertised_port(response, self.broker_port, self.port),
+        }
+    }
+
+    fn count_request(&self, request: &ProduceRequest<'_>) {
+        let mut in_flight = self.in_flight.lock();
+        let unanswered = in_flight.entry(request.partition.clone()).or_default();
+        *unanswered += 1;
+
+        let mut counts = self.counts.lock();
+        counts.requests += 1;
+        counts.records += request.record_count();
+        counts.max_in_flight_per_partition = counts.max_in_flight_per_partition.max(*unanswered);
+    }
+
+    fn count_response(&self, partition: &TopicPartition) {
+        *self.in_flight.lock().get_mut(partition).unwrap() -= 1;
+    }
+}
