@@ -112,11 +112,7 @@ pub async fn cluster(
         let admin = Admin::new(&properties, runtime);
         let admin = admin.map_err(|error| error::creation(&error))?;
         token.iter().for_each(|token| token.hand_to(admin.client.inner()));
-        let cluster = ask(&admin, &site, topics).map_err(|error| {
-            let code = error::code(&error);
-            Failure::transient(format!("brokers `{}` are not responding: {code}", site.brokers))
-                .code(error::name(code))
-        })?;
+        let cluster = ask(&admin, &site, topics).map_err(|error| no_response(&site, &error))?;
         Ok(Cluster { create_topics, ..cluster })
     })
     .await
@@ -127,6 +123,17 @@ pub(super) async fn blocking<T: Send + 'static>(
 ) -> Result<T, Failure> {
     let interrupted = |_| Failure::transient("the request to the brokers was interrupted");
     spawn_blocking(ask).await.map_err(interrupted)?
+}
+
+fn no_response(site: &Site, error: &KafkaError) -> Failure {
+    let code = error::code(error);
+    let message = format!("brokers `{}` are not responding: {code}", site.brokers);
+    let failure = Failure::transient(message).code(error::name(code));
+    // The admin client does not report why a login failed.
+    if site.uses_iam {
+        return failure.fix("try again: Amazon MSK may be limiting the rate of new connections");
+    }
+    failure
 }
 
 async fn connect(address: &str) -> io::Result<TcpStream> {

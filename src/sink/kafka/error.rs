@@ -265,6 +265,17 @@ impl Site {
         let transient =
             || Failure::transient(format!("connection to brokers `{brokers}` failed: {reason}"));
         match code {
+            Code::Authentication | Code::SaslAuthenticationFailed
+                if is_connection_rate_limit(reason) =>
+            {
+                let message = format!(
+                    "brokers `{brokers}` are limiting the rate of new connections: {reason}"
+                );
+                Failure::transient(message).fix(
+                    "if this persists, look for clients that reconnect often, lower the sink's \
+                     `max_producers`, or use a larger Amazon MSK broker size",
+                )
+            }
             Code::Authentication | Code::SaslAuthenticationFailed if self.uses_iam => {
                 fixable("rejected the IAM identity", &allow_in_iam(&["Connect"], "the cluster"))
             }
@@ -325,6 +336,12 @@ fn allow_in_iam(operations: &[&str], resource: &str) -> String {
     };
     let actions: Vec<String> = operations.iter().map(action).collect();
     format!("allow {} on {resource} in the IAM policy of the relay's role", actions.join(" and "))
+}
+
+/// Amazon MSK refuses a connection above its rate limit as a failed login. Only the text distinguishes that from a
+/// rejected identity.
+fn is_connection_rate_limit(reason: &str) -> bool {
+    reason.contains("Too many connects")
 }
 
 /// TLS alerts 42 (bad certificate) and 116 (certificate required) come as a transport failure
