@@ -62,6 +62,8 @@ pub struct Cluster {
     pub creates_topics: bool,
     /// How we would create them.
     pub create_topics: Option<CreateTopics>,
+    /// The service does not implement `DescribeConfigs`, so no permission makes the topics' settings readable.
+    pub lacks_describe_configs: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -71,7 +73,7 @@ pub struct FoundTopic {
     pub copies: usize,
     /// The partition with the fewest copies in sync, and how many.
     pub in_sync: (i32, usize),
-    /// Empty if they may not be read.
+    /// Empty if they cannot or may not be read.
     pub settings: TopicSettings,
 }
 
@@ -165,14 +167,26 @@ fn ask(admin: &Admin, site: &Site, topics: Vec<String>) -> Result<Cluster, Kafka
         }
     }
     cluster.creates_topics = !cluster.missing.is_empty() && admin.creates_topics(&metadata);
-    let names = cluster.topics.iter().map(|topic| ResourceSpecifier::Topic(&topic.name));
-    let names: Vec<ResourceSpecifier<'_>> = names.collect();
-    // Nothing is not a question that the client accepts.
-    let settings = if names.is_empty() { Vec::new() } else { admin.settings(&names)? };
-    for (topic, settings) in cluster.topics.iter_mut().zip(settings) {
-        topic.settings = settings;
+    match read_settings(admin, &mut cluster.topics) {
+        Ok(()) => {}
+        Err(KafkaError::AdminOp(Code::UnsupportedFeature)) => cluster.lacks_describe_configs = true,
+        Err(error) => return Err(error),
     }
     Ok(cluster)
+}
+
+fn read_settings(admin: &Admin, topics: &mut [FoundTopic]) -> Result<(), KafkaError> {
+    // The client rejects a request without resources.
+    if topics.is_empty() {
+        return Ok(());
+    }
+    let resources =
+        Vec::from_iter(topics.iter().map(|topic| ResourceSpecifier::Topic(&topic.name)));
+    let settings = admin.settings(&resources)?;
+    for (topic, settings) in topics.iter_mut().zip(settings) {
+        topic.settings = settings;
+    }
+    Ok(())
 }
 
 /// Id and address of each broker that a client learns of, from its statistics. A question would not do: the

@@ -12,7 +12,11 @@ use crate::primitives::failure::{Class, Failure};
 use crate::primitives::shell;
 
 pub(super) fn code(error: &KafkaError) -> Code {
-    error.rdkafka_error_code().unwrap_or(Code::Unknown)
+    match error {
+        // `rdkafka_error_code` omits this variant's code.
+        KafkaError::AdminOp(code) => *code,
+        _ => error.rdkafka_error_code().unwrap_or(Code::Unknown),
+    }
 }
 
 /// Whether the code says that a topic does not exist.

@@ -81,7 +81,14 @@ fn summary(subject: &str, cluster: &Cluster) -> Vec<Finding> {
     let (unread, read): (Vec<&FoundTopic>, Vec<&FoundTopic>) =
         cluster.topics.iter().partition(|topic| topic.settings.is_empty());
     let mut findings = Vec::new();
-    if let Some(topic) = unread.first() {
+    if cluster.lacks_describe_configs {
+        let message = format!(
+            "{}: size limits, replication and retention are not checked because the brokers do not \
+             support reading the topic configuration (`DescribeConfigs`)",
+            names(&unread)
+        );
+        findings.push(Finding::ok(subject, message));
+    } else if let Some(topic) = unread.first() {
         let message = format!(
             "{}: size limits, replication and retention are not checked because the relay is not \
              authorized to read the topic configuration",

@@ -144,6 +144,7 @@ async fn topics_are_checked_on_a_service_without_describe_configs() {
     assert_eq!(found.missing, [missing]);
     assert_eq!(found.topics.len(), 1);
     assert!(found.topics[0].settings.is_empty());
+    assert!(found.lacks_describe_configs);
 }
 
 #[tokio::test(flavor = "multi_thread")]

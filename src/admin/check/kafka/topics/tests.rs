@@ -119,3 +119,19 @@ fn what_may_not_be_read_is_said_to_be_unknown() {
              fix: `kafka-acls.sh --bootstrap-server b:9092 --add --allow-principal User:relay --operation DescribeConfigs --topic t`
     ");
 }
+
+#[test]
+fn no_acl_is_advised_for_a_service_without_describe_configs() {
+    let topic = FoundTopic { settings: std::collections::BTreeMap::new(), ..healthy("t") };
+    let cluster = Cluster {
+        size: 3,
+        topics: vec![topic],
+        lacks_describe_configs: true,
+        ..Cluster::default()
+    };
+    let findings = judge("sink `events`", &cluster, MIB);
+    assert_eq!(findings.len(), 1);
+    assert_eq!(findings[0].severity, Level::Ok);
+    assert!(findings[0].message.contains("the brokers do not support"), "{}", findings[0]);
+    assert!(findings[0].fix.is_none());
+}
