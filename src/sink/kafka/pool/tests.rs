@@ -1,5 +1,7 @@
 //! The pool under random histories, and its size against models of a broker.
 
+mod slow_broker;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use proptest::prelude::*;
@@ -247,4 +249,21 @@ fn a_stalled_drain_is_abandoned() {
     }
     model.load(110, 60, |_| 0);
     assert_eq!((model.sizes.len(), model.abandoned, model.is_waiting), (0, 1, false));
+}
+
+#[test]
+fn a_drain_that_progresses_is_abandoned_only_after_a_minute() {
+    let mut model = Model::new(8);
+    while model.connecting.is_none() {
+        model.load(1, 60, |size| size);
+    }
+    for partition in 0..200 {
+        model.send(partition, 1);
+    }
+    for _ in 0..120 {
+        model.step(500, 1);
+    }
+    assert_eq!(model.abandoned, 0);
+    model.step(1000, 1);
+    assert_eq!(model.abandoned, 1);
 }

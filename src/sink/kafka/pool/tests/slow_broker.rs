@@ -1,0 +1,220 @@
+//! Runs the pool against a model of the relay's slow start, librdkafka's request queue, and a broker with slow writes.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+use std::{iter, mem};
+
+use tokio::time::Instant;
+
+use super::HEALTHY;
+use crate::sink::Lane;
+use crate::sink::kafka::MAX_IN_FLIGHT;
+use crate::sink::kafka::partition::lane;
+use crate::sink::kafka::pool::{Action, Observation, Pool};
+
+/// One event is committed per tick, which gives 100 events/s.
+const TICK: Duration = Duration::from_millis(10);
+const CONNECT_TIME: Duration = Duration::from_secs(3);
+
+/// An event is represented by its commit time.
+#[derive(Clone, Default)]
+struct ModelPartition {
+    in_relay: VecDeque<Instant>,
+    in_client: Vec<Instant>,
+    unacknowledged: usize,
+    has_ended_slow_start: bool,
+}
+
+#[derive(Clone)]
+struct ModelRequest {
+    partition: usize,
+    events: Vec<Instant>,
+}
+
+#[derive(Clone, Default)]
+struct ModelProducer {
+    partitions: Vec<usize>,
+    /// librdkafka starts its search for a batch one partition further at each wakeup, even if it cannot send. It therefore skips
+    /// partitions, and some wait for several rounds.
+    wakeups: usize,
+    /// librdkafka builds one request ahead.
+    next_request: Option<ModelRequest>,
+    /// Each request has the time of its response.
+    in_flight: VecDeque<(Instant, ModelRequest)>,
+}
+
+impl ModelProducer {
+    fn send_requests(&mut self, partitions: &mut [ModelPartition], response_at: Instant) {
+        while let Some(request) =
+            self.next_request.take().or_else(|| self.build_request(partitions))
+        {
+            if self.in_flight.len() == MAX_IN_FLIGHT {
+                self.next_request = Some(request);
+                return;
+            }
+            self.in_flight.push_back((response_at, request));
+        }
+    }
+
+    fn build_request(&mut self, partitions: &mut [ModelPartition]) -> Option<ModelRequest> {
+        let count = self.partitions.len();
+        let partition = (0..count)
+            .map(|offset| self.partitions[(self.wakeups + offset) % count])
+            .find(|index| !partitions[*index].in_client.is_empty())?;
+        self.wakeups += 1;
+        Some(ModelRequest { partition, events: mem::take(&mut partitions[partition].in_client) })
+    }
+}
+
+struct SlowBrokerModel {
+    pool: Pool,
+    now: Instant,
+    random: u64,
+    /// The milliseconds that a write takes, for a size of the pool.
+    write_millis: fn(u64) -> u64,
+    partitions: Vec<ModelPartition>,
+    producers: Vec<ModelProducer>,
+    /// The number of new producers, and when they are connected.
+    connecting: Option<(usize, Instant)>,
+    sizes: Vec<usize>,
+    latencies: Vec<Duration>,
+}
+
+impl SlowBrokerModel {
+    fn new(partitions: usize, write_millis: fn(u64) -> u64) -> Self {
+        let now = Instant::now();
+        Self {
+            pool: Pool::new(8, now),
+            now,
+            random: 1,
+            write_millis,
+            partitions: vec![ModelPartition::default(); partitions],
+            producers: vec![ModelProducer::default()],
+            connecting: None,
+            sizes: Vec::new(),
+            latencies: Vec::new(),
+        }
+    }
+
+    fn run(&mut self, seconds: u64) {
+        let end = self.now + Duration::from_secs(seconds);
+        while self.now < end {
+            self.commit_event();
+            self.enqueue_events();
+            self.poll_producers();
+            self.step_pool();
+            self.now += TICK;
+        }
+    }
+
+    fn commit_event(&mut self) {
+        // This is the MINSTD generator.
+        self.random = self.random * 48_271 % 2_147_483_647;
+        let index = usize::try_from(self.random).unwrap() % self.partitions.len();
+        self.partitions[index].in_relay.push_back(self.now);
+    }
+
+    fn enqueue_events(&mut self) {
+        for (index, partition) in self.partitions.iter_mut().enumerate() {
+            while !partition.in_relay.is_empty()
+                && (partition.has_ended_slow_start || partition.unacknowledged == 0)
+            {
+                let Some(producer) = self.pool.admit(lane_of(index), 1, 0) else { return };
+                let producer = &mut self.producers[producer];
+                if !producer.partitions.contains(&index) {
+                    producer.partitions.push(index);
+                }
+                if partition.in_client.is_empty() {
+                    producer.wakeups += 1;
+                }
+                partition.in_client.extend(partition.in_relay.pop_front());
+                partition.unacknowledged += 1;
+                self.pool.on_sent(lane_of(index), || self.now);
+            }
+        }
+    }
+
+    fn poll_producers(&mut self) {
+        let now = self.now;
+        let write_time = Duration::from_millis((self.write_millis)(self.pool.size() as u64));
+        let mut acknowledged = Vec::new();
+        for producer in &mut self.producers {
+            while producer.in_flight.front().is_some_and(|(response_at, _)| *response_at <= now) {
+                let (_, request) = producer.in_flight.pop_front().unwrap();
+                producer.wakeups += 1;
+                let partition = &mut self.partitions[request.partition];
+                partition.unacknowledged -= request.events.len();
+                partition.has_ended_slow_start = true;
+                acknowledged
+                    .extend(iter::repeat_n(lane_of(request.partition), request.events.len()));
+                self.latencies.extend(request.events.iter().map(|committed| now - *committed));
+            }
+            producer.send_requests(&mut self.partitions, now + write_time);
+        }
+        self.pool.on_polled(&acknowledged, now);
+    }
+
+    fn step_pool(&mut self) {
+        let is_connected = self.connecting.is_some_and(|(_, at)| self.now > at);
+        let observed = Observation { has_connected: is_connected.then_some(true), ..HEALTHY };
+        match self.pool.step(observed, self.now) {
+            Action::Wait(_) => {}
+            Action::Connect(size) => self.connecting = Some((size, self.now + CONNECT_TIME)),
+            Action::Switch(_) => self.switch(),
+            action => panic!("unexpected {action:?} after the sizes {:?}", self.sizes),
+        }
+    }
+
+    fn switch(&mut self) {
+        let (size, _) = self.connecting.take().unwrap();
+        for partition in &mut self.partitions {
+            assert_eq!(partition.unacknowledged, 0, "the reset would duplicate events");
+            partition.has_ended_slow_start = false;
+        }
+        self.producers = vec![ModelProducer::default(); size];
+        self.sizes.push(size);
+        self.pool.on_created(size, self.now);
+        self.pool.open(0);
+    }
+}
+
+fn lane_of(partition: usize) -> Lane {
+    lane(0, u32::try_from(partition).unwrap())
+}
+
+#[test]
+fn p99_is_under_three_seconds_after_two_minutes() {
+    let mut model = SlowBrokerModel::new(128, |_| 500);
+    model.run(120);
+    model.latencies.clear();
+    model.run(30);
+    assert_eq!(model.sizes, [2, 4, 8]);
+
+    model.latencies.sort_unstable();
+    let p99 = model.latencies[model.latencies.len() * 99 / 100];
+    assert!(p99 < Duration::from_secs(3), "{p99:?}");
+    let backlog: usize =
+        model.partitions.iter().map(|it| it.in_relay.len() + it.unacknowledged).sum();
+    assert!(backlog < 200, "{backlog}");
+}
+
+#[test]
+fn a_drain_may_take_a_whole_round_of_the_partitions() {
+    let mut model = SlowBrokerModel::new(256, |_| 500);
+    model.run(120);
+    assert_eq!(model.sizes, [2, 4, 8]);
+}
+
+#[test]
+fn a_write_of_more_than_a_second_is_not_an_outage() {
+    let mut model = SlowBrokerModel::new(48, |_| 1200);
+    model.run(120);
+    assert_eq!(model.sizes, [2, 4, 8]);
+}
+
+#[test]
+fn growth_is_undone_if_the_broker_completes_no_more_requests() {
+    let mut model = SlowBrokerModel::new(128, |size| 500 * size);
+    model.run(75);
+    assert_eq!(model.sizes, [2, 1]);
+}
