@@ -34,8 +34,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 const ONE_BY_ONE_POLL_INTERVAL: Duration = Duration::from_micros(500);
 const SILENT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// The brokers are silent after this long without an acknowledgement.
-const SILENCE: Duration = Duration::from_secs(1);
+/// The brokers are silent if they acknowledge nothing for as long as the measured latency, within these limits.
+const MIN_SILENCE: Duration = Duration::from_secs(1);
+const MAX_SILENCE: Duration = Duration::from_secs(3);
+/// Limits a drain that progresses; silence ends it sooner. A drain needs a request for each busy partition, which takes 13 s for
+/// 128 partitions at 500 ms per write.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// From the relay to the driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,7 +59,7 @@ pub(super) struct Observation {
     pub(super) accepts_events: bool,
     pub(super) cluster: ClusterState,
     pub(super) pace: Pace,
-    /// The number of topics that the sink has used.
+    /// The number of active topics.
     pub(super) topics: usize,
     /// The result of [`Action::Connect`], once there is one.
     pub(super) has_connected: Option<bool>,
@@ -160,7 +164,7 @@ impl Pool {
         if !acknowledged.is_empty() {
             self.progress_at = now;
         }
-        self.scaling.record(&self.assignment, acknowledged.len(), now);
+        self.scaling.record(&self.assignment, acknowledged, now);
     }
 
     pub(super) fn back_off(&mut self, end: Instant) {
@@ -240,7 +244,7 @@ impl Pool {
             (Phase::Draining { since }, _) if self.assignment.in_flight() == 0 => {
                 return Some(Action::Switch(now - since));
             }
-            (Phase::Draining { since }, _) if now < since + self.scaling.drain_timeout() => {
+            (Phase::Draining { since }, _) if now < since + DRAIN_TIMEOUT => {
                 return None;
             }
             (Phase::Draining { .. }, _) => "the events in flight were not acknowledged in time",
@@ -251,7 +255,8 @@ impl Pool {
     }
 
     fn is_silent(&self, now: Instant) -> bool {
-        self.assignment.in_flight() > 0 && now > self.progress_at + SILENCE
+        let limit = self.scaling.latency().clamp(MIN_SILENCE, MAX_SILENCE);
+        self.assignment.in_flight() > 0 && now > self.progress_at + limit
     }
 
     pub(super) fn poll_interval(&self, pace: Pace, now: Instant) -> Duration {

@@ -7,6 +7,7 @@ use tokio::time::Instant;
 use super::assignment::Assignment;
 use crate::primitives::backoff::Pauses;
 use crate::primitives::sabotage;
+use crate::sink::Lane;
 use crate::sink::kafka::MAX_IN_FLIGHT;
 
 /// How often a producer reports throttling.
@@ -17,7 +18,7 @@ const WINDOW: Duration = Duration::from_millis(700);
 const SATURATED: f64 = 0.75;
 /// One producer is enough below this latency. More would save little time, and cost the broker more requests.
 const MIN_LATENCY_TO_GROW: Duration = Duration::from_millis(40);
-/// A sink with more topics has one producer, because each keeps statistics for its topics.
+/// A sink with more active topics has one producer, because each keeps statistics for its topics.
 pub(super) const MAX_TOPICS: usize = 256;
 /// Growth has helped if the latency has fallen, or the throughput has risen, by this factor.
 const MIN_GAIN: f64 = 1.2;
@@ -26,7 +27,9 @@ const IDLE_DEPTH: f64 = 2.0;
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// After a resize that failed or did not help.
 const RETRY: Pauses = Pauses { first: Duration::from_secs(15), longest: Duration::from_secs(1800) };
-const MIN_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// From this latency on, growth is judged by the rate of requests. The latency and the rate of events would mislead: the queue is
+/// still building up before the resize, and the backlog of the long drain is delivered after it.
+const HIGH_LATENCY: Duration = Duration::from_secs(1);
 /// Limits the times that are derived from a measured latency.
 const MAX_LATENCY: Duration = Duration::from_secs(5);
 
@@ -35,7 +38,7 @@ pub(in crate::sink::kafka) enum ClusterState {
     Healthy,
     /// By a quota, which all producers share.
     Throttled,
-    /// A broker is unreachable, or a partition is stalled.
+    /// A broker is unreachable, or a partition is stalled for another reason than queued requests.
     Degraded,
 }
 
@@ -47,6 +50,7 @@ struct Measurement {
     depth: f64,
     in_flight: f64,
     acknowledged: f64,
+    requests: f64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -85,7 +89,33 @@ impl Measurement {
         self.in_flight / self.acknowledged.max(1.0)
     }
 
+    fn is_saturated(self) -> bool {
+        self.saturated >= self.seconds * SATURATED
+    }
+
+    fn has_high_latency(self) -> bool {
+        self.latency() >= HIGH_LATENCY.as_secs_f64()
+    }
+
+    fn request_rate(self) -> f64 {
+        self.requests / self.seconds
+    }
+
+    /// Returns the measurement that is harder to beat.
+    fn best(self, other: Self) -> Self {
+        let is_best = if self.has_high_latency() && other.has_high_latency() {
+            self.request_rate() > other.request_rate()
+        } else {
+            self.latency() < other.latency()
+        };
+        if is_best { self } else { other }
+    }
+
     fn is_better_than(self, other: Self) -> bool {
+        // Without a queue, the rate of requests shows the demand and not the capacity.
+        if other.has_high_latency() && self.is_saturated() {
+            return self.request_rate() > other.request_rate() * MIN_GAIN;
+        }
         let rate = |it: Self| it.acknowledged / it.seconds;
         self.latency() * MIN_GAIN < other.latency()
             || rate(self) > rate(other) * MIN_GAIN && self.latency() < other.latency()
@@ -109,7 +139,7 @@ impl Scaling {
         }
     }
 
-    pub(super) fn record(&mut self, assignment: &Assignment, acknowledged: usize, now: Instant) {
+    pub(super) fn record(&mut self, assignment: &Assignment, acknowledged: &[Lane], now: Instant) {
         let (depth, in_flight) =
             std::mem::replace(&mut self.sample, (assignment.depth(), assignment.in_flight()));
         let Some(elapsed) = now.checked_duration_since(self.sampled_at) else { return };
@@ -119,7 +149,9 @@ impl Scaling {
         window.saturated += if depth > MAX_IN_FLIGHT { seconds } else { 0.0 };
         window.depth += seconds * depth as f64;
         window.in_flight += seconds * in_flight as f64;
-        window.acknowledged += acknowledged as f64;
+        window.acknowledged += acknowledged.len() as f64;
+        // A request has the events of one partition, and they are reported together.
+        window.requests += acknowledged.chunk_by(|left, right| left == right).count() as f64;
     }
 
     /// The new size, if it should change.
@@ -148,11 +180,8 @@ impl Scaling {
             return (size > 1 && now >= self.retry_at).then_some(1);
         }
         // Growth must beat the better of two windows, so that the end of a spike does not count as a gain.
-        let baseline = self
-            .previous
-            .replace(window)
-            .filter(|it| it.latency() < window.latency())
-            .unwrap_or(window);
+        let previous = self.previous.replace(window);
+        let baseline = previous.map_or(window, |it| it.best(window));
         self.stage = match self.stage {
             Stage::Trial { from, baseline }
                 if cluster == ClusterState::Throttled || !window.is_better_than(baseline) =>
@@ -182,9 +211,7 @@ impl Scaling {
         }
         let window = std::mem::take(&mut self.window);
         self.latency = Duration::from_secs_f64(window.latency().min(MAX_LATENCY.as_secs_f64()));
-        if window.saturated < window.seconds * SATURATED
-            || size == 1 && self.latency < MIN_LATENCY_TO_GROW
-        {
+        if !window.is_saturated() || size == 1 && self.latency < MIN_LATENCY_TO_GROW {
             self.unsaturated_at = now;
         }
         if window.depth >= window.seconds * IDLE_DEPTH {
@@ -202,8 +229,9 @@ impl Scaling {
         }
     }
 
-    pub(super) fn drain_timeout(&self) -> Duration {
-        MIN_DRAIN_TIMEOUT.max(self.latency * 4)
+    /// The mean time from send to acknowledgement in the last window.
+    pub(super) fn latency(&self) -> Duration {
+        self.latency
     }
 
     /// Measuring resumes after the slow start.
