@@ -48,6 +48,8 @@ pub struct KafkaConfig {
     pub tokens: Option<KafkaTokens>,
     /// How missing topics are created; `None`: not by us.
     pub create_topics: Option<CreateTopics>,
+    /// The initial size and lower limit of the producer pool, at most `max_producers`.
+    pub min_producers: usize,
     /// The upper limit of the producer pool.
     pub max_producers: usize,
 }
@@ -230,6 +232,7 @@ fn kafka(field: &Field<'_>) -> Result<KafkaConfig, ConfigError> {
         "token_command",
         "aws_iam",
         "create_topics",
+        "min_producers",
         "max_producers",
     ])?;
     let brokers = fields.require("brokers", "unset:9092", brokers)?;
@@ -245,7 +248,23 @@ fn kafka(field: &Field<'_>) -> Result<KafkaConfig, ConfigError> {
             .filter(|count| *count <= 64)
             .ok_or_else(|| it.invalid("must be an integer from 1 to 64"))
     })?;
-    Ok(KafkaConfig { brokers, properties, password_file, tokens, create_topics, max_producers })
+    let min_producers = fields.read_or("min_producers", "1", |value| {
+        let count = value.count()?;
+        if count > max_producers {
+            let must = format!("must not exceed `max_producers`, which is {max_producers}");
+            return Err(value.invalid(&must));
+        }
+        Ok(count)
+    })?;
+    Ok(KafkaConfig {
+        brokers,
+        properties,
+        password_file,
+        tokens,
+        create_topics,
+        min_producers,
+        max_producers,
+    })
 }
 
 /// A list, or one text with commas, as environment variables have it.

@@ -699,3 +699,23 @@ fn the_reader_the_batcher_and_the_client_share_max_delay() {
     assert_eq!(micros("0ms", "auto"), [0, 0, 0]);
     assert_eq!(micros("40ms", "0ms")[2], 0);
 }
+
+#[test]
+fn min_producers_is_between_one_and_max_producers() {
+    let read = |keys: &str| {
+        let sinks = format!("sinks:\n  events: {{kafka: {{brokers: b:9092, {keys}}}}}\n");
+        parse(&with(SLOT, &sinks))
+    };
+    for (keys, expected) in [("max_producers: 1", 1), ("min_producers: 8", 8)] {
+        let (_, sink) = read(keys).unwrap().sinks.remove(0);
+        assert!(matches!(sink, SinkConfig::Kafka(it) if it.min_producers == expected), "{keys}");
+    }
+    for (keys, expected) in [
+        ("min_producers: 0", "must be a positive integer"),
+        ("min_producers: 9", "min_producers` must not exceed `max_producers`, which is 8"),
+        ("min_producers: 3, max_producers: 2", "which is 2"),
+    ] {
+        let error = read(keys).unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
+}

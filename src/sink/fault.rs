@@ -55,6 +55,7 @@ mod tests {
                 password_file: None,
                 tokens: None,
                 create_topics: None,
+                min_producers: 1,
                 max_producers: 8,
             })
         });

@@ -35,6 +35,7 @@ sinks:
       brokers: ["127.0.0.1:9092"]
       properties: {security.protocol: sasl_ssl, sasl.mechanism: OAUTHBEARER}
       token_command: echo token
+      min_producers: 2
       max_producers: 4
       create_topics: {partitions: 1, replication_factor: 1, config: {}}
 routes:

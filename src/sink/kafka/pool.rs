@@ -120,6 +120,13 @@ impl Pool {
         }
     }
 
+    /// Makes a new pool start with this many producers. It has fewer only while that many may be unable to connect.
+    pub(super) fn with_min_size(mut self, min_size: usize) -> Self {
+        self.assignment = Assignment::new(min_size);
+        self.scaling.set_min_size(min_size);
+        self
+    }
+
     pub(super) fn size(&self) -> usize {
         self.assignment.size()
     }
@@ -202,11 +209,11 @@ impl Pool {
             return Action::Run(command);
         }
         if let Some(why) = observed.replacement {
-            // A broker's limit on connections can cause a timeout, and only a resize tests the new connections.
-            let size = if matches!(why, Replacement::Failed | Replacement::Planned) {
-                self.size()
-            } else {
-                1
+            let size = match why {
+                Replacement::Failed | Replacement::Planned => self.size(),
+                Replacement::Withdrawn => self.size().min(self.scaling.min_size()),
+                // A broker's limit on connections can cause a timeout, and only a resize tests the new connections.
+                _ => 1,
             };
             (self.phase, self.opened_by) = (Phase::Stopped { size, until: now }, None);
             self.scaling.on_replaced(size);

@@ -162,6 +162,7 @@ mod tests {
             password_file: None,
             tokens: None,
             create_topics: None,
+            min_producers: 1,
             max_producers: 8,
         }
     }

@@ -87,12 +87,14 @@ impl KafkaSink {
         });
         let (connecting, topics) = (Arc::clone(&shared), start.topics.to_vec());
         let (is_trial, needs_broker) = (start.is_trial, start.needs_broker);
-        let connect = move || connect(&connecting, &topics, is_trial, needs_broker);
+        let min_producers = start.config.min_producers;
+        let connect = move || connect(&connecting, &topics, is_trial, needs_broker, min_producers);
         let connected = tokio::task::spawn_blocking(connect).await;
         let producers = connected
             .map_err(|_| Failure::transient("the connection attempt was interrupted"))??;
         let (alive, is_done) = oneshot::channel();
-        let pool = Pool::new(start.config.max_producers, Instant::now());
+        let pool =
+            Pool::new(start.config.max_producers, Instant::now()).with_min_size(producers.size());
         let active =
             Arc::new(Mutex::new(ActivePool { pool, producers: Some(Arc::new(producers)) }));
         let driver = Driver::new(Arc::clone(&shared), Arc::clone(&active));
@@ -108,12 +110,13 @@ impl KafkaSink {
     }
 }
 
-/// A producer; that of a trial is on brokers that answer and have the named topics.
+/// Creates the first producers. A trial gets only one, on brokers that answer and have the named topics.
 fn connect(
     shared: &Arc<Shared>,
     topics: &[String],
     is_trial: bool,
     needs_broker: bool,
+    min_producers: usize,
 ) -> Result<Producers, Failure> {
     let producers = Producers::new(shared, 1, Pace::SlowStart)?;
     let answered = wait_for_brokers(shared, &producers);
@@ -124,6 +127,10 @@ fn connect(
         for name in topics {
             // So that the driver opens it before its first event comes.
             shared.add_topic(&Arc::from(name.as_str()));
+        }
+        if min_producers > 1 {
+            drop(producers);
+            return Producers::new(shared, min_producers, Pace::SlowStart);
         }
         return Ok(producers);
     }

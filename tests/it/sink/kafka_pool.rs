@@ -149,3 +149,19 @@ async fn it_falls_back_to_one_producer_at_a_connection_limit() {
     outbox.settle([]).await;
     assert_complete_and_ordered(&delivered(&topics), written);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn it_starts_with_min_producers() {
+    let topics = Topics::new(&kafka_brokers(), "minimum");
+    topics.create("order", 6, 1, &[]).await;
+    let sink = json!({"kafka": {"brokers": kafka_brokers(), "min_producers": 3}});
+    let outbox = SinkOutbox::create(sink, json!({"topic": topics.name("order")})).await;
+    let relay = Relay::streaming(&outbox.settings).await;
+
+    outbox.insert_many(0..100).await;
+    outbox.settle([]).await;
+
+    assert_eq!(relay.metric("pgoutbox_kafka_producers", &[]).await, Some(3.0));
+    assert_eq!(resizes(&relay), 0);
+    assert_complete_and_ordered(&delivered(&topics), 100);
+}

@@ -30,6 +30,7 @@ sinks:
     kafka:
       brokers: localhost:9092
       properties: {linger.ms: 5}
+      min_producers: 2
       max_producers: 4
       create_topics: {partitions: 6, config: {retention.ms: 86400000}}
   console:

@@ -18,7 +18,7 @@ const WINDOW: Duration = Duration::from_millis(700);
 const SATURATED: f64 = 0.75;
 /// One producer is enough below this latency. More would save little time, and cost the broker more requests.
 const MIN_LATENCY_TO_GROW: Duration = Duration::from_millis(40);
-/// A sink with more active topics has one producer, because each keeps statistics for its topics.
+/// A sink with more active topics has its minimum of producers, because each keeps statistics for its topics.
 pub(super) const MAX_TOPICS: usize = 256;
 /// Growth has helped if the latency has fallen, or the throughput has risen, by this factor.
 const MIN_GAIN: f64 = 1.2;
@@ -67,6 +67,7 @@ enum Stage {
 
 #[derive(Debug)]
 pub(super) struct Scaling {
+    min_size: usize,
     max_size: usize,
     stage: Stage,
     window: Measurement,
@@ -125,6 +126,7 @@ impl Measurement {
 impl Scaling {
     pub(super) fn new(max_size: usize, now: Instant) -> Self {
         Self {
+            min_size: 1,
             max_size,
             stage: Stage::Steady,
             window: Measurement::default(),
@@ -137,6 +139,14 @@ impl Scaling {
             failures: 0,
             retry_at: now,
         }
+    }
+
+    pub(super) fn min_size(&self) -> usize {
+        self.min_size
+    }
+
+    pub(super) fn set_min_size(&mut self, min_size: usize) {
+        self.min_size = min_size;
     }
 
     pub(super) fn record(&mut self, assignment: &Assignment, acknowledged: &[Lane], now: Instant) {
@@ -175,9 +185,9 @@ impl Scaling {
             return Some(if size < 8 { size * 2 } else { 1 });
         }
         let window = self.end_window(size, now)?;
-        if topics > MAX_TOPICS {
+        if size < self.min_size || topics > MAX_TOPICS {
             self.stage = Stage::Steady;
-            return (size > 1 && now >= self.retry_at).then_some(1);
+            return (size != self.min_size && now >= self.retry_at).then_some(self.min_size);
         }
         // Growth must beat the better of two windows, so that the end of a spike does not count as a gain.
         let previous = self.previous.replace(window);
@@ -200,8 +210,9 @@ impl Scaling {
             self.stage = Stage::Trial { from: size, baseline };
             Some(doubled)
         } else {
-            (size > 1 && now >= self.busy_at + IDLE_TIMEOUT.min(sabotage::max_wait()))
-                .then(|| size.div_ceil(2))
+            let is_idle = now >= self.busy_at + IDLE_TIMEOUT.min(sabotage::max_wait());
+            let halved = size.div_ceil(2).max(self.min_size);
+            (is_idle && halved < size).then_some(halved)
         }
     }
 

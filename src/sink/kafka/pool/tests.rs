@@ -267,3 +267,45 @@ fn a_drain_that_progresses_is_abandoned_only_after_a_minute() {
     model.step(1000, 1);
     assert_eq!(model.abandoned, 1);
 }
+
+fn model_with_min_size(min_size: usize) -> Model {
+    let mut model = Model::new(8);
+    model.pool = Pool::new(8, model.now).with_min_size(min_size);
+    model
+}
+
+#[test]
+fn neither_idleness_nor_many_topics_shrink_it_below_its_minimum() {
+    let mut model = model_with_min_size(3);
+    model.load(2000, 60, |size| size);
+    model.load(IDLE_TIMEOUT.as_secs() * 310, 0, |size| size);
+    assert_eq!(model.sizes, [6, 8, 4, 3]);
+
+    let mut model = model_with_min_size(3);
+    model.load(2000, 60, |size| size);
+    model.observed.topics = MAX_TOPICS + 1;
+    model.load(2000, 60, |size| size);
+    assert_eq!(model.sizes, [6, 8, 3]);
+}
+
+#[test]
+fn it_restarts_at_its_minimum_after_an_outage() {
+    let mut model = model_with_min_size(3);
+    model.observed.replacement = Some(Replacement::Withdrawn);
+    model.load(100, 0, |size| size);
+    assert_eq!(model.sizes, [3]);
+}
+
+#[test]
+fn after_a_timeout_it_returns_to_its_minimum_once_the_producers_can_connect() {
+    let mut model = model_with_min_size(3);
+    model.can_connect = false;
+    model.observed.replacement = Some(Replacement::TimedOut);
+    model.load(1000, 0, |size| size);
+    assert_eq!(model.sizes, [1]);
+    assert_eq!(model.abandoned, 1);
+
+    model.can_connect = true;
+    model.load(1000, 0, |size| size);
+    assert_eq!(model.sizes, [1, 3]);
+}

@@ -96,6 +96,7 @@ impl Broker {
             password_file: None,
             tokens: None,
             create_topics: None,
+            min_producers: 1,
             max_producers: 8,
         }
     }
@@ -108,6 +109,7 @@ impl Broker {
             password_file: None,
             tokens: None,
             create_topics: None,
+            min_producers: 1,
             max_producers: 8,
         }
     }
