@@ -48,7 +48,8 @@ impl Producers {
         batch_size: u32,
     ) -> Result<Self, Failure> {
         let deliveries = Arc::default();
-        let properties = properties::paced(&shared.producer, pace, batch_size);
+        let properties = properties::for_cluster(&shared.producer, shared.cluster.get());
+        let properties = properties::paced(&properties, pace, batch_size);
         let limits = ClientLimits::of(&properties);
         let create = || producer::create(shared, properties.clone(), &deliveries);
         let (first, others) =

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use rdkafka::config::{ClientConfig, RDKafkaLogLevel};
 
+use super::identity::ClusterIdentity;
 use super::pool::STATISTICS_INTERVAL;
 use crate::config::KafkaConfig;
 use crate::sink::Pace;
@@ -24,6 +25,10 @@ const REQUESTS_IN_LINE: u32 = 6;
 /// Azure Event Hubs requires a `request.timeout.ms` above 20 s, and recommends 30 to 60 s.
 const EVENT_HUBS_REQUEST_TIMEOUT: u32 = 30_000;
 const EVENT_HUBS_SOCKET_TIMEOUT: u32 = 60_000;
+
+/// A Redpanda leader steps down if an idempotent write fails, also by exceeding `request.timeout.ms` (`rm_stm.cc`). A short timeout
+/// would turn a disk stall into an election, so Redpanda gets librdkafka's default.
+const REDPANDA_REQUEST_TIMEOUT_MS: u32 = 30_000;
 
 /// librdkafka's own ceiling of `message.max.bytes`.
 const MESSAGE_MAX: usize = 1_000_000_000;
@@ -104,6 +109,24 @@ pub(super) fn producer(
     producer
 }
 
+/// Adapts a producer's properties to the cluster, if a broker has identified it.
+pub(super) fn for_cluster(
+    producer: &ClientConfig,
+    cluster: Option<&ClusterIdentity>,
+) -> ClientConfig {
+    let mut adapted = producer.clone();
+    if cluster.is_some_and(is_redpanda) {
+        let derived: u32 = number(producer, "request.timeout.ms").unwrap_or_default();
+        adapted.set("request.timeout.ms", derived.max(REDPANDA_REQUEST_TIMEOUT_MS).to_string());
+    }
+    adapted
+}
+
+/// Redpanda prefixes its cluster ID so that clients can recognize it.
+pub(super) fn is_redpanda(cluster: &ClusterIdentity) -> bool {
+    cluster.id.starts_with("redpanda.")
+}
+
 /// Adds to a producer's properties what this pace needs, with batches of at most `batch_size` bytes.
 pub(super) fn paced(producer: &ClientConfig, pace: Pace, batch_size: u32) -> ClientConfig {
     let mut paced = producer.clone();
@@ -137,7 +160,7 @@ pub(super) fn is_compressed(client: &ClientConfig) -> bool {
 }
 
 /// A namespace is `NAME.servicebus.windows.net`, with other suffixes in Azure's national clouds.
-fn is_event_hubs(brokers: &str) -> bool {
+pub(super) fn is_event_hubs(brokers: &str) -> bool {
     brokers.to_ascii_lowercase().contains(".servicebus.")
 }
 
@@ -229,6 +252,17 @@ mod tests {
         let producer = producer(&client, 1, 1);
         let timeouts = ["request.timeout.ms", "socket.timeout.ms"].map(|name| producer.get(name));
         assert_eq!(timeouts, [Some("30000"), Some("60000")]);
+    }
+
+    #[test]
+    fn only_redpanda_gets_a_longer_request_timeout_and_keeps_the_socket_timeout() {
+        let producer = producer(&client(&[]), 1, 1);
+        for (id, expected) in [("redpanda.7f3a", "30000"), ("MkU3OEVBNTcwNTJENDM2Qk", "2571")] {
+            let cluster = ClusterIdentity::new(id.to_owned(), "b:9092");
+            let adapted = for_cluster(&producer, Some(&cluster));
+            assert_eq!(adapted.get("request.timeout.ms"), Some(expected));
+            assert_eq!(adapted.get("socket.timeout.ms"), Some("18000"));
+        }
     }
 
     #[test]
