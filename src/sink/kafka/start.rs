@@ -7,6 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::producer::Producer as _;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -28,6 +29,9 @@ use crate::sink::{Mailbox, Pace, Report};
 
 /// How long brokers may take to answer for the first time.
 const CONNECT: Duration = Duration::from_secs(10);
+
+/// How long to wait after a broker has deferred a login. Amazon MSK limits the new connections per second.
+const LOGIN_BACKOFF: Duration = Duration::from_secs(1);
 
 /// How long a topic may take to spread through a cluster, or to be created by it.
 const CREATE: Duration = Duration::from_secs(5);
@@ -118,11 +122,7 @@ fn connect(
     needs_broker: bool,
     min_producers: usize,
 ) -> Result<Producers, Failure> {
-    let producers = Producers::new(shared, 1, Pace::SlowStart)?;
-    let answered = wait_for_brokers(shared, &producers);
-    if needs_broker {
-        answered?;
-    }
+    let producers = connect_first_producer(shared, needs_broker)?;
     if !is_trial {
         for name in topics {
             // So that the driver opens it before its first event comes.
@@ -153,8 +153,50 @@ fn connect(
     Ok(producers)
 }
 
-fn wait_for_brokers(shared: &Shared, producers: &Producers) -> Result<(), Failure> {
+/// Creates one producer, and waits for a broker to answer it. The lack of an answer is an error only with `needs_broker`.
+fn connect_first_producer(shared: &Arc<Shared>, needs_broker: bool) -> Result<Producers, Failure> {
     let deadline = Instant::now() + CONNECT;
+    loop {
+        let producers = Producers::new(shared, 1, Pace::SlowStart)?;
+        let Err(failure) = wait_for_brokers(shared, &producers, deadline) else {
+            return Ok(producers);
+        };
+        if !is_deferred_login(&failure) {
+            return if needs_broker { Err(failure) } else { Ok(producers) };
+        }
+
+        // An open client would reconnect within about 100 ms.
+        drop(producers);
+        let retry_at = Instant::now() + LOGIN_BACKOFF;
+        while let Some(remaining) = retry_at.checked_duration_since(Instant::now()) {
+            thread::park_timeout(remaining);
+        }
+
+        // The last attempt needs time to get an answer, or its failure would hide this one.
+        if retry_at + LOGIN_BACKOFF >= deadline {
+            return if needs_broker {
+                Err(failure)
+            } else {
+                Producers::new(shared, 1, Pace::SlowStart)
+            };
+        }
+        *shared.client_failure.lock() = None;
+    }
+}
+
+/// Whether a broker has refused a login only for now, as Amazon MSK does with "Too many connects".
+fn is_deferred_login(failure: &Failure) -> bool {
+    let has_code = |code: Code| failure.peer_code() == Some(&*error::name(code));
+    let is_login = has_code(Code::Authentication) || has_code(Code::SaslAuthenticationFailed);
+    is_login && failure.class() == Class::Transient
+}
+
+/// Waits for the first answer. The client retries all transient failures meanwhile, except for a deferred login.
+fn wait_for_brokers(
+    shared: &Shared,
+    producers: &Producers,
+    deadline: Instant,
+) -> Result<(), Failure> {
     loop {
         producers.poll();
         if producers.first.client().fetch_cluster_id(Duration::from_millis(50)).is_some() {
@@ -163,8 +205,10 @@ fn wait_for_brokers(shared: &Shared, producers: &Producers) -> Result<(), Failur
             return Ok(());
         }
         let failure = shared.client_failure();
-        if let Some(failure) = failure.clone().filter(|failure| failure.class() == Class::Fixable) {
-            return Err(failure);
+        if let Some(failure) = &failure
+            && (failure.class() == Class::Fixable || is_deferred_login(failure))
+        {
+            return Err(failure.clone());
         }
         if Instant::now() >= deadline {
             let brokers = &shared.site.brokers;
@@ -215,5 +259,18 @@ fn find_or_ask(
         Ok(Lookup::Refused(code)) => Err(shared.site.topic(name, code)),
         Ok(_) => Ok(()),
         Err(code) => Err(shared.site.client(code, &code.to_string())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_transient_login_failure_closes_the_client_for_a_backoff() {
+        assert!(is_deferred_login(&Failure::transient("busy").code("_AUTHENTICATION")));
+        assert!(!is_deferred_login(&Failure::fixable("denied").code("_AUTHENTICATION")));
+        // Another bootstrap server may answer.
+        assert!(!is_deferred_login(&Failure::transient("refused").code("_TRANSPORT")));
     }
 }
