@@ -12,6 +12,7 @@
 //! shorter; `BENCH_SERVER=oldest` takes the oldest supported PostgreSQL; `BENCH_PROPERTIES` sets
 //! librdkafka's properties (`linger.ms=20,compression.type=lz4`). `BENCH_FAULT_SECONDS` is how long a destination refuses
 //! events, in the figures `parking/…`, and `BENCH_SECONDS` how long tables are polled, in `polling/…` and `tenants/…`.
+//! In `distant/…`, `BENCH_SECONDS` is how long latency is measured, and `BENCH_IDLE_SECONDS` how long topics are idle before that.
 
 #![allow(
     dead_code,
@@ -103,6 +104,8 @@ mod consumer;
 mod degraded;
 #[path = "relay/delay.rs"]
 mod delay;
+#[path = "relay/distant.rs"]
+mod distant;
 #[path = "relay/drain.rs"]
 mod drain;
 #[path = "relay/gap.rs"]
@@ -219,6 +222,7 @@ fn main() {
         degraded::all(&mut report).await;
         resend::all(&mut report).await;
         shards::all(&bench, &mut report).await;
+        distant::all(&bench, &mut report).await;
         report.finish();
     });
 }

@@ -10,7 +10,7 @@ mod debezium;
 #[path = "compare/producer.rs"]
 pub(crate) mod producer;
 #[path = "compare/link.rs"]
-mod link;
+pub(crate) mod link;
 #[path = "compare/stage.rs"]
 mod stage;
 #[path = "compare/backlog.rs"]

@@ -14,23 +14,30 @@ use crate::delay::forward;
 const PRODUCE: [u8; 2] = [0, 0];
 
 #[derive(Clone, Copy, Default)]
-pub(super) struct Link {
+pub(crate) struct Link {
     round_trip: Duration,
     /// A broker serves one request of a connection at a time, and waits this long for the replicas of each.
     replication: Duration,
+    /// A broker that writes to object storage takes this long for each request, but serves them concurrently.
+    concurrent_write: Duration,
 }
 
 impl Link {
-    pub(super) const fn from_millis(round_trip: u64, replication: u64) -> Self {
+    pub(crate) const fn from_millis(round_trip: u64, replication: u64) -> Self {
         Self {
             round_trip: Duration::from_millis(round_trip),
             replication: Duration::from_millis(replication),
+            concurrent_write: Duration::ZERO,
         }
+    }
+
+    pub(crate) const fn with_concurrent_writes(concurrent_write: Duration) -> Self {
+        Self { concurrent_write, ..Self::from_millis(0, 0) }
     }
 }
 
 /// Forwards `port` to `target`. The result sets the link of new connections.
-pub(super) async fn start(port: u16, target: u16) -> watch::Sender<Link> {
+pub(crate) async fn start(port: u16, target: u16) -> watch::Sender<Link> {
     let listener = TcpListener::bind(("127.0.0.1", port)).await.unwrap();
     let (sender, current) = watch::channel(Link::default());
     tokio::spawn(async move {
@@ -58,8 +65,12 @@ async fn forward_requests(from: OwnedReadHalf, mut to: OwnedWriteHalf, link: Lin
             let mut request = vec![0; 4 + length as usize];
             request[..4].copy_from_slice(&length.to_be_bytes());
             from.read_exact(&mut request[4..]).await.ok()?;
-            due = due.max(Instant::now() + link.round_trip / 2)
-                + link.replication * u32::from(request[4..6] == PRODUCE);
+            let arrival = Instant::now() + link.round_trip / 2;
+            due = if request[4..6] == PRODUCE {
+                due.max(arrival + link.concurrent_write) + link.replication
+            } else {
+                due.max(arrival)
+            };
             sender.send((due, request)).ok()?;
         }
         Some(())

@@ -1,0 +1,275 @@
+//! Measures the Kafka sink on a distant or slow broker: a backfill of old rows, slow writes, and many idle topics.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use rdkafka::admin::{AdminOptions, NewTopic, TopicReplication};
+use serde_json::json;
+
+use crate::child::Client;
+use crate::compare::link::{self, Link};
+use crate::load::{
+    Bench, PAYLOAD, SNAPSHOTS, create_table, create_table_with, insert_with, variable,
+};
+use crate::report::{Report, median};
+use crate::run::{Runs, drop_slot, new_slot, reached};
+use crate::steady::{last_phase, number, write_to_topics};
+use crate::support::{KafkaListener, Relay, Settings, Topics, wait_until};
+
+const DELIVERED: &str = "pgoutbox_events_delivered_total";
+const DISTANT: Link = Link::from_millis(20, 0);
+const SLOW_WRITES: Link = Link::with_concurrent_writes(Duration::from_millis(500));
+const ACTIVE_TOPICS: usize = 10;
+const MEMORY_LIMIT_OF_CHART_MIB: f64 = 128.0;
+
+/// A steady load, of one event per transaction.
+#[derive(Clone, Copy)]
+struct Traffic {
+    /// Each topic gets one event at the start. Only the active ones get more.
+    topics: usize,
+    active_topics: usize,
+    partitions: i32,
+    events_per_second: u64,
+    warm_up_seconds: u64,
+    measured_seconds: u64,
+}
+
+struct TrafficResult {
+    p99_ms: f64,
+    /// The events that were committed but not delivered when the load ended.
+    backlog: f64,
+    producers: f64,
+    peak_mib: f64,
+}
+
+pub(crate) async fn all(bench: &Bench, report: &mut Report) {
+    if !report.wants_some("distant/") {
+        return;
+    }
+    let port = |address: String| -> u16 { address.rsplit_once(':').unwrap().1.parse().unwrap() };
+    let broker_port = port(bench.kafka.brokers_of(KafkaListener::Elsewhere));
+    let link = link::start(port(bench.kafka.elsewhere()), broker_port).await;
+
+    if report.wants_some("distant/old-rows") {
+        link.send_replace(DISTANT);
+        old_rows(bench, report).await;
+    }
+    if report.wants_some("distant/slow-writes") {
+        link.send_replace(SLOW_WRITES);
+        slow_writes(bench, report).await;
+    }
+    if report.wants_some("distant/idle-topics") {
+        link.send_replace(DISTANT);
+        idle_topics(bench, report).await;
+    }
+}
+
+/// A backfill takes its timestamps from `created_at`, and a broker may forget the producer of such old records.
+async fn old_rows(bench: &Bench, report: &mut Report) {
+    let table = "old_rows";
+    let sql = bench.database.sql();
+    sql.run(&create_table_with(table, SNAPSHOTS)).await;
+    sql.run(&format!("ALTER TABLE {table} ALTER created_at SET DEFAULT now() - interval '3 days'"))
+        .await;
+    sql.run(&insert_with(table, bench.rows, 1000, PAYLOAD)).await;
+    // Otherwise the first run would set the hint bits.
+    sql.run(&format!("VACUUM ANALYZE {table}")).await;
+    let settings = settings_for(bench, table);
+
+    for partitions in [6, 60] {
+        let name = format!("distant/old-rows/{partitions}");
+        if !report.wants(&format!("{name}/")) {
+            continue;
+        }
+        let mut runs: Runs<f64> = Runs::none();
+        for _ in 0..bench.runs {
+            runs.measure(&settings, async |settings| {
+                backfill_rate(bench, settings, partitions).await
+            })
+            .await;
+        }
+        report.runs(&name, "rows/s", None, &runs, |rate| *rate);
+    }
+}
+
+async fn backfill_rate(bench: &Bench, settings: &Settings, partitions: i32) -> f64 {
+    let topics = create_topics(bench, 1, partitions).await;
+    let slot = new_slot();
+    let settings = initialize(bench, settings, &topics, &slot, "send");
+    let rows = bench.rows as f64;
+
+    let mut relay = Relay::start(&settings);
+    let began = reached(&relay, "pgoutbox_source_connected", 1.0).await;
+    let ended = reached(&relay, DELIVERED, rows).await;
+
+    relay.terminate().await;
+    drop_slot(bench, &slot).await;
+    topics.delete("bench").await;
+    rows / (ended - began).as_secs_f64()
+}
+
+async fn slow_writes(bench: &Bench, report: &mut Report) {
+    let traffic = Traffic {
+        topics: 1,
+        active_topics: 1,
+        partitions: 128,
+        events_per_second: 100,
+        warm_up_seconds: 120,
+        measured_seconds: variable("BENCH_SECONDS", 30),
+    };
+    let runs = measure_traffic(bench, "slow_writes", traffic).await;
+    report_traffic(report, "distant/slow-writes", &runs, None);
+}
+
+async fn idle_topics(bench: &Bench, report: &mut Report) {
+    let few = Traffic {
+        topics: ACTIVE_TOPICS,
+        active_topics: ACTIVE_TOPICS,
+        partitions: 6,
+        events_per_second: 1000,
+        warm_up_seconds: 20,
+        // This covers one round of the periodic topic lookups.
+        measured_seconds: variable("BENCH_SECONDS", 60),
+    };
+    let runs = measure_traffic(bench, "few_topics", few).await;
+    report_traffic(report, "distant/idle-topics/10", &runs, None);
+    let reference = median(runs.new.iter().map(|run| run.p99_ms).collect());
+
+    // The sink must first notice that the other topics are idle.
+    let warm_up_seconds = variable("BENCH_IDLE_SECONDS", 300) + few.warm_up_seconds;
+    let many = Traffic { topics: 1000, warm_up_seconds, ..few };
+    let runs = measure_traffic(bench, "many_topics", many).await;
+    report_traffic(report, "distant/idle-topics/1000", &runs, Some(reference));
+}
+
+fn report_traffic(
+    report: &mut Report,
+    name: &str,
+    runs: &Runs<TrafficResult>,
+    reference_p99: Option<f64>,
+) {
+    report.runs(&format!("{name}/p99"), "ms", reference_p99, runs, |run| run.p99_ms);
+    report.runs(&format!("{name}/backlog"), "events", None, runs, |run| run.backlog);
+    report.runs(&format!("{name}/producers"), "producers", None, runs, |run| run.producers);
+    let limit = Some(MEMORY_LIMIT_OF_CHART_MIB);
+    report.runs(&format!("{name}/peak"), "MiB", limit, runs, |run| run.peak_mib);
+}
+
+async fn measure_traffic(bench: &Bench, table: &str, traffic: Traffic) -> Runs<TrafficResult> {
+    bench.database.sql().run(&create_table(table)).await;
+    let settings = settings_for(bench, table);
+    let topics = create_topics(bench, traffic.active_topics, traffic.partitions).await;
+    // An idle topic has one partition, because thousands of logs would overload the single broker.
+    add_topics(&topics, traffic.active_topics..traffic.topics, 1).await;
+
+    let mut runs = Runs::none();
+    for _ in 0..bench.runs {
+        runs.measure(&settings, async |settings| {
+            run_traffic(bench, settings, table, &topics, traffic).await
+        })
+        .await;
+    }
+    runs
+}
+
+async fn run_traffic(
+    bench: &Bench,
+    settings: &Settings,
+    table: &str,
+    topics: &Topics,
+    traffic: Traffic,
+) -> TrafficResult {
+    let slot = new_slot();
+    let settings = initialize(bench, settings, topics, &slot, "skip");
+    let active = topic_names(topics, 0..traffic.active_topics).join(",");
+    let partitions = traffic.partitions.to_string();
+    let mut consumer =
+        Client::start("consume", &[&bench.kafka.brokers(), &active, &partitions, "end"]);
+    let mut relay = Relay::streaming(&settings).await;
+
+    let mut written = traffic.topics as u64;
+    let one_event_per_topic = format!(
+        "INSERT INTO {table} (id, aggregate_type, aggregate_id, event_type, payload)
+         SELECT gen_random_uuid(), concat('bench', nullif(n, 0)), n::text, 'Happened', {PAYLOAD}
+         FROM generate_series(0, {written} - 1) AS n"
+    );
+    bench.database.sql().run(&one_event_per_topic).await;
+    reached(&relay, DELIVERED, written as f64).await;
+
+    let write = |seconds| {
+        write_to_topics(bench, table, traffic.active_topics, traffic.events_per_second, 1, seconds)
+    };
+    written += write(traffic.warm_up_seconds).await;
+    consumer.say("begin");
+    written += write(traffic.measured_seconds).await;
+    let backlog = written as f64 - relay.counter(DELIVERED, &[]).await;
+    let producers = relay.metric("pgoutbox_kafka_producers", &[]).await.unwrap_or(1.0);
+
+    // The percentile must include the slowest events.
+    reached(&relay, DELIVERED, written as f64).await;
+    let peak_mib = relay.peak_memory() as f64 / (1024.0 * 1024.0);
+    relay.terminate().await;
+    drop_slot(bench, &slot).await;
+    let seen = last_phase(&consumer.finish().await);
+    TrafficResult { p99_ms: number(&seen, "p99"), backlog, producers, peak_mib }
+}
+
+/// The settings of a relay that reads `table`, and reaches the broker through the proxy.
+fn settings_for(bench: &Bench, table: &str) -> Settings {
+    Settings::new(&bench.database, &Topics::new(&bench.kafka.elsewhere(), "distant"))
+        .with("source.postgres.url", bench.database.admin_url())
+        .with("source.postgres.publication", table)
+        .with("source.postgres.tables", json!([{"table": format!("public.{table}")}]))
+}
+
+/// Runs `init --existing` for a new slot, and returns the settings that lead from it to `topics`.
+fn initialize(
+    bench: &Bench,
+    settings: &Settings,
+    topics: &Topics,
+    slot: &str,
+    existing: &str,
+) -> Settings {
+    let settings = settings
+        .clone()
+        .with("source.postgres.slot", slot)
+        .with("routes.0.topic", topics.name("${aggregate_type}"));
+    let url = bench.database.admin_url();
+    let output = Relay::command(&settings, "init", &["--url", &url, "--existing", existing]);
+    assert!(output.status.success(), "{output:?}");
+    settings
+}
+
+async fn create_topics(bench: &Bench, count: usize, partitions: i32) -> Topics {
+    let topics = Topics::new(&bench.kafka.brokers(), "distant");
+    add_topics(&topics, 0..count, partitions).await;
+    topics
+}
+
+async fn add_topics(topics: &Topics, numbers: Range<usize>, partitions: i32) {
+    let names = topic_names(topics, numbers);
+    let Some(last) = names.last() else { return };
+    let requests = Vec::from_iter(
+        names.iter().map(|name| NewTopic::new(name, partitions, TopicReplication::Fixed(1))),
+    );
+    let options = AdminOptions::new().operation_timeout(Some(Duration::from_secs(50)));
+    let admin = topics.admin();
+    for result in admin.create_topics(&requests, &options).await.unwrap() {
+        result.unwrap();
+    }
+
+    // The broker creates the logs after the controller has answered.
+    wait_until("the last partition has a log", async || {
+        admin.inner().fetch_watermarks(last, partitions - 1, Duration::from_secs(5)).ok()
+    })
+    .await;
+}
+
+/// The names follow the aggregate types of [`write_to_topics`].
+fn topic_names(topics: &Topics, numbers: Range<usize>) -> Vec<String> {
+    let name = |number: usize| match number {
+        0 => topics.name("bench"),
+        _ => topics.name(&format!("bench{number}")),
+    };
+    numbers.map(name).collect()
+}
