@@ -29,6 +29,7 @@ mod identity;
 mod inspector;
 pub mod log;
 mod monitor;
+mod monitor_shell;
 mod partition;
 pub mod pipelining;
 mod pool;

@@ -190,6 +190,13 @@ fn the_tracker_has_no_clock_no_shared_memory_and_no_sql() {
 }
 
 #[test]
+fn the_kafka_monitor_has_no_clock_and_no_lock() {
+    enforce("sink/kafka/monitor", nondeterminism, &["Instant::now()", "use std::thread;"]);
+    enforce("sink/kafka/monitor", shared_memory, &["parking_lot::Mutex"]);
+    enforce("sink/kafka/monitor", |source| patterns(source, &[". lock ("]), &["topic.lock()"]);
+}
+
+#[test]
 fn the_resender_has_no_clock_and_no_sql() {
     enforce("postgres/resend/machine", nondeterminism, &["async fn f() {}", "Instant::now()"]);
     enforce("postgres/resend/machine", database_access, &["f(\"SELECT 1\")", "&SqlSession"]);

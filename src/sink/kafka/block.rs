@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::primitives::failure::Failure;
-use crate::sink::{Mailbox, Report};
+use crate::sink::Report;
 
 /// When a destination counts as free again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,36 +27,39 @@ impl Until {
     }
 }
 
+#[derive(Default)]
 pub(super) struct Blocks {
-    mailbox: Mailbox,
     /// By topic; `None` is the whole sink.
     blocked: BTreeMap<Option<String>, Until>,
 }
 
 impl Blocks {
-    pub(super) fn new(mailbox: Mailbox) -> Self {
-        Self { mailbox, blocked: BTreeMap::new() }
-    }
-
-    pub(super) fn set(&mut self, topic: Option<&str>, failure: Failure, until: Until) {
+    /// Blocks a destination, and returns the report for the relay.
+    pub(super) fn set(&mut self, topic: Option<&str>, failure: Failure, until: Until) -> Report {
         let destination = topic.map(str::to_owned);
         self.blocked.insert(destination.clone(), until);
-        self.mailbox.put(Report::Blocked { destination, failure });
+        Report::Blocked { destination, failure }
     }
 
-    /// The destination is free again, unless only acknowledgements can show it.
-    pub(super) fn clear(&mut self, topic: Option<&str>) {
-        self.clear_if(|blocked, until| blocked == topic && until == Until::Cleared);
+    /// Unblocks a destination, unless only acknowledgements can show that it is free.
+    pub(super) fn clear(&mut self, topic: Option<&str>) -> Vec<Report> {
+        self.clear_if(|blocked, until| blocked == topic && until == Until::Cleared)
     }
 
-    pub(super) fn clear_if(&mut self, is_free: impl Fn(Option<&str>, Until) -> bool) {
+    /// Unblocks the destinations that are free, and returns the reports for the relay.
+    pub(super) fn clear_if(
+        &mut self,
+        is_free: impl Fn(Option<&str>, Until) -> bool,
+    ) -> Vec<Report> {
+        let mut reports = Vec::new();
         self.blocked.retain(|topic, until| {
             let is_free = is_free(topic.as_deref(), *until);
             if is_free {
-                self.mailbox.put(Report::Unblocked { destination: topic.clone() });
+                reports.push(Report::Unblocked { destination: topic.clone() });
             }
             !is_free
         });
+        reports
     }
 }
 
@@ -64,27 +67,14 @@ impl Blocks {
 mod tests {
     use super::*;
 
-    fn reports(mailbox: &Mailbox) -> Vec<&'static str> {
-        let mut reports = Vec::new();
-        mailbox.take(&mut reports);
-        let name = |report: &Report| match report {
-            Report::Blocked { .. } => "blocked",
-            Report::Unblocked { .. } => "unblocked",
-            _ => "other",
-        };
-        reports.iter().map(name).collect()
-    }
-
     #[test]
     fn a_topic_is_blocked_until_it_has_acknowledged_more() {
-        let mailbox = Mailbox::default();
-        let mut blocks = Blocks::new(mailbox.clone());
-        blocks.set(Some("t"), Failure::transient("does not move"), Until::Acked(3));
-        assert_eq!(reports(&mailbox), ["blocked"]);
-        blocks.clear(Some("t"));
-        blocks.clear_if(|_, until| until.has_come(3, false, false));
-        assert!(reports(&mailbox).is_empty());
-        blocks.clear_if(|_, until| until.has_come(4, false, false));
-        assert_eq!(reports(&mailbox), ["unblocked"]);
+        let mut blocks = Blocks::default();
+        let report = blocks.set(Some("t"), Failure::transient("does not move"), Until::Acked(3));
+        assert!(matches!(report, Report::Blocked { .. }));
+        assert!(blocks.clear(Some("t")).is_empty());
+        assert!(blocks.clear_if(|_, until| until.has_come(3, false, false)).is_empty());
+        let reports = blocks.clear_if(|_, until| until.has_come(4, false, false));
+        assert!(matches!(reports[..], [Report::Unblocked { .. }]));
     }
 }

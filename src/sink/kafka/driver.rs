@@ -11,7 +11,7 @@ use tracing::info;
 
 use super::block::Until;
 use super::health::Replacement;
-use super::monitor::TopicMonitor;
+use super::monitor_shell::MonitorShell;
 use super::pool::{Action, Command, Observation, Pool};
 use super::producers::Producers;
 use super::replacement::{BACKOFF, Replacer};
@@ -37,7 +37,7 @@ enum NextProducers {
 pub(super) struct Driver {
     shared: Arc<Shared>,
     active: Arc<Mutex<ActivePool>>,
-    monitor: TopicMonitor,
+    monitor: MonitorShell,
     next: Option<NextProducers>,
     /// About the closed producers. They are sent with the next reset.
     reports: Vec<Report>,
@@ -46,7 +46,7 @@ pub(super) struct Driver {
 impl Driver {
     pub(super) fn new(shared: Arc<Shared>, active: Arc<Mutex<ActivePool>>) -> Self {
         Self {
-            monitor: TopicMonitor::new(Arc::clone(&shared)),
+            monitor: MonitorShell::new(Arc::clone(&shared)),
             shared,
             active,
             next: None,
@@ -63,8 +63,8 @@ impl Driver {
             let action = self.active.lock().pool.step(observed, Instant::now());
             match action {
                 Action::Wait(interval) => thread::park_timeout(interval.min(next_lookup)),
-                Action::Run(Command::Withdraw) => self.monitor.health.on_withdrawal(),
-                Action::Run(Command::WithdrawStalled) => self.monitor.is_window_full = true,
+                Action::Run(Command::Withdraw) => self.monitor.health().on_withdrawal(),
+                Action::Run(Command::WithdrawStalled) => self.monitor.on_window_full(),
                 Action::Run(Command::Stop(deadline)) => return self.stop(deadline),
                 Action::Replace(why) => self.replace(why),
                 Action::Create(size) => self.create(size),
@@ -87,30 +87,26 @@ impl Driver {
     fn poll(&mut self) -> Duration {
         let Some(producers) = self.producers() else { return Duration::MAX };
         self.monitor.has_several_producers = self.active.lock().pool.has_several_producers();
-        let next_lookup = self.monitor.look(&producers);
+        let next_lookup = self.monitor.poll_lookups(&producers);
         let acknowledged = producers.poll();
         self.active.lock().pool.on_polled(&acknowledged, Instant::now());
-        if self.monitor.health.replacement().is_none() && self.monitor.health.resume() {
-            // Only an acknowledgement could clear this block, and nothing is sent while it stands.
-            self.monitor.blocks.clear_if(|name, _| name.is_none());
-        }
-        self.monitor.observe();
+        self.monitor.observe(&producers);
         next_lookup
     }
 
     fn observe(&mut self) -> Observation {
         let has_failed = self.producers().is_some_and(|it| it.deliveries.has_failed());
-        let accepts_events = self.monitor.health.accepts_events();
+        let accepts_events = self.monitor.health().accepts_events();
         let planned = (accepts_events && self.isolation_is_over()).then_some(Replacement::Planned);
         let topics = self.shared.topics().list.len();
         Observation {
             replacement: has_failed
                 .then_some(Replacement::Failed)
-                .or(self.monitor.health.replacement())
+                .or(self.monitor.health().replacement())
                 .or(planned),
             accepts_events,
             cluster: self.monitor.cluster_state(),
-            pace: self.monitor.health.pace(),
+            pace: self.monitor.health().pace(),
             topics,
             has_connected: self.has_connected(),
         }
@@ -129,7 +125,7 @@ impl Driver {
     fn isolation_is_over(&mut self) -> bool {
         let (topics, suspects) = (self.shared.topics(), self.shared.suspects.lock());
         let is_in_flight = suspects.values().any(|lane| topics.is_out(*lane));
-        self.monitor.health.on_suspects(suspects.len(), is_in_flight, Instant::now())
+        self.monitor.health().on_suspects(suspects.len(), is_in_flight, Instant::now())
     }
 
     fn replace(&mut self, why: Replacement) {
@@ -145,11 +141,11 @@ impl Driver {
     }
 
     fn create(&mut self, size: usize) {
-        self.monitor.health.on_replaced(self.shared.suspects.lock().len(), Instant::now());
-        match Producers::new(&self.shared, size, self.monitor.health.pace()) {
+        self.monitor.health().on_replaced(self.shared.suspects.lock().len(), Instant::now());
+        match Producers::new(&self.shared, size, self.monitor.health().pace()) {
             Ok(producers) => self.activate(producers),
             Err(failure) => {
-                self.monitor.blocks.set(None, failure, Until::Acked(self.shared.topics().acked()));
+                self.monitor.block_sink(failure, Until::Acked(self.shared.topics().acked()));
                 self.active.lock().pool.on_creation_failed(Instant::now() + BACKOFF.longest);
             }
         }
@@ -173,7 +169,7 @@ impl Driver {
 
     fn switch(&mut self, pause: Duration) {
         let Some(NextProducers::Connected(producers)) = self.next.take() else {
-            return self.monitor.health.request(Replacement::Planned);
+            return self.monitor.health().request(Replacement::Planned);
         };
         let (from, to) = (self.active.lock().pool.size(), producers.size());
         // With many topics, the old and the new producers together would double the memory.
@@ -186,7 +182,7 @@ impl Driver {
 
     /// Events are accepted only once the relay has taken the reset. Until then, it would send them out of order.
     fn activate(&mut self, producers: Producers) {
-        self.reports.push(Report::Reset(self.monitor.health.pace()));
+        self.reports.push(Report::Reset(self.monitor.health().pace()));
         // After the reset, which returns every event to the lane that the relay knows.
         self.reports.extend(self.shared.topics().list.iter().flat_map(|topic| topic.closed()));
         self.shared.metrics.set_producers(producers.size());
@@ -194,16 +190,16 @@ impl Driver {
         active.pool.on_created(producers.size(), Instant::now());
         active.producers = Some(Arc::new(producers));
         self.shared.mailbox.put_all_noting(self.reports.drain(..), |number| {
-            if self.monitor.health.accepts_events() {
+            if self.monitor.health().accepts_events() {
                 active.pool.open(number);
             }
         });
     }
 
-    fn resume(&self) {
+    fn resume(&mut self) {
         let mut active = self.active.lock();
         self.shared.mailbox.put_all_noting([Report::Room], |number| active.pool.open(number));
-        let interval = active.pool.poll_interval(self.monitor.health.pace(), Instant::now());
+        let interval = active.pool.poll_interval(self.monitor.health().pace(), Instant::now());
         drop(active);
         // The queue may still be full.
         thread::park_timeout(interval);

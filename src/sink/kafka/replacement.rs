@@ -14,7 +14,7 @@ use super::block::Until;
 use super::error;
 use super::failures::{Diagnosis, Failed, is_size};
 use super::health::Replacement;
-use super::monitor::TopicMonitor;
+use super::monitor_shell::MonitorShell;
 use super::producers::Producers;
 use super::shared::Shared;
 use super::size_settings::{MAX_MESSAGE_BYTES, SEGMENT_BYTES, SizeSettings};
@@ -34,7 +34,7 @@ pub(super) const BACKOFF: Pauses =
 
 pub(super) struct Replacer<'a> {
     pub(super) shared: &'a Shared,
-    pub(super) monitor: &'a mut TopicMonitor,
+    pub(super) monitor: &'a mut MonitorShell,
 }
 
 impl Replacer<'_> {
@@ -139,13 +139,13 @@ impl Replacer<'_> {
     /// It grows while nothing is acknowledged between the failures.
     fn backoff(&mut self, code: Option<Code>) -> Duration {
         let acked = self.shared.topics().acked();
-        let times = self.monitor.health.on_unexplained_failure(acked);
+        let times = self.monitor.health().on_unexplained_failure(acked);
         if let Some(code) = code {
             let failure = self.shared.client_failure();
             let failure =
                 failure.unwrap_or_else(|| self.shared.site.client(code, &code.to_string()));
             if times > 0 || failure.class() == Class::Fixable {
-                self.monitor.blocks.set(None, failure, Until::Acked(acked));
+                self.monitor.block_sink(failure, Until::Acked(acked));
             }
         }
         BACKOFF.after(times)

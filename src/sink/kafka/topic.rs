@@ -192,17 +192,37 @@ impl Topic {
     /// Reports for the relay to ask again about every lane that is closed.
     pub(super) fn closed(&self) -> Vec<Report> {
         if self.gate() == Gate::Closed {
-            return self.relanes().collect();
+            let mut state = self.lock();
+            let topic = LockedTopic { index: self.index, name: &self.name, state: &mut state };
+            return topic.relanes();
         }
         let lane = |partition: &u32| Report::Relane(partition::lane(self.index, *partition));
         self.lock().shut.keys().map(lane).collect()
     }
 
+    /// Runs `change` while the topic is [locked](Self::lock).
+    pub(super) fn update<T>(&self, change: impl FnOnce(&mut LockedTopic<'_>) -> T) -> T {
+        let mut state = self.lock();
+        change(&mut LockedTopic { index: self.index, name: &self.name, state: &mut state })
+    }
+}
+
+/// A topic with exclusive access to its state, so that the monitor needs no lock.
+pub(super) struct LockedTopic<'a> {
+    pub(super) index: u32,
+    pub(super) name: &'a str,
+    pub(super) state: &'a mut TopicState,
+}
+
+impl LockedTopic<'_> {
     /// Reports for the relay to ask again about every lane that events may be waiting in.
-    pub(super) fn relanes(&self) -> impl Iterator<Item = Report> + use<> {
-        let (index, partitions) = (self.index, self.lock().flows.len());
-        let known = (0..).take(partitions).map(move |partition| partition::lane(index, partition));
-        std::iter::once(partition::waiting_lane(index)).chain(known).map(Report::Relane)
+    pub(super) fn relanes(&self) -> Vec<Report> {
+        let mut reports = vec![Report::Relane(partition::waiting_lane(self.index))];
+        let known = (0..).take(self.state.flows.len());
+        for id in known {
+            reports.push(Report::Relane(partition::lane(self.index, id)));
+        }
+        reports
     }
 }
 

@@ -1,0 +1,157 @@
+//! When the monitor looks a topic up, and how the answer opens or closes the topic.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rdkafka::error::RDKafkaErrorCode as Code;
+use tokio::time::Instant;
+
+use super::{ClientState, MonitorAction, TopicMonitor};
+use crate::primitives::failure::Class;
+use crate::sink::kafka::admin::{Lookup, Replicas};
+use crate::sink::kafka::block::Until;
+use crate::sink::kafka::error;
+use crate::sink::kafka::health::Replacement;
+use crate::sink::kafka::settings::{TopicSettings, number};
+use crate::sink::kafka::size_settings::SizeSettings;
+use crate::sink::kafka::topic::{LockedTopic, TopicState};
+use crate::sink::kafka::watch::Gate;
+
+/// How often a topic with a problem is looked up, and every topic while no broker answers.
+pub(in crate::sink::kafka) const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// A new topic becomes known to all brokers within this time, so a missing one is not reported sooner.
+const PROPAGATION_TIME: Duration = Duration::from_secs(5);
+
+/// What a broker has answered about a topic.
+#[derive(Debug)]
+pub(in crate::sink::kafka) struct TopicAnswer {
+    /// The topic's gate when the lookup began.
+    pub gate: Gate,
+    /// Whether a partition was stalled when the lookup began.
+    pub was_stalled: bool,
+    pub found: Lookup,
+    /// Empty if the settings were not needed, or cannot be read.
+    pub settings: TopicSettings,
+}
+
+impl TopicMonitor {
+    /// Returns when the topic must be looked up next.
+    pub fn next_lookup(&self, topic: &TopicState, is_connected: bool, now: Instant) -> Instant {
+        // Deliveries can resume before lookups do, but only a lookup unblocks the sink.
+        let has_problem = !self.is_cluster_available(is_connected) || topic.is_in_trouble(now);
+        let interval = if has_problem { RECHECK_INTERVAL } else { self.refresh_interval };
+        topic.watch.due(interval).max(self.health.next_lookup(now))
+    }
+
+    pub fn on_topic_answer(
+        &mut self,
+        topic: &mut LockedTopic<'_>,
+        answer: &TopicAnswer,
+        client: &ClientState,
+        now: Instant,
+    ) {
+        let time_in_gate = topic.state.watch.looked(now);
+        let may_be_propagating = time_in_gate < PROPAGATION_TIME;
+        // The answer may be older than whatever changed the gate.
+        if topic.state.watch.gate != answer.gate {
+            return;
+        }
+
+        match (answer.gate, &answer.found) {
+            (_, Lookup::Pending) => {}
+            (_, Lookup::Exists(partitions)) => {
+                self.on_found(topic, partitions, answer, client, now)
+            }
+            (Gate::Open, Lookup::Refused(code)) => {
+                self.close(topic, *code, now);
+                self.health.request(Replacement::Planned);
+            }
+            (Gate::Unknown, Lookup::Refused(code))
+                if error::is_missing(*code) && may_be_propagating => {}
+            (Gate::Unknown | Gate::Closed, Lookup::Refused(code)) => {
+                let failure = self.site.topic(topic.name, *code);
+                self.block(Some(topic.name), failure, Until::Cleared);
+            }
+            (_, Lookup::Uncreated(failure)) => {
+                // A transient failure may only mean that the controller is changing.
+                if failure.class() == Class::Fixable || !may_be_propagating {
+                    self.block(Some(topic.name), failure.clone(), Until::Cleared);
+                }
+            }
+        }
+    }
+
+    /// Accepts no events for the topic until a lookup opens it again.
+    pub fn close(&mut self, topic: &mut LockedTopic<'_>, code: Code, now: Instant) {
+        let acked = topic.state.acked();
+        topic.state.watch.close(code, acked, now);
+
+        let until = if error::is_missing(code) { Until::Cleared } else { Until::Acked(acked) };
+        let failure = self.site.topic(topic.name, code);
+        self.block(Some(topic.name), failure, until);
+    }
+
+    fn on_found(
+        &mut self,
+        topic: &mut LockedTopic<'_>,
+        partitions: &[Replicas],
+        answer: &TopicAnswer,
+        client: &ClientState,
+        now: Instant,
+    ) {
+        let leaders = partitions.iter().map(|it| (it.partition as usize, it.leader));
+        topic.state.watch.leaders = leaders.collect();
+        self.learn_partition_count(topic, partitions.len(), client);
+        // The relay adopts a changed count with its next session.
+        if topic.state.grown.is_some() {
+            return;
+        }
+
+        topic.state.limit.learn(SizeSettings::of(&answer.settings));
+        let limit = topic.state.limit.bytes();
+        let needs_smaller_batches = limit.is_some_and(|it| (1..client.batch_size).contains(&it));
+        if needs_smaller_batches {
+            self.health.request(Replacement::Planned);
+        }
+
+        if answer.gate == Gate::Open {
+            let min_in_sync = number(&answer.settings, "min.insync.replicas").unwrap_or(1);
+            self.reopen_partitions(topic, partitions, min_in_sync, now);
+            // For a stall that began later, the settings that may explain it were not read.
+            if answer.was_stalled {
+                self.explain_stall(topic, partitions, min_in_sync, client, now);
+            }
+        } else if !needs_smaller_batches {
+            self.open(topic, now);
+        }
+    }
+
+    fn learn_partition_count(
+        &mut self,
+        topic: &mut LockedTopic<'_>,
+        count: usize,
+        client: &ClientState,
+    ) {
+        let was_logged = topic.state.grown.is_some();
+        let is_unchanged = topic.state.learn_partitions(count);
+        if is_unchanged || was_logged {
+            return;
+        }
+        self.actions.push(MonitorAction::LogPartitionChange {
+            topic: Arc::from(topic.name),
+            from: topic.state.flows.len(),
+            to: count,
+        });
+        if client.has_several_producers {
+            self.health.request(Replacement::Planned);
+        }
+    }
+
+    fn open(&mut self, topic: &mut LockedTopic<'_>, now: Instant) {
+        topic.state.watch.open(now);
+        topic.state.shut.clear();
+        self.actions.push(MonitorAction::Announce { topic: topic.index, relanes: topic.relanes() });
+        self.unblock(Some(topic.name));
+    }
+}

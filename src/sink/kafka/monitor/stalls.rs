@@ -1,0 +1,201 @@
+//! How the monitor notices stalled partitions, explains them, and reopens those that have recovered.
+
+use std::collections::BTreeMap;
+
+use tokio::time::Instant;
+
+use super::{ClientState, TopicMonitor};
+use crate::primitives::failure::Failure;
+use crate::sink::Report;
+use crate::sink::kafka::admin::Replicas;
+use crate::sink::kafka::block::Until;
+use crate::sink::kafka::health::{PROGRESS_TIMEOUT, Replacement, StallVerdict};
+use crate::sink::kafka::partition;
+use crate::sink::kafka::topic::{LockedTopic, TopicState};
+use crate::sink::kafka::watch::Stall;
+
+/// The code of a stalled topic whose metadata shows nothing wrong.
+const NO_PROGRESS: &str = "NO_PROGRESS";
+
+/// The deliveries of one topic at an observation.
+#[derive(Debug)]
+pub(in crate::sink::kafka) struct TopicProgress {
+    acked: u64,
+    is_in_flight: bool,
+    stall: Option<Stall>,
+}
+
+impl TopicMonitor {
+    pub fn on_window_full(&mut self) {
+        self.is_window_full = true;
+    }
+
+    /// Records that the producers were purged, so that no partition is stalled any longer.
+    pub fn on_purged(&mut self) {
+        self.has_stall = false;
+    }
+
+    /// Samples one topic for [`Self::on_observed`], and records which of its leaders have acknowledged events.
+    pub fn observe_topic(&mut self, topic: &mut TopicState, now: Instant) -> TopicProgress {
+        topic.watch.observe(&topic.flows, now, |leader| self.health.on_acknowledged(leader, now));
+        TopicProgress {
+            acked: topic.acked(),
+            is_in_flight: topic.is_out(),
+            stall: topic.watch.stall.clone(),
+        }
+    }
+
+    /// Judges the samples of all topics, by name, and unblocks what has made progress. `total_acked` counts the
+    /// acknowledgements of the whole sink.
+    pub fn on_observed(
+        &mut self,
+        topics: &BTreeMap<&str, TopicProgress>,
+        total_acked: u64,
+        client: &ClientState,
+        now: Instant,
+    ) {
+        let mut stall_ages = BTreeMap::new();
+        for (name, progress) in topics {
+            if let Some(stall) = &progress.stall {
+                stall_ages.insert(*name, stall.age);
+            }
+        }
+        self.has_stall = !stall_ages.is_empty();
+
+        if client.has_several_producers
+            && let Some(longest) = stall_ages.values().max()
+        {
+            self.health.on_stall_in_pool(*longest, now);
+        }
+        if self.is_window_full {
+            self.is_window_full = false;
+            self.health.on_window_full(now);
+        }
+
+        let unblocked = self.blocks.clear_if(|name, until| {
+            let Some(name) = name else { return until.has_come(total_acked, true, false) };
+            let Some(progress) = topics.get(name) else { return false };
+            until.has_come(progress.acked, progress.is_in_flight, stall_ages.contains_key(name))
+        });
+        self.report(unblocked);
+    }
+
+    /// Reports why an open topic is stalled. Partitions without a leader or enough replicas are shut. Replacing the
+    /// producers then returns their events to the relay, which leaves the room to other partitions.
+    pub(super) fn explain_stall(
+        &mut self,
+        topic: &mut LockedTopic<'_>,
+        partitions: &[Replicas],
+        min_in_sync: usize,
+        client: &ClientState,
+        now: Instant,
+    ) {
+        let Some(stall) = topic.state.watch.stall.clone() else { return };
+        let mut stalled = partitions.to_vec();
+        stalled.retain(|it| stall.partitions.contains(&(it.partition as usize)));
+
+        let mut unavailable = BTreeMap::new();
+        for replicas in &stalled {
+            if let Some(failure) = replicas.lack(topic.name, min_in_sync) {
+                let id = replicas.partition.cast_unsigned();
+                topic.state.shut.insert(id, now);
+                unavailable.insert(id, failure);
+            }
+        }
+
+        if let Some((_, failure)) = unavailable.pop_first() {
+            self.health.request(Replacement::Planned);
+            let failure = failure.fix(self.site.start_brokers(topic.name));
+            self.block(Some(topic.name), failure, Until::Cleared);
+        } else {
+            self.judge_leaders(topic, &stall, &stalled, client, now);
+        }
+    }
+
+    /// Reports stalled partitions that have a leader and enough replicas, unless their leaders are only slow.
+    fn judge_leaders(
+        &mut self,
+        topic: &mut LockedTopic<'_>,
+        stall: &Stall,
+        stalled: &[Replicas],
+        client: &ClientState,
+        now: Instant,
+    ) {
+        let mut is_starved = false;
+        let mut hanging = Vec::new();
+        for replicas in stalled {
+            match self.health.on_stall(replicas.leader, stall.age, now) {
+                StallVerdict::Slow => {}
+                StallVerdict::Starved => is_starved = true,
+                StallVerdict::Hanging => hanging.push(replicas.partition.cast_unsigned()),
+            }
+        }
+        if !is_starved && hanging.is_empty() {
+            return;
+        }
+
+        if stall.partitions.iter().any(|id| topic.state.has_large_out(*id)) {
+            // The client would retry a request forever if the broker closes the connection over its size.
+            topic.state.limit.stall(now);
+            self.health.request(Replacement::Planned);
+            return;
+        }
+
+        let failure = client.failure.clone().unwrap_or_else(|| no_progress(topic.name));
+        if failure.is_unavailability() {
+            let reports = hanging.into_iter().map(|id| Report::Stalled {
+                lane: partition::lane(topic.index, id),
+                destination: topic.name.to_owned(),
+                failure: failure.clone(),
+            });
+            self.report(reports.collect());
+        }
+
+        // The count is that of the observation, because the topic's last acknowledgement may have arrived since.
+        let until =
+            if topic.state.shut.is_empty() { Until::Flowing(stall.acked) } else { Until::Cleared };
+        self.block(Some(topic.name), failure, until);
+    }
+
+    /// Opens the partitions that were shut and can accept events again.
+    pub(super) fn reopen_partitions(
+        &mut self,
+        topic: &mut LockedTopic<'_>,
+        partitions: &[Replicas],
+        min_in_sync: usize,
+        now: Instant,
+    ) {
+        let shut = &mut topic.state.shut;
+        if shut.is_empty() {
+            return;
+        }
+
+        let mut relanes = Vec::new();
+        for replicas in partitions {
+            let id = replicas.partition.cast_unsigned();
+            let Some(shut_at) = shut.get(&id) else { continue };
+            // Newer brokers require no more replicas than a partition has. Only a write shows whether this one does.
+            let may_try = replicas.count >= min_in_sync || now >= *shut_at + PROGRESS_TIMEOUT;
+            let required = min_in_sync.min(replicas.count);
+            if may_try && replicas.lack(topic.name, required).is_none() {
+                shut.remove(&id);
+                relanes.push(Report::Relane(partition::lane(topic.index, id)));
+            }
+        }
+        // The topic may have been recreated with fewer partitions.
+        shut.retain(|id, _| partitions.iter().any(|it| it.partition.cast_unsigned() == *id));
+
+        self.report(relanes);
+        if shut.is_empty() {
+            self.unblock(Some(topic.name));
+        }
+    }
+}
+
+fn no_progress(topic: &str) -> Failure {
+    let message = format!(
+        "topic `{topic}` is not acknowledging events although it has leaders and enough \
+         in-sync replicas: a broker may be unresponsive"
+    );
+    Failure::transient(message).code(NO_PROGRESS)
+}

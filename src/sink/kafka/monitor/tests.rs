@@ -1,0 +1,54 @@
+mod fixture;
+mod histories;
+
+use rdkafka::error::RDKafkaErrorCode as Code;
+
+use self::fixture::MonitorFixture;
+use crate::sink::kafka::health::Replacement;
+use crate::sink::kafka::pool::ClusterState;
+
+#[test]
+fn a_missing_topic_is_reported_after_the_propagation_time_until_it_exists() {
+    let mut fixture = MonitorFixture::new(0);
+    fixture.run(3);
+    assert!(fixture.take_reports().is_empty());
+    fixture.run(10);
+    fixture.leaders = vec![1];
+    fixture.run(5);
+    assert_eq!(fixture.take_reports(), ["UNKNOWN_TOPIC_OR_PART", "announced", "unblocked"]);
+}
+
+#[test]
+fn an_answer_from_before_a_closure_does_not_open_the_topic() {
+    let mut fixture = MonitorFixture::new(1);
+    let answer = fixture.answer();
+    fixture.topic.update(|topic| {
+        fixture.monitor.close(topic, Code::TopicAuthorizationFailed, fixture.now);
+        fixture.monitor.on_topic_answer(topic, &answer, &fixture.client, fixture.now);
+    });
+    assert!(!fixture.send(0));
+}
+
+#[test]
+fn a_partition_without_a_leader_is_shut_until_it_has_one() {
+    let mut fixture = MonitorFixture::open(2);
+    fixture.leaders = vec![1, -1];
+    fixture.send(1);
+    fixture.run(15);
+    assert_eq!(fixture.replacements, [Replacement::Planned]);
+    assert!(fixture.send(0) && !fixture.send(1));
+    fixture.leaders = vec![1, 2];
+    fixture.run(5);
+    assert_eq!(fixture.take_reports(), ["LEADER_NOT_AVAILABLE", "relane", "unblocked"]);
+}
+
+#[test]
+fn a_silent_leader_is_reported_until_it_acknowledges() {
+    let mut fixture = MonitorFixture::open(1);
+    fixture.send(0);
+    fixture.run(13);
+    assert_eq!(fixture.cluster_state(), ClusterState::Degraded);
+    fixture.acknowledge(0);
+    fixture.run(1);
+    assert_eq!(fixture.take_reports(), ["stalled", "NO_PROGRESS", "unblocked"]);
+}

@@ -1,0 +1,192 @@
+//! A monitor with one topic, a simulated cluster and a clock that advances in seconds.
+
+use std::collections::BTreeMap;
+use std::mem;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rdkafka::error::RDKafkaErrorCode as Code;
+use tokio::time::Instant;
+
+use crate::sink::Report;
+use crate::sink::kafka::admin::{Lookup, Replicas};
+use crate::sink::kafka::error::Site;
+use crate::sink::kafka::health::Replacement;
+use crate::sink::kafka::monitor::{
+    ClientState, FailedLookup, MonitorAction, TopicAnswer, TopicMonitor,
+};
+use crate::sink::kafka::pool::ClusterState;
+use crate::sink::kafka::topic::{Topic, Topics};
+
+pub(super) struct MonitorFixture {
+    pub(super) monitor: TopicMonitor,
+    pub(super) topic: Arc<Topic>,
+    pub(super) client: ClientState,
+    pub(super) now: Instant,
+    pub(super) is_reachable: bool,
+    /// The leader of each partition in the cluster. It is empty if the topic is missing.
+    pub(super) leaders: Vec<i32>,
+    pub(super) is_connected: bool,
+    pub(super) replacements: Vec<Replacement>,
+    /// The destinations that the relay knows as blocked.
+    pub(super) blocked: Vec<Option<String>>,
+    reports: Vec<String>,
+}
+
+impl MonitorFixture {
+    /// The topic is not known yet. Broker 1 leads all its partitions.
+    pub(super) fn new(partitions: usize) -> Self {
+        let topic = Topics::default().add(&Arc::from("orders"));
+        Self {
+            monitor: TopicMonitor::new(
+                Site::default(),
+                Duration::from_secs(20),
+                Duration::from_secs(18),
+            ),
+            topic,
+            client: ClientState { batch_size: 1000, has_several_producers: false, failure: None },
+            now: Instant::now(),
+            is_reachable: true,
+            leaders: vec![1; partitions],
+            is_connected: true,
+            replacements: Vec::new(),
+            blocked: Vec::new(),
+            reports: Vec::new(),
+        }
+    }
+
+    pub(super) fn open(partitions: usize) -> Self {
+        let mut fixture = Self::new(partitions);
+        fixture.run(1);
+        assert_eq!(fixture.take_reports(), ["announced"]);
+        fixture
+    }
+
+    /// Offers an event, and returns whether its partition has accepted it.
+    pub(super) fn send(&self, partition: u32) -> bool {
+        let mut state = self.topic.lock();
+        let is_open = state.takes(partition);
+        if is_open {
+            state.on_sent(partition as usize, 100);
+        }
+        is_open
+    }
+
+    /// Acknowledges all events of a partition.
+    pub(super) fn acknowledge(&self, partition: u32) {
+        let mut state = self.topic.lock();
+        let flow = &mut state.flows[partition as usize];
+        flow.acked = flow.sent;
+    }
+
+    pub(super) fn run(&mut self, seconds: u64) {
+        for _ in 0..seconds {
+            self.now += Duration::from_secs(1);
+            self.look_up_if_due();
+            self.observe();
+            self.perform_actions();
+            self.replace_if_requested();
+        }
+    }
+
+    pub(super) fn cluster_state(&self) -> ClusterState {
+        self.monitor.cluster_state(self.is_connected, self.now)
+    }
+
+    /// Returns a word for each new report, or the code for a block. Consecutive repeats are left out.
+    pub(super) fn take_reports(&mut self) -> Vec<String> {
+        self.reports.dedup();
+        mem::take(&mut self.reports)
+    }
+
+    fn look_up_if_due(&mut self) {
+        let now = self.now;
+        let due_at = self.monitor.next_lookup(&self.topic.lock(), self.is_connected, now);
+        if due_at > now {
+            return;
+        }
+        if !self.is_reachable {
+            self.topic.lock().watch.looked(now);
+            let lookup = FailedLookup {
+                code: Code::OperationTimedOut,
+                used_producer: true,
+                others_answered: false,
+            };
+            self.monitor.on_lookup_failed(lookup, &self.client, now);
+            return;
+        }
+        let answer = self.answer();
+        self.monitor.on_broker_answered();
+        self.perform_actions();
+        self.topic.update(|topic| self.monitor.on_topic_answer(topic, &answer, &self.client, now));
+    }
+
+    pub(super) fn answer(&self) -> TopicAnswer {
+        let mut partitions = Vec::new();
+        for (partition, leader) in (0..).zip(&self.leaders) {
+            partitions.push(Replicas { partition, leader: *leader, count: 1, in_sync: 1 });
+        }
+        let found = if partitions.is_empty() {
+            Lookup::Refused(Code::UnknownTopicOrPartition)
+        } else {
+            Lookup::Exists(partitions)
+        };
+        let state = self.topic.lock();
+        TopicAnswer {
+            gate: state.watch.gate,
+            was_stalled: state.watch.stall.is_some(),
+            found,
+            settings: BTreeMap::new(),
+        }
+    }
+
+    fn observe(&mut self) {
+        let progress = self.monitor.observe_topic(&mut self.topic.lock(), self.now);
+        let samples = BTreeMap::from([("orders", progress)]);
+        let acked = self.topic.lock().acked();
+        self.monitor.on_observed(&samples, acked, &self.client, self.now);
+    }
+
+    fn replace_if_requested(&mut self) {
+        let Some(reason) = self.monitor.health.replacement() else { return };
+        self.replacements.push(reason);
+        self.topic.lock().nothing_is_out();
+        self.monitor.on_purged();
+        self.monitor.health.on_replaced(0, self.now);
+    }
+
+    fn perform_actions(&mut self) {
+        for action in self.monitor.take_actions() {
+            match action {
+                MonitorAction::Report(reports) => {
+                    for report in &reports {
+                        self.record(report);
+                    }
+                }
+                MonitorAction::Announce { .. } => self.reports.push("announced".to_owned()),
+                MonitorAction::MarkConnected => self.is_connected = true,
+                MonitorAction::MarkDisconnected => self.is_connected = false,
+                MonitorAction::LogPartitionChange { .. } => self.reports.push("changed".to_owned()),
+            }
+        }
+    }
+
+    fn record(&mut self, report: &Report) {
+        let word = match report {
+            Report::Blocked { destination, failure } => {
+                self.blocked.push(destination.clone());
+                failure.peer_code().unwrap()
+            }
+            Report::Unblocked { destination } => {
+                assert!(self.blocked.contains(destination));
+                self.blocked.retain(|it| it != destination);
+                "unblocked"
+            }
+            Report::Relane(_) => "relane",
+            Report::Stalled { .. } => "stalled",
+            Report::Room => "room",
+            other => panic!("unexpected report: {other:?}"),
+        };
+        self.reports.push(word.to_owned());
+    }
+}

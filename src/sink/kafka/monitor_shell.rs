@@ -1,0 +1,249 @@
+//! Runs the [monitor](super::monitor) in the driver's thread: reads the clock and the shared state, starts lookups, and
+//! carries out the monitor's actions. No topic is locked while an action is carried out.
+
+use std::collections::BTreeMap;
+use std::mem;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::mpsc::{Receiver, TryRecvError};
+use std::time::Duration;
+
+use rdkafka::error::RDKafkaErrorCode as Code;
+use rdkafka::producer::Producer as _;
+use tokio::time::Instant;
+
+use super::block::Until;
+use super::health::ProducerHealth;
+use super::inspector::{Inspected, inspect};
+use super::monitor::{
+    ClientState, FailedLookup, MonitorAction, RECHECK_INTERVAL, TopicAnswer, TopicMonitor,
+};
+use super::pool::ClusterState;
+use super::producers::Producers;
+use super::properties;
+use super::shared::Shared;
+use super::topic::Topic;
+use crate::primitives::failure::Failure;
+use crate::sink::Report;
+
+/// How often a healthy topic is looked up, unless `topic.metadata.refresh.interval.ms` is set.
+const DEFAULT_REFRESH_INTERVAL: Duration = Duration::from_secs(60);
+
+/// How often the progress of partitions is sampled.
+const OBSERVATION_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(super) struct MonitorShell {
+    shared: Arc<Shared>,
+    monitor: TopicMonitor,
+    observed_at: Instant,
+    has_connected: bool,
+    /// The answers of the running round of lookups.
+    answers: Option<Receiver<Inspected>>,
+    /// Answers about stalled topics wait for the end of their round. Each may cause a replacement of the producers, which
+    /// would erase the stalls of the others.
+    deferred_answers: Vec<Inspected>,
+    /// The driver sets this before each poll.
+    pub(super) has_several_producers: bool,
+}
+
+impl MonitorShell {
+    pub(super) fn new(shared: Arc<Shared>) -> Self {
+        let refresh_interval =
+            match properties::number::<u64>(&shared.client, "topic.metadata.refresh.interval.ms") {
+                None | Some(0) => DEFAULT_REFRESH_INTERVAL,
+                Some(millis) => Duration::from_millis(millis),
+            };
+        let socket_timeout = properties::socket_timeout(&shared.client);
+        Self {
+            monitor: TopicMonitor::new(shared.site.clone(), refresh_interval, socket_timeout),
+            observed_at: Instant::now(),
+            has_connected: shared.mailbox.is_connected(),
+            answers: None,
+            deferred_answers: Vec::new(),
+            has_several_producers: false,
+            shared,
+        }
+    }
+
+    pub(super) fn health(&mut self) -> &mut ProducerHealth {
+        &mut self.monitor.health
+    }
+
+    pub(super) fn cluster_state(&self) -> ClusterState {
+        self.monitor.cluster_state(self.shared.mailbox.is_connected(), Instant::now())
+    }
+
+    /// Passes on the answers that have arrived, and starts the lookups that are due. Returns the time until the next one.
+    pub(super) fn poll_lookups(&mut self, producers: &Producers) -> Duration {
+        self.receive_answers(producers);
+        if self.answers.is_some() {
+            return RECHECK_INTERVAL;
+        }
+        // Before the first event, no lookup would notice that a broker has come up.
+        if self.shared.topics().list.is_empty()
+            && !self.has_connected
+            && producers.first.client().fetch_cluster_id(Duration::ZERO).is_some()
+        {
+            self.has_connected = true;
+            self.shared.connected();
+        }
+        self.start_lookups(producers, Instant::now())
+    }
+
+    /// Passes on what the last poll of the producers has shown.
+    pub(super) fn observe(&mut self, producers: &Producers) {
+        let now = Instant::now();
+        self.monitor.resume_if_answered();
+        self.read_throttle_times(now);
+        if now >= self.observed_at + OBSERVATION_INTERVAL {
+            self.observed_at = now;
+            self.observe_topics(producers, now);
+        }
+        self.perform_actions();
+    }
+
+    pub(super) fn read_throttle_times(&mut self, now: Instant) {
+        for (broker, delay) in self.shared.throttle_times.lock().drain(..) {
+            self.monitor.health.on_throttled(broker, now + delay);
+        }
+    }
+
+    pub(super) fn on_window_full(&mut self) {
+        self.monitor.on_window_full();
+    }
+
+    /// Records that the producers were purged, so that nothing is in flight.
+    pub(super) fn nothing_is_out(&mut self) {
+        for topic in &self.shared.topics().list {
+            topic.lock().nothing_is_out();
+        }
+        self.monitor.on_purged();
+    }
+
+    /// Accepts no events for the topic until a lookup opens it again.
+    pub(super) fn close(&mut self, topic: &Topic, code: Code) {
+        topic.update(|topic| self.monitor.close(topic, code, Instant::now()));
+        self.perform_actions();
+    }
+
+    pub(super) fn block_sink(&mut self, failure: Failure, until: Until) {
+        self.monitor.block(None, failure, until);
+        self.perform_actions();
+    }
+
+    fn observe_topics(&mut self, producers: &Producers, now: Instant) {
+        let topics = self.shared.topics();
+        let mut samples = BTreeMap::new();
+        for topic in &topics.list {
+            let progress = self.monitor.observe_topic(&mut topic.lock(), now);
+            samples.insert(&*topic.name, progress);
+        }
+        let client = self.client_state(producers);
+        self.monitor.on_observed(&samples, topics.acked(), &client, now);
+        self.shared.is_throttled.store(self.monitor.health.is_throttled(now), Ordering::Relaxed);
+    }
+
+    /// Returns the time until the next lookup is due.
+    fn start_lookups(&mut self, producers: &Producers, now: Instant) -> Duration {
+        let is_connected = self.shared.mailbox.is_connected();
+        let mut wait = RECHECK_INTERVAL;
+        let mut due = Vec::new();
+        for topic in &self.shared.topics().list {
+            let due_at = self.monitor.next_lookup(&topic.lock(), is_connected, now);
+            if due_at <= now {
+                due.push(Arc::clone(topic));
+            } else {
+                wait = wait.min(due_at - now);
+            }
+        }
+        if due.is_empty() {
+            return wait;
+        }
+
+        let doubts_producer = self.monitor.health.is_unreachable(now);
+        match inspect(&self.shared, &producers.first, due, doubts_producer) {
+            Ok(answers) => self.answers = Some(answers),
+            Err(error) => {
+                let failure = Failure::transient("cannot start a thread").cause(error);
+                let client = self.client_state(producers);
+                self.monitor.on_lookup_not_started(failure, &client, now);
+                self.perform_actions();
+            }
+        }
+        RECHECK_INTERVAL
+    }
+
+    fn receive_answers(&mut self, producers: &Producers) {
+        while let Some(answers) = &self.answers {
+            match answers.try_recv() {
+                Ok(answer) if answer.is_stuck && answer.found.is_ok() => {
+                    self.deferred_answers.push(answer)
+                }
+                Ok(answer) => self.pass_answer(answer, producers),
+                Err(TryRecvError::Empty) => return,
+                Err(TryRecvError::Disconnected) => {
+                    self.answers = None;
+                    for answer in mem::take(&mut self.deferred_answers) {
+                        self.pass_answer(answer, producers);
+                    }
+                }
+            }
+        }
+    }
+
+    fn pass_answer(&mut self, answer: Inspected, producers: &Producers) {
+        let Inspected { topic, gate, is_stuck, found, used_producer, is_deaf, settings } = answer;
+        let now = Instant::now();
+        match found {
+            Ok(found) => {
+                self.monitor.on_broker_answered();
+                self.perform_actions();
+
+                let answer = TopicAnswer { gate, was_stalled: is_stuck, found, settings };
+                let client = self.client_state(producers);
+                topic.update(|topic| self.monitor.on_topic_answer(topic, &answer, &client, now));
+            }
+            Err(code) => {
+                topic.lock().watch.looked(now);
+                let lookup = FailedLookup { code, used_producer, others_answered: is_deaf };
+                let client = self.client_state(producers);
+                self.monitor.on_lookup_failed(lookup, &client, now);
+            }
+        }
+        self.perform_actions();
+    }
+
+    fn client_state(&self, producers: &Producers) -> ClientState {
+        ClientState {
+            batch_size: producers.batch_size,
+            has_several_producers: self.has_several_producers,
+            failure: self.shared.client_failure(),
+        }
+    }
+
+    fn perform_actions(&mut self) {
+        for action in self.monitor.take_actions() {
+            match action {
+                MonitorAction::Report(reports) => self.shared.mailbox.put_all(reports),
+                MonitorAction::Announce { topic, relanes } => self.announce(topic, relanes),
+                MonitorAction::MarkConnected => self.shared.connected(),
+                MonitorAction::MarkDisconnected => self.shared.mailbox.set_connected(false),
+                MonitorAction::LogPartitionChange { topic, from, to } => {
+                    tracing::warn!(
+                        sink = %self.shared.name, topic = %topic, from, to,
+                        "partition count changed: keys move to other partitions"
+                    );
+                }
+            }
+        }
+    }
+
+    fn announce(&self, index: u32, relanes: Vec<Report>) {
+        let topics = self.shared.topics();
+        let Some(topic) = topics.at(index) else { return };
+        self.shared.mailbox.put_all_noting(relanes, |number| {
+            // The relay learns the partition count from the first announcement.
+            topic.lock().told_by.get_or_insert(number);
+        });
+    }
+}
