@@ -3,6 +3,7 @@
 
 mod away;
 mod broker;
+mod idle;
 mod setup;
 mod login;
 mod protocol;

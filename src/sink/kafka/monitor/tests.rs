@@ -52,3 +52,31 @@ fn a_silent_leader_is_reported_until_it_acknowledges() {
     fixture.run(1);
     assert_eq!(fixture.take_reports(), ["stalled", "NO_PROGRESS", "unblocked"]);
 }
+
+#[test]
+fn an_outage_does_not_count_as_a_leaders_silence() {
+    let mut fixture = MonitorFixture::open(1);
+    fixture.send(0);
+    fixture.is_reachable = false;
+    fixture.run(90);
+    fixture.is_reachable = true;
+    fixture.run(9);
+    assert_eq!(fixture.take_reports(), ["_TIMED_OUT", "unblocked"]);
+    assert!(fixture.replacements.is_empty());
+
+    fixture.run(10);
+    assert_eq!(fixture.take_reports()[..2], ["stalled", "NO_PROGRESS"]);
+}
+
+#[test]
+fn occasional_failed_lookups_do_not_hide_a_silent_leader() {
+    let mut fixture = MonitorFixture::open(1);
+    fixture.send(0);
+    for _ in 0..10 {
+        fixture.is_reachable = false;
+        fixture.run(5);
+        fixture.is_reachable = true;
+        fixture.run(15);
+    }
+    assert_eq!(fixture.replacements, [Replacement::TimedOut]);
+}
