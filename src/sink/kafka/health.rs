@@ -163,6 +163,21 @@ impl ProducerHealth {
         }
     }
 
+    /// When the first of the lookups failed that have failed in a row.
+    pub(super) fn unreachable_since(&self) -> Option<Instant> {
+        match self.reachability {
+            Reachability::Reachable => None,
+            Reachability::Unreachable { since, .. } => Some(since),
+        }
+    }
+
+    /// Forgets which leaders hang, until the next verdicts.
+    pub(super) fn forget_hanging_leaders(&mut self) {
+        for broker in self.brokers.values_mut() {
+            broker.hanging_since = None;
+        }
+    }
+
     /// Returns whether the cluster was unreachable.
     pub(super) fn on_lookup_answered(&mut self) -> bool {
         if self.admission == Admission::Withdrawn {
@@ -276,7 +291,7 @@ impl ProducerHealth {
         self.replacement = None;
         self.isolation =
             (suspects > 0).then_some(Isolation { suspects, narrowed_at: now, in_flight_at: now });
-        self.brokers.values_mut().for_each(|it| it.hanging_since = None);
+        self.forget_hanging_leaders();
         if let Reachability::Unreachable { others_answered_since, .. } = &mut self.reachability {
             *others_answered_since = None;
         }

@@ -9,7 +9,8 @@ use std::{io, thread};
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::producer::Producer as _;
 
-use super::admin::{Admin, Lookup, look};
+use super::admin::{Admin, Lookup, PATIENCE, look};
+use super::error;
 use super::producer::Producer;
 use super::settings::TopicSettings;
 use super::shared::Shared;
@@ -104,4 +105,42 @@ impl Inspected {
         };
         Self { topic, gate, is_stuck, found, used_producer, is_deaf: false, settings }
     }
+}
+
+/// Whether a broker has answered a [`probe`].
+pub(super) enum ProbeResult {
+    Answered,
+    /// `others_answered` is whether a broker then answered another client.
+    Failed {
+        code: Code,
+        others_answered: bool,
+    },
+}
+
+/// Asks for the cluster's metadata on another thread, and unparks the calling one afterwards. The request names no topic, so
+/// it creates none. With `doubts_producer`, a failed request is repeated with a new client.
+pub(super) fn probe(
+    shared: &Arc<Shared>,
+    producer: &Arc<Producer>,
+    doubts_producer: bool,
+) -> io::Result<Receiver<ProbeResult>> {
+    let (sender, receiver) = sync_channel(1);
+    let shared = Arc::clone(shared);
+    let producer = Arc::clone(producer);
+    let driver = thread::current();
+    let ask = move || {
+        let result = match producer.client().fetch_metadata(None, PATIENCE) {
+            Ok(_) => ProbeResult::Answered,
+            Err(cause) => ProbeResult::Failed {
+                code: error::code(&cause),
+                others_answered: doubts_producer
+                    && shared.admin().is_ok_and(|it| it.knows_brokers()),
+            },
+        };
+        shared.identify_cluster(producer.client());
+        sender.send(result).ok();
+        driver.unpark();
+    };
+    thread::Builder::new().name("kafka-inspector".to_owned()).spawn(ask)?;
+    Ok(receiver)
 }

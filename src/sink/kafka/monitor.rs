@@ -66,6 +66,8 @@ pub(super) enum MonitorAction {
         topic: u32,
         relanes: Vec<Report>,
     },
+    /// Deduct up to this much from the time for which each partition has waited.
+    DeductOutage(Duration),
     MarkConnected,
     MarkDisconnected,
     LogPartitionChange {

@@ -9,12 +9,11 @@ use std::sync::mpsc::{Receiver, TryRecvError};
 use std::time::Duration;
 
 use rdkafka::error::RDKafkaErrorCode as Code;
-use rdkafka::producer::Producer as _;
 use tokio::time::Instant;
 
 use super::block::Until;
 use super::health::ProducerHealth;
-use super::inspector::{Inspected, inspect};
+use super::inspector::{Inspected, ProbeResult, inspect, probe};
 use super::monitor::{
     ClientState, FailedLookup, MonitorAction, RECHECK_INTERVAL, TopicAnswer, TopicMonitor,
 };
@@ -36,7 +35,8 @@ pub(super) struct MonitorShell {
     shared: Arc<Shared>,
     monitor: TopicMonitor,
     observed_at: Instant,
-    has_connected: bool,
+    /// The result of the running probe, which replaces lookups in a sink without topics.
+    probe: Option<Receiver<ProbeResult>>,
     /// The answers of the running round of lookups.
     answers: Option<Receiver<Inspected>>,
     /// Answers about stalled topics wait for the end of their round. Each may cause a replacement of the producers, which
@@ -57,7 +57,7 @@ impl MonitorShell {
         Self {
             monitor: TopicMonitor::new(shared.site.clone(), refresh_interval, socket_timeout),
             observed_at: Instant::now(),
-            has_connected: shared.mailbox.is_connected(),
+            probe: None,
             answers: None,
             deferred_answers: Vec::new(),
             has_several_producers: false,
@@ -75,17 +75,10 @@ impl MonitorShell {
 
     /// Passes on the answers that have arrived, and starts the lookups that are due. Returns the time until the next one.
     pub(super) fn poll_lookups(&mut self, producers: &Producers) -> Duration {
+        self.receive_probe(producers);
         self.receive_answers(producers);
         if self.answers.is_some() {
             return RECHECK_INTERVAL;
-        }
-        // Before the first event, no lookup would notice that a broker has come up.
-        if self.shared.topics().list.is_empty()
-            && !self.has_connected
-            && producers.first.client().fetch_cluster_id(Duration::ZERO).is_some()
-        {
-            self.has_connected = true;
-            self.shared.connected();
         }
         self.start_lookups(producers, Instant::now())
     }
@@ -98,6 +91,7 @@ impl MonitorShell {
         if now >= self.observed_at + OBSERVATION_INTERVAL {
             self.observed_at = now;
             self.observe_topics(producers, now);
+            self.probe_if_needed(producers, now);
         }
         self.perform_actions();
     }
@@ -173,6 +167,36 @@ impl MonitorShell {
         RECHECK_INTERVAL
     }
 
+    fn probe_if_needed(&mut self, producers: &Producers, now: Instant) {
+        let is_idle = self.probe.is_none() && self.shared.topics().list.is_empty();
+        if is_idle && self.monitor.needs_probe(self.shared.mailbox.is_connected(), now) {
+            let doubts_producer = self.monitor.health.is_unreachable(now);
+            // If no thread can be started, the next observation tries again.
+            self.probe = probe(&self.shared, &producers.first, doubts_producer).ok();
+        }
+    }
+
+    fn receive_probe(&mut self, producers: &Producers) {
+        let Some(receiver) = &self.probe else { return };
+        let now = Instant::now();
+        match receiver.try_recv() {
+            Err(TryRecvError::Empty) => return,
+            Ok(ProbeResult::Answered) => self.monitor.on_broker_answered(now),
+            Ok(ProbeResult::Failed { code, others_answered })
+                if self.shared.topics().list.is_empty() =>
+            {
+                let failed = FailedLookup { code, used_producer: true, others_answered };
+                let has_used_topics = !self.shared.topics().list.is_empty();
+                let client = self.client_state(producers);
+                self.monitor.on_probe_failed(failed, has_used_topics, &client, now);
+            }
+            // The lookups of a topic that has appeared meanwhile are more recent.
+            Ok(ProbeResult::Failed { .. }) | Err(TryRecvError::Disconnected) => {}
+        }
+        self.probe = None;
+        self.perform_actions();
+    }
+
     fn receive_answers(&mut self, producers: &Producers) {
         while let Some(answers) = &self.answers {
             match answers.try_recv() {
@@ -196,7 +220,7 @@ impl MonitorShell {
         let now = Instant::now();
         match found {
             Ok(found) => {
-                self.monitor.on_broker_answered();
+                self.monitor.on_broker_answered(now);
                 self.perform_actions();
 
                 let answer = TopicAnswer { gate, was_stalled: is_stuck, found, settings };
@@ -226,6 +250,12 @@ impl MonitorShell {
             match action {
                 MonitorAction::Report(reports) => self.shared.mailbox.put_all(reports),
                 MonitorAction::Announce { topic, relanes } => self.announce(topic, relanes),
+                MonitorAction::DeductOutage(outage) => {
+                    let now = Instant::now();
+                    for topic in &self.shared.topics().list {
+                        topic.lock().watch.deduct_outage(outage, now);
+                    }
+                }
                 MonitorAction::MarkConnected => self.shared.connected(),
                 MonitorAction::MarkDisconnected => self.shared.mailbox.set_connected(false),
                 MonitorAction::LogPartitionChange { topic, from, to } => {

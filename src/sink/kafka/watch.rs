@@ -49,6 +49,12 @@ struct Head {
     since: Option<Instant>,
 }
 
+impl Head {
+    fn age(&self, now: Instant) -> Duration {
+        self.since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since))
+    }
+}
+
 /// Partitions that do not move.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Stall {
@@ -130,15 +136,34 @@ impl Watch {
         mut on_progress: impl FnMut(i32),
     ) {
         self.heads.resize_with(flows.len(), Head::default);
-        let mut stall = Stall { partitions: Vec::new(), age: Duration::ZERO, acked: 0 };
         for (partition, (head, flow)) in self.heads.iter_mut().zip(flows).enumerate() {
-            stall.acked += flow.acked;
             if head.acked != flow.acked {
+                if let Some(leader) = self.leaders.get(&partition) {
+                    on_progress(*leader);
+                }
                 *head = Head { acked: flow.acked, since: None };
-                self.leaders.get(&partition).copied().into_iter().for_each(&mut on_progress);
             }
             head.since = (flow.sent > flow.acked).then(|| head.since.unwrap_or(now));
-            let age = now.saturating_duration_since(head.since.unwrap_or(now));
+        }
+        self.find_stall(now);
+    }
+
+    /// Deducts an outage of the cluster from the time for which each partition has waited.
+    pub(super) fn deduct_outage(&mut self, outage: Duration, now: Instant) {
+        for head in &mut self.heads {
+            let deducted = head.age(now).min(outage);
+            if let Some(since) = &mut head.since {
+                *since += deducted;
+            }
+        }
+        self.find_stall(now);
+    }
+
+    fn find_stall(&mut self, now: Instant) {
+        let mut stall = Stall { partitions: Vec::new(), age: Duration::ZERO, acked: 0 };
+        for (partition, head) in self.heads.iter().enumerate() {
+            stall.acked += head.acked;
+            let age = head.age(now);
             if age >= STALL_TIMEOUT {
                 stall.partitions.push(partition);
                 stall.age = stall.age.max(age);

@@ -1,5 +1,7 @@
 //! The monitor's decisions about the cluster as a whole, from whether brokers answer lookups.
 
+use std::time::Duration;
+
 use rdkafka::error::RDKafkaErrorCode as Code;
 use tokio::time::Instant;
 
@@ -36,7 +38,12 @@ impl TopicMonitor {
     }
 
     /// Records that a broker has answered. Its actions must be carried out before the answer itself is passed in.
-    pub fn on_broker_answered(&mut self) {
+    pub fn on_broker_answered(&mut self, now: Instant) {
+        if let Some(outage) = self.outage_to_deduct(now) {
+            self.actions.push(MonitorAction::DeductOutage(outage));
+            self.health.forget_hanging_leaders();
+        }
+
         self.actions.push(MonitorAction::MarkConnected);
         let was_unreachable = self.health.on_lookup_answered();
         if was_unreachable {
@@ -55,6 +62,27 @@ impl TopicMonitor {
         self.disconnect(failure, client, now);
     }
 
+    /// Whether a sink that has no topic to look up must ask for the cluster's metadata. Nothing else would show that the
+    /// brokers are back.
+    pub fn needs_probe(&self, is_connected: bool, now: Instant) -> bool {
+        !self.is_cluster_available(is_connected) && now >= self.health.next_lookup(now)
+    }
+
+    /// A failed probe blocks only a sink that has used a topic. Nobody takes the reports of a standby.
+    pub fn on_probe_failed(
+        &mut self,
+        probe: FailedLookup,
+        has_used_topics: bool,
+        client: &ClientState,
+        now: Instant,
+    ) {
+        if has_used_topics {
+            self.on_lookup_failed(probe, client, now);
+        } else {
+            self.health.on_lookup_failed(probe.others_answered, now);
+        }
+    }
+
     pub fn on_lookup_not_started(&mut self, failure: Failure, client: &ClientState, now: Instant) {
         self.health.on_lookup_failed(false, now);
         self.disconnect(failure, client, now);
@@ -67,6 +95,17 @@ impl TopicMonitor {
             let unblocked = self.blocks.clear_if(|topic, _| topic.is_none());
             self.report(unblocked);
         }
+    }
+
+    /// How much of a partition's wait is explained by the outage that ends now, if there was one.
+    fn outage_to_deduct(&self, now: Instant) -> Option<Duration> {
+        let first_failure = self.health.unreachable_since()?;
+        if self.health.is_unreachable(now) {
+            // The outage began some time before it was noticed, and the producers have yet to reconnect.
+            return Some(Duration::MAX);
+        }
+        // A single lookup may have reached the one broker that hangs, which must still time out.
+        Some(now.saturating_duration_since(first_failure) + PATIENCE)
     }
 
     /// Marks the sink as disconnected, and blocks it unless the failure may be brief and harmless.

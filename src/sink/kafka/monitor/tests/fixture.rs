@@ -116,7 +116,7 @@ impl MonitorFixture {
             return;
         }
         let answer = self.answer();
-        self.monitor.on_broker_answered();
+        self.monitor.on_broker_answered(now);
         self.perform_actions();
         self.topic.update(|topic| self.monitor.on_topic_answer(topic, &answer, &self.client, now));
     }
@@ -164,6 +164,9 @@ impl MonitorFixture {
                     }
                 }
                 MonitorAction::Announce { .. } => self.reports.push("announced".to_owned()),
+                MonitorAction::DeductOutage(outage) => {
+                    self.topic.lock().watch.deduct_outage(outage, self.now);
+                }
                 MonitorAction::MarkConnected => self.is_connected = true,
                 MonitorAction::MarkDisconnected => self.is_connected = false,
                 MonitorAction::LogPartitionChange { .. } => self.reports.push("changed".to_owned()),
