@@ -80,3 +80,42 @@ fn occasional_failed_lookups_do_not_hide_a_silent_leader() {
     }
     assert_eq!(fixture.replacements, [Replacement::TimedOut]);
 }
+
+#[test]
+fn partitions_that_queue_for_a_slow_leader_are_healthy() {
+    for has_several_producers in [false, true] {
+        let mut fixture = MonitorFixture::open(100);
+        fixture.client.has_several_producers = has_several_producers;
+        for partition in 0..100 {
+            fixture.send(partition);
+        }
+        for second in 0..300 {
+            fixture.acknowledge(second % 100);
+            fixture.send(second % 100);
+            fixture.run(1);
+            assert_eq!(fixture.cluster_state(), ClusterState::Healthy, "after {second} s");
+        }
+        assert!(fixture.take_reports().is_empty());
+        assert!(fixture.replacements.is_empty());
+    }
+}
+
+#[test]
+fn a_partition_that_the_queue_keeps_passing_is_detected() {
+    for has_several_producers in [false, true] {
+        let mut fixture = MonitorFixture::open(21);
+        fixture.client.has_several_producers = has_several_producers;
+        fixture.send(20);
+        for second in 0..100 {
+            fixture.acknowledge(second % 20);
+            fixture.send(second % 20);
+            fixture.run(1);
+        }
+        if has_several_producers {
+            assert_eq!(fixture.replacements, [Replacement::TimedOut]);
+        } else {
+            assert_eq!(fixture.take_reports(), ["NO_PROGRESS"]);
+            assert_eq!(fixture.cluster_state(), ClusterState::Degraded);
+        }
+    }
+}
