@@ -14,6 +14,8 @@ use crate::sink::Pace;
 pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// After this long without any progress, waiting has failed.
 pub(super) const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
+/// A partition that has waited this many times longer than any that its leader has recently served is not in the queue.
+const MAX_QUEUE_ROUNDS: u32 = 4;
 /// Lookups may fail for this long before the cluster is reported as unreachable.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(10);
 const LOOKUP_BACKOFF: Duration = Duration::from_secs(1);
@@ -77,8 +79,10 @@ struct Isolation {
     in_flight_at: Instant,
 }
 
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Debug, Default)]
 struct BrokerActivity {
+    /// How many seconds recently served partitions had waited, each with the time when that last happened.
+    served_waits: BTreeMap<u64, Instant>,
     acknowledged_at: Option<Instant>,
     throttled_until: Option<Instant>,
     hanging_since: Option<Instant>,
@@ -119,6 +123,26 @@ impl ProducerHealth {
         (broker.acknowledged_at, broker.hanging_since) = (Some(now), None);
     }
 
+    /// Records an acknowledgement for a partition that had waited for `wait`.
+    pub(super) fn on_served(&mut self, broker: i32, wait: Duration, now: Instant) {
+        self.on_acknowledged(broker, now);
+        let waits = &mut self.brokers.entry(broker).or_default().served_waits;
+        waits.retain(|_, served_at| now < *served_at + PROGRESS_TIMEOUT);
+        waits.insert(wait.as_secs(), now);
+    }
+
+    /// Whether a partition that has waited for `age` may only be queueing behind others that its leader acknowledges.
+    pub(super) fn is_queueing(&self, leader: i32, age: Duration, now: Instant) -> bool {
+        let Some(broker) = self.brokers.get(&leader) else { return false };
+        let is_serving = broker.acknowledged_at.is_some_and(|at| now < at + STALL_TIMEOUT);
+        is_serving && age < self.pool_timeout().max(broker.max_queue_wait())
+    }
+
+    /// How long a partition may be stalled before several producers are replaced.
+    fn pool_timeout(&self) -> Duration {
+        PROGRESS_TIMEOUT.min(sabotage::max_wait()).max(self.socket_timeout)
+    }
+
     /// The broker reads no request until then.
     pub(super) fn on_throttled(&mut self, broker: i32, until: Instant) {
         let broker = self.brokers.entry(broker).or_default();
@@ -135,7 +159,8 @@ impl ProducerHealth {
         let active_at = broker.acknowledged_at.max(broker.throttled_until);
         let silence = active_at.map_or(age, |at| age.min(now.saturating_duration_since(at)));
         if silence < STALL_TIMEOUT {
-            let is_starved = age >= PROGRESS_TIMEOUT && !broker.is_throttled(now);
+            let timeout = PROGRESS_TIMEOUT.max(broker.max_queue_wait());
+            let is_starved = age >= timeout && !broker.is_throttled(now);
             return if is_starved { StallVerdict::Starved } else { StallVerdict::Slow };
         }
         broker.hanging_since = Some(now - silence);
@@ -148,9 +173,7 @@ impl ProducerHealth {
     /// A leader at its connection limit serves some producers but refuses others, and also the lookup that would explain the
     /// stall. With several producers, the timeout therefore depends on neither.
     pub(super) fn on_stall_in_pool(&mut self, age: Duration, now: Instant) {
-        if age >= PROGRESS_TIMEOUT.min(sabotage::max_wait()).max(self.socket_timeout)
-            && !self.is_throttled(now)
-        {
+        if age >= self.pool_timeout() && !self.is_throttled(now) {
             self.request(Replacement::TimedOut);
         }
     }
@@ -299,6 +322,12 @@ impl ProducerHealth {
 }
 
 impl BrokerActivity {
+    /// The longest wait that the queue of requests to this broker can explain.
+    fn max_queue_wait(&self) -> Duration {
+        let longest = self.served_waits.last_key_value().map_or(0, |(seconds, _)| *seconds);
+        Duration::from_secs(longest) * MAX_QUEUE_ROUNDS
+    }
+
     fn is_throttled(&self, now: Instant) -> bool {
         self.throttled_until.is_some_and(|until| now < until + STALL_TIMEOUT)
     }

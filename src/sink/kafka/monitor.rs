@@ -7,6 +7,7 @@
 //! | `Open` | A lookup or a write is refused | `Closed` | It is blocked, and the producers are replaced |
 //! | `Open` | A stalled partition lacks a leader or replicas | `Open` | The same, and that partition is shut |
 //! | `Open` | A stalled partition's leader is silent | `Open` | It is blocked with `NO_PROGRESS` |
+//! | `Open` | A partition queues behind others of its leader | `Open` | None, so that the pool can grow |
 //! | `Open` | A shut partition has recovered | `Open` | Its lane is announced |
 //!
 //! A lane with events in flight closes only together with a replacement of the producers, which returns those events to the
@@ -41,7 +42,7 @@ pub(super) struct TopicMonitor {
     blocks: Blocks,
     /// Whether the relay has reported a full window since the last observation.
     is_window_full: bool,
-    /// Whether the last observation found a stalled partition.
+    /// Whether the last observation found a stalled partition that is not queueing.
     has_stall: bool,
     actions: Vec<MonitorAction>,
 }

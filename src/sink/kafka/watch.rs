@@ -55,6 +55,14 @@ impl Head {
     }
 }
 
+/// How long a partition has waited for an acknowledgement.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct PartitionWait {
+    /// The leader's ID, which is negative if there is none.
+    pub(super) leader: i32,
+    pub(super) age: Duration,
+}
+
 /// Partitions that do not move.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Stall {
@@ -125,7 +133,7 @@ impl Watch {
         self.looked.map_or(self.since, |looked| looked + wait)
     }
 
-    /// Notes which partitions are stalled, and calls `on_progress` with the leader of each that has advanced.
+    /// Notes which partitions are stalled, and calls `on_progress` with the wait of each that has advanced.
     ///
     /// Deliveries of one partition are acknowledged in order, so one with something out and no
     /// acknowledgement between two looks has had the same oldest delivery all the time.
@@ -133,19 +141,26 @@ impl Watch {
         &mut self,
         flows: &[Flow],
         now: Instant,
-        mut on_progress: impl FnMut(i32),
+        mut on_progress: impl FnMut(PartitionWait),
     ) {
         self.heads.resize_with(flows.len(), Head::default);
         for (partition, (head, flow)) in self.heads.iter_mut().zip(flows).enumerate() {
             if head.acked != flow.acked {
                 if let Some(leader) = self.leaders.get(&partition) {
-                    on_progress(*leader);
+                    on_progress(PartitionWait { leader: *leader, age: head.age(now) });
                 }
                 *head = Head { acked: flow.acked, since: None };
             }
             head.since = (flow.sent > flow.acked).then(|| head.since.unwrap_or(now));
         }
         self.find_stall(now);
+    }
+
+    pub(super) fn wait_of(&self, partition: usize, now: Instant) -> PartitionWait {
+        PartitionWait {
+            leader: self.leaders.get(&partition).copied().unwrap_or(-1),
+            age: self.heads.get(partition).map_or(Duration::ZERO, |head| head.age(now)),
+        }
     }
 
     /// Deducts an outage of the cluster from the time for which each partition has waited.

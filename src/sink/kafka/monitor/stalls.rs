@@ -12,7 +12,7 @@ use crate::sink::kafka::block::Until;
 use crate::sink::kafka::health::{PROGRESS_TIMEOUT, Replacement, StallVerdict};
 use crate::sink::kafka::partition;
 use crate::sink::kafka::topic::{LockedTopic, TopicState};
-use crate::sink::kafka::watch::Stall;
+use crate::sink::kafka::watch::{PartitionWait, Stall};
 
 /// The code of a stalled topic whose metadata shows nothing wrong.
 const NO_PROGRESS: &str = "NO_PROGRESS";
@@ -22,7 +22,8 @@ const NO_PROGRESS: &str = "NO_PROGRESS";
 pub(in crate::sink::kafka) struct TopicProgress {
     acked: u64,
     is_in_flight: bool,
-    stall: Option<Stall>,
+    /// The partitions that have waited long enough to be stalled, unless they are queueing.
+    long_waits: Vec<PartitionWait>,
 }
 
 impl TopicMonitor {
@@ -37,12 +38,16 @@ impl TopicMonitor {
 
     /// Samples one topic for [`Self::on_observed`], and records which of its leaders have acknowledged events.
     pub fn observe_topic(&mut self, topic: &mut TopicState, now: Instant) -> TopicProgress {
-        topic.watch.observe(&topic.flows, now, |leader| self.health.on_acknowledged(leader, now));
-        TopicProgress {
-            acked: topic.acked(),
-            is_in_flight: topic.is_out(),
-            stall: topic.watch.stall.clone(),
-        }
+        topic.watch.observe(&topic.flows, now, |wait| {
+            self.health.on_served(wait.leader, wait.age, now);
+        });
+        let long_waits = match &topic.watch.stall {
+            Some(stall) => {
+                stall.partitions.iter().map(|id| topic.watch.wait_of(*id, now)).collect()
+            }
+            None => Vec::new(),
+        };
+        TopicProgress { acked: topic.acked(), is_in_flight: topic.is_out(), long_waits }
     }
 
     /// Judges the samples of all topics, by name, and unblocks what has made progress. `total_acked` counts the
@@ -56,8 +61,10 @@ impl TopicMonitor {
     ) {
         let mut stall_ages = BTreeMap::new();
         for (name, progress) in topics {
-            if let Some(stall) = &progress.stall {
-                stall_ages.insert(*name, stall.age);
+            let waits = progress.long_waits.iter();
+            let stalled = waits.filter(|wait| !self.health.is_queueing(wait.leader, wait.age, now));
+            if let Some(age) = stalled.map(|wait| wait.age).max() {
+                stall_ages.insert(*name, age);
             }
         }
         self.has_stall = !stall_ages.is_empty();
@@ -124,7 +131,8 @@ impl TopicMonitor {
         let mut is_starved = false;
         let mut hanging = Vec::new();
         for replicas in stalled {
-            match self.health.on_stall(replicas.leader, stall.age, now) {
+            let wait = topic.state.watch.wait_of(replicas.partition as usize, now);
+            match self.health.on_stall(replicas.leader, wait.age, now) {
                 StallVerdict::Slow => {}
                 StallVerdict::Starved => is_starved = true,
                 StallVerdict::Hanging => hanging.push(replicas.partition.cast_unsigned()),
