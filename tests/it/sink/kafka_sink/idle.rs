@@ -1,11 +1,14 @@
 //! Sinks and topics that get no events.
 
-use pgoutbox::internals::config::KafkaConfig;
+use std::time::Duration;
+
+use pgoutbox::internals::config::{CreateTopics, KafkaConfig, Secret};
 
 use super::broker::Broker;
-use super::setup;
+use super::first_bytes;
+use super::setup::{self, event};
 use crate::common::proxy::Proxy;
-use crate::support::{kafka_brokers, wait_until};
+use crate::support::{Topics, kafka_brokers, wait_until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_standby_without_topics_reconnects_after_an_outage() {
@@ -20,4 +23,34 @@ async fn a_standby_without_topics_reconnects_after_an_outage() {
     proxy.listen().await;
     wait_until("the reconnection", async || standby.is_connected().then_some(())).await;
     standby.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deleted_idle_topic_is_created_only_for_its_next_event() {
+    tokio::join!(delete_idle_topic(None), delete_idle_topic(Some(CreateTopics::default())));
+}
+
+async fn delete_idle_topic(create_topics: Option<CreateTopics>) {
+    let broker = Broker::shared();
+    // Both creations then use the broker's default number of partitions.
+    let topic = broker.name();
+    let properties = [("topic.metadata.refresh.interval.ms".to_owned(), Secret::new("200"))].into();
+    let config = KafkaConfig { properties, create_topics, ..broker.config() };
+    let topics = Topics::named(&kafka_brokers(), &topic);
+    let mut relay = setup::with(&config, &[]).await.expect("the sink starts");
+    relay.push([event(&topic, "k", vec![0])]);
+    relay.run_to_end().await;
+
+    let resets = relay.resets;
+    broker.delete(&topic).await;
+    relay.run_until("a producer without the topic", |relay| relay.resets > resets).await;
+    // This is long enough for five lookups.
+    relay.run_for(Duration::from_secs(1)).await;
+    assert!(!topics.exists(""));
+    assert_eq!(relay.blocked(Some(&topic)), None);
+
+    relay.push((1..20).map(|number| event(&topic, "k", vec![number])));
+    relay.run_to_end().await;
+    assert_eq!(first_bytes(&broker, &topic), Vec::from_iter(1..20));
+    relay.stop().await;
 }
