@@ -50,6 +50,7 @@ mod token;
 pub mod validate;
 mod login;
 mod topic;
+mod usage;
 mod watch;
 
 use std::fmt;
@@ -76,7 +77,7 @@ use self::shared::Shared;
 use self::size::Fit;
 pub use self::start::Start;
 use self::submission::RecordToSend;
-use self::topic::{Topic, Topics};
+use self::topic::{Topic, TopicState, Topics};
 use super::{DeliveryId, Lane, Lanes, Outcome, Report, SinkClient};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
@@ -148,6 +149,28 @@ impl KafkaSink {
         self.driver.unpark();
     }
 
+    /// Keeps a topic from being retired, or activates it again.
+    fn record_use(&self, topic: &Arc<Topic>, state: &mut TopicState) {
+        let was_retired = state.usage.on_event();
+        if was_retired {
+            self.topics.activate(topic);
+            self.driver.unpark();
+        }
+    }
+
+    /// Returns whether the topic was retired after the relay had asked for the lane. The relay is then told to ask again.
+    fn defer_if_retired(&self, topic: &Arc<Topic>, lane: Lane) -> bool {
+        let mut state = topic.lock();
+        self.record_use(topic, &mut state);
+        let must_wait = state.awaits_lookup();
+        drop(state);
+
+        if must_wait {
+            self.shared.mailbox.put_all([Report::Relane(lane), Report::Room]);
+        }
+        must_wait
+    }
+
     /// The event's topic, which the driver asks the brokers about if it is new.
     fn topic(&mut self, event: &RoutedEvent) -> Arc<Topic> {
         // A route to a Kafka sink has a topic: the configuration sees to it.
@@ -172,15 +195,15 @@ impl SinkClient for KafkaSink {
     /// waiting lane while the partitions are not known. An event without a key goes where its id's hash says.
     fn lane(&mut self, event: &RoutedEvent) -> (Lane, bool) {
         let topic = self.topic(event);
-        let state = topic.lock();
+        let mut state = topic.lock();
+        self.record_use(&topic, &mut state);
         let Some(partitions) = state.told_partitions(self.shared.mailbox.taken()) else {
             return (partition::waiting_lane(topic.index), false);
         };
         // A function of the event alone: an event that is sent again goes to the same partition.
         let by_key = || partition::of_key(event.key.as_ref().unwrap_or(&event.id), partitions);
         let partition = event.partition.unwrap_or_else(by_key);
-        // One that the topic does not have is a lane of its own, whose events are refused at once.
-        let is_open = state.takes(partition) || partition >= partitions;
+        let is_open = state.request_lane(partition);
         (partition::lane(topic.index, partition), is_open)
     }
 
@@ -220,6 +243,9 @@ impl SinkClient for KafkaSink {
         }
         let (topic, partition) = partition::parts(lane);
         let Some(topic) = self.topics.at(topic) else { return false };
+        if self.defer_if_retired(topic, lane) {
+            return false;
+        }
         let size = size(event);
         if let Some(failure) = self.refusal(topic, partition, event, size) {
             self.reject(id, failure);

@@ -34,6 +34,10 @@ pub(super) struct Blocks {
 }
 
 impl Blocks {
+    pub(super) fn contains(&self, topic: Option<&str>) -> bool {
+        self.blocked.contains_key(&topic.map(str::to_owned))
+    }
+
     /// Blocks a destination, and returns the report for the relay.
     pub(super) fn set(&mut self, topic: Option<&str>, failure: Failure, until: Until) -> Report {
         let destination = topic.map(str::to_owned);

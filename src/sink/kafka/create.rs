@@ -7,7 +7,7 @@ use rdkafka::admin::{AdminOptions, NewTopic, TopicReplication};
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::metadata::Metadata;
 
-use super::admin::{Admin, Lookup, PATIENCE};
+use super::admin::{Admin, Lookup, PATIENCE, look};
 use super::error::{self, Site};
 use super::safe_settings;
 use super::settings::TopicSettings;
@@ -19,7 +19,7 @@ use crate::primitives::failure::Failure;
 const THEIRS: i32 = -1;
 
 impl Shared {
-    /// Creates `topic` if it was `found` to be missing and the configuration says how. Otherwise looks for a name collision.
+    /// Creates `topic` if it was `found` to be missing and the configuration says how. Otherwise leaves that to the brokers.
     pub(super) fn create_missing(&self, admin: &Admin, topic: &str, found: Lookup) -> Lookup {
         match (&self.create_topics, found) {
             (Some(how), Lookup::Refused(code)) if error::is_missing(code) => {
@@ -33,12 +33,8 @@ impl Shared {
                     Err(failure) => Lookup::Uncreated(failure),
                 }
             }
-            (None, Lookup::Refused(code))
-                if error::is_missing(code) && topic.contains(['.', '_']) =>
-            {
-                admin.collision(topic).map_or(Lookup::Refused(code), |it| {
-                    Lookup::Uncreated(it.code(error::name(code)))
-                })
+            (None, Lookup::Refused(code)) if error::is_missing(code) => {
+                admin.request_auto_creation(topic, code)
             }
             (_, found) => found,
         }
@@ -46,6 +42,22 @@ impl Shared {
 }
 
 impl Admin {
+    /// Looks up a topic that was missing with `code`. Unlike a producer's lookup, this makes brokers with
+    /// `auto.create.topics.enable` create it.
+    fn request_auto_creation(&self, topic: &str, code: Code) -> Lookup {
+        let code = match look(self.client.inner(), topic) {
+            // The producer has yet to see the topic.
+            Ok(Lookup::Exists(_) | Lookup::Pending) => return Lookup::Pending,
+            Ok(Lookup::Refused(newer_code)) => newer_code,
+            Ok(Lookup::Uncreated(_)) | Err(_) => code,
+        };
+        let may_collide = error::is_missing(code) && topic.contains(['.', '_']);
+        if may_collide && let Some(failure) = self.collision(topic) {
+            return Lookup::Uncreated(failure.code(error::name(code)));
+        }
+        Lookup::Refused(code)
+    }
+
     /// Kafka refuses to create a topic whose name differs from another only in `.` and `_`.
     fn collision(&self, topic: &str) -> Option<Failure> {
         let (names, unified) =

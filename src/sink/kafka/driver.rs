@@ -91,6 +91,11 @@ impl Driver {
         let acknowledged = producers.poll();
         self.active.lock().pool.on_polled(&acknowledged, Instant::now());
         self.monitor.observe(&producers);
+
+        // The relay holds this lock from its check of a topic's gate until the event counts as in flight.
+        let active = self.active.lock();
+        self.monitor.retire_idle_topics();
+        drop(active);
         next_lookup
     }
 
@@ -98,7 +103,7 @@ impl Driver {
         let has_failed = self.producers().is_some_and(|it| it.deliveries.has_failed());
         let accepts_events = self.monitor.health().accepts_events();
         let planned = (accepts_events && self.isolation_is_over()).then_some(Replacement::Planned);
-        let topics = self.shared.topics().list.len();
+        let topics = self.monitor.active_topic_count();
         Observation {
             replacement: has_failed
                 .then_some(Replacement::Failed)
@@ -182,6 +187,7 @@ impl Driver {
 
     /// Events are accepted only once the relay has taken the reset. Until then, it would send them out of order.
     fn activate(&mut self, producers: Producers) {
+        self.monitor.on_producers_created();
         self.reports.push(Report::Reset(self.monitor.health().pace()));
         // After the reset, which returns every event to the lane that the relay knows.
         self.reports.extend(self.shared.topics().list.iter().flat_map(|topic| topic.closed()));

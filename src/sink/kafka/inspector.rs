@@ -1,6 +1,6 @@
 //! Looks up topics for the driver on a separate thread, because the brokers may answer slowly.
 
-use std::cell::LazyCell;
+use std::cell::OnceCell;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, sync_channel};
@@ -15,6 +15,7 @@ use super::producer::Producer;
 use super::settings::TopicSettings;
 use super::shared::Shared;
 use super::topic::Topic;
+use super::usage::TopicUsage;
 use super::watch::Gate;
 
 /// What the brokers say about a topic, which may just have been created.
@@ -30,7 +31,7 @@ pub(super) struct Inspected {
     pub(super) used_producer: bool,
     /// No broker answers the producer's client, but one answers another; only if that was to be found out.
     pub(super) is_deaf: bool,
-    /// Read only if something follows from them: the topic is not open, does not move, or has refused something
+    /// Read only if something follows from them: the topic is unknown or closed, does not move, or has refused something
     /// for its size.
     pub(super) settings: TopicSettings,
 }
@@ -49,11 +50,14 @@ pub(super) fn inspect(
     let (shared, producer, driver) =
         (Arc::clone(shared), Arc::downgrade(producer), thread::current());
     let inspect = move || {
-        let admin = LazyCell::new(|| shared.admin().ok());
+        let admins = LookupAdmins::default();
         for topic in topics {
+            if topic.lock().usage == TopicUsage::Retired {
+                continue;
+            }
             // A replaced producer must not outlive a long list. The remaining topics stay due.
             let Some(producer) = producer.upgrade() else { break };
-            let mut answer = Inspected::new(&shared, topic, &producer, &admin);
+            let mut answer = Inspected::new(&shared, topic, &producer, &admins);
             shared.identify_cluster(producer.client());
             let is_last = answer.found.is_err();
             answer.is_deaf = doubts && is_last && shared.admin().is_ok_and(|it| it.knows_brokers());
@@ -69,21 +73,34 @@ pub(super) fn inspect(
     Ok(receiver)
 }
 
+/// The clients of one round of lookups. Each is created at its first use, and is `None` if that fails.
+#[derive(Default)]
+struct LookupAdmins {
+    /// This client is for topics that may be created.
+    creating: OnceCell<Option<Admin>>,
+    /// This client is for all other topics.
+    reading: OnceCell<Option<Admin>>,
+}
+
 impl Inspected {
-    fn new(
-        shared: &Shared,
-        topic: Arc<Topic>,
-        producer: &Producer,
-        admin: &LazyCell<Option<Admin>, impl FnOnce() -> Option<Admin>>,
-    ) -> Self {
-        let (gate, is_stuck, needs_settings) = {
+    fn new(shared: &Shared, topic: Arc<Topic>, producer: &Producer, admins: &LookupAdmins) -> Self {
+        let (gate, is_stuck, is_troubled) = {
             let state = topic.lock();
             let is_stuck = state.watch.stall.is_some();
             let is_troubled = is_stuck || !state.shut.is_empty() || state.limit.matters();
-            (state.watch.gate, is_stuck, is_troubled || state.watch.gate != Gate::Open)
+            (state.watch.gate, is_stuck, is_troubled)
         };
         let is_busy = is_stuck || shared.is_throttled.load(Ordering::Relaxed);
-        let admin = if needs_settings || is_busy { admin.as_ref() } else { None };
+        // A topic that was deleted while open is closed first: its producer still has events for it, and a new topic
+        // accepts whichever of them comes first.
+        let may_create = matches!(gate, Gate::Unknown | Gate::Closed);
+        let admin = if may_create {
+            admins.creating.get_or_init(|| shared.admin().ok()).as_ref()
+        } else if is_troubled || is_busy {
+            admins.reading.get_or_init(|| shared.admin_without_auto_creation().ok()).as_ref()
+        } else {
+            None
+        };
         let used_producer = !is_busy || admin.is_none();
         let found = match admin {
             // A broker answers one request of a connection after the other: behind deliveries that do not move,
@@ -92,9 +109,7 @@ impl Inspected {
             _ => look(producer.client(), &topic.name),
         };
         let found = match admin {
-            // One that was deleted while open is closed first: its producer still has events for it, and a fresh
-            // topic takes whichever of them comes first.
-            Some(admin) if gate != Gate::Open => {
+            Some(admin) if may_create => {
                 found.map(|found| shared.create_missing(admin, &topic.name, found))
             }
             _ => found,

@@ -2,13 +2,17 @@
 //!
 //! | A topic's gate | Input | Next gate | Effect |
 //! |---|---|---|---|
-//! | `Unknown`, `Closed` | A lookup finds the topic | `Open` | Its lanes are announced, and it is unblocked |
+//! | `Unknown`, `Stale`, `Closed` | A lookup finds the topic | `Open` | Its lanes are announced, and it is unblocked |
 //! | `Unknown`, `Closed` | A lookup is refused | The same | It is blocked |
 //! | `Open` | A lookup or a write is refused | `Closed` | It is blocked, and the producers are replaced |
 //! | `Open` | A stalled partition lacks a leader or replicas | `Open` | The same, and that partition is shut |
 //! | `Open` | A stalled partition's leader is silent | `Open` | It is blocked with `NO_PROGRESS` |
 //! | `Open` | A partition queues behind others of its leader | `Open` | None, so that the pool can grow |
 //! | `Open` | A shut partition has recovered | `Open` | Its lane is announced |
+//! | `Open` | It is healthy and idle | `Stale` | It is [retired](retirement) until its next event |
+//! | `Open` | It is missing, with nothing in flight | `Unknown` | It is retired, and the producers are replaced |
+//! | Any | It has a problem, but no event for a long time | `Unknown` | It is retired and unblocked |
+//! | `Stale` | A lookup is refused | `Unknown` | The producers are replaced |
 //!
 //! A lane with events in flight closes only together with a replacement of the producers, which returns those events to the
 //! relay. A lane that opens is always announced, because the relay does not ask again otherwise.
@@ -19,9 +23,11 @@
 mod reachability;
 mod stalls;
 mod lookups;
+mod retirement;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,6 +50,8 @@ pub(super) struct TopicMonitor {
     is_window_full: bool,
     /// Whether the last observation found a stalled partition that is not queueing.
     has_stall: bool,
+    /// The indexes of the topics that were retired during the life of the current producers.
+    retired_in_producers: BTreeSet<u32>,
     actions: Vec<MonitorAction>,
 }
 
@@ -69,6 +77,8 @@ pub(super) enum MonitorAction {
     },
     /// Deduct up to this much from the time for which each partition has waited.
     DeductOutage(Duration),
+    /// Stop passing in the topic with this index, until it is activated again.
+    Retire(u32),
     MarkConnected,
     MarkDisconnected,
     LogPartitionChange {
@@ -87,6 +97,7 @@ impl TopicMonitor {
             blocks: Blocks::default(),
             is_window_full: false,
             has_stall: false,
+            retired_in_producers: BTreeSet::new(),
             actions: Vec::new(),
         }
     }
@@ -94,6 +105,10 @@ impl TopicMonitor {
     /// Returns the actions that the inputs since the last call have caused.
     pub(super) fn take_actions(&mut self) -> Vec<MonitorAction> {
         mem::take(&mut self.actions)
+    }
+
+    pub(super) fn is_sink_blocked(&self) -> bool {
+        self.blocks.contains(None)
     }
 
     /// Reports a topic as blocked, or with `None` the whole sink.

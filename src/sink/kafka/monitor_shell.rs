@@ -22,6 +22,8 @@ use super::producers::Producers;
 use super::properties;
 use super::shared::Shared;
 use super::topic::Topic;
+use super::usage::TopicUsage;
+use super::watch::Gate;
 use crate::primitives::failure::Failure;
 use crate::sink::Report;
 
@@ -31,11 +33,21 @@ const DEFAULT_REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 /// How often the progress of partitions is sampled.
 const OBSERVATION_INTERVAL: Duration = Duration::from_secs(1);
 
+/// How often the active topics are searched for due lookups, unless a topic is activated or a round ends.
+const SCAN_INTERVAL: Duration = Duration::from_millis(50);
+
+/// How many healthy topics one round refreshes. The events of a newly activated topic wait for the running round.
+const MAX_REFRESHES_PER_ROUND: usize = 8;
+
 pub(super) struct MonitorShell {
     shared: Arc<Shared>,
     monitor: TopicMonitor,
+    /// The topics that are not retired, by index.
+    active_topics: BTreeMap<u32, Arc<Topic>>,
+    next_scan: Instant,
+    next_retirement: Instant,
     observed_at: Instant,
-    /// The result of the running probe, which replaces lookups in a sink without topics.
+    /// The result of the running probe, which replaces lookups in a sink without active topics.
     probe: Option<Receiver<ProbeResult>>,
     /// The answers of the running round of lookups.
     answers: Option<Receiver<Inspected>>,
@@ -48,6 +60,11 @@ pub(super) struct MonitorShell {
 
 impl MonitorShell {
     pub(super) fn new(shared: Arc<Shared>) -> Self {
+        // Before the first event, the table holds exactly the topics that routes name literally.
+        for topic in &shared.topics().list {
+            topic.lock().usage = TopicUsage::Literal;
+        }
+
         let refresh_interval =
             match properties::number::<u64>(&shared.client, "topic.metadata.refresh.interval.ms") {
                 None | Some(0) => DEFAULT_REFRESH_INTERVAL,
@@ -56,6 +73,9 @@ impl MonitorShell {
         let socket_timeout = properties::socket_timeout(&shared.client);
         Self {
             monitor: TopicMonitor::new(shared.site.clone(), refresh_interval, socket_timeout),
+            active_topics: BTreeMap::new(),
+            next_scan: Instant::now(),
+            next_retirement: Instant::now(),
             observed_at: Instant::now(),
             probe: None,
             answers: None,
@@ -75,12 +95,18 @@ impl MonitorShell {
 
     /// Passes on the answers that have arrived, and starts the lookups that are due. Returns the time until the next one.
     pub(super) fn poll_lookups(&mut self, producers: &Producers) -> Duration {
+        self.receive_activated_topics();
         self.receive_probe(producers);
         self.receive_answers(producers);
         if self.answers.is_some() {
             return RECHECK_INTERVAL;
         }
-        self.start_lookups(producers, Instant::now())
+
+        let now = Instant::now();
+        if now < self.next_scan {
+            return self.next_scan - now;
+        }
+        self.start_lookups(producers, now)
     }
 
     /// Passes on what the last poll of the producers has shown.
@@ -96,6 +122,30 @@ impl MonitorShell {
         self.perform_actions();
     }
 
+    /// Retires idle topics, once per observation interval. The caller must keep the relay from sending meanwhile.
+    pub(super) fn retire_idle_topics(&mut self) {
+        let now = Instant::now();
+        if now < self.next_retirement {
+            return;
+        }
+        self.next_retirement = now + OBSERVATION_INTERVAL;
+
+        let is_connected = self.shared.mailbox.is_connected();
+        for topic in self.active_topics.values() {
+            topic.update(|topic| self.monitor.retire_if_idle(topic, is_connected, now));
+        }
+        self.perform_actions();
+        self.monitor.release_retired_topics(self.active_topics.len(), is_connected, now);
+    }
+
+    pub(super) fn active_topic_count(&self) -> usize {
+        self.active_topics.len()
+    }
+
+    pub(super) fn on_producers_created(&mut self) {
+        self.monitor.on_producers_created();
+    }
+
     pub(super) fn read_throttle_times(&mut self, now: Instant) {
         for (broker, delay) in self.shared.throttle_times.lock().drain(..) {
             self.monitor.health.on_throttled(broker, now + delay);
@@ -108,7 +158,7 @@ impl MonitorShell {
 
     /// Records that the producers were purged, so that nothing is in flight.
     pub(super) fn nothing_is_out(&mut self) {
-        for topic in &self.shared.topics().list {
+        for topic in self.active_topics.values() {
             topic.lock().nothing_is_out();
         }
         self.monitor.on_purged();
@@ -125,15 +175,26 @@ impl MonitorShell {
         self.perform_actions();
     }
 
+    fn receive_activated_topics(&mut self) {
+        for topic in self.shared.topics().take_activated() {
+            let now = Instant::now();
+            topic.update(|topic| self.monitor.on_activated(topic, now));
+            self.active_topics.insert(topic.index, topic);
+            self.next_scan = now;
+        }
+    }
+
     fn observe_topics(&mut self, producers: &Producers, now: Instant) {
-        let topics = self.shared.topics();
         let mut samples = BTreeMap::new();
-        for topic in &topics.list {
+        for topic in self.active_topics.values() {
             let progress = self.monitor.observe_topic(&mut topic.lock(), now);
             samples.insert(&*topic.name, progress);
         }
         let client = self.client_state(producers);
-        self.monitor.on_observed(&samples, topics.acked(), &client, now);
+        // The sum visits retired topics too, and only a blocked sink needs it.
+        let total_acked =
+            if self.monitor.is_sink_blocked() { self.shared.topics().acked() } else { 0 };
+        self.monitor.on_observed(&samples, total_acked, &client, now);
         self.shared.is_throttled.store(self.monitor.health.is_throttled(now), Ordering::Relaxed);
     }
 
@@ -142,15 +203,24 @@ impl MonitorShell {
         let is_connected = self.shared.mailbox.is_connected();
         let mut wait = RECHECK_INTERVAL;
         let mut due = Vec::new();
-        for topic in &self.shared.topics().list {
-            let due_at = self.monitor.next_lookup(&topic.lock(), is_connected, now);
-            if due_at <= now {
-                due.push(Arc::clone(topic));
-            } else {
+        let mut refreshes = Vec::new();
+        for topic in self.active_topics.values() {
+            let state = topic.lock();
+            let due_at = self.monitor.next_lookup(&state, is_connected, now);
+            if due_at > now {
                 wait = wait.min(due_at - now);
+            } else if state.watch.gate == Gate::Open && !state.is_in_trouble(now) {
+                refreshes.push((state.watch.last_lookup(), Arc::clone(topic)));
+            } else {
+                due.push(Arc::clone(topic));
             }
         }
+
+        refreshes.sort_by_key(|(last_lookup, _)| *last_lookup);
+        refreshes.truncate(MAX_REFRESHES_PER_ROUND);
+        due.extend(refreshes.into_iter().map(|(_, topic)| topic));
         if due.is_empty() {
+            self.next_scan = now + wait.min(SCAN_INTERVAL);
             return wait;
         }
 
@@ -168,7 +238,7 @@ impl MonitorShell {
     }
 
     fn probe_if_needed(&mut self, producers: &Producers, now: Instant) {
-        let is_idle = self.probe.is_none() && self.shared.topics().list.is_empty();
+        let is_idle = self.probe.is_none() && self.active_topics.is_empty();
         if is_idle && self.monitor.needs_probe(self.shared.mailbox.is_connected(), now) {
             let doubts_producer = self.monitor.health.is_unreachable(now);
             // If no thread can be started, the next observation tries again.
@@ -182,9 +252,7 @@ impl MonitorShell {
         match receiver.try_recv() {
             Err(TryRecvError::Empty) => return,
             Ok(ProbeResult::Answered) => self.monitor.on_broker_answered(now),
-            Ok(ProbeResult::Failed { code, others_answered })
-                if self.shared.topics().list.is_empty() =>
-            {
+            Ok(ProbeResult::Failed { code, others_answered }) if self.active_topics.is_empty() => {
                 let failed = FailedLookup { code, used_producer: true, others_answered };
                 let has_used_topics = !self.shared.topics().list.is_empty();
                 let client = self.client_state(producers);
@@ -252,9 +320,12 @@ impl MonitorShell {
                 MonitorAction::Announce { topic, relanes } => self.announce(topic, relanes),
                 MonitorAction::DeductOutage(outage) => {
                     let now = Instant::now();
-                    for topic in &self.shared.topics().list {
+                    for topic in self.active_topics.values() {
                         topic.lock().watch.deduct_outage(outage, now);
                     }
+                }
+                MonitorAction::Retire(index) => {
+                    self.active_topics.remove(&index);
                 }
                 MonitorAction::MarkConnected => self.shared.connected(),
                 MonitorAction::MarkDisconnected => self.shared.mailbox.set_connected(false),

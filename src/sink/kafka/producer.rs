@@ -63,6 +63,8 @@ pub(super) fn create(
     if sabotage::active(Fault::ForgetBrokers) && !IS_MADE.swap(true, Ordering::Relaxed) {
         properties.set("bootstrap.servers", "127.0.0.1:1");
     }
+    // librdkafka refreshes the metadata of every topic that it has used, which would recreate a deleted one.
+    properties.set("allow.auto.create.topics", "false");
     let callbacks = Callbacks {
         shared: Arc::clone(shared),
         deliveries: Arc::clone(deliveries),

@@ -58,7 +58,18 @@ pub(super) struct Shared {
 
 impl Shared {
     pub(super) fn admin(&self) -> Result<Admin, KafkaError> {
-        let admin = Admin::new(&self.client, self.runtime.clone())?;
+        self.admin_with(&self.client)
+    }
+
+    /// A client whose lookups never make the brokers create a topic.
+    pub(super) fn admin_without_auto_creation(&self) -> Result<Admin, KafkaError> {
+        let mut properties = self.client.clone();
+        properties.set("allow.auto.create.topics", "false");
+        self.admin_with(&properties)
+    }
+
+    fn admin_with(&self, properties: &ClientConfig) -> Result<Admin, KafkaError> {
+        let admin = Admin::new(properties, self.runtime.clone())?;
         if let Some(login) = &self.login {
             login.follow().borrow().hand_to(admin.client.inner());
         }

@@ -1,7 +1,8 @@
 //! The topics that events were sent to so far, and what is known of each: shared by the relay's side, the
 //! client's callbacks and the driver.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::mem;
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -10,6 +11,7 @@ use tokio::time::Instant;
 use super::partition;
 use super::size::{self, SizeLimit};
 use super::time::TimeLimit;
+use super::usage::TopicUsage;
 use super::watch::{Flow, Gate, Watch};
 use crate::sink::{Lane, Report};
 
@@ -34,6 +36,9 @@ pub(super) struct TopicState {
     /// Partitions that can take nothing, though the topic is open, and since when.
     pub(super) shut: BTreeMap<u32, Instant>,
     pub(super) watch: Watch,
+    pub(super) usage: TopicUsage,
+    /// Partitions beyond the known count whose events wait for a lookup.
+    awaited_partitions: BTreeSet<u32>,
     /// By partition, the value of `sent` after its last large event.
     large: BTreeMap<usize, u64>,
     /// Events refused in a row, and the acknowledgements before them.
@@ -53,6 +58,8 @@ impl TopicState {
             times: None,
             shut: BTreeMap::new(),
             watch: Watch::new(now),
+            usage: TopicUsage::Used,
+            awaited_partitions: BTreeSet::new(),
             large: BTreeMap::new(),
             refused: (0, 0),
         }
@@ -102,6 +109,25 @@ impl TopicState {
     /// Whether events of this partition may be handed over.
     pub(super) fn takes(&self, partition: u32) -> bool {
         self.watch.gate == Gate::Open && !self.shut.contains_key(&partition)
+    }
+
+    /// Whether the topic is new or was retired, and no lookup has opened it since.
+    pub(super) fn awaits_lookup(&self) -> bool {
+        matches!(self.watch.gate, Gate::Unknown | Gate::Stale)
+    }
+
+    /// Returns whether the relay may hand over events of this partition. If not, its lane will be announced.
+    pub(super) fn request_lane(&mut self, partition: u32) -> bool {
+        if (partition as usize) < self.flows.len() {
+            return self.takes(partition);
+        }
+        // The partition may have been added while the topic was retired.
+        if self.awaits_lookup() {
+            self.awaited_partitions.insert(partition);
+            return false;
+        }
+        // A partition that the topic lacks is a lane of its own, whose events are rejected immediately.
+        true
     }
 
     /// The partition's leader, or -1 if that is unknown. `None` unless it accepts events.
@@ -193,7 +219,7 @@ impl Topic {
     pub(super) fn closed(&self) -> Vec<Report> {
         if self.gate() == Gate::Closed {
             let mut state = self.lock();
-            let topic = LockedTopic { index: self.index, name: &self.name, state: &mut state };
+            let mut topic = LockedTopic { index: self.index, name: &self.name, state: &mut state };
             return topic.relanes();
         }
         let lane = |partition: &u32| Report::Relane(partition::lane(self.index, *partition));
@@ -216,21 +242,24 @@ pub(super) struct LockedTopic<'a> {
 
 impl LockedTopic<'_> {
     /// Reports for the relay to ask again about every lane that events may be waiting in.
-    pub(super) fn relanes(&self) -> Vec<Report> {
+    pub(super) fn relanes(&mut self) -> Vec<Report> {
         let mut reports = vec![Report::Relane(partition::waiting_lane(self.index))];
         let known = (0..).take(self.state.flows.len());
-        for id in known {
+        let awaited = mem::take(&mut self.state.awaited_partitions);
+        for id in known.chain(awaited) {
             reports.push(Report::Relane(partition::lane(self.index, id)));
         }
         reports
     }
 }
 
-/// The table of topics; it only grows.
+/// The table of topics. Retired topics stay in it, so that lane numbers are never reused.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Topics {
     pub(super) list: Vec<Arc<Topic>>,
     by_name: HashMap<Arc<str>, Arc<Topic>, foldhash::fast::RandomState>,
+    /// The topics that have become active, until the monitor takes them. All clones of the table share this list.
+    activated: Arc<Mutex<Vec<Arc<Topic>>>>,
 }
 
 impl Topics {
@@ -250,9 +279,19 @@ impl Topics {
         let index = u32::try_from(self.list.len()).unwrap_or(u32::MAX);
         let state = Mutex::new(TopicState::new(Instant::now()));
         let topic = Arc::new(Topic { index, name: Arc::clone(name), state });
+        self.activate(&topic);
         self.list.push(Arc::clone(&topic));
         self.by_name.insert(Arc::clone(name), Arc::clone(&topic));
         topic
+    }
+
+    /// Tells the monitor about a topic that is new, or has an event after its retirement.
+    pub(super) fn activate(&self, topic: &Arc<Topic>) {
+        self.activated.lock().push(Arc::clone(topic));
+    }
+
+    pub(super) fn take_activated(&self) -> Vec<Arc<Topic>> {
+        mem::take(&mut *self.activated.lock())
     }
 
     /// Whether a delivery of this partition is out.

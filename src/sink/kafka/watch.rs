@@ -20,6 +20,8 @@ pub(super) enum Gate {
     /// Nothing is known of the topic yet, or the producer's batches are too large for it.
     Unknown,
     Open,
+    /// The topic was open until it was retired. Its metadata must be refreshed before the next event.
+    Stale,
     /// The topic is missing, or takes nothing from us.
     Closed,
 }
@@ -106,7 +108,8 @@ impl Watch {
         self.enter(Gate::Closed, now + pause);
     }
 
-    fn enter(&mut self, gate: Gate, since: Instant) {
+    /// Sets the gate, and makes a lookup due at `since`.
+    pub(super) fn enter(&mut self, gate: Gate, since: Instant) {
         self.gate = gate;
         self.since = since;
         self.looked = None;
@@ -125,6 +128,11 @@ impl Watch {
         self.looked = Some(now);
         self.looks += 1;
         now.saturating_duration_since(self.since)
+    }
+
+    /// When the topic was last looked up, if that was after its gate changed.
+    pub(super) fn last_lookup(&self) -> Option<Instant> {
+        self.looked
     }
 
     /// When to look at the topic, every `interval` while it is open.

@@ -15,6 +15,7 @@ use crate::sink::kafka::health::Replacement;
 use crate::sink::kafka::settings::{TopicSettings, number};
 use crate::sink::kafka::size_settings::SizeSettings;
 use crate::sink::kafka::topic::{LockedTopic, TopicState};
+use crate::sink::kafka::usage::TopicUsage;
 use crate::sink::kafka::watch::Gate;
 
 /// How often a topic with a problem is looked up, and every topic while no broker answers.
@@ -54,14 +55,23 @@ impl TopicMonitor {
         let time_in_gate = topic.state.watch.looked(now);
         let may_be_propagating = time_in_gate < PROPAGATION_TIME;
         // The answer may be older than whatever changed the gate.
-        if topic.state.watch.gate != answer.gate {
+        if topic.state.watch.gate != answer.gate || topic.state.usage == TopicUsage::Retired {
             return;
         }
+        let is_needed = topic.state.usage == TopicUsage::Literal || topic.state.is_out();
 
         match (answer.gate, &answer.found) {
             (_, Lookup::Pending) => {}
             (_, Lookup::Exists(partitions)) => {
                 self.on_found(topic, partitions, answer, client, now)
+            }
+            (Gate::Open, Lookup::Refused(code)) if error::is_missing(*code) && !is_needed => {
+                topic.state.usage = TopicUsage::Deleted;
+            }
+            (Gate::Stale, Lookup::Refused(_)) => {
+                // The next lookup may create the topic, and the producers' sequence numbers would not match it.
+                topic.state.watch.enter(Gate::Unknown, now);
+                self.health.request(Replacement::Planned);
             }
             (Gate::Open, Lookup::Refused(code)) => {
                 self.close(topic, *code, now);

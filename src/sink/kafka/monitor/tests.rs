@@ -1,5 +1,6 @@
 mod fixture;
 mod histories;
+mod retirement;
 
 use rdkafka::error::RDKafkaErrorCode as Code;
 

@@ -26,6 +26,7 @@ pub(super) struct MonitorFixture {
     pub(super) is_reachable: bool,
     /// The leader of each partition in the cluster. It is empty if the topic is missing.
     pub(super) leaders: Vec<i32>,
+    pub(super) is_retired: bool,
     pub(super) is_connected: bool,
     pub(super) replacements: Vec<Replacement>,
     /// The destinations that the relay knows as blocked.
@@ -48,6 +49,7 @@ impl MonitorFixture {
             now: Instant::now(),
             is_reachable: true,
             leaders: vec![1; partitions],
+            is_retired: false,
             is_connected: true,
             replacements: Vec::new(),
             blocked: Vec::new(),
@@ -63,9 +65,16 @@ impl MonitorFixture {
     }
 
     /// Offers an event, and returns whether its partition has accepted it.
-    pub(super) fn send(&self, partition: u32) -> bool {
+    pub(super) fn send(&mut self, partition: u32) -> bool {
+        let was_retired = self.topic.lock().usage.on_event();
+        assert_eq!(was_retired, self.is_retired);
+        if was_retired {
+            self.is_retired = false;
+            self.topic.update(|topic| self.monitor.on_activated(topic, self.now));
+        }
+
         let mut state = self.topic.lock();
-        let is_open = state.takes(partition);
+        let is_open = state.request_lane(partition) && state.takes(partition);
         if is_open {
             state.on_sent(partition as usize, 100);
         }
@@ -82,8 +91,14 @@ impl MonitorFixture {
     pub(super) fn run(&mut self, seconds: u64) {
         for _ in 0..seconds {
             self.now += Duration::from_secs(1);
+            if self.is_retired {
+                continue;
+            }
             self.look_up_if_due();
             self.observe();
+            self.topic.update(|topic| {
+                self.monitor.retire_if_idle(topic, self.is_connected, self.now);
+            });
             self.perform_actions();
             self.replace_if_requested();
         }
@@ -166,6 +181,10 @@ impl MonitorFixture {
                 MonitorAction::Announce { .. } => self.reports.push("announced".to_owned()),
                 MonitorAction::DeductOutage(outage) => {
                     self.topic.lock().watch.deduct_outage(outage, self.now);
+                }
+                MonitorAction::Retire(_) => {
+                    assert!(!self.topic.lock().is_out());
+                    self.is_retired = true;
                 }
                 MonitorAction::MarkConnected => self.is_connected = true,
                 MonitorAction::MarkDisconnected => self.is_connected = false,

@@ -1,0 +1,115 @@
+//! When the monitor retires a topic that gets no events, so that it is no longer looked up, created or reported.
+//!
+//! A retired topic has nothing in flight. It keeps its lanes, its partition count and its offsets. The lanes are closed until
+//! a lookup has confirmed that count, so that no event goes to a partition that its key has left meanwhile.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::{MonitorAction, TopicMonitor};
+use crate::sink::Report;
+use crate::sink::kafka::health::Replacement;
+use crate::sink::kafka::pool::ClusterState;
+use crate::sink::kafka::topic::LockedTopic;
+use crate::sink::kafka::usage::TopicUsage;
+use crate::sink::kafka::watch::Gate;
+
+/// A healthy topic is retired after this long without an event.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A topic with a problem is retired after this long. The sink sees parked events only when they are retried, so this must
+/// exceed their backoff.
+const BLOCKED_IDLE_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Fewer retired topics than this are not worth a replacement of the producers.
+const MIN_TOPICS_TO_RELEASE: usize = 100;
+
+impl TopicMonitor {
+    /// Starts to monitor a topic that is new, or that has an event after its retirement. Its lookup is due immediately.
+    pub fn on_activated(&mut self, topic: &mut LockedTopic<'_>, now: Instant) {
+        self.retired_in_producers.remove(&topic.index);
+        let gate = topic.state.watch.gate;
+        topic.state.watch.enter(gate, now);
+    }
+
+    /// Retires the topic if it is idle or deleted. The relay must not be in the middle of sending an event.
+    pub fn retire_if_idle(
+        &mut self,
+        topic: &mut LockedTopic<'_>,
+        is_connected: bool,
+        now: Instant,
+    ) {
+        // During an outage, events may be held back before they reach the sink.
+        if topic.state.is_out() || !self.is_cluster_available(is_connected) {
+            topic.state.usage.on_event();
+            return;
+        }
+        if topic.state.usage == TopicUsage::Deleted {
+            self.retire(topic, Gate::Unknown, now);
+            // The producers' sequence numbers would not match a recreated topic.
+            self.plan_replacement();
+            return;
+        }
+
+        let idle_time = topic.state.usage.sample(now);
+        if idle_time < IDLE_TIMEOUT {
+            return;
+        }
+        let is_healthy = topic.state.watch.gate == Gate::Open
+            && !topic.state.is_in_trouble(now)
+            && !self.blocks.contains(Some(topic.name));
+        if is_healthy {
+            self.retire(topic, Gate::Stale, now);
+        } else if idle_time >= BLOCKED_IDLE_TIMEOUT {
+            self.retire(topic, Gate::Unknown, now);
+        } else if let TopicUsage::Idle { has_asked_relay, .. } = &mut topic.state.usage
+            && !*has_asked_relay
+        {
+            // The relay then asks for the lane of each waiting event, which counts as a use.
+            *has_asked_relay = true;
+            self.report(topic.relanes());
+        }
+    }
+
+    /// Replaces the producers once most of their topics are retired. librdkafka keeps every topic that it has used, refreshes
+    /// its metadata, and includes it in the statistics.
+    pub fn release_retired_topics(
+        &mut self,
+        active_topics: usize,
+        is_connected: bool,
+        now: Instant,
+    ) {
+        let is_worthwhile =
+            self.retired_in_producers.len() >= active_topics.max(MIN_TOPICS_TO_RELEASE);
+        if is_worthwhile && self.cluster_state(is_connected, now) == ClusterState::Healthy {
+            self.plan_replacement();
+        }
+    }
+
+    pub fn on_producers_created(&mut self) {
+        self.retired_in_producers.clear();
+    }
+
+    fn retire(&mut self, topic: &mut LockedTopic<'_>, gate: Gate, now: Instant) {
+        topic.state.usage = TopicUsage::Retired;
+        topic.state.watch.enter(gate, now);
+        topic.state.watch.nothing_is_out();
+        self.retired_in_producers.insert(topic.index);
+        self.actions.push(MonitorAction::Retire(topic.index));
+
+        // Any event that still waits activates the topic again: the relay asks for the lanes of queued events, and retries
+        // parked ones when their topic is unblocked. It also needs room if the sink has just declined an event.
+        let mut reports = topic.relanes();
+        reports.push(Report::Room);
+        reports.extend(self.blocks.clear_if(|name, _| name == Some(topic.name)));
+        self.report(reports);
+    }
+
+    /// Requests a replacement without hiding the reason of one that is pending.
+    fn plan_replacement(&mut self) {
+        if self.health.replacement().is_none() {
+            self.health.request(Replacement::Planned);
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! Checks which topics are retired, and what their next event finds.
+
+use super::fixture::MonitorFixture;
+use crate::sink::Report;
+use crate::sink::kafka::health::Replacement;
+use crate::sink::kafka::partition;
+use crate::sink::kafka::usage::TopicUsage;
+
+fn retired() -> MonitorFixture {
+    let mut fixture = MonitorFixture::open(2);
+    fixture.run(61);
+    assert!(fixture.is_retired);
+    assert_eq!(fixture.take_reports(), ["relane", "room"]);
+    fixture
+}
+
+#[test]
+fn the_next_event_of_a_retired_topic_waits_for_one_lookup() {
+    let mut fixture = retired();
+    assert!(!fixture.send(0));
+    fixture.run(1);
+    assert!(fixture.send(0));
+    assert_eq!(fixture.take_reports(), ["announced"]);
+    assert!(fixture.replacements.is_empty());
+}
+
+#[test]
+fn a_topic_that_grew_while_retired_opens_only_with_its_new_count() {
+    let mut fixture = retired();
+    fixture.leaders = vec![1; 4];
+    fixture.send(0);
+    fixture.run(3);
+    assert!(!fixture.send(0));
+    fixture.topic.lock().grow();
+    fixture.run(5);
+    assert!(fixture.send(3));
+    assert_eq!(fixture.take_reports(), ["changed", "announced"]);
+}
+
+#[test]
+fn a_stale_partition_count_rejects_no_event() {
+    retired().topic.update(|topic| {
+        assert!(!topic.state.request_lane(7));
+        let awaited = partition::lane(topic.index, 7);
+        assert!(matches!(topic.relanes().pop(), Some(Report::Relane(lane)) if lane == awaited));
+    });
+}
+
+#[test]
+fn a_topic_that_was_deleted_while_retired_gets_new_producers() {
+    let mut fixture = retired();
+    fixture.leaders.clear();
+    fixture.send(0);
+    fixture.run(15);
+    assert_eq!(fixture.replacements, [Replacement::Planned]);
+    assert_eq!(fixture.take_reports(), ["UNKNOWN_TOPIC_OR_PART"]);
+}
+
+#[test]
+fn a_deleted_idle_topic_is_retired_without_a_block() {
+    let mut fixture = MonitorFixture::open(1);
+    fixture.leaders.clear();
+    fixture.run(25);
+    assert_eq!(fixture.take_reports(), ["relane", "room"]);
+}
+
+#[test]
+fn a_deleted_literal_topic_stays_blocked() {
+    let mut fixture = MonitorFixture::open(1);
+    fixture.topic.lock().usage = TopicUsage::Literal;
+    fixture.leaders.clear();
+    fixture.run(700);
+    assert_eq!(fixture.take_reports(), ["UNKNOWN_TOPIC_OR_PART"]);
+}
+
+#[test]
+fn a_missing_topic_is_blocked_only_while_its_events_are_retried() {
+    let mut fixture = MonitorFixture::new(0);
+    for _ in 0..4 {
+        fixture.send(0);
+        fixture.run(300);
+        assert!(!fixture.blocked.is_empty());
+    }
+    fixture.run(310);
+    assert!(fixture.is_retired && fixture.blocked.is_empty());
+}
+
+#[test]
+fn the_producers_are_replaced_once_most_of_their_topics_are_retired() {
+    let MonitorFixture { mut monitor, now, .. } = retired();
+    monitor.release_retired_topics(0, true, now);
+    monitor.retired_in_producers.extend(0..200_u32);
+    monitor.release_retired_topics(800, true, now);
+    assert_eq!(monitor.health.replacement(), None);
+    monitor.release_retired_topics(10, true, now);
+    assert_eq!(monitor.health.replacement(), Some(Replacement::Planned));
+}
