@@ -312,7 +312,9 @@ impl SinkClient for KafkaSink {
 
     fn throttling(&self) -> Option<String> {
         let is_throttled = self.shared.is_throttled.load(Ordering::Relaxed);
-        is_throttled.then(|| "a Kafka quota (`producer_byte_rate` or `request_percentage`) is delaying its requests".to_owned())
+        let is_event_hubs = properties::is_event_hubs(&self.shared.site.brokers);
+        let times = self.shared.throttle_times.lock();
+        times.describe(is_throttled, is_event_hubs, Instant::now()).map(str::to_owned)
     }
 
     fn withdraw_stalled(&mut self) {

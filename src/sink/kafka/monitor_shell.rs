@@ -147,7 +147,7 @@ impl MonitorShell {
     }
 
     pub(super) fn read_throttle_times(&mut self, now: Instant) {
-        for (broker, delay) in self.shared.throttle_times.lock().drain(..) {
+        for (broker, delay) in self.shared.throttle_times.lock().take_delays() {
             self.monitor.health.on_throttled(broker, now + delay);
         }
     }

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::thread;
 use std::time::Duration;
 
 use rdkafka::error::RDKafkaErrorCode as Code;
@@ -15,7 +16,9 @@ use super::error;
 use super::failures::{Diagnosis, Failed, is_size};
 use super::health::Replacement;
 use super::monitor_shell::MonitorShell;
+use super::pool::STATISTICS_INTERVAL;
 use super::producers::Producers;
+use super::properties;
 use super::shared::Shared;
 use super::size_settings::{MAX_MESSAGE_BYTES, SEGMENT_BYTES, SizeSettings};
 use super::time::TimeLimit;
@@ -32,6 +35,16 @@ const MAX_REJECTIONS: u32 = 3;
 pub(super) const BACKOFF: Pauses =
     Pauses { first: Duration::from_millis(100), longest: Duration::from_secs(5) };
 
+/// The backoff after a write was rejected over a quota.
+const THROTTLE_BACKOFF: Duration = Duration::from_secs(1);
+
+/// How often purged producers are polled for their last statistics, and how late those may be.
+const STATISTICS_POLL_INTERVAL: Duration = Duration::from_millis(10);
+const STATISTICS_TOLERANCE: Duration = Duration::from_millis(500);
+
+/// The broker ID for throttling that cannot be attributed to a broker.
+const UNKNOWN_BROKER: i32 = -1;
+
 pub(super) struct Replacer<'a> {
     pub(super) shared: &'a Shared,
     pub(super) monitor: &'a mut MonitorShell,
@@ -47,9 +60,18 @@ impl Replacer<'_> {
         producers.drain();
         let (failures, fatal, batch_size) =
             (producers.deliveries.take_failures(), producers.fatal_error(), producers.batch_size);
+        let mut diagnosis = Diagnosis::of(&failures);
+
+        // Azure Event Hubs answers `POLICY_VIOLATION` when its throttling delay exceeds the request's timeout.
+        let violates_policy = diagnosis.closed.values().any(|code| *code == Code::PolicyViolation);
+        let is_backpressure = violates_policy && self.detect_throttling(&producers);
+        if is_backpressure {
+            diagnosis.closed.retain(|_, code| *code != Code::PolicyViolation);
+            self.shared.throttle_times.lock().on_rejected(Instant::now());
+        }
+
         drop(producers);
         self.monitor.nothing_is_out();
-        let diagnosis = Diagnosis::of(&failures);
         tracing::info!(
             sink = %self.shared.name, why = %why.log_name(), failures = failures.len(),
             culprits = diagnosis.culprits.len(), suspects = diagnosis.suspects.len(),
@@ -64,6 +86,9 @@ impl Replacer<'_> {
         let mut reports = self.act_on(&diagnosis);
         let unwritten = failures.iter().filter(|failed| !failed.may_be_written);
         reports.push(Report::Withdrawn(unwritten.map(|failed| failed.id).collect()));
+        if is_backpressure && diagnosis.unexplained.is_none() {
+            return (reports, THROTTLE_BACKOFF);
+        }
         let is_explained = !diagnosis.culprits.is_empty()
             || !diagnosis.suspects.is_empty()
             || !diagnosis.closed.is_empty()
@@ -73,6 +98,29 @@ impl Replacer<'_> {
         }
         let code = diagnosis.unexplained.or(fatal.map(|(code, _)| code));
         (reports, self.backoff(code.filter(|_| why == Replacement::Failed)))
+    }
+
+    /// Returns whether a policy violation is due to throttling. It may wait for the producers' next statistics, because
+    /// only those have the throttle time of the response that failed.
+    fn detect_throttling(&mut self, producers: &Producers) -> bool {
+        if properties::is_event_hubs(&self.shared.site.brokers) {
+            self.monitor.health().on_throttled(UNKNOWN_BROKER, Instant::now());
+            return true;
+        }
+
+        let deadline = Instant::now() + STATISTICS_INTERVAL + STATISTICS_TOLERANCE;
+        loop {
+            let now = Instant::now();
+            self.monitor.read_throttle_times(now);
+            if self.monitor.health().is_throttled(now) {
+                return true;
+            }
+            if now >= deadline {
+                return false;
+            }
+            thread::park_timeout(STATISTICS_POLL_INTERVAL);
+            producers.poll();
+        }
     }
 
     /// A refusal for size or time means that what is known of the topic's limits may be out of date. Batches were of

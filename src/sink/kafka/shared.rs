@@ -17,6 +17,7 @@ use super::error::Site;
 use super::failures::Suspects;
 use super::identity::ClusterIdentity;
 use super::login::Renewal;
+use super::throttle::ThrottleTimes;
 use super::topic::{Topic, Topics};
 use crate::config::CreateTopics;
 use crate::primitives::failure::{Class, Failure};
@@ -50,8 +51,7 @@ pub(super) struct Shared {
     /// Replaced as a whole, so that the lock is held for no longer than a clone takes.
     pub(super) topics: Mutex<Arc<Topics>>,
     pub(super) suspects: Mutex<Suspects>,
-    /// By broker, until the monitor takes them.
-    pub(super) throttle_times: Mutex<Vec<(i32, Duration)>>,
+    pub(super) throttle_times: Mutex<ThrottleTimes>,
     pub(super) is_throttled: AtomicBool,
     pub(super) client_failure: Mutex<Option<(Instant, Failure)>>,
 }

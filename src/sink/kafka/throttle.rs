@@ -4,6 +4,55 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use serde::Deserialize;
+use tokio::time::Instant;
+
+/// How long a write that was rejected over a quota is reported.
+const REJECTION_REPORT_TIME: Duration = Duration::from_secs(10);
+
+/// The evidence that brokers are throttling the sink.
+#[derive(Debug, Default)]
+pub(super) struct ThrottleTimes {
+    /// Each broker's delay, until the monitor takes it.
+    delays: Vec<(i32, Duration)>,
+    /// When a write was last rejected because its delay would have exceeded the request's timeout.
+    rejected_at: Option<Instant>,
+}
+
+impl ThrottleTimes {
+    pub(super) fn extend(&mut self, delays: impl Iterator<Item = (i32, Duration)>) {
+        self.delays.extend(delays);
+    }
+
+    pub(super) fn take_delays(&mut self) -> Vec<(i32, Duration)> {
+        std::mem::take(&mut self.delays)
+    }
+
+    pub(super) fn on_rejected(&mut self, now: Instant) {
+        self.rejected_at = Some(now);
+    }
+
+    /// Describes the quota that limits the sink, if any. `is_delayed` is whether a broker has recently delayed a request.
+    pub(super) fn describe(
+        &self,
+        is_delayed: bool,
+        is_event_hubs: bool,
+        now: Instant,
+    ) -> Option<&'static str> {
+        let is_rejected = self.rejected_at.is_some_and(|at| now < at + REJECTION_REPORT_TIME);
+        if is_rejected || (is_delayed && is_event_hubs) {
+            Some(
+                "it exceeds a throughput quota (add throughput units on Azure Event Hubs, or set \
+                 the sink's `max_rate`)",
+            )
+        } else if is_delayed {
+            Some(
+                "a Kafka quota (`producer_byte_rate` or `request_percentage`) is delaying its requests",
+            )
+        } else {
+            None
+        }
+    }
+}
 
 #[derive(Default, Deserialize)]
 struct ClientStatistics {
@@ -26,4 +75,20 @@ pub(super) fn throttle_times(statistics: &[u8]) -> impl Iterator<Item = (i32, Du
     let ClientStatistics { brokers } = serde_json::from_slice(statistics).unwrap_or_default();
     let throttled = brokers.into_values().filter(|it| it.throttle.max > 0);
     throttled.map(|it| (it.nodeid, Duration::from_millis(it.throttle.max.into())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_recent_rejection_names_the_throughput_units_and_max_rate() {
+        let now = Instant::now();
+        let mut times = ThrottleTimes::default();
+        assert!(times.describe(true, false, now).unwrap().contains("`producer_byte_rate`"));
+        times.on_rejected(now);
+        let text = times.describe(false, false, now).unwrap();
+        assert!(text.contains("throughput units") && text.contains("`max_rate`"), "{text}");
+        assert_eq!(times.describe(false, true, now + REJECTION_REPORT_TIME), None);
+    }
 }
