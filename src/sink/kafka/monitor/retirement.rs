@@ -98,9 +98,11 @@ impl TopicMonitor {
         self.retired_in_producers.insert(topic.index);
         self.actions.push(MonitorAction::Retire(topic.index));
 
-        // Any event that still waits activates the topic again: the relay asks for the lanes of queued events, and retries
-        // parked ones when their topic is unblocked. It also needs room if the sink has just declined an event.
-        let mut reports = topic.relanes();
+        // Any event that still waits activates the topic again. The relay hands over the events of open lanes unasked, asks
+        // for the lanes of others after a relane, and retries parked ones when their topic is unblocked.
+        let were_all_lanes_open = gate == Gate::Stale;
+        let mut reports = if were_all_lanes_open { Vec::new() } else { topic.relanes() };
+        // The sink may just have declined an event because of the new gate.
         reports.push(Report::Room);
         reports.extend(self.blocks.clear_if(|name, _| name == Some(topic.name)));
         self.report(reports);

@@ -10,7 +10,7 @@ fn retired() -> MonitorFixture {
     let mut fixture = MonitorFixture::open(2);
     fixture.run(61);
     assert!(fixture.is_retired);
-    assert_eq!(fixture.take_reports(), ["relane", "room"]);
+    assert_eq!(fixture.take_reports(), ["room"]);
     fixture
 }
 
