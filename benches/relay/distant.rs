@@ -136,7 +136,7 @@ async fn idle_topics(bench: &Bench, report: &mut Report) {
     let reference = median(runs.new.iter().map(|run| run.p99_ms).collect());
 
     // The sink must first notice that the other topics are idle.
-    let warm_up_seconds = variable("BENCH_IDLE_SECONDS", 300) + few.warm_up_seconds;
+    let warm_up_seconds = variable("BENCH_IDLE_SECONDS", 70) + few.warm_up_seconds;
     let many = Traffic { topics: 1000, warm_up_seconds, ..few };
     let runs = measure_traffic(bench, "many_topics", many).await;
     report_traffic(report, "distant/idle-topics/1000", &runs, Some(reference));

@@ -21,6 +21,9 @@ use crate::sink::Report;
 /// How long a resize waits for the old producers to close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// How often to look for batches that have been in flight for so long that the broker may forget their producer.
+const STALE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+
 /// The relay holds its lock while it sends, so that no event reaches a producer after the pool has closed.
 pub(super) struct ActivePool {
     pub(super) pool: Pool,
@@ -41,6 +44,7 @@ pub(super) struct Driver {
     next: Option<NextProducers>,
     /// About the closed producers. They are sent with the next reset.
     reports: Vec<Report>,
+    next_stale_check: Instant,
 }
 
 impl Driver {
@@ -51,12 +55,14 @@ impl Driver {
             active,
             next: None,
             reports: Vec::new(),
+            next_stale_check: Instant::now(),
         }
     }
 
     /// Runs until the sink is stopped.
     pub(super) fn run(mut self) {
-        self.shared.metrics.set_producers(1);
+        let size = self.active.lock().pool.size();
+        self.shared.metrics.set_producers(size);
         loop {
             let next_lookup = self.poll();
             let observed = self.observe();
@@ -91,12 +97,24 @@ impl Driver {
         let acknowledged = producers.poll();
         self.active.lock().pool.on_polled(&acknowledged, Instant::now());
         self.monitor.observe(&producers);
+        self.check_for_stale_batches(&producers);
 
         // The relay holds this lock from its check of a topic's gate until the event counts as in flight.
         let active = self.active.lock();
         self.monitor.retire_idle_topics();
         drop(active);
         next_lookup
+    }
+
+    fn check_for_stale_batches(&mut self, producers: &Producers) {
+        let now = Instant::now();
+        if now < self.next_stale_check {
+            return;
+        }
+        self.next_stale_check = now + STALE_CHECK_INTERVAL;
+        if producers.has_stale_batches() {
+            self.monitor.health().request(Replacement::Planned);
+        }
     }
 
     fn observe(&mut self) -> Observation {

@@ -311,6 +311,9 @@ impl Site {
                 };
                 Failure::fixable("not authorized for idempotent writes").fix(allow)
             }
+            Code::NoOffset => Failure::transient(format!(
+                "brokers `{brokers}` did not confirm a write with its offset, so it is repeated"
+            )),
             Code::AllBrokersDown => {
                 Failure::transient(format!("all brokers of `{brokers}` are unreachable"))
             }

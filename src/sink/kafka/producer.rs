@@ -129,6 +129,10 @@ impl Deliveries {
         lanes
     }
 
+    pub(super) fn has_report_without_offset(&self) -> bool {
+        self.failures.lock().iter().any(|failed| failed.code == Code::NoOffset)
+    }
+
     pub(super) fn take_failures(&self) -> Vec<Failed> {
         std::mem::take(&mut *self.failures.lock())
     }

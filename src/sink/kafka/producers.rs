@@ -115,6 +115,14 @@ impl Producers {
 
     /// Gives the events in flight a short time, and then purges them.
     pub(super) fn drain(&self) {
+        self.purge_held();
+        // The client sees no failure in this, and would go on to write events that must all be sent again.
+        if self.deliveries.has_report_without_offset() {
+            for producer in self.iter() {
+                producer.purge(PurgeConfig::default().queue());
+            }
+        }
+
         let is_alive = |it: &Producer| it.client().fatal_error().is_none();
         self.flush(is_alive, Duration::from_millis(500), Duration::from_secs(5));
         // A fatal error stops a producer, so only the responses that are under way still arrive.

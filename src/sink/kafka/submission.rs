@@ -122,7 +122,7 @@ impl Producers {
             let Some(partitions) = by_producer.get(&index) else { continue };
             let paused = PausedPartitions::new(producer, partitions);
             for ((lane, _), result) in partitions.iter().zip(paused.list.elements()) {
-                // The client cannot pause a partition that is missing from its metadata.
+                // The client cannot pause a partition of a topic that it does not know.
                 let is_paused = result.error().is_ok();
                 let limit = if is_paused { self.limits.batch } else { BatchLimit::ONE_RECORD };
                 self.release_partition(producer, *lane, limit);
