@@ -1,11 +1,15 @@
 //! Decides when the cluster, a topic or a partition accepts events, and reports why it does not.
 //!
+//! A *lookup* requests a topic's metadata. A topic accepts events only while its *gate* is `Open`, and even then a partition that is
+//! *shut* accepts none. A *lane* is the relay's queue for one partition. To *announce* a lane is to send `Report::Relane`, which makes
+//! the relay ask again where the lane's events can go. To *block* a topic is to report to the relay why it cannot be written to.
+//!
 //! | A topic's gate | Input | Next gate | Effect |
 //! |---|---|---|---|
 //! | `Unknown`, `Stale`, `Closed` | A lookup finds the topic | `Open` | Its lanes are announced, and it is unblocked |
 //! | `Unknown`, `Closed` | A lookup is refused | The same | It is blocked |
 //! | `Open` | A lookup or a write is refused | `Closed` | It is blocked, and the producers are replaced |
-//! | `Open` | A stalled partition lacks a leader or replicas | `Open` | The same, and that partition is shut |
+//! | `Open` | A stalled partition lacks a leader or replicas | `Open` | It is blocked, the partition shut, and the producers replaced |
 //! | `Open` | A stalled partition's leader is silent | `Open` | It is blocked with `NO_PROGRESS` |
 //! | `Open` | A partition queues behind others of its leader | `Open` | None, so that the pool can grow |
 //! | `Open` | A shut partition has recovered | `Open` | Its lane is announced |
@@ -46,9 +50,9 @@ pub(super) struct TopicMonitor {
     /// How often a healthy topic is looked up, to notice added partitions.
     refresh_interval: Duration,
     blocks: Blocks,
-    /// Whether the relay has reported a full window since the last observation.
+    /// Whether the relay has reported a full memory window since progress was last sampled. A hanging leader may then time out sooner.
     is_window_full: bool,
-    /// Whether the last observation found a stalled partition that is not queueing.
+    /// Whether the last sample found a stalled partition that is not merely waiting behind other partitions of a busy leader.
     has_stall: bool,
     /// The indexes of the topics that were retired during the life of the current producers.
     retired_in_producers: BTreeSet<u32>,
@@ -60,7 +64,7 @@ pub(super) struct TopicMonitor {
 pub(super) struct ClientState {
     /// The most that a batch holds, in bytes.
     pub(super) batch_size: u32,
-    /// Lookups use the first producer. They neither test the others nor refresh their metadata.
+    /// Whether the pool has, or is about to have, producers besides the first. Lookups neither test those nor refresh their metadata.
     pub(super) has_several_producers: bool,
     /// A recent connection or authentication error, which explains more than a timeout does.
     pub(super) failure: Option<Failure>,
@@ -70,14 +74,14 @@ pub(super) struct ClientState {
 pub(super) enum MonitorAction {
     /// Send these reports to the relay in one batch.
     Report(Vec<Report>),
-    /// Send these reports, by which the relay learns the partitions of the topic with this index.
+    /// Send `relanes`, a `Report::Relane` for each lane of the topic with index `topic`, so that the relay learns its partitions.
     Announce {
         topic: u32,
         relanes: Vec<Report>,
     },
-    /// Deduct up to this much from the time for which each partition has waited.
+    /// Deduct up to this much from each partition's wait for an acknowledgement, so that a cluster outage does not count as a stall.
     DeductOutage(Duration),
-    /// Stop passing in the topic with this index, until it is activated again.
+    /// Stop sampling and looking up the topic with this index, until the relay has another event for it.
     Retire(u32),
     MarkConnected,
     MarkDisconnected,
@@ -117,7 +121,7 @@ impl TopicMonitor {
         self.report(vec![blocked]);
     }
 
-    /// Ends a block, unless only an acknowledgement can end it.
+    /// Unblocks a topic, or with `None` the whole sink. A block that waits for deliveries to make progress stays in place.
     fn unblock(&mut self, topic: Option<&str>) {
         let unblocked = self.blocks.clear(topic);
         self.report(unblocked);

@@ -1,5 +1,7 @@
-//! Runs the [monitor](super::monitor) in the driver's thread: reads the clock and the shared state, starts lookups, and
-//! carries out the monitor's actions. No topic is locked while an action is carried out.
+//! Runs the [monitor](super::monitor) in the thread of the Kafka sink's [driver](super::driver). It reads the clock and the shared state,
+//! starts lookups, and carries out the monitor's actions. No topic is locked while an action is carried out.
+//!
+//! A *lookup* requests a topic's metadata. A *round* looks up the topics that are due, one after another, on a background thread.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -47,20 +49,20 @@ pub(super) struct MonitorShell {
     next_scan: Instant,
     next_retirement: Instant,
     observed_at: Instant,
-    /// The result of the running probe, which replaces lookups in a sink without active topics.
+    /// Receives the result of the running request for cluster metadata. Without active topics, only that shows that the brokers are back.
     probe: Option<Receiver<ProbeResult>>,
     /// The answers of the running round of lookups.
     answers: Option<Receiver<Inspected>>,
     /// Answers about stalled topics wait for the end of their round. Each may cause a replacement of the producers, which
     /// would erase the stalls of the others.
     deferred_answers: Vec<Inspected>,
-    /// The driver sets this before each poll.
+    /// Whether the pool has, or is about to have, a producer that lookups do not use. The sink's driver sets this before each poll.
     pub(super) has_several_producers: bool,
 }
 
 impl MonitorShell {
     pub(super) fn new(shared: Arc<Shared>) -> Self {
-        // Before the first event, the table holds exactly the topics that routes name literally.
+        // Before the first event, the sink knows only the topics that routes name without placeholders. Those are never retired.
         for topic in &shared.topics().list {
             topic.lock().usage = TopicUsage::Literal;
         }
@@ -93,7 +95,7 @@ impl MonitorShell {
         self.monitor.cluster_state(self.shared.mailbox.is_connected(), Instant::now())
     }
 
-    /// Passes on the answers that have arrived, and starts the lookups that are due. Returns the time until the next one.
+    /// Gives the results of finished lookups to the monitor, and starts those that are due. Returns how long the caller may wait.
     pub(super) fn poll_lookups(&mut self, producers: &Producers) -> Duration {
         self.receive_activated_topics();
         self.receive_probe(producers);
@@ -109,7 +111,7 @@ impl MonitorShell {
         self.start_lookups(producers, now)
     }
 
-    /// Passes on what the last poll of the producers has shown.
+    /// Gives the monitor the brokers' throttle times and, once per `OBSERVATION_INTERVAL`, the progress of each partition.
     pub(super) fn observe(&mut self, producers: &Producers) {
         let now = Instant::now();
         self.monitor.resume_if_answered();
@@ -191,7 +193,7 @@ impl MonitorShell {
             samples.insert(&*topic.name, progress);
         }
         let client = self.client_state(producers);
-        // The sum visits retired topics too, and only a blocked sink needs it.
+        // Summing the acknowledgements locks every topic, even retired ones. The total is needed only to unblock the whole sink.
         let total_acked =
             if self.monitor.is_sink_blocked() { self.shared.topics().acked() } else { 0 };
         self.monitor.on_observed(&samples, total_acked, &client, now);
@@ -343,7 +345,8 @@ impl MonitorShell {
         let topics = self.shared.topics();
         let Some(topic) = topics.at(index) else { return };
         self.shared.mailbox.put_all_noting(relanes, |number| {
-            // The relay learns the partition count from the first announcement.
+            // `told_by` keeps the sequence number of the first announcement's last report. Once the relay has taken that report from
+            // the mailbox, it knows the partition count.
             topic.lock().told_by.get_or_insert(number);
         });
     }

@@ -19,7 +19,8 @@ use crate::sink::{DeliveryId, Lane};
 
 /// A broker is trusted to remember the producer of a record that is younger than this. Kafka's default expiry is 24 hours.
 const RECENT_MS: i64 = 30 * 60_000;
-/// Several batches must not stay in flight once the last acknowledged record is this old, as it becomes during an outage.
+/// The producers are replaced if a partition may have several batches in flight and its last acknowledged record is older than this.
+/// That happens during a long outage, after which the broker may have forgotten the producer.
 const STALE_MS: i64 = 2 * RECENT_MS;
 /// The offset that a broker answers with if it does not know the real one.
 const UNKNOWN_OFFSET: i64 = -1;
@@ -76,7 +77,8 @@ struct PartitionPipeline<E> {
     may_have_several_batches: bool,
     /// The timestamp of the last record that was delivered.
     acknowledged_ms: Option<i64>,
-    /// The broker gave no offset for the first event, which was alone in flight. Sending events again would never get one.
+    /// Whether the broker acknowledged the partition's first event with `UNKNOWN_OFFSET`. No other batch was in flight, so that delivery
+    /// was not inferred. Later reports with `UNKNOWN_OFFSET` are then trusted, because sending again would never yield an offset.
     broker_omits_offsets: bool,
 }
 
@@ -144,7 +146,7 @@ impl<E> PartitionPipelines<E> {
         self.holding.remove(&lane);
     }
 
-    /// Judges the client's report that an event was delivered. Unless it was, the caller must replace the producers.
+    /// Decides whether a successful delivery report can be trusted. On any verdict but `Delivered`, the caller must replace the producers.
     pub fn on_reported(&mut self, lane: Lane, id: DeliveryId, offset: i64) -> ReportVerdict {
         let partition = self.partitions.entry(lane).or_default();
         let Some(record) = partition.in_flight.front().copied().filter(|it| it.id == id) else {

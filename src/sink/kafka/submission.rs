@@ -48,7 +48,7 @@ pub(super) struct RecordToSend<'a> {
 pub(super) struct HeldRecord {
     topic: Arc<str>,
     producer_index: usize,
-    /// The box keeps a partition's queue small, which retains its capacity.
+    /// The event is boxed to keep the entries small, because a partition's queue retains its capacity after it is drained.
     event: Box<RoutedEvent>,
 }
 
@@ -89,7 +89,8 @@ impl Producers {
             pipelines.on_sent(lane, summary, now_ms);
             return Ok(());
         }
-        // If the client refused the event later, the topic's limit would get the blame.
+        // Check the client's `message.max.bytes` before holding the event. On release, the same error code would be mistaken for
+        // a broker's rejection under the topic's `max.message.bytes`.
         if size > self.limits.max_message_bytes {
             return Err(Code::MessageSizeTooLarge);
         }
@@ -139,7 +140,7 @@ impl Producers {
             match send(producer, record.id, &held.event, &held.topic, partition) {
                 Ok(()) => true,
                 Err(Code::QueueFull) => false,
-                // The event leaves the queue, like one that fails in flight.
+                // Returning `true` removes the event from the held queue. It is then treated like an event that failed in flight.
                 Err(code) => {
                     self.deliveries.fail(held.failure(lane, record, code));
                     true
@@ -171,7 +172,7 @@ struct PausedPartitions<'a> {
 }
 
 impl<'a> PausedPartitions<'a> {
-    /// `partitions` has the lane and the topic's name of each.
+    /// Pauses `partitions`. Each is given as its lane, which encodes the partition number, and the name of its topic.
     #[expect(unsafe_code, reason = "rdkafka offers this call only for consumers")]
     fn new(producer: &'a Producer, partitions: &[(Lane, Arc<str>)]) -> Self {
         let mut list = TopicPartitionList::with_capacity(partitions.len());

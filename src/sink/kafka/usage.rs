@@ -9,11 +9,12 @@ use tokio::time::Instant;
 pub(super) enum TopicUsage {
     /// A route names the topic literally, so it is never retired.
     Literal,
-    /// The relay has had an event for the topic since the last sample.
+    /// The topic has been in use since the monitor last called [`Self::sample`].
     Used,
     Idle {
         since: Instant,
-        /// Whether the relay has been asked since then for events that wait in the topic's lanes.
+        /// Whether the monitor has prompted the relay, during this idle period, to offer the events that it has queued for the topic.
+        /// The sink cannot see that queue, so a blocked topic can look idle although events wait for it.
         has_asked_relay: bool,
     },
     /// A lookup has found the topic missing, and no event has come since. It is about to be retired.
@@ -32,7 +33,7 @@ impl TopicUsage {
         was_retired
     }
 
-    /// Takes a sample, and returns for how long the samples have shown no event.
+    /// Returns how long the topic has been `Idle`, or zero in any other state. A topic that is `Used` becomes `Idle` as of `now`.
     pub(super) fn sample(&mut self, now: Instant) -> Duration {
         if *self == Self::Used {
             *self = Self::Idle { since: now, has_asked_relay: false };

@@ -27,7 +27,7 @@ const PROPAGATION_TIME: Duration = Duration::from_secs(5);
 /// What a broker has answered about a topic.
 #[derive(Debug)]
 pub(in crate::sink::kafka) struct TopicAnswer {
-    /// The topic's gate when the lookup began.
+    /// The topic's gate, which says whether it accepts events, when the lookup began. The answer is ignored if the gate differs now.
     pub gate: Gate,
     /// Whether a partition was stalled when the lookup began.
     pub was_stalled: bool,
@@ -113,7 +113,7 @@ impl TopicMonitor {
         let leaders = partitions.iter().map(|it| (it.partition as usize, it.leader));
         topic.state.watch.leaders = leaders.collect();
         self.learn_partition_count(topic, partitions.len(), client);
-        // The relay adopts a changed count with its next session.
+        // `grown` holds a partition count that is higher or lower than the one in use. The relay adopts it in its next session.
         if topic.state.grown.is_some() {
             return;
         }
@@ -128,7 +128,7 @@ impl TopicMonitor {
         if answer.gate == Gate::Open {
             let min_in_sync = number(&answer.settings, "min.insync.replicas").unwrap_or(1);
             self.reopen_partitions(topic, partitions, min_in_sync, now);
-            // For a stall that began later, the settings that may explain it were not read.
+            // A stall that began during the lookup waits for the next one, because this one may not have read `min.insync.replicas`.
             if answer.was_stalled {
                 self.explain_stall(topic, partitions, min_in_sync, client, now);
             }

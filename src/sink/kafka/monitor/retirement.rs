@@ -40,7 +40,7 @@ impl TopicMonitor {
         is_connected: bool,
         now: Instant,
     ) {
-        // During an outage, events may be held back before they reach the sink.
+        // A topic with events in flight counts as used. So does every topic during an outage, when the relay may be holding events back.
         if topic.state.is_out() || !self.is_cluster_available(is_connected) {
             topic.state.usage.on_event();
             return;
@@ -66,7 +66,8 @@ impl TopicMonitor {
         } else if let TopicUsage::Idle { has_asked_relay, .. } = &mut topic.state.usage
             && !*has_asked_relay
         {
-            // The relay then asks for the lane of each waiting event, which counts as a use.
+            // The topic may only look idle because its events are queued in the relay. `Report::Relane` makes the relay call
+            // `SinkClient::lane` for those events, which marks the topic as used.
             *has_asked_relay = true;
             self.report(topic.relanes());
         }
@@ -98,11 +99,11 @@ impl TopicMonitor {
         self.retired_in_producers.insert(topic.index);
         self.actions.push(MonitorAction::Retire(topic.index));
 
-        // Any event that still waits activates the topic again. The relay hands over the events of open lanes unasked, asks
-        // for the lanes of others after a relane, and retries parked ones when their topic is unblocked.
+        // Any event that still waits in the relay must activate the topic again. The relay offers the events of open lanes by itself,
+        // those of closed lanes after `Report::Relane`, and parked ones after `Report::Unblocked`. Only a healthy topic becomes `Stale`.
         let were_all_lanes_open = gate == Gate::Stale;
         let mut reports = if were_all_lanes_open { Vec::new() } else { topic.relanes() };
-        // The sink may just have declined an event because of the new gate.
+        // The sink may just have declined an event because the topic is no longer open. `Report::Room` makes the relay offer it again.
         reports.push(Report::Room);
         reports.extend(self.blocks.clear_if(|name, _| name == Some(topic.name)));
         self.report(reports);

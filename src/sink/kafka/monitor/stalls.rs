@@ -17,12 +17,13 @@ use crate::sink::kafka::watch::{PartitionWait, Stall};
 /// The code of a stalled topic whose metadata shows nothing wrong.
 const NO_PROGRESS: &str = "NO_PROGRESS";
 
-/// The deliveries of one topic at an observation.
+/// A periodic sample of one topic: its total of acknowledged events, whether any are in flight, and which partitions are overdue.
 #[derive(Debug)]
 pub(in crate::sink::kafka) struct TopicProgress {
     acked: u64,
     is_in_flight: bool,
-    /// The partitions that have waited long enough to be stalled, unless they are queueing.
+    /// The partitions that have waited at least `STALL_TIMEOUT` for an acknowledgement. This includes those that do not count as
+    /// stalled because they only wait behind other partitions of a busy leader.
     long_waits: Vec<PartitionWait>,
 }
 
@@ -87,8 +88,8 @@ impl TopicMonitor {
         self.report(unblocked);
     }
 
-    /// Reports why an open topic is stalled. Partitions without a leader or enough replicas are shut. Replacing the
-    /// producers then returns their events to the relay, which leaves the room to other partitions.
+    /// Reports why an open topic is stalled. A stalled partition without a leader or enough in-sync replicas is *shut*: it accepts no
+    /// more events. Replacing the producers then returns its events to the relay, which frees capacity for other partitions.
     pub(super) fn explain_stall(
         &mut self,
         topic: &mut LockedTopic<'_>,
@@ -119,7 +120,8 @@ impl TopicMonitor {
         }
     }
 
-    /// Reports stalled partitions that have a leader and enough replicas, unless their leaders are only slow.
+    /// Reports stalled partitions that have a leader and enough replicas, if the leader is silent (`Hanging`) or has served only other
+    /// partitions for too long (`Starved`). A leader that is merely throttling or busy (`Slow`) is not reported.
     fn judge_leaders(
         &mut self,
         topic: &mut LockedTopic<'_>,
@@ -143,7 +145,8 @@ impl TopicMonitor {
         }
 
         if stall.partitions.iter().any(|id| topic.state.has_large_out(*id)) {
-            // The client would retry a request forever if the broker closes the connection over its size.
+            // A large event is in flight. Azure Event Hubs closes the connection on an oversized request, which the client would retry
+            // forever. Keep large events from this topic for a while, and replace the producers to cancel the request.
             topic.state.limit.stall(now);
             self.health.request(Replacement::Planned);
             return;
@@ -159,7 +162,8 @@ impl TopicMonitor {
             self.report(reports.collect());
         }
 
-        // The count is that of the observation, because the topic's last acknowledgement may have arrived since.
+        // `Until::Flowing` ends the block once no partition is stalled, and either more events are acknowledged or none is in flight.
+        // It counts from the sample that found the stall, so that an acknowledgement which has arrived since then is progress too.
         let until =
             if topic.state.shut.is_empty() { Until::Flowing(stall.acked) } else { Until::Cleared };
         self.block(Some(topic.name), failure, until);
@@ -182,7 +186,8 @@ impl TopicMonitor {
         for replicas in partitions {
             let id = replicas.partition.cast_unsigned();
             let Some(shut_at) = shut.get(&id) else { continue };
-            // Newer brokers require no more replicas than a partition has. Only a write shows whether this one does.
+            // Newer brokers cap `min.insync.replicas` at the replication factor. Only a write shows whether this broker does, so a
+            // partition with a lower replication factor is tried again after `PROGRESS_TIMEOUT`.
             let may_try = replicas.count >= min_in_sync || now >= *shut_at + PROGRESS_TIMEOUT;
             let required = min_in_sync.min(replicas.count);
             if may_try && replicas.lack(topic.name, required).is_none() {

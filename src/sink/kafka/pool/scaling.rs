@@ -10,39 +10,46 @@ use crate::primitives::sabotage;
 use crate::sink::Lane;
 use crate::sink::kafka::MAX_IN_FLIGHT;
 
-/// How often a producer reports throttling.
+/// How often a producer emits its statistics, which show whether a broker throttles it.
 pub(in crate::sink::kafka) const STATISTICS_INTERVAL: Duration = Duration::from_secs(2);
-/// The shortest measurement. It also lasts at least twice the latency.
+/// The minimum length of a measurement window. A window also lasts at least twice the latency of the previous one.
 const WINDOW: Duration = Duration::from_millis(700);
-/// Requests queue if a pipeline is overfull for this share of a window.
+/// A window is saturated if, for at least this share of it, some connection has more than `MAX_IN_FLIGHT` partitions with events in
+/// flight. Each partition needs its own request, so requests then queue in the client.
 const SATURATED: f64 = 0.75;
 /// One producer is enough below this latency. More would save little time, and cost the broker more requests.
 const MIN_LATENCY_TO_GROW: Duration = Duration::from_millis(40);
-/// A sink with more active topics has its minimum of producers, because each keeps statistics for its topics.
+/// With more active topics than this, the pool is kept at its minimum size, because every producer keeps statistics for its topics.
 pub(super) const MAX_TOPICS: usize = 256;
 /// Growth has helped if the latency has fallen, or the throughput has risen, by this factor.
 const MIN_GAIN: f64 = 1.2;
-/// The pool is idle below this mean number of busy partitions on its busiest connection, which half of it could serve.
+/// The pool is idle if its busiest connection averages fewer partitions with events in flight than this. Half as many producers
+/// could serve that load.
 const IDLE_DEPTH: f64 = 2.0;
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
-/// After a resize that failed or did not help.
+/// How long to back off before the next resize, after one that failed or did not help.
 const RETRY: Pauses = Pauses { first: Duration::from_secs(15), longest: Duration::from_secs(1800) };
 /// From this latency on, growth is judged by the rate of requests. The latency and the rate of events would mislead: the queue is
 /// still building up before the resize, and the backlog of the long drain is delivered after it.
 const HIGH_LATENCY: Duration = Duration::from_secs(1);
-/// Limits the times that are derived from a measured latency.
+/// Caps the measured latency, and thereby the length of a window and the delay before new producers are measured.
 const MAX_LATENCY: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::sink::kafka) enum ClusterState {
     Healthy,
-    /// By a quota, which all producers share.
+    /// A broker is enforcing a quota. All producers share that quota, so adding more would not help.
     Throttled,
     /// A broker is unreachable, or a partition is stalled for another reason than queued requests.
     Degraded,
 }
 
-/// Integrals over time.
+/// The load during one measurement window, which has lasted for `seconds`.
+///
+/// - `saturated` is the number of seconds during which requests queued in the client.
+/// - `depth` is the number of partitions with events in flight on the busiest connection, integrated over time.
+/// - `in_flight` is the number of events in flight, integrated over time.
+/// - `acknowledged` counts the acknowledged events, and `requests` estimates how many requests carried them.
 #[derive(Clone, Copy, Debug, Default)]
 struct Measurement {
     seconds: f64,
@@ -56,12 +63,12 @@ struct Measurement {
 #[derive(Clone, Copy, Debug)]
 enum Stage {
     Steady,
-    /// The pool grows from this size, and is then compared with this measurement.
+    /// The pool is growing from `from` producers. The growth is undone unless the next window is better than `baseline`.
     Trial {
         from: usize,
         baseline: Measurement,
     },
-    /// It shrinks to this size.
+    /// The pool is returning to this size, because its growth did not help or a broker began to throttle.
     Shrinking(usize),
 }
 
@@ -73,9 +80,10 @@ pub(super) struct Scaling {
     window: Measurement,
     /// The previous window at this size.
     previous: Option<Measurement>,
-    /// Of the previous window.
+    /// The mean time from send to acknowledgement in the previous window, capped at `MAX_LATENCY`.
     latency: Duration,
-    /// The last sample's depth and events in flight, which count from `sampled_at` on.
+    /// The number of busy partitions on the busiest connection, and the number of events in flight, at the last sample. Both are assumed
+    /// to stay constant from `sampled_at` until the next sample.
     sample: (usize, usize),
     sampled_at: Instant,
     unsaturated_at: Instant,
@@ -245,13 +253,14 @@ impl Scaling {
         self.latency
     }
 
-    /// Measuring resumes after the slow start.
+    /// Discards the measurements of the old producers, and delays the next window. New producers start with one event in flight per
+    /// partition, which would distort it.
     pub(super) fn on_created(&mut self, now: Instant) {
         (self.window, self.previous, self.busy_at) = (Measurement::default(), None, now);
         self.sampled_at = now + (WINDOW / 2).max(self.latency * 2);
     }
 
-    /// The next producers have this size. A trial continues only if its growth is in effect.
+    /// Records that the pool is being replaced by `size` producers. This ends a trial, unless the pool is larger than before the trial.
     pub(super) fn on_replaced(&mut self, size: usize) {
         if matches!(self.stage, Stage::Trial { from, .. } if from >= size) {
             self.stage = Stage::Steady;

@@ -1,7 +1,7 @@
 //! Reads a [`StoredEvent`] from the columns of a query result.
 //!
-//! A catch-up and the start of a session read every parked event this way. Converting the rows to JSON would cost the server about as
-//! much as finding them.
+//! The store reads every parked event this way when a session starts, and when the relay delivers a backlog of parked events. It decodes
+//! the columns directly, because converting the rows to JSON would cost the server about as much as finding them.
 
 use std::borrow::Cow;
 use std::num::TryFromIntError;
