@@ -19,12 +19,14 @@
 
 mod admin;
 mod block;
+mod client_limits;
 mod create;
 pub mod cluster;
 mod driver;
 mod error;
 mod failures;
 mod health;
+mod held;
 mod identity;
 mod inspector;
 pub mod log;

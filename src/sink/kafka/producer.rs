@@ -16,10 +16,10 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::failures::Failed;
+use super::held::HeldRecord;
 use super::login::Newest;
 use super::pipelining::{PartitionPipelines, ReportVerdict};
 use super::shared::Shared;
-use super::submission::HeldRecord;
 use super::throttle::throttle_times;
 use super::{error, failures, partition, size};
 use crate::primitives::failure::Failure;

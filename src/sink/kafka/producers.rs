@@ -10,10 +10,10 @@ use rdkafka::producer::{Producer as _, PurgeConfig};
 use tokio::time::Instant;
 
 use super::admin::{Lookup, PATIENCE, look};
+use super::client_limits::ClientLimits;
 use super::producer::{self, Deliveries, Producer};
 use super::properties;
 use super::shared::Shared;
-use super::submission::ClientLimits;
 use crate::primitives::failure::Failure;
 use crate::sink::{Lane, Pace};
 

@@ -8,30 +8,17 @@ use std::sync::Arc;
 
 use rdkafka::TopicPartitionList;
 use rdkafka::bindings::{rd_kafka_flush, rd_kafka_pause_partitions, rd_kafka_resume_partitions};
-use rdkafka::config::ClientConfig;
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::producer::Producer as _;
 
-use super::failures::Failed;
+use super::held::HeldRecord;
 use super::pipelining::{BatchLimit, RecordSummary};
 use super::producer::Producer;
 use super::producers::Producers;
-use super::{millis, partition, properties, send};
+use super::{millis, partition, send};
 use crate::primitives::timestamp::Timestamp;
 use crate::routing::RoutedEvent;
 use crate::sink::{DeliveryId, Lane};
-
-/// librdkafka's default of `batch.num.messages`.
-const DEFAULT_BATCH_RECORDS: usize = 10_000;
-/// The client counts a request's headers toward `batch.size`. This covers them with the longest topic name, but without the client ID.
-const REQUEST_HEADER_BYTES: usize = 400;
-
-/// The limits that a producer's properties set.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct ClientLimits {
-    batch: BatchLimit,
-    max_message_bytes: usize,
-}
 
 /// An event, and where it is to be sent.
 pub(super) struct RecordToSend<'a> {
@@ -42,35 +29,6 @@ pub(super) struct RecordToSend<'a> {
     pub(super) event: &'a RoutedEvent,
     /// The bytes of a batch that holds only this event.
     pub(super) size: usize,
-}
-
-/// An event that waits for its partition's next batch.
-pub(super) struct HeldRecord {
-    topic: Arc<str>,
-    producer_index: usize,
-    /// The event is boxed to keep the entries small, because a partition's queue retains its capacity after it is drained.
-    event: Box<RoutedEvent>,
-}
-
-impl ClientLimits {
-    pub(super) fn of(producer: &ClientConfig) -> Self {
-        let number = |name| properties::number::<usize>(producer, name);
-        let max_message_bytes = number("message.max.bytes").unwrap_or(usize::MAX);
-        let request_bytes = number("batch.size").unwrap_or(0).min(max_message_bytes);
-        let header_bytes = REQUEST_HEADER_BYTES + producer.get("client.id").map_or(0, str::len);
-        let batch = BatchLimit {
-            records: number("batch.num.messages").unwrap_or(DEFAULT_BATCH_RECORDS),
-            bytes: request_bytes.saturating_sub(header_bytes),
-        };
-        Self { batch, max_message_bytes }
-    }
-}
-
-impl HeldRecord {
-    fn failure(&self, lane: Lane, record: RecordSummary, code: Code) -> Failed {
-        let has_key = self.event.key.is_some();
-        Failed { id: record.id, lane, code, size: record.size, has_key, may_be_written: false }
-    }
 }
 
 impl Producers {

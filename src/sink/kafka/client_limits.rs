@@ -1,0 +1,32 @@
+//! Derives from a producer's properties how much librdkafka accepts as one message, and is certain to put into one batch.
+
+use rdkafka::config::ClientConfig;
+
+use super::pipelining::BatchLimit;
+use super::properties;
+
+/// librdkafka's default of `batch.num.messages`.
+const DEFAULT_BATCH_RECORDS: usize = 10_000;
+/// The client counts a request's headers toward `batch.size`. This covers them with the longest topic name, but without the client ID.
+const REQUEST_HEADER_BYTES: usize = 400;
+
+/// The limits that a producer's properties set.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ClientLimits {
+    pub(super) batch: BatchLimit,
+    pub(super) max_message_bytes: usize,
+}
+
+impl ClientLimits {
+    pub(super) fn of(producer: &ClientConfig) -> Self {
+        let number = |name| properties::number::<usize>(producer, name);
+        let max_message_bytes = number("message.max.bytes").unwrap_or(usize::MAX);
+        let request_bytes = number("batch.size").unwrap_or(0).min(max_message_bytes);
+        let header_bytes = REQUEST_HEADER_BYTES + producer.get("client.id").map_or(0, str::len);
+        let batch = BatchLimit {
+            records: number("batch.num.messages").unwrap_or(DEFAULT_BATCH_RECORDS),
+            bytes: request_bytes.saturating_sub(header_bytes),
+        };
+        Self { batch, max_message_bytes }
+    }
+}

@@ -1,0 +1,25 @@
+//! An event that the sink has accepted, but that [`pipelining`](super::pipelining) keeps from the client for now.
+
+use std::sync::Arc;
+
+use rdkafka::error::RDKafkaErrorCode as Code;
+
+use super::failures::Failed;
+use super::pipelining::RecordSummary;
+use crate::routing::RoutedEvent;
+use crate::sink::Lane;
+
+/// An event that waits for its partition's next batch.
+pub(super) struct HeldRecord {
+    pub(super) topic: Arc<str>,
+    pub(super) producer_index: usize,
+    /// The event is boxed to keep the entries small, because a partition's queue retains its capacity after it is drained.
+    pub(super) event: Box<RoutedEvent>,
+}
+
+impl HeldRecord {
+    pub(super) fn failure(&self, lane: Lane, record: RecordSummary, code: Code) -> Failed {
+        let has_key = self.event.key.is_some();
+        Failed { id: record.id, lane, code, size: record.size, has_key, may_be_written: false }
+    }
+}
