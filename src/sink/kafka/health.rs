@@ -159,7 +159,7 @@ impl ProducerHealth {
         let active_at = broker.acknowledged_at.max(broker.throttled_until);
         let silence = active_at.map_or(age, |at| age.min(now.saturating_duration_since(at)));
         if silence < STALL_TIMEOUT {
-            let timeout = PROGRESS_TIMEOUT.max(broker.max_queue_wait());
+            let timeout = PROGRESS_TIMEOUT.max(self.socket_timeout).max(broker.max_queue_wait());
             let is_starved = age >= timeout && !broker.is_throttled(now);
             return if is_starved { StallVerdict::Starved } else { StallVerdict::Slow };
         }

@@ -106,7 +106,9 @@ fn a_partition_that_the_queue_keeps_passing_is_detected() {
     for has_several_producers in [false, true] {
         let mut fixture = MonitorFixture::open(21);
         fixture.client.has_several_producers = has_several_producers;
-        fixture.send(20);
+        for partition in 0..21 {
+            fixture.send(partition);
+        }
         for second in 0..100 {
             fixture.acknowledge(second % 20);
             fixture.send(second % 20);
