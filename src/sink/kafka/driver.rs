@@ -131,6 +131,7 @@ impl Driver {
             cluster: self.monitor.cluster_state(),
             pace: self.monitor.health().pace(),
             topics,
+            needs_renewal: self.monitor.needs_new_producers(),
             has_connected: self.has_connected(),
         }
     }

@@ -137,7 +137,10 @@ impl MonitorShell {
             topic.update(|topic| self.monitor.retire_if_idle(topic, is_connected, now));
         }
         self.perform_actions();
-        self.monitor.release_retired_topics(self.active_topics.len(), is_connected, now);
+    }
+
+    pub(super) fn needs_new_producers(&self) -> bool {
+        self.monitor.needs_new_producers(self.active_topics.len())
     }
 
     pub(super) fn active_topic_count(&self) -> usize {

@@ -61,6 +61,8 @@ pub(super) struct Observation {
     pub(super) pace: Pace,
     /// The number of active topics.
     pub(super) topics: usize,
+    /// The producers work, but should make way for new ones. That is a resize to the same size, so it repeats no event.
+    pub(super) needs_renewal: bool,
     /// The result of [`Action::Connect`], once there is one.
     pub(super) has_connected: Option<bool>,
 }
@@ -235,7 +237,13 @@ impl Pool {
         let cluster = if is_disturbed { ClusterState::Degraded } else { observed.cluster };
         let reason = match (self.phase, observed.has_connected) {
             (Phase::Running | Phase::Stopped { .. }, _) => {
-                let size = self.scaling.decide(self.size(), cluster, observed.topics, now)?;
+                let size = match self.scaling.decide(self.size(), cluster, observed.topics, now) {
+                    Some(new_size) => new_size,
+                    None if observed.needs_renewal && self.scaling.may_renew(cluster, now) => {
+                        self.size()
+                    }
+                    None => return None,
+                };
                 self.phase = Phase::Connecting;
                 return Some(Action::Connect(size));
             }

@@ -10,7 +10,6 @@ use tokio::time::Instant;
 use super::{MonitorAction, TopicMonitor};
 use crate::sink::Report;
 use crate::sink::kafka::health::Replacement;
-use crate::sink::kafka::pool::ClusterState;
 use crate::sink::kafka::topic::LockedTopic;
 use crate::sink::kafka::usage::TopicUsage;
 use crate::sink::kafka::watch::Gate;
@@ -73,19 +72,10 @@ impl TopicMonitor {
         }
     }
 
-    /// Replaces the producers once most of their topics are retired. librdkafka keeps every topic that it has used, refreshes
-    /// its metadata, and includes it in the statistics.
-    pub fn release_retired_topics(
-        &mut self,
-        active_topics: usize,
-        is_connected: bool,
-        now: Instant,
-    ) {
-        let is_worthwhile =
-            self.retired_in_producers.len() >= active_topics.max(MIN_TOPICS_TO_RELEASE);
-        if is_worthwhile && self.cluster_state(is_connected, now) == ClusterState::Healthy {
-            self.plan_replacement();
-        }
+    /// Whether most of the producers' topics are retired, so that new producers would be worthwhile. librdkafka keeps every topic that
+    /// it has used, refreshes its metadata, and includes it in the statistics.
+    pub fn needs_new_producers(&self, active_topics: usize) -> bool {
+        self.retired_in_producers.len() >= active_topics.max(MIN_TOPICS_TO_RELEASE)
     }
 
     pub fn on_producers_created(&mut self) {

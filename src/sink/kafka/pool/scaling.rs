@@ -195,7 +195,9 @@ impl Scaling {
         let window = self.end_window(size, now)?;
         if size < self.min_size || topics > MAX_TOPICS {
             self.stage = Stage::Steady;
-            return (size != self.min_size && now >= self.retry_at).then_some(self.min_size);
+            // Without an active topic, a resize has no leader to test the new connections with.
+            let may_resize = topics > 0 && now >= self.retry_at;
+            return (may_resize && size != self.min_size).then_some(self.min_size);
         }
         // Growth must beat the better of two windows, so that the end of a spike does not count as a gain.
         let previous = self.previous.replace(window);
@@ -222,6 +224,13 @@ impl Scaling {
             let halved = size.div_ceil(2).max(self.min_size);
             (is_idle && halved < size).then_some(halved)
         }
+    }
+
+    /// Whether the producers may be exchanged for as many new ones, without disturbing a resize or a cluster that has a problem.
+    pub(super) fn may_renew(&self, cluster: ClusterState, now: Instant) -> bool {
+        cluster == ClusterState::Healthy
+            && matches!(self.stage, Stage::Steady)
+            && now >= self.retry_at
     }
 
     fn end_window(&mut self, size: usize, now: Instant) -> Option<Measurement> {

@@ -18,6 +18,7 @@ const HEALTHY: Observation = Observation {
     cluster: ClusterState::Healthy,
     pace: Pace::SlowStart,
     topics: 1,
+    needs_renewal: false,
     has_connected: None,
 };
 
@@ -97,7 +98,8 @@ impl Model {
             }
             Action::Create(size) => self.activate(size),
             Action::Connect(size) => {
-                assert!(size != self.pool.size() && self.connecting.replace(size).is_none());
+                assert!(size != self.pool.size() || self.observed.needs_renewal);
+                assert!(self.connecting.replace(size).is_none());
             }
             Action::Switch(_) => {
                 let size = self.connecting.take().unwrap();
@@ -308,4 +310,17 @@ fn after_a_timeout_it_returns_to_its_minimum_once_the_producers_can_connect() {
     model.can_connect = true;
     model.load(1000, 0, |size| size);
     assert_eq!(model.sizes, [1, 3]);
+}
+
+#[test]
+fn a_renewal_waits_for_the_events_in_flight() {
+    let mut model = Model::new(8);
+    model.send(0, 1);
+    model.observed.needs_renewal = true;
+    for _ in 0..5 {
+        model.step(5, 0);
+    }
+    assert!(model.sizes.is_empty());
+    model.step(5, 1);
+    assert_eq!(model.sizes, [1]);
 }

@@ -87,11 +87,9 @@ fn a_missing_topic_is_blocked_only_while_its_events_are_retried() {
 
 #[test]
 fn the_producers_are_replaced_once_most_of_their_topics_are_retired() {
-    let MonitorFixture { mut monitor, now, .. } = retired();
-    monitor.release_retired_topics(0, true, now);
+    let mut monitor = retired().monitor;
+    assert!(!monitor.needs_new_producers(0));
     monitor.retired_in_producers.extend(0..200_u32);
-    monitor.release_retired_topics(800, true, now);
-    assert_eq!(monitor.health.replacement(), None);
-    monitor.release_retired_topics(10, true, now);
-    assert_eq!(monitor.health.replacement(), Some(Replacement::Planned));
+    assert!(!monitor.needs_new_producers(800));
+    assert!(monitor.needs_new_producers(10));
 }
