@@ -49,7 +49,11 @@ impl Admin {
             // The producer has yet to see the topic.
             Ok(Lookup::Exists(_) | Lookup::Pending) => return Lookup::Pending,
             Ok(Lookup::Refused(newer_code)) => newer_code,
-            Ok(Lookup::Uncreated(_)) | Err(_) => code,
+            Ok(Lookup::Uncreated(_)) => code,
+            Err(cause) => {
+                let message = format!("cannot ask the brokers to create topic `{topic}`");
+                return Lookup::Uncreated(Failure::transient(message).code(error::name(cause)));
+            }
         };
         let may_collide = error::is_missing(code) && topic.contains(['.', '_']);
         if may_collide && let Some(failure) = self.collision(topic) {

@@ -299,6 +299,10 @@ impl MonitorShell {
                 let answer = TopicAnswer { gate, was_stalled: is_stuck, found, settings };
                 let client = self.client_state(producers);
                 topic.update(|topic| self.monitor.on_topic_answer(topic, &answer, &client, now));
+                // Until it is retired, a deleted topic still accepts events.
+                if topic.lock().usage == TopicUsage::Deleted {
+                    self.next_retirement = now;
+                }
             }
             Err(code) => {
                 topic.lock().watch.looked(now);
