@@ -301,6 +301,13 @@ impl<E> Order<E> {
         self.ids().into_iter().map(DeliveryId).filter(is_out).collect()
     }
 
+    /// Whether every unsettled delivery waits in a closed lane.
+    pub fn waits_only_in_closed_lanes(&self) -> bool {
+        self.lanes
+            .values()
+            .all(|lane| lane.admitted == 0 && (lane.closed || lane.waiting.is_empty()))
+    }
+
     /// Whether an event like this is with the sink.
     pub fn is_any_out(&self, is_it: impl Fn(&E) -> bool) -> bool {
         let deliveries = self.late.values().chain(self.deliveries.iter().flatten());

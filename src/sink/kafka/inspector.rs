@@ -1,9 +1,10 @@
 //! Looks up topics for the driver on a separate thread, because the brokers may answer slowly.
 
 use std::cell::OnceCell;
-use std::sync::Arc;
+use std::collections::HashMap;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, sync_channel};
+use std::sync::{Arc, Weak};
 use std::{io, thread};
 
 use rdkafka::error::RDKafkaErrorCode as Code;
@@ -17,6 +18,9 @@ use super::shared::Shared;
 use super::topic::Topic;
 use super::usage::TopicUsage;
 use super::watch::Gate;
+
+/// If more retired topics than this get events together, one request for all of the cluster's topics replaces their lookups.
+const MAX_SEPARATE_REACTIVATIONS: usize = 16;
 
 /// What the brokers say about a topic, which may just have been created.
 pub(super) struct Inspected {
@@ -51,13 +55,15 @@ pub(super) fn inspect(
         (Arc::clone(shared), Arc::downgrade(producer), thread::current());
     let inspect = move || {
         let admins = LookupAdmins::default();
+        let mut prefetched = prefetch_reactivated(&producer, &topics);
         for topic in topics {
             if topic.lock().usage == TopicUsage::Retired {
                 continue;
             }
             // A replaced producer must not outlive a long list. The remaining topics stay due.
             let Some(producer) = producer.upgrade() else { break };
-            let mut answer = Inspected::new(&shared, topic, &producer, &admins);
+            let known = prefetched.remove(&*topic.name);
+            let mut answer = Inspected::new(&shared, topic, known, &producer, &admins);
             shared.identify_cluster(producer.client());
             let is_last = answer.found.is_err();
             answer.is_deaf = doubts && is_last && shared.admin().is_ok_and(|it| it.knows_brokers());
@@ -73,6 +79,22 @@ pub(super) fn inspect(
     Ok(receiver)
 }
 
+/// Returns the metadata of all topics, by name, if many of `topics` were retired. Their events would otherwise wait for a round trip each.
+fn prefetch_reactivated(
+    producer: &Weak<Producer>,
+    topics: &[Arc<Topic>],
+) -> HashMap<String, Lookup> {
+    let reactivated = topics.iter().filter(|topic| topic.gate() == Gate::Stale).count();
+    if reactivated > MAX_SEPARATE_REACTIVATIONS
+        && let Some(producer) = producer.upgrade()
+        && let Ok(metadata) = producer.client().fetch_metadata(None, PATIENCE)
+    {
+        let found = metadata.topics().iter();
+        return found.map(|topic| (topic.name().to_owned(), Lookup::of(topic))).collect();
+    }
+    HashMap::new()
+}
+
 /// The clients of one round of lookups. Each is created at its first use, and is `None` if that fails.
 #[derive(Default)]
 struct LookupAdmins {
@@ -83,7 +105,13 @@ struct LookupAdmins {
 }
 
 impl Inspected {
-    fn new(shared: &Shared, topic: Arc<Topic>, producer: &Producer, admins: &LookupAdmins) -> Self {
+    fn new(
+        shared: &Shared,
+        topic: Arc<Topic>,
+        prefetched: Option<Lookup>,
+        producer: &Producer,
+        admins: &LookupAdmins,
+    ) -> Self {
         let (gate, is_stuck, is_troubled) = {
             let state = topic.lock();
             let is_stuck = state.watch.stall.is_some();
@@ -102,10 +130,11 @@ impl Inspected {
             None
         };
         let used_producer = !is_busy || admin.is_none();
-        let found = match admin {
+        let found = match (prefetched, admin) {
+            (Some(found), _) => Ok(found),
             // A broker answers one request of a connection after the other: behind deliveries that do not move,
             // a question would wait as they do, and the broker would seem to be gone.
-            Some(admin) if is_busy => look(admin.client.inner(), &topic.name),
+            (None, Some(admin)) if is_busy => look(admin.client.inner(), &topic.name),
             _ => look(producer.client(), &topic.name),
         };
         let found = match admin {

@@ -53,6 +53,8 @@ pub(super) struct MonitorShell {
     probe: Option<Receiver<ProbeResult>>,
     /// The answers of the running round of lookups.
     answers: Option<Receiver<Inspected>>,
+    /// Retired topics that have events again get rounds of their own, because a round with a failing topic can take many seconds.
+    reactivation_answers: Option<Receiver<Inspected>>,
     /// Answers about stalled topics wait for the end of their round. Each may cause a replacement of the producers, which
     /// would erase the stalls of the others.
     deferred_answers: Vec<Inspected>,
@@ -81,6 +83,7 @@ impl MonitorShell {
             observed_at: Instant::now(),
             probe: None,
             answers: None,
+            reactivation_answers: None,
             deferred_answers: Vec::new(),
             has_several_producers: false,
             shared,
@@ -100,9 +103,7 @@ impl MonitorShell {
         self.receive_activated_topics();
         self.receive_probe(producers);
         self.receive_answers(producers);
-        if self.answers.is_some() {
-            return RECHECK_INTERVAL;
-        }
+        self.receive_reactivation_answers(producers);
 
         let now = Instant::now();
         if now < self.next_scan {
@@ -209,11 +210,14 @@ impl MonitorShell {
         let mut wait = RECHECK_INTERVAL;
         let mut due = Vec::new();
         let mut refreshes = Vec::new();
+        let mut reactivated = Vec::new();
         for topic in self.active_topics.values() {
             let state = topic.lock();
             let due_at = self.monitor.next_lookup(&state, is_connected, now);
             if due_at > now {
                 wait = wait.min(due_at - now);
+            } else if state.watch.gate == Gate::Stale {
+                reactivated.push(Arc::clone(topic));
             } else if state.watch.gate == Gate::Open && !state.is_in_trouble(now) {
                 refreshes.push((state.watch.last_lookup(), Arc::clone(topic)));
             } else {
@@ -224,22 +228,37 @@ impl MonitorShell {
         refreshes.sort_by_key(|(last_lookup, _)| *last_lookup);
         refreshes.truncate(MAX_REFRESHES_PER_ROUND);
         due.extend(refreshes.into_iter().map(|(_, topic)| topic));
-        if due.is_empty() {
-            self.next_scan = now + wait.min(SCAN_INTERVAL);
-            return wait;
+        if self.answers.is_none() {
+            self.answers = self.start_round(due, producers, now);
         }
+        if self.reactivation_answers.is_none() {
+            self.reactivation_answers = self.start_round(reactivated, producers, now);
+        }
+        self.next_scan = now + wait.min(SCAN_INTERVAL);
+        wait
+    }
 
+    /// Looks up these topics, if there are any, on another thread. That thread wakes the driver for each answer, and when it ends.
+    fn start_round(
+        &mut self,
+        due: Vec<Arc<Topic>>,
+        producers: &Producers,
+        now: Instant,
+    ) -> Option<Receiver<Inspected>> {
+        if due.is_empty() {
+            return None;
+        }
         let doubts_producer = self.monitor.health.is_unreachable(now);
         match inspect(&self.shared, &producers.first, due, doubts_producer) {
-            Ok(answers) => self.answers = Some(answers),
+            Ok(answers) => Some(answers),
             Err(error) => {
                 let failure = Failure::transient("cannot start a thread").cause(error);
                 let client = self.client_state(producers);
                 self.monitor.on_lookup_not_started(failure, &client, now);
                 self.perform_actions();
+                None
             }
         }
-        RECHECK_INTERVAL
     }
 
     fn probe_if_needed(&mut self, producers: &Producers, now: Instant) {
@@ -270,6 +289,19 @@ impl MonitorShell {
         self.perform_actions();
     }
 
+    fn receive_reactivation_answers(&mut self, producers: &Producers) {
+        while let Some(answers) = &self.reactivation_answers {
+            match answers.try_recv() {
+                Ok(answer) => self.pass_answer(answer, producers),
+                Err(TryRecvError::Empty) => return,
+                Err(TryRecvError::Disconnected) => {
+                    self.reactivation_answers = None;
+                    self.next_scan = Instant::now();
+                }
+            }
+        }
+    }
+
     fn receive_answers(&mut self, producers: &Producers) {
         while let Some(answers) = &self.answers {
             match answers.try_recv() {
@@ -280,6 +312,7 @@ impl MonitorShell {
                 Err(TryRecvError::Empty) => return,
                 Err(TryRecvError::Disconnected) => {
                     self.answers = None;
+                    self.next_scan = Instant::now();
                     for answer in mem::take(&mut self.deferred_answers) {
                         self.pass_answer(answer, producers);
                     }
