@@ -194,6 +194,12 @@ pub fn max_wait() -> std::time::Duration {
     LIMIT.map_or(std::time::Duration::MAX, std::time::Duration::from_millis)
 }
 
+/// Whether `PGOUTBOX_RETIRE_TOPICS` is set. Every second, a Kafka sink then retires all healthy topics that have nothing in flight, even
+/// those that a route names literally. It is always false in a release.
+pub fn retires_topics_eagerly() -> bool {
+    IS_POSSIBLE && std::env::var_os("PGOUTBOX_RETIRE_TOPICS").is_some()
+}
+
 /// `PGOUTBOX_RESIZE_MS`: how often a Kafka sink resizes its producer pool regardless of load and limit. Never in a release.
 pub fn resize_interval() -> Option<std::time::Duration> {
     static INTERVAL: std::sync::LazyLock<Option<u64>> =

@@ -178,6 +178,9 @@ impl Walk<'_> {
         if !self.processes.is_multiple_of(3) {
             command.env("PGOUTBOX_RESIZE_MS", "700");
         }
+        if self.processes.is_multiple_of(2) {
+            command.env("PGOUTBOX_RETIRE_TOPICS", "1");
+        }
         if ["init", "drop", "reshard"].contains(&args[0]) {
             command.args(["--url", &self.server.url()]);
         }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{MonitorAction, TopicMonitor};
+use crate::primitives::sabotage;
 use crate::sink::Report;
 use crate::sink::kafka::health::Replacement;
 use crate::sink::kafka::topic::LockedTopic;
@@ -52,7 +53,7 @@ impl TopicMonitor {
         }
 
         let idle_time = topic.state.usage.sample(now);
-        if idle_time < IDLE_TIMEOUT {
+        if idle_time < IDLE_TIMEOUT && !sabotage::retires_topics_eagerly() {
             return;
         }
         let is_healthy = topic.state.watch.gate == Gate::Open
