@@ -306,7 +306,7 @@ impl MonitorShell {
         while let Some(answers) = &self.answers {
             match answers.try_recv() {
                 Ok(answer) if answer.is_stuck && answer.found.is_ok() => {
-                    self.deferred_answers.push(answer)
+                    self.deferred_answers.push(answer);
                 }
                 Ok(answer) => self.pass_answer(answer, producers),
                 Err(TryRecvError::Empty) => return,

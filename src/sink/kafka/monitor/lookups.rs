@@ -63,7 +63,7 @@ impl TopicMonitor {
         match (answer.gate, &answer.found) {
             (_, Lookup::Pending) => {}
             (_, Lookup::Exists(partitions)) => {
-                self.on_found(topic, partitions, answer, client, now)
+                self.on_found(topic, partitions, answer, client, now);
             }
             (Gate::Open, Lookup::Refused(code)) if error::is_missing(*code) && !is_needed => {
                 topic.state.usage = TopicUsage::Deleted;
