@@ -205,7 +205,8 @@ impl Link {
 /// Replaces a Kafka broker's loopback address in its responses with that of a proxy.
 pub(crate) fn replace_advertised_port(bytes: &mut [u8], broker_port: u16, proxy_port: u16) {
     let address = |port: u16| [&b"127.0.0.1\0\0"[..], &port.to_be_bytes()].concat();
-    let (advertised, own) = (address(broker_port), address(proxy_port));
+    let advertised = address(broker_port);
+    let own = address(proxy_port);
     // One read can hold several responses.
     for at in 0..(bytes.len() + 1).saturating_sub(own.len()) {
         if bytes[at] == b'1' && bytes[at..].starts_with(&advertised) {
