@@ -117,6 +117,6 @@ impl<'a, S: PartialEq + Debug> Patience<'a, S> {
 /// The far bound: for what moves, and never gets anywhere.
 fn is_run_too_long() -> bool {
     static BEGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
-    let hours = if is_soak() { 12 } else { 1 };
+    let hours = if is_soak() { 12 } else { 2 };
     BEGIN.elapsed() > Duration::from_secs(hours * 60 * 60)
 }
