@@ -160,7 +160,7 @@ impl KafkaSink {
         }
     }
 
-    /// Returns whether the topic was retired after the relay had asked for the lane. The relay is then told to ask again.
+    /// Returns whether the topic was retired after the event got its lane. `Report::Relane` then requeues the event.
     fn defer_if_retired(&self, topic: &Arc<Topic>, lane: Lane) -> bool {
         let mut state = topic.lock();
         self.record_use(topic, &mut state);

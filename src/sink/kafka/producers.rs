@@ -116,7 +116,7 @@ impl Producers {
     /// Gives the events in flight a short time, and then purges them.
     pub(super) fn drain(&self) {
         self.purge_held();
-        // The client sees no failure in this, and would go on to write events that must all be sent again.
+        // librdkafka treats a report without an offset as a success, and would keep writing events that must all be retried.
         if self.deliveries.has_report_without_offset() {
             for producer in self.iter() {
                 producer.purge(PurgeConfig::default().queue());

@@ -285,7 +285,7 @@ impl Topics {
         topic
     }
 
-    /// Tells the monitor about a topic that is new, or has an event after its retirement.
+    /// Notifies the monitor of a topic that is new, or has an event after its retirement.
     pub(super) fn activate(&self, topic: &Arc<Topic>) {
         self.activated.lock().push(Arc::clone(topic));
     }

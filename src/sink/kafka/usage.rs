@@ -24,7 +24,7 @@ pub(super) enum TopicUsage {
 }
 
 impl TopicUsage {
-    /// Records an event. Returns whether the topic was retired, so that the monitor must be told.
+    /// Records an event. Returns whether the topic was retired, in which case the caller must notify the monitor.
     pub(super) fn on_event(&mut self) -> bool {
         let was_retired = *self == Self::Retired;
         if *self != Self::Literal {

@@ -68,7 +68,7 @@ impl TopicMonitor {
         !self.is_cluster_available(is_connected) && now >= self.health.next_lookup(now)
     }
 
-    /// A failed probe blocks only a sink that has used a topic. Nobody takes the reports of a standby.
+    /// A failed probe blocks only a sink that has used a topic. A standby does not read its sinks' reports.
     pub fn on_probe_failed(
         &mut self,
         probe: FailedLookup,
