@@ -158,7 +158,7 @@ impl<'a> Core<'a> {
     pub fn accepts_batch(&self) -> bool {
         self.intake.wants_changes(&self.cx)
             && !self.cx.receipts.is_full()
-            && (self.is_looking_ahead() || self.unsettled() < self.cx.pipeline.limits.window_events)
+            && (self.is_looking_ahead() || !self.parker.is_at_event_limit(&self.cx))
     }
 
     /// Whether batches are only searched for a healthy destination, and left for the next session.

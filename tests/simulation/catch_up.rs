@@ -2,9 +2,9 @@
 
 use crate::actions::Action::{
     self, Allow, Commit, Deny, ExpectInFlight, ExpectSteadyCatchUp, Insert, LoseStandby, Run,
-    RunSink, RunStore, Wait,
+    RunSink, RunSource, RunStore, Wait,
 };
-use crate::actions::Broker::RabbitMq;
+use crate::actions::Broker::{Kafka, RabbitMq};
 use crate::actions::Kind::Valid;
 use crate::actions::{History, Key, Setting};
 use crate::checks::Check;
@@ -37,6 +37,19 @@ fn a_key_with_many_parked_events_does_not_keep_the_others_waiting() {
         actions.extend([RunStore, RunSink(RabbitMq)]);
     }
     actions.extend([ExpectInFlight(RabbitMq, 3), ExpectSteadyCatchUp]);
+    replay(&[], &actions);
+}
+
+#[test]
+fn loaded_events_that_exceed_the_window_do_not_pause_live_events() {
+    let mut actions = vec![Deny(EXCHANGE)];
+    actions.extend(park_transaction(0).repeat(10));
+    actions.extend([Allow(EXCHANGE), Wait(60_000)]);
+    for _ in 0..10 {
+        actions.extend([RunStore, RunSink(RabbitMq)]);
+    }
+
+    actions.extend([Insert(1, 0, Valid), RunSource, ExpectInFlight(Kafka, 1)]);
     replay(&[], &actions);
 }
 

@@ -123,6 +123,14 @@ impl Parker {
         self.queues.held_count() + cx.resending.held() + cx.pipeline.dispatch.unsettled()
     }
 
+    /// Whether `window.events` is reached. Events that were loaded from the store count toward at most half of it. They have a limit of
+    /// their own, which can exceed a small window, and must not pause the live events of other destinations.
+    pub(super) fn is_at_event_limit(&self, cx: &Context<'_>) -> bool {
+        let limit = cx.pipeline.limits.window_events;
+        let uncounted = self.queues.loaded_count().saturating_sub(limit / 2);
+        self.unsettled(cx).saturating_sub(uncounted) >= limit
+    }
+
     /// Whether the window is half full, so that waiting events are stored without delay.
     pub(super) fn is_half_full(&self, cx: &Context<'_>) -> bool {
         let limits = &cx.pipeline.limits;
@@ -131,7 +139,7 @@ impl Parker {
     }
 
     pub(super) fn is_window_full(&self, cx: &Context<'_>) -> bool {
-        self.unsettled(cx) >= cx.pipeline.limits.window_events || cx.pipeline.is_out_of_memory()
+        self.is_at_event_limit(cx) || cx.pipeline.is_out_of_memory()
     }
 
     /// Whether storing the waiting events would let the stream continue with events that the store has never seen.

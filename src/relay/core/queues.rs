@@ -97,6 +97,11 @@ impl Queues {
         self.held_count
     }
 
+    /// How many events from the store are queued for a sink or in flight.
+    pub fn loaded_count(&self) -> usize {
+        self.retries.loaded_events
+    }
+
     /// In no particular order.
     pub fn held(&self) -> impl Iterator<Item = &HeldEvent> {
         self.held.values().flat_map(|it| &it.events)

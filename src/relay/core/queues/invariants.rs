@@ -14,6 +14,7 @@ impl Queues {
         let loaded = origins.iter().filter(|it| matches!(it, Origin::Stored { .. }));
         let loaded: Vec<_> = loaded.filter_map(|it| retries.all.get(&it.retry()?)).collect();
         assert!(loaded.iter().all(|it| it.cost_per_event > 0));
+        assert_eq!(retries.loaded_events, loaded.len());
         assert_eq!(retries.loaded_cost, loaded.iter().map(|it| it.cost_per_event).sum::<usize>());
         assert!(origins.iter().filter_map(|it| it.retry()).all(|it| retries.all.contains_key(&it)));
         let waiting: usize = groups.all.values().map(|it| it.waiting.iter().count()).sum();

@@ -50,7 +50,9 @@ pub(super) struct StoredPage {
 pub(super) struct Retries {
     pub(super) all: HashMap<RetryId, KeyRetry, FixedState>,
     last: RetryId,
-    /// The cost of the events in flight of all stored pages.
+    /// How many events of stored pages are queued for a sink or in flight.
+    pub(super) loaded_events: usize,
+    /// What those events take of the [capacity](super::capacity).
     pub(super) loaded_cost: usize,
     /// How many pages have got their last outcome since the latest removal began. Their keys idle until the next one.
     finished_pages: usize,
@@ -130,6 +132,7 @@ impl Queues {
 
         let group = self.groups.get_mut(group);
         group.loaded_cost += count * cost_per_event;
+        self.retries.loaded_events += count;
         self.retries.loaded_cost += count * cost_per_event;
         // A turn counts only now, because the store omits the pages that do not fit into its answer.
         if group.has_recovered() {
@@ -281,6 +284,10 @@ impl Queues {
         }
         self.groups.get_mut(group).loaded_cost -= cost_per_event;
         self.retries.loaded_cost -= cost_per_event;
+        let was_loaded = cost_per_event > 0;
+        if was_loaded {
+            self.retries.loaded_events -= 1;
+        }
         self.advance_retry(retry);
     }
 
