@@ -111,10 +111,11 @@ async fn an_event_is_sent_when_due_unless_it_was_cancelled(server: Server) {
     it.run(&format!("DELETE FROM {TABLE} WHERE event_type = 'cancelled'")).await;
     let due = it.value(&format!("UPDATE {TABLE} SET deliver_at = now() + '2 s' WHERE event_type <> 'pending' RETURNING deliver_at")).await;
     assert_eq!(types(&mut relay, 3).await, ["first", "second", "later"]);
-    assert_eq!(
-        it.value(&format!("SELECT created_at >= '{due}' FROM outbox WHERE id = '{id}'")).await,
-        "t"
-    );
+    // The slot can deliver a commit before other sessions see it.
+    let was_due = format!("SELECT created_at >= '{due}' FROM outbox WHERE id = '{id}'");
+    let was_due =
+        wait_until("the row to be visible", async || it.database.sql().value(&was_due).await).await;
+    assert_eq!(was_due, "t");
     it.command("wait", &[]).unwrap();
     assert_eq!(state(), "delivered");
 
