@@ -27,6 +27,8 @@ pub enum Setting {
     OnUnmatched(&'static str),
     SmallWindow,
     SmallStore,
+    /// Sets `parking.max_events` to 2,000, which is several pages of a key. Never generated.
+    MediumStore,
     RateLimit,
     /// A faulty Kafka client, which reports events as withdrawn and sends them anyway. Never generated.
     LeakyClient,
@@ -159,6 +161,8 @@ pub enum Action {
     ExpectInFlight(Broker, usize),
     /// Delivers everything that waits, and checks that every key and the confirmed position keep moving. Never generated.
     ExpectSteadyCatchUp,
+    /// The store must have exactly this many rows. Never generated.
+    ExpectStored(usize),
     AcceptPoison(bool),
     AddPartition,
     /// Starts a refresh of the schema if one is due, or else answers the pending one.

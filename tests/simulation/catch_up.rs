@@ -1,8 +1,8 @@
 //! Histories in which the relay delivers many parked events after their destination has recovered.
 
 use crate::actions::Action::{
-    self, Allow, Commit, Deny, ExpectInFlight, ExpectSteadyCatchUp, Insert, LoseStandby, Run,
-    RunSink, RunSource, RunStore, Wait,
+    self, Allow, Commit, Deny, ExpectInFlight, ExpectSteadyCatchUp, ExpectStored, Insert,
+    LoseStandby, Run, RunSink, RunSource, RunStore, Wait,
 };
 use crate::actions::Broker::{Kafka, RabbitMq};
 use crate::actions::Kind::Valid;
@@ -51,6 +51,33 @@ fn loaded_events_that_exceed_the_window_do_not_pause_live_events() {
 
     actions.extend([Insert(1, 0, Valid), RunSource, ExpectInFlight(Kafka, 1)]);
     replay(&[], &actions);
+}
+
+/// Parks `transactions` of two keys, and begins their catch-up with 300 further events of the second key in the WAL.
+fn begin_catch_up_before_a_backlog(transactions: usize) -> Vec<Action> {
+    let mut actions = vec![Deny(EXCHANGE)];
+    actions.extend(park_transaction(0));
+    actions.extend(park_transaction(1).repeat(transactions - 1));
+    actions.extend([Allow(EXCHANGE), Wait(60_000)]);
+    actions.extend([RunStore, RunSink(RabbitMq)].repeat(10));
+
+    actions.extend([Insert(1, EXCHANGE, Valid), Commit].repeat(300));
+    actions.extend([RunSource, Wait(250), RunStore, RunStore].repeat(20));
+    actions
+}
+
+#[test]
+fn a_catch_up_fills_the_store_only_to_half() {
+    let mut actions = begin_catch_up_before_a_backlog(30);
+    actions.push(ExpectStored(1000));
+    replay(&[Setting::MediumStore], &actions);
+}
+
+#[test]
+fn a_catch_up_only_replaces_delivered_rows_in_a_store_that_is_over_half_full() {
+    let mut actions = begin_catch_up_before_a_backlog(35);
+    actions.push(ExpectStored(35 * TRANSACTION_EVENTS));
+    replay(&[Setting::MediumStore], &actions);
 }
 
 /// Parks one event, and then commits a backlog that is many windows long. The event's removal follows that backlog in the WAL.

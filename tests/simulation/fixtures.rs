@@ -56,6 +56,7 @@ fn parse(settings: &[Setting], routing: Routing) -> Config {
             Setting::OnUnmatched(word) => rest += &format!("on_unmatched: {word}\n"),
             Setting::SmallWindow => window = 4,
             Setting::SmallStore => parking.push("max_events: 3"),
+            Setting::MediumStore => parking.push("max_events: 2000"),
             Setting::AttemptLimit => parking.push("max_attempts: 2"),
             Setting::RateLimit => rest += "max_rate: 20\n",
             Setting::HaltingRoute(_)

@@ -204,6 +204,10 @@ impl<'a, 'h> Session<'a, 'h> {
             Action::OtherWal(bytes) => self.world.wal.write_other(bytes),
             Action::ExpectConfirmed => self.expect_confirmed()?,
             Action::ExpectSteadyCatchUp => self.expect_steady_catch_up()?,
+            Action::ExpectStored(count) => {
+                let stored = self.world.store.rows.len();
+                ensure!(Delivery, stored == count, "{stored} rows are stored instead of {count}");
+            }
             Action::ExpectInFlight(broker, count) => {
                 let in_flight = self.clients[broker as usize].0.lock().in_flight();
                 ensure!(Delivery, in_flight == count, "{in_flight} in flight instead of {count}");
