@@ -326,7 +326,7 @@ impl Parker {
     /// Which waiting events to store now.
     fn flush_mode(&self, cx: &Context<'_>) -> Flush {
         if cx.shutdown.is_stopping() {
-            Flush::All
+            Flush::ForStop
         } else if self.has_request() {
             Flush::ForRequest
         } else if self.is_half_full(cx)

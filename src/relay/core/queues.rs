@@ -19,6 +19,7 @@ mod retries;
 mod reconcile;
 mod schema_wait;
 mod catch_up;
+mod catch_up_limit;
 mod report;
 #[cfg(feature = "internals")]
 mod invariants;

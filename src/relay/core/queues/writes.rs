@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::backoff::KeyBackoff;
+use super::catch_up_limit::CatchUpLimit;
 use super::{BlockedKey, HeldEvent, HeldEvents, KeyState, QueueId, Queues};
 use crate::outbox::Place;
 use crate::primitives::failure::Failure;
@@ -24,8 +26,10 @@ const MAX_WRITE: ParkedTotals = ParkedTotals { events: 1000, bytes: 8 << 20 };
 pub enum Flush {
     /// Those that have waited for the parking delay.
     Overdue,
-    /// The window is filling up, or the relay is stopping.
+    /// The window is filling up.
     All,
+    /// All, even beyond the [`CatchUpLimit`], because a restart repeats everything after an event that stays in memory.
+    ForStop,
     /// All, and copies of halted events, so that an operator's request finds them.
     ForRequest,
 }
@@ -51,6 +55,7 @@ pub struct StoreWrites {
     pub(super) writing: Vec<(QueueId, WriteMode)>,
     /// The failure of the last write, and the time of the next attempt.
     pub(super) failure: Option<(Failure, Instant)>,
+    pub(super) catch_up_limit: CatchUpLimit,
 }
 
 impl StoreWrites {
@@ -96,6 +101,8 @@ impl Queues {
         mut allowance: u64,
         now: Instant,
     ) -> Vec<(QueueId, &HeldEvent, Fate)> {
+        let usage = ParkedTotals { events: self.store.events(), bytes: self.store.bytes };
+        let catch_up_room = self.store.catch_up_limit.update(usage, self.store.limits);
         let is_delayed = self.store.failure.as_ref().is_some_and(|(_, until)| now < *until);
         if is_delayed || !self.store.writing.is_empty() {
             return Vec::new();
@@ -108,6 +115,10 @@ impl Queues {
                 && !held.is_halted()
                 && allowance < u64::MAX
                 && self.awaits_recovery(*id);
+            let is_catch_up_write = required.is_none()
+                && matches!(flush, Flush::Overdue | Flush::All)
+                && first.fate == Fate::Parked
+                && self.only_awaits_catch_up(*id);
             let is_withheld =
                 is_metered && allowance == 0 || self.stays_for_schemas(*id, held, now);
             let optional = || self.optional_write(held, flush, is_overdue, is_withheld);
@@ -116,12 +127,13 @@ impl Queues {
                 *id,
                 required.or_else(|| optional().filter(|_| !self.store.is_full()))?,
                 is_metered,
+                is_catch_up_write,
             ))
         };
         let mut planned: Vec<_> = self.writable(now).filter_map(plan).collect();
         planned.sort_unstable();
         let (limit, mut events, mut bytes) = (self.store.write_limit(), 0, 0);
-        for (_, id, mode, is_metered) in planned {
+        for (_, id, mode, is_metered, is_catch_up_write) in planned {
             let Some(held) = self.held.get_mut(&id) else { continue };
             let mut count = held.events.len();
             if let WriteMode::ParkHalted(first) = mode {
@@ -132,6 +144,12 @@ impl Queues {
                 if events >= limit.events || bytes >= limit.bytes {
                     break;
                 }
+                let size = event.event.tuple.size() as u64;
+                let fits_catch_up =
+                    events < catch_up_room.events && bytes + size <= catch_up_room.bytes;
+                if is_catch_up_write && !fits_catch_up {
+                    break;
+                }
                 // Later events must not take the allowance that a large one waits for.
                 if is_metered {
                     allowance = allowance.saturating_sub(parking_cost(&event.event));
@@ -139,7 +157,8 @@ impl Queues {
                         break;
                     }
                 }
-                (events, bytes) = (events + 1, bytes + event.event.tuple.size() as u64);
+                events += 1;
+                bytes += size;
                 held.writing += 1;
                 // Its row may be gone, and later events must not be stored without it.
                 if event.is_partial {
@@ -174,7 +193,8 @@ impl Queues {
             let count = if stalls_replay { held.events.len() } else { earlier };
             return (count > 0).then_some(WriteMode::ParkHalted(count));
         }
-        let stalls_replay = is_replaying && (is_overdue || flush == Flush::All);
+        let stalls_replay =
+            is_replaying && (is_overdue || matches!(flush, Flush::All | Flush::ForStop));
         (earlier > 0 || stalls_replay).then_some(WriteMode::Park)
     }
 
@@ -192,7 +212,7 @@ impl Queues {
         }
         let is_wanted = match flush {
             Flush::Overdue => is_overdue || held.events.front()?.fate == Fate::Dead,
-            Flush::All => true,
+            Flush::All | Flush::ForStop => true,
             Flush::ForRequest => !self.is_copied(held) || held.events.front()?.fate == Fate::Dead,
         };
         (is_wanted && !is_withheld).then_some(WriteMode::Park)
@@ -250,7 +270,7 @@ impl Queues {
         self.store.failure = Some((failure, now + FAILED_WRITE_DELAY));
     }
 
-    /// Whether [`Flush::All`] would write more.
+    /// Whether [`Flush::ForStop`] would write more.
     pub fn has_unwritten(&self, allowance: u64, now: Instant) -> bool {
         let is_capped =
             allowance < u64::MAX && self.held().any(|it| parking_cost(&it.event) >= allowance);
@@ -270,6 +290,13 @@ impl Queues {
 
     pub fn holds_letters(&self) -> bool {
         self.held.values().any(is_letter)
+    }
+
+    /// Whether a key waits only for the delivery of its parked events: neither it nor its destination is failing.
+    fn only_awaits_catch_up(&self, id: QueueId) -> bool {
+        let Some(key) = self.keys.get(&id) else { return false };
+        let has_failed_itself = key.backoff != KeyBackoff::default();
+        self.groups.is_catching_up(key.group) && !has_failed_itself && !self.deferred.contains(&id)
     }
 
     /// Whether a key waits for an unavailable destination. A dead letter does not count: it must not hold back the position.
