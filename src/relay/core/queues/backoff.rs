@@ -37,6 +37,11 @@ impl KeyBackoff {
         let due = now.saturating_add(ticks(pauses.whole(doublings as u32)));
         Self { level: age.map_or(0, |_| doublings as u8 + 1), due }
     }
+
+    /// Whether the key has failed on its own, and not only as part of its group.
+    pub(super) fn has_failed(self) -> bool {
+        self.level > 0
+    }
 }
 
 impl WaitingKeys {

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::backoff::KeyBackoff;
 use super::catch_up_limit::CatchUpLimit;
 use super::{BlockedKey, HeldEvent, HeldEvents, KeyState, QueueId, Queues};
 use crate::outbox::Place;
@@ -295,8 +294,9 @@ impl Queues {
     /// Whether a key waits only for the delivery of its parked events: neither it nor its destination is failing.
     fn only_awaits_catch_up(&self, id: QueueId) -> bool {
         let Some(key) = self.keys.get(&id) else { return false };
-        let has_failed_itself = key.backoff != KeyBackoff::default();
-        self.groups.is_catching_up(key.group) && !has_failed_itself && !self.deferred.contains(&id)
+        self.groups.is_catching_up(key.group)
+            && !key.backoff.has_failed()
+            && !self.deferred.contains(&id)
     }
 
     /// Whether a key waits for an unavailable destination. A dead letter does not count: it must not hold back the position.
