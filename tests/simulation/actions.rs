@@ -42,6 +42,8 @@ pub enum Setting {
     Registry,
     /// Kafka's client sends batches with sequence numbers, and its broker forgets a producer whose last record is two hours old.
     KafkaBatches,
+    /// That broker forgets a producer after this many minutes instead. Never generated.
+    ProducerExpiryMinutes(u32),
 }
 
 /// An error after which Kafka's client retries a batch.
@@ -133,7 +135,7 @@ pub enum Action {
     FailBatch(usize, BatchError),
     /// From now on, records are this many minutes old when Kafka's client gets them.
     Backdate(u32),
-    /// The broker forgets the producer however recent its records are, as Redpanda does when it has too many. Never generated.
+    /// The broker forgets the producer however recent its records are, which the sink cannot foresee. Never generated.
     EvictProducer,
     /// The core takes the sinks' reports.
     Reports,

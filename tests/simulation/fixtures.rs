@@ -61,6 +61,7 @@ fn parse(settings: &[Setting], routing: Routing) -> Config {
             Setting::RateLimit => rest += "max_rate: 20\n",
             Setting::HaltingRoute(_)
             | Setting::KafkaBatches
+            | Setting::ProducerExpiryMinutes(_)
             | Setting::LeakyClient
             | Setting::ResendDuringBacklog
             | Setting::Receipts

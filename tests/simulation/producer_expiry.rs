@@ -6,7 +6,7 @@ use crate::actions::Action::{
 use crate::actions::BatchError::NotLeader;
 use crate::actions::Broker::Kafka;
 use crate::actions::Kind::Valid;
-use crate::actions::Setting::KafkaBatches;
+use crate::actions::Setting::{KafkaBatches, ProducerExpiryMinutes};
 use crate::regressions::replay;
 
 /// Delivers one event, which ends the partition's slow start, and gives the sink two more.
@@ -36,4 +36,22 @@ fn records_that_grow_old_in_flight_keep_their_order() {
 #[test]
 fn an_evicted_producer_loses_no_event() {
     replay(&[KafkaBatches], &EVICTION.concat());
+}
+
+#[test]
+fn records_keep_their_order_with_a_short_expiry() {
+    for minutes in [1, 20] {
+        let settings = [KafkaBatches, ProducerExpiryMinutes(minutes)];
+        let old_records: &[&[Action]] = &[&[Backdate(25)], TWO_IN_FLIGHT, FIRST_FAILS];
+        replay(&settings, &old_records.concat());
+
+        let outage: &[&[Action]] = &[TWO_IN_FLIGHT, &[Wait(25 * 60_000)], FIRST_FAILS];
+        replay(&settings, &outage.concat());
+    }
+}
+
+#[test]
+fn a_second_eviction_reorders_nothing() {
+    let actions = [EVICTION.concat(), vec![Run, Run, Run], EVICTION.concat()];
+    replay(&[KafkaBatches], &actions.concat());
 }

@@ -295,6 +295,7 @@ impl<'a, 'h> Session<'a, 'h> {
             *it = Conditions {
                 accepts_poison: true,
                 has_kafka_batches: it.has_kafka_batches,
+                producer_expiry_minutes: it.producer_expiry_minutes,
                 record_age_minutes: it.record_age_minutes,
                 is_leaky: it.is_leaky,
                 is_webhook: it.is_webhook,

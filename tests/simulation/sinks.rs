@@ -38,6 +38,8 @@ pub struct Conditions {
     pub is_leaky: bool,
     pub is_webhook: bool,
     pub has_kafka_batches: bool,
+    /// Kafka's `producer.id.expiration.ms`, if it differs from the model's default.
+    pub producer_expiry_minutes: Option<u32>,
     /// How old a record is when Kafka's client gets it.
     pub record_age_minutes: u32,
     pub degraded: [Option<Degradation>; TOPICS],
@@ -65,7 +67,7 @@ pub struct Message {
     pub key: Key,
     /// It was in flight when another relay took over.
     pub is_superseded: bool,
-    /// Kafka had evicted its producer, and so could not reject a gap before it.
+    /// Its producer was the first that Kafka evicted, so the sink relied on Kafka to reject a gap before it.
     pub follows_eviction: bool,
 }
 
@@ -325,7 +327,7 @@ impl Client {
         self.abandon();
         self.in_flight.clear();
         self.sequenced.clear();
-        self.producer = Producer::default();
+        self.producer = self.producer.successor();
         self.report(Report::Reset(pace));
         self.gate = self.reported;
     }
@@ -344,7 +346,7 @@ impl Client {
         self.report(Report::Withdrawn(unwritten.iter().map(|it| it.id).collect()));
         self.abandon();
         self.sequenced.clear();
-        self.producer = Producer::default();
+        self.producer = self.producer.successor();
         self.in_flight = if self.conditions.is_leaky { unwritten } else { Vec::new() };
     }
 

@@ -107,6 +107,12 @@ impl<'h> World<'h> {
                 partitions: 1,
                 is_webhook: history.settings.contains(&Setting::Webhook),
                 has_kafka_batches: history.settings.contains(&Setting::KafkaBatches),
+                producer_expiry_minutes: history.settings.iter().find_map(
+                    |setting| match setting {
+                        Setting::ProducerExpiryMinutes(minutes) => Some(*minutes),
+                        _ => None,
+                    },
+                ),
                 is_leaky: history.settings.contains(&Setting::LeakyClient),
                 ..Conditions::default()
             },

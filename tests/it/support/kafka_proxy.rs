@@ -1,4 +1,4 @@
-//! A proxy that understands enough of Kafka's protocol to make the shared broker behave like a faulty one, or like
+//! A proxy that understands enough of Kafka's protocol to make a real broker behave like a faulty one, or like
 //! another service.
 //!
 //! Like a broker, it reads requests while earlier ones are unanswered, and responds in the order of the requests.
@@ -19,7 +19,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep_until};
 
 use self::wire::{ProduceRequest, TopicPartition};
-use super::{free_port, kafka_brokers};
+use super::free_port;
 use crate::common::proxy::replace_advertised_port;
 
 /// The limit on a connection's unanswered requests, which is far above what a producer sends.
@@ -62,10 +62,11 @@ pub(crate) struct ProduceCounts {
 }
 
 impl KafkaProxy {
-    pub(crate) async fn start() -> Self {
+    /// `broker_address` is the `host:port` of a single broker on this machine.
+    pub(crate) async fn start(broker_address: &str) -> Self {
         let state = Arc::new(ProxyState {
             port: free_port(),
-            broker_port: kafka_brokers().rsplit(':').next().unwrap().parse().unwrap(),
+            broker_port: broker_address.rsplit(':').next().unwrap().parse().unwrap(),
             faults: Mutex::default(),
             counts: Mutex::default(),
             in_flight: Mutex::default(),

@@ -18,8 +18,8 @@ use crate::coverage::Reached;
 use crate::fixtures::select;
 
 const MINUTE_MS: i64 = 60_000;
-/// The broker's `producer.id.expiration.ms`.
-const PRODUCER_EXPIRY_MS: i64 = 120 * MINUTE_MS;
+/// The broker's `producer.id.expiration.ms`, unless the history sets it.
+const DEFAULT_EXPIRY_MINUTES: u32 = 120;
 const BATCH_LIMIT: BatchLimit = BatchLimit { records: 2, bytes: usize::MAX };
 /// The offset with which librdkafka reports a failed batch once a later one has succeeded.
 const INFERRED_OFFSET: i64 = -1001;
@@ -34,15 +34,21 @@ pub(super) struct Producer {
     batches: Vec<RecordBatch>,
     next_sequences: BTreeMap<Lane, i64>,
     broker_states: BTreeMap<Lane, ProducerState>,
+    /// The offset of each partition's next record.
+    end_offsets: BTreeMap<Lane, i64>,
     was_evicted: bool,
+    /// Only the first eviction excuses a reordering, because the sink must learn from it.
+    was_predecessor_evicted: bool,
 }
 
 #[derive(Clone, Debug)]
 struct RecordBatch {
     lane: Lane,
     ids: Vec<DeliveryId>,
-    /// The sequence numbers of its records, which also serve as their offsets.
+    /// The sequence numbers of its records.
     sequences: Range<i64>,
+    /// The offset of its first record, once the broker has appended it.
+    base_offset: Option<i64>,
     max_timestamp_ms: i64,
     state: BatchState,
 }
@@ -90,6 +96,11 @@ impl Client {
 
     pub(super) fn has_batches(&self) -> bool {
         self.conditions.has_kafka_batches && self.broker == Broker::Kafka
+    }
+
+    fn producer_expiry_ms(&self) -> i64 {
+        let minutes = self.conditions.producer_expiry_minutes.unwrap_or(DEFAULT_EXPIRY_MINUTES);
+        i64::from(minutes) * MINUTE_MS
     }
 
     /// Sends the event in a batch of its own, as librdkafka may with `linger.ms=0`, or holds it.
@@ -160,7 +171,7 @@ impl Client {
             return;
         }
         // Every request is preceded by a sweep, which is the worst case.
-        if self.producer.has_expired(batch.lane) {
+        if self.producer.has_expired(batch.lane, self.producer_expiry_ms()) {
             self.producer.broker_states.remove(&batch.lane);
             self.observations.push(Observation::Reached(Reached::ProducerExpired));
         }
@@ -172,6 +183,7 @@ impl Client {
             }
             SequenceVerdict::Append => {
                 self.append_batch(&batch);
+                self.producer.assign_offsets(index);
                 true
             }
             SequenceVerdict::Duplicate => true,
@@ -206,7 +218,8 @@ impl Client {
         for id in &batch.ids {
             let position = self.position_of(*id);
             let in_flight = &mut self.in_flight[position];
-            in_flight.message.follows_eviction = self.producer.was_evicted;
+            in_flight.message.follows_eviction =
+                self.producer.was_evicted && !self.producer.was_predecessor_evicted;
             if in_flight.is_written {
                 // The first attempt's outcome was lost, and a broker that has forgotten the producer cannot recognize the retry.
                 self.observations.push(Observation::Abandoned(in_flight.message.event));
@@ -225,13 +238,14 @@ impl Client {
 
     /// Reports the batch as delivered, and before it the earlier ones of its partition, like `rd_kafka_dr_implicit_ack`.
     fn report_success(&mut self, index: usize) {
-        let RecordBatch { lane, ids, sequences, .. } = self.producer.batches.remove(index);
+        let RecordBatch { lane, ids, base_offset, .. } = self.producer.batches.remove(index);
+        let base_offset = base_offset.expect("a successful batch was appended");
         let mut reports = Vec::new();
         for earlier in self.producer.batches.extract_if(..index, |batch| batch.lane == lane) {
             self.observations.push(Observation::Reached(Reached::ImplicitAck));
             reports.extend(earlier.ids.into_iter().map(|id| (id, INFERRED_OFFSET)));
         }
-        reports.extend(ids.into_iter().zip(sequences));
+        reports.extend(ids.into_iter().zip(base_offset..));
 
         let mut has_failed = false;
         for (id, offset) in reports {
@@ -254,6 +268,12 @@ impl Client {
 }
 
 impl Producer {
+    /// The producer that replaces this one.
+    pub(super) fn successor(&self) -> Self {
+        let was_predecessor_evicted = self.was_evicted || self.was_predecessor_evicted;
+        Self { was_predecessor_evicted, ..Self::default() }
+    }
+
     pub(super) fn release_held(&mut self) {
         let lanes: Vec<Lane> =
             self.pipelines.releasable(self.now_ms).map(|(lane, _)| lane).collect();
@@ -282,9 +302,17 @@ impl Producer {
             lane,
             ids: records.iter().map(|record| record.id).collect(),
             sequences,
+            base_offset: None,
             max_timestamp_ms: records.iter().map(|record| record.timestamp_ms).max().unwrap(),
             state: if follows_retry { BatchState::Queued } else { BatchState::Sent },
         });
+    }
+
+    fn assign_offsets(&mut self, batch_index: usize) {
+        let batch = &mut self.batches[batch_index];
+        let end_offset = self.end_offsets.entry(batch.lane).or_default();
+        batch.base_offset = Some(*end_offset);
+        *end_offset += batch.ids.len() as i64;
     }
 
     /// librdkafka retries only once it has read all of the partition's responses.
@@ -301,9 +329,9 @@ impl Producer {
         }
     }
 
-    fn has_expired(&self, lane: Lane) -> bool {
+    fn has_expired(&self, lane: Lane, expiry_ms: i64) -> bool {
         let state = self.broker_states.get(&lane);
-        state.is_some_and(|state| self.now_ms - state.last_timestamp_ms >= PRODUCER_EXPIRY_MS)
+        state.is_some_and(|state| self.now_ms - state.last_timestamp_ms >= expiry_ms)
     }
 
     /// A partition accepts any sequence number from a producer that it does not know.

@@ -1,5 +1,5 @@
-//! Brokers that forget a producer, and services that implement Kafka's protocol differently. A proxy in front of the
-//! shared broker imitates them.
+//! Brokers that forget a producer, and services that implement Kafka's protocol differently. A proxy in front of a
+//! real broker imitates them.
 
 use std::ops::Range;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout};
 use super::broker::{Broker, Topic};
 use super::{first_occurrences, setup};
 use crate::sink::driver::SinkDriver;
-use crate::support::{KafkaProxy, wait_until};
+use crate::support::{KafkaOptions, KafkaProxy, wait_until};
 
 /// Kafka forgets a producer whose last batch has timestamps that are a day old.
 const THREE_DAYS: Duration = Duration::from_secs(3 * 24 * 60 * 60);
@@ -34,7 +34,32 @@ async fn old_events_stay_in_order_when_the_broker_has_forgotten_their_producer()
     relay.stop().await;
 }
 
-/// Redpanda evicts producers regardless of their timestamps, so the sink cannot foresee it.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_brokers_producer_expiry_decides_which_events_are_old() {
+    // With an expiry of 40 minutes, a record is old after 10 minutes instead of 30.
+    let properties = vec![("producer.id.expiration.ms", "2400000".to_owned())];
+    let broker = Broker::with(&KafkaOptions { properties, ..KafkaOptions::default() }).await;
+    let mut fixture = Fixture::with_broker(broker, 1, Duration::ZERO).await;
+    let mut relay = fixture.start_and_deliver_event_0().await;
+
+    // A second batch in flight shows that the sink has learned an expiry.
+    fixture.proxy.hold_responses();
+    fixture.send(&mut relay, 1..2).await;
+    fixture.event_age = Duration::from_secs(20 * 60);
+    fixture.send(&mut relay, 2..3).await;
+
+    let earlier_requests = fixture.proxy.produced().requests;
+    relay.push(fixture.events(3..4));
+    relay.run_for(Duration::from_millis(500)).await;
+    assert_eq!(fixture.proxy.produced().requests, earlier_requests, "event 2 is old");
+
+    fixture.proxy.release_responses();
+    relay.run_to_end().await;
+    assert_eq!(fixture.numbers_in_topic(), Vec::from_iter(0..4));
+    relay.stop().await;
+}
+
+/// The sink cannot foresee that a broker forgets a producer sooner than its settings say.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_overtaken_event_of_an_evicted_producer_is_redelivered_with_all_later_ones() {
     let fixture = Fixture::new(1, Duration::ZERO).await;
@@ -176,9 +201,12 @@ struct Fixture {
 
 impl Fixture {
     async fn new(partitions: u32, event_age: Duration) -> Self {
-        let broker = Broker::shared();
+        Self::with_broker(Broker::shared(), partitions, event_age).await
+    }
+
+    async fn with_broker(broker: Broker, partitions: u32, event_age: Duration) -> Self {
         let topic = broker.create(partitions.try_into().unwrap(), &[]).await;
-        let proxy = KafkaProxy::start().await;
+        let proxy = KafkaProxy::start(&broker.config().brokers[0]).await;
         Self { broker, proxy, topic, partitions, event_age }
     }
 
