@@ -24,6 +24,7 @@ mod create;
 pub mod cluster;
 mod driver;
 mod error;
+mod expiry_reader;
 mod failures;
 mod health;
 mod held;

@@ -5,23 +5,22 @@
 //! first batch fails, the second is written anyway, and librdkafka reports both as delivered. Two rules prevent the damage:
 //!
 //! 1. While a partition's records have old timestamps, its events are *held* here, and released to the client one batch at a time.
+//!    The cluster's [`ProducerExpiry`] decides what is old. If that is unknown, very short or unpredictable, every record is.
 //! 2. A report without an offset proves nothing, and neither does any later report of its partition. Those events are sent again. This
-//!    also covers a broker that forgets a producer for another reason.
+//!    also covers a broker that forgets a producer for another reason, whose expiry is unpredictable from then on.
 //!
 //! The code is pure. All times are in milliseconds since 1970, like the timestamps of records.
+
+mod expiry;
 
 use std::collections::{BTreeSet, VecDeque};
 
 use foldhash::HashMap;
 
+pub use self::expiry::ProducerExpiry;
 use crate::primitives::sabotage::{self, Fault};
 use crate::sink::{DeliveryId, Lane};
 
-/// A broker is trusted to remember the producer of a record that is younger than this. Kafka's default expiry is 24 hours.
-const RECENT_MS: i64 = 30 * 60_000;
-/// The producers are replaced if a partition may have several batches in flight and its last acknowledged record is older than this.
-/// That happens during a long outage, after which the broker may have forgotten the producer.
-const STALE_MS: i64 = 2 * RECENT_MS;
 /// The offset that a broker answers with if it does not know the real one.
 const UNKNOWN_OFFSET: i64 = -1;
 
@@ -65,6 +64,7 @@ pub struct PartitionPipelines<E> {
     partitions: HashMap<Lane, PartitionPipeline<E>>,
     /// The partitions that have held events.
     holding: BTreeSet<Lane>,
+    expiry: ProducerExpiry,
 }
 
 #[derive(Debug)]
@@ -72,7 +72,7 @@ struct PartitionPipeline<E> {
     held: VecDeque<(RecordSummary, E)>,
     /// The events that the client has, in order. One that fails stays here, so that no later one counts as delivered.
     in_flight: VecDeque<SentRecord>,
-    /// How many of those had an old timestamp when they were sent.
+    /// How many of those had an old timestamp when they were sent, or when the expiry last changed.
     old_in_flight: usize,
     may_have_several_batches: bool,
     /// The timestamp of the last record that was delivered.
@@ -80,6 +80,9 @@ struct PartitionPipeline<E> {
     /// Whether the broker acknowledged the partition's first event with `UNKNOWN_OFFSET`. No other batch was in flight, so that delivery
     /// was not inferred. Later reports with `UNKNOWN_OFFSET` are then trusted, because sending again would never yield an offset.
     broker_omits_offsets: bool,
+    /// The offset of the next report, if every reported record was written and the partition has no other producer.
+    expected_offset: i64,
+    was_last_report_inferred: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -90,17 +93,37 @@ struct SentRecord {
 }
 
 impl<E> PartitionPipelines<E> {
+    /// The expiry, including what the delivery reports have shown. The caller must pass it on to the next producers.
+    pub fn expiry(&self) -> ProducerExpiry {
+        self.expiry
+    }
+
+    /// Merges `learned` into the expiry, and decides again which records in flight are old.
+    pub fn learn_expiry(&mut self, learned: ProducerExpiry, now_ms: i64) {
+        let expiry = self.expiry.merge(learned);
+        if expiry == self.expiry {
+            return;
+        }
+        self.expiry = expiry;
+        for partition in self.partitions.values_mut() {
+            for record in &mut partition.in_flight {
+                record.is_old = is_old(record.timestamp_ms, expiry, now_ms);
+            }
+            partition.old_in_flight = partition.in_flight.iter().filter(|it| it.is_old).count();
+        }
+    }
+
     /// Whether the partition's next event may go to the client at once. Otherwise the caller must [hold](Self::hold) it.
     pub fn may_send(&self, lane: Lane, now_ms: i64) -> bool {
         let Some(partition) = self.partitions.get(&lane) else { return true };
-        partition.held.is_empty() && partition.is_remembered(now_ms)
+        partition.held.is_empty() && partition.is_remembered(self.expiry, now_ms)
     }
 
     /// Records that the client has accepted an event which was not held.
     pub fn on_sent(&mut self, lane: Lane, record: RecordSummary, now_ms: i64) {
         let partition = self.partitions.entry(lane).or_default();
         partition.may_have_several_batches = !partition.in_flight.is_empty();
-        partition.push_in_flight(record, now_ms);
+        partition.push_in_flight(record, self.expiry, now_ms);
     }
 
     pub fn hold(&mut self, lane: Lane, record: RecordSummary, event: E) {
@@ -113,7 +136,8 @@ impl<E> PartitionPipelines<E> {
         self.holding.iter().filter_map(move |lane| {
             let partition = self.partitions.get(lane)?;
             let (_, first_event) = partition.held.front()?;
-            let is_ready = partition.in_flight.is_empty() || partition.is_remembered(now_ms);
+            let is_ready =
+                partition.in_flight.is_empty() || partition.is_remembered(self.expiry, now_ms);
             is_ready.then_some((*lane, first_event))
         })
     }
@@ -135,13 +159,13 @@ impl<E> PartitionPipelines<E> {
             records += 1;
             bytes += record.size;
             let fits_single_batch = was_idle && limit.allows(records, bytes);
-            let is_safe = fits_single_batch || partition.is_remembered(now_ms);
+            let is_safe = fits_single_batch || partition.is_remembered(self.expiry, now_ms);
             if !is_safe || !send(record, event) {
                 return;
             }
             partition.held.pop_front();
             partition.may_have_several_batches = !fits_single_batch;
-            partition.push_in_flight(record, now_ms);
+            partition.push_in_flight(record, self.expiry, now_ms);
         }
         self.holding.remove(&lane);
     }
@@ -149,13 +173,17 @@ impl<E> PartitionPipelines<E> {
     /// Decides whether a successful delivery report can be trusted. On any verdict but `Delivered`, the caller must replace the producers.
     pub fn on_reported(&mut self, lane: Lane, id: DeliveryId, offset: i64) -> ReportVerdict {
         let partition = self.partitions.entry(lane).or_default();
+        if partition.suggests_lost_batch(offset) {
+            self.expiry = ProducerExpiry::Unpredictable;
+        }
+        partition.track_offset(offset);
+
         let Some(record) = partition.in_flight.front().copied().filter(|it| it.id == id) else {
             return ReportVerdict::BehindUndelivered;
         };
         if partition.acknowledged_ms.is_none() {
             partition.broker_omits_offsets = offset == UNKNOWN_OFFSET;
         }
-        // An inferred delivery has librdkafka's own invalid offset, which is -1001.
         let is_omitted = partition.broker_omits_offsets && offset == UNKNOWN_OFFSET;
         if offset < 0 && !is_omitted && !sabotage::active(Fault::TrustMissingOffset) {
             return ReportVerdict::NoOffset;
@@ -178,7 +206,9 @@ impl<E> PartitionPipelines<E> {
             return false;
         }
         self.partitions.values().any(|partition| {
-            let is_stale = partition.acknowledged_ms.is_some_and(|at| at < now_ms - STALE_MS);
+            let is_stale = partition
+                .acknowledged_ms
+                .is_some_and(|at| self.expiry.is_stale(now_ms.saturating_sub(at)));
             partition.may_have_several_batches && is_stale
         })
     }
@@ -196,15 +226,27 @@ impl<E> PartitionPipelines<E> {
 
 impl<E> PartitionPipeline<E> {
     /// Whether the broker will know the producer when a further batch arrives, whichever of the batches in flight it writes.
-    fn is_remembered(&self, now_ms: i64) -> bool {
+    fn is_remembered(&self, expiry: ProducerExpiry, now_ms: i64) -> bool {
         let Some(acknowledged_ms) = self.acknowledged_ms else { return false };
-        self.old_in_flight == 0 && !is_old(acknowledged_ms, now_ms)
+        self.old_in_flight == 0 && !is_old(acknowledged_ms, expiry, now_ms)
     }
 
-    fn push_in_flight(&mut self, record: RecordSummary, now_ms: i64) {
+    /// Whether a report with this offset suggests that the broker has accepted a gap in the sequence numbers. An inferred delivery alone
+    /// does not, because a batch that timed out waiting for a replica is written all the same. The offsets then add up.
+    fn suggests_lost_batch(&self, offset: i64) -> bool {
+        self.was_last_report_inferred && !is_inferred(offset) && offset != self.expected_offset
+    }
+
+    fn track_offset(&mut self, offset: i64) {
+        self.was_last_report_inferred = is_inferred(offset);
+        let assumed_offset = if is_inferred(offset) { self.expected_offset } else { offset };
+        self.expected_offset = assumed_offset.saturating_add(1);
+    }
+
+    fn push_in_flight(&mut self, record: RecordSummary, expiry: ProducerExpiry, now_ms: i64) {
         // With `LogAppendTime`, the broker replaces a timestamp in the future with its own.
         let timestamp_ms = record.timestamp_ms.min(now_ms);
-        let is_old = is_old(timestamp_ms, now_ms);
+        let is_old = is_old(timestamp_ms, expiry, now_ms);
         if is_old {
             self.old_in_flight += 1;
         }
@@ -212,13 +254,23 @@ impl<E> PartitionPipeline<E> {
     }
 }
 
-fn is_old(timestamp_ms: i64, now_ms: i64) -> bool {
-    timestamp_ms < now_ms - RECENT_MS && !sabotage::active(Fault::PipelineOldRecords)
+/// A delivery that librdkafka has inferred from that of a later batch has the client's own invalid offset, which is -1001.
+fn is_inferred(offset: i64) -> bool {
+    offset < UNKNOWN_OFFSET
+}
+
+fn is_old(timestamp_ms: i64, expiry: ProducerExpiry, now_ms: i64) -> bool {
+    expiry.is_old(now_ms.saturating_sub(timestamp_ms))
+        && !sabotage::active(Fault::PipelineOldRecords)
 }
 
 impl<E> Default for PartitionPipelines<E> {
     fn default() -> Self {
-        Self { partitions: HashMap::default(), holding: BTreeSet::new() }
+        Self {
+            partitions: HashMap::default(),
+            holding: BTreeSet::new(),
+            expiry: ProducerExpiry::Unknown,
+        }
     }
 }
 
@@ -231,6 +283,8 @@ impl<E> Default for PartitionPipeline<E> {
             may_have_several_batches: false,
             acknowledged_ms: None,
             broker_omits_offsets: false,
+            expected_offset: 0,
+            was_last_report_inferred: false,
         }
     }
 }

@@ -17,6 +17,7 @@ use super::error::Site;
 use super::failures::Suspects;
 use super::identity::ClusterIdentity;
 use super::login::Renewal;
+use super::pipelining::ProducerExpiry;
 use super::throttle::ThrottleTimes;
 use super::topic::{Topic, Topics};
 use crate::config::CreateTopics;
@@ -37,6 +38,8 @@ pub(super) struct Shared {
     pub(super) site: Site,
     /// The cluster that answered first. It is known before any topic accepts events.
     pub(super) cluster: OnceLock<ClusterIdentity>,
+    /// When the cluster forgets a producer. It is kept here to outlive a replacement of the producers.
+    pub(super) producer_expiry: Mutex<ProducerExpiry>,
     /// What clients log in with, if that changes.
     pub(super) login: Option<Renewal>,
     /// How missing topics are created, if we do that.
@@ -83,6 +86,20 @@ impl Shared {
     /// The topic of this name, put into the table if it is new.
     pub(super) fn add_topic(&self, name: &Arc<str>) -> Arc<Topic> {
         Arc::make_mut(&mut self.topics.lock()).add(name)
+    }
+
+    /// Merges `learned` into what is known about the producer expiry, and returns the result.
+    pub(super) fn learn_producer_expiry(&self, learned: ProducerExpiry) -> ProducerExpiry {
+        let mut known = self.producer_expiry.lock();
+        let merged = known.merge(learned);
+        if merged != *known && !merged.allows_pipelining() {
+            tracing::info!(
+                sink = %self.name,
+                "sending one batch at a time per partition, because the brokers may forget an active producer"
+            );
+        }
+        *known = merged;
+        merged
     }
 
     /// Remembers the cluster of `client`, if it has received metadata. It does not wait.

@@ -3,8 +3,8 @@
 use std::cell::LazyCell;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
-use std::thread;
 use std::time::Duration;
+use std::{io, thread};
 
 use parking_lot::Mutex;
 use rdkafka::error::RDKafkaErrorCode as Code;
@@ -21,7 +21,7 @@ use super::pool::Pool;
 use super::producer::Producer;
 use super::producers::Producers;
 use super::shared::Shared;
-use super::{KafkaSink, properties};
+use super::{KafkaSink, expiry_reader, properties};
 use crate::config::{CreateTopics, KafkaConfig};
 use crate::primitives::failure::{Class, Failure};
 use crate::primitives::metrics::SinkMetrics;
@@ -75,6 +75,7 @@ impl KafkaSink {
             producer: properties::producer(&client, start.window_bytes, start.max_event_size),
             site: Site::of(start.config),
             cluster: OnceLock::new(),
+            producer_expiry: Mutex::default(),
             login: Renewal::start(start.config, start.name),
             create_topics: start.config.create_topics.clone(),
             max_event_size: start.max_event_size,
@@ -96,6 +97,10 @@ impl KafkaSink {
         let connected = tokio::task::spawn_blocking(connect).await;
         let producers = connected
             .map_err(|_| Failure::transient("the connection attempt was interrupted"))??;
+        let failed = |error: io::Error| Failure::transient("cannot start a thread").cause(error);
+        if !is_trial {
+            expiry_reader::spawn(&shared).map_err(failed)?;
+        }
         let (alive, is_done) = oneshot::channel();
         let pool =
             Pool::new(start.config.max_producers, Instant::now()).with_min_size(producers.size());
@@ -108,7 +113,6 @@ impl KafkaSink {
             alive.send(()).ok();
         };
         let thread = thread::Builder::new().name("kafka-driver".to_owned()).spawn(run);
-        let failed = |error| Failure::transient("cannot start a thread").cause(error);
         let driver = thread.map_err(failed)?.thread().clone();
         Ok(Self { shared, active, topics: Arc::default(), driver, rejected_by: 0, is_done })
     }

@@ -15,6 +15,7 @@ use super::held::HeldRecord;
 use super::pipelining::{BatchLimit, RecordSummary};
 use super::producer::Producer;
 use super::producers::Producers;
+use super::shared::Shared;
 use super::{millis, partition, send};
 use crate::primitives::timestamp::Timestamp;
 use crate::routing::RoutedEvent;
@@ -59,6 +60,13 @@ impl Producers {
             HeldRecord { topic: Arc::clone(topic), producer_index, event },
         );
         Ok(())
+    }
+
+    /// Gives the sink what these producers' reports have shown about the producer expiry, and adopts what the sink knows.
+    pub(super) fn synchronize_expiry(&self, shared: &Shared) {
+        let mut pipelines = self.deliveries.pipelines.lock();
+        let expiry = shared.learn_producer_expiry(pipelines.expiry());
+        pipelines.learn_expiry(expiry, now_ms());
     }
 
     /// Whether [`Self::release_held`] has something to send.

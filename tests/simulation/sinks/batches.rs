@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use pgoutbox::internals::sink::kafka::pipelining::{
-    BatchLimit, PartitionPipelines, RecordSummary, ReportVerdict,
+    BatchLimit, PartitionPipelines, ProducerExpiry, RecordSummary, ReportVerdict,
 };
 use pgoutbox::internals::sink::{DeliveryId, Lane, Outcome, Pace};
 
@@ -106,6 +106,9 @@ impl Client {
     /// Sends the event in a batch of its own, as librdkafka may with `linger.ms=0`, or holds it.
     pub(super) fn submit(&mut self, id: DeliveryId, lane: Lane) {
         let now_ms = self.producer.now_ms;
+        let expiry = ProducerExpiry::AfterMs(self.producer_expiry_ms());
+        self.producer.pipelines.learn_expiry(expiry, now_ms);
+
         let age_ms = i64::from(self.conditions.record_age_minutes) * MINUTE_MS;
         let record = RecordSummary { id, timestamp_ms: now_ms - age_ms, size: 1 };
         if self.producer.pipelines.may_send(lane, now_ms) {
@@ -271,7 +274,9 @@ impl Producer {
     /// The producer that replaces this one.
     pub(super) fn successor(&self) -> Self {
         let was_predecessor_evicted = self.was_evicted || self.was_predecessor_evicted;
-        Self { was_predecessor_evicted, ..Self::default() }
+        let mut successor = Self { was_predecessor_evicted, ..Self::default() };
+        successor.pipelines.learn_expiry(self.pipelines.expiry(), successor.now_ms);
+        successor
     }
 
     pub(super) fn release_held(&mut self) {

@@ -3,6 +3,10 @@ use super::*;
 
 const NOW: i64 = 1_800_000_000_000;
 const OLD: i64 = NOW - 3 * 24 * 3_600_000;
+const MINUTE_MS: i64 = 60_000;
+// These two limits apply with Kafka's default expiry.
+const RECENT_MS: i64 = 30 * MINUTE_MS;
+const STALE_MS: i64 = 60 * MINUTE_MS;
 const LANE: Lane = Lane(7);
 const RECORD_BYTES: usize = 100;
 const THREE_RECORDS: BatchLimit = BatchLimit { records: 3, bytes: usize::MAX };
@@ -16,9 +20,15 @@ struct PartitionFixture {
 }
 
 impl PartitionFixture {
+    fn new(expiry: ProducerExpiry) -> Self {
+        let mut fixture = Self::default();
+        fixture.pipelines.learn_expiry(expiry, NOW);
+        fixture
+    }
+
     /// Event 0 has this timestamp, and is delivered.
     fn after_first_event(timestamp_ms: i64) -> Self {
-        let mut fixture = Self::default();
+        let mut fixture = Self::new(ProducerExpiry::KAFKA_DEFAULT);
         assert_eq!(fixture.submit(&[timestamp_ms]), [0]);
         fixture.deliver(&[0]);
         fixture
@@ -111,7 +121,7 @@ fn nothing_counts_as_delivered_from_the_first_report_without_an_offset() {
 
 #[test]
 fn a_broker_that_never_reports_offsets_is_believed_but_the_clients_inference_is_not() {
-    let mut partition = PartitionFixture::default();
+    let mut partition = PartitionFixture::new(ProducerExpiry::KAFKA_DEFAULT);
     partition.submit(&[NOW]);
     assert_eq!(partition.report(0, UNKNOWN_OFFSET), Delivered);
     partition.submit(&[NOW; 2]);
@@ -131,4 +141,47 @@ fn only_several_batches_become_stale_during_an_outage() {
     single.submit(&[OLD; 5]);
     single.release(THREE_RECORDS);
     assert!(!single.pipelines.has_stale_batches(much_later));
+}
+
+#[test]
+fn a_shorter_expiry_lowers_both_age_limits() {
+    let mut partition = PartitionFixture::after_first_event(NOW);
+    partition.pipelines.learn_expiry(ProducerExpiry::AfterMs(40 * MINUTE_MS), NOW);
+    assert_eq!(partition.submit(&[NOW - 10 * MINUTE_MS, NOW - 11 * MINUTE_MS, NOW]), [1, 2]);
+    assert!(!partition.pipelines.has_stale_batches(NOW + 20 * MINUTE_MS));
+    assert!(partition.pipelines.has_stale_batches(NOW + 21 * MINUTE_MS));
+}
+
+#[test]
+fn only_an_unknown_expiry_ends_its_single_batches_when_a_long_one_is_learned() {
+    for (expiry, released_afterwards) in [
+        (ProducerExpiry::Unknown, vec![4, 5]),
+        (ProducerExpiry::AfterMs(19 * MINUTE_MS), vec![]),
+        (ProducerExpiry::Unpredictable, vec![]),
+    ] {
+        let mut partition = PartitionFixture::new(expiry);
+        assert_eq!(partition.submit(&[NOW; 6]), [0]);
+        partition.deliver(&[0]);
+        assert_eq!(partition.release(THREE_RECORDS), [1, 2, 3]);
+        assert!(!partition.pipelines.has_stale_batches(NOW + 2 * STALE_MS));
+
+        partition.pipelines.learn_expiry(ProducerExpiry::KAFKA_DEFAULT, NOW);
+        assert_eq!(partition.release(THREE_RECORDS), released_afterwards, "{expiry:?}");
+    }
+}
+
+#[test]
+fn an_inferred_delivery_makes_the_expiry_unpredictable_unless_the_offsets_add_up() {
+    for (next_offset, expiry) in [
+        (1, ProducerExpiry::Unpredictable),
+        (3, ProducerExpiry::KAFKA_DEFAULT),
+        (9, ProducerExpiry::Unpredictable),
+    ] {
+        let mut partition = PartitionFixture::after_first_event(NOW);
+        partition.submit(&[NOW; 3]);
+        partition.report(1, INFERRED_OFFSET);
+        partition.report(2, INFERRED_OFFSET);
+        assert_eq!(partition.report(3, next_offset), BehindUndelivered);
+        assert_eq!(partition.pipelines.expiry(), expiry, "offset {next_offset}");
+    }
 }
