@@ -118,7 +118,9 @@ impl Driver {
     }
 
     fn observe(&mut self) -> Observation {
-        let has_failed = self.producers().is_some_and(|it| it.deliveries.has_failed());
+        let producers = self.producers();
+        let has_failed = producers.as_ref().is_some_and(|it| it.deliveries.has_failed());
+        let is_outdated = producers.is_some_and(|it| it.has_outdated_properties());
         let accepts_events = self.monitor.health().accepts_events();
         let planned = (accepts_events && self.isolation_is_over()).then_some(Replacement::Planned);
         let topics = self.monitor.active_topic_count();
@@ -131,7 +133,7 @@ impl Driver {
             cluster: self.monitor.cluster_state(),
             pace: self.monitor.health().pace(),
             topics,
-            needs_renewal: self.monitor.needs_new_producers(),
+            needs_renewal: is_outdated || self.monitor.needs_new_producers(),
             has_connected: self.has_connected(),
         }
     }

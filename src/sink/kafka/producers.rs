@@ -28,6 +28,8 @@ pub(super) struct Producers {
     /// The most that a batch holds, in bytes.
     pub(super) batch_size: u32,
     pub(super) limits: ClientLimits,
+    /// Whether the cluster had been identified when their properties were chosen.
+    was_cluster_known: bool,
 }
 
 impl Producers {
@@ -48,13 +50,22 @@ impl Producers {
         batch_size: u32,
     ) -> Result<Self, Failure> {
         let deliveries = Arc::default();
-        let properties = properties::for_cluster(&shared.producer, shared.cluster.get());
+        let cluster = shared.cluster.get();
+        let properties = properties::for_cluster(&shared.producer, cluster);
         let properties = properties::paced(&properties, pace, batch_size);
         let limits = ClientLimits::of(&properties);
         let create = || producer::create(shared, properties.clone(), &deliveries);
         let (first, others) =
             (Arc::new(create()?), (1..size).map(|_| create()).collect::<Result<_, _>>()?);
-        Ok(Self { shared: Arc::clone(shared), first, others, deliveries, batch_size, limits })
+        Ok(Self {
+            shared: Arc::clone(shared),
+            first,
+            others,
+            deliveries,
+            batch_size,
+            limits,
+            was_cluster_known: cluster.is_some(),
+        })
     }
 
     /// Producers that have each reached every leader. `None` if one of them cannot. It blocks.
@@ -90,6 +101,11 @@ impl Producers {
             threads.into_iter().all(|it| it.is_ok_and(|thread| thread.join().unwrap_or(false)))
         });
         has_connected.then_some(producers)
+    }
+
+    /// Whether the cluster has turned out to need other properties than those that they were created with.
+    pub(super) fn has_outdated_properties(&self) -> bool {
+        !self.was_cluster_known && self.shared.cluster.get().is_some_and(properties::is_redpanda)
     }
 
     pub(super) fn size(&self) -> usize {

@@ -132,9 +132,7 @@ fn connect(
             // So that the driver opens it before its first event comes.
             shared.add_topic(&Arc::from(name.as_str()));
         }
-        // The first producer was created before the cluster was known.
-        let needs_other_properties = shared.cluster.get().is_some_and(properties::is_redpanda);
-        if min_producers > 1 || needs_other_properties {
+        if min_producers > 1 || producers.has_outdated_properties() {
             drop(producers);
             return Producers::new(shared, min_producers, Pace::SlowStart);
         }
