@@ -22,7 +22,7 @@ use crate::primitives::sabotage::{self, Fault};
 use crate::sink::{DeliveryId, Lane};
 
 /// The offset that a broker answers with if it does not know the real one.
-const UNKNOWN_OFFSET: i64 = -1;
+pub(super) const UNKNOWN_OFFSET: i64 = -1;
 
 /// What the rules need to know about an event.
 #[derive(Clone, Copy, Debug)]
@@ -52,6 +52,8 @@ impl BatchLimit {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReportVerdict {
     Delivered,
+    /// The broker omits offsets. The report's offset means nothing, because the client numbers each batch's records from -1.
+    DeliveredAtUnknownOffset,
     /// The client has only inferred the delivery from that of a later batch.
     NoOffset,
     /// The event may have overtaken an earlier one that is not known to be delivered.
@@ -170,7 +172,7 @@ impl<E> PartitionPipelines<E> {
         self.holding.remove(&lane);
     }
 
-    /// Decides whether a successful delivery report can be trusted. On any verdict but `Delivered`, the caller must replace the producers.
+    /// Decides whether a successful delivery report can be trusted. If not, the caller must replace the producers.
     pub fn on_reported(&mut self, lane: Lane, id: DeliveryId, offset: i64) -> ReportVerdict {
         let partition = self.partitions.entry(lane).or_default();
         if partition.suggests_lost_batch(offset) {
@@ -196,6 +198,9 @@ impl<E> PartitionPipelines<E> {
         }
         if partition.in_flight.len() <= 1 {
             partition.may_have_several_batches = false;
+        }
+        if partition.broker_omits_offsets {
+            return ReportVerdict::DeliveredAtUnknownOffset;
         }
         ReportVerdict::Delivered
     }

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use super::failures::Failed;
 use super::held::HeldRecord;
 use super::login::Newest;
-use super::pipelining::{PartitionPipelines, ReportVerdict};
+use super::pipelining::{PartitionPipelines, ReportVerdict, UNKNOWN_OFFSET};
 use super::shared::Shared;
 use super::throttle::throttle_times;
 use super::{error, failures, partition, size};
@@ -107,10 +107,11 @@ impl Deliveries {
         self.failures.lock().push(failed);
     }
 
-    /// Checks the client's report that an event was delivered.
-    fn verify(&self, lane: Lane, id: DeliveryId, offset: i64) -> Result<(), Code> {
+    /// Checks the client's report that an event was delivered. Returns the record's offset, or `UNKNOWN_OFFSET`.
+    fn verify(&self, lane: Lane, id: DeliveryId, offset: i64) -> Result<i64, Code> {
         match self.pipelines.lock().on_reported(lane, id, offset) {
-            ReportVerdict::Delivered => Ok(()),
+            ReportVerdict::Delivered => Ok(offset),
+            ReportVerdict::DeliveredAtUnknownOffset => Ok(UNKNOWN_OFFSET),
             ReportVerdict::NoOffset => Err(Code::NoOffset),
             // The earlier event's failure is the one to diagnose.
             ReportVerdict::BehindUndelivered => Err(Code::PurgeInflight),
@@ -154,23 +155,26 @@ impl ProducerContext for Callbacks {
             Ok(_) => self.deliveries.verify(lane, id, message.offset()),
             Err((error, _)) => Err(error::code(error)),
         };
-        if let Err(code) = delivered {
-            self.deliveries.fail(Failed {
-                id,
-                lane,
-                code,
-                size: size_of(message),
-                has_key: message.key().is_some(),
-                may_be_written: result.is_ok() || may_be_written(message),
-            });
-            return;
-        }
+        let offset = match delivered {
+            Ok(offset) => offset,
+            Err(code) => {
+                self.deliveries.fail(Failed {
+                    id,
+                    lane,
+                    code,
+                    size: size_of(message),
+                    has_key: message.key().is_some(),
+                    may_be_written: result.is_ok() || may_be_written(message),
+                });
+                return;
+            }
+        };
 
-        topic.lock().on_acknowledged(partition as usize, message.offset());
+        topic.lock().on_acknowledged(partition as usize, offset);
         failures::clear(&mut self.shared.suspects.lock(), id, lane);
         // The offset is negative only if the broker never reports one.
         let record = |offset| Outcome::Appended(RecordOffset { partition, offset });
-        let outcome = u64::try_from(message.offset()).map_or(Outcome::Acknowledged, record);
+        let outcome = u64::try_from(offset).map_or(Outcome::Acknowledged, record);
         self.deliveries.acknowledged.lock().push((lane, Report::Outcome(id, outcome)));
     }
 }

@@ -1,4 +1,4 @@
-use super::ReportVerdict::{BehindUndelivered, Delivered, NoOffset};
+use super::ReportVerdict::{BehindUndelivered, Delivered, DeliveredAtUnknownOffset, NoOffset};
 use super::*;
 
 const NOW: i64 = 1_800_000_000_000;
@@ -123,9 +123,9 @@ fn nothing_counts_as_delivered_from_the_first_report_without_an_offset() {
 fn a_broker_that_never_reports_offsets_is_believed_but_the_clients_inference_is_not() {
     let mut partition = PartitionFixture::new(ProducerExpiry::KAFKA_DEFAULT);
     partition.submit(&[NOW]);
-    assert_eq!(partition.report(0, UNKNOWN_OFFSET), Delivered);
+    assert_eq!(partition.report(0, UNKNOWN_OFFSET), DeliveredAtUnknownOffset);
     partition.submit(&[NOW; 2]);
-    assert_eq!(partition.report(1, UNKNOWN_OFFSET), Delivered);
+    assert_eq!(partition.report(1, UNKNOWN_OFFSET), DeliveredAtUnknownOffset);
     assert_eq!(partition.report(2, INFERRED_OFFSET), NoOffset);
 }
 
@@ -183,5 +183,16 @@ fn an_inferred_delivery_makes_the_expiry_unpredictable_unless_the_offsets_add_up
         partition.report(2, INFERRED_OFFSET);
         assert_eq!(partition.report(3, next_offset), BehindUndelivered);
         assert_eq!(partition.pipelines.expiry(), expiry, "offset {next_offset}");
+    }
+}
+
+#[test]
+fn offsets_that_the_client_counts_up_from_an_unknown_one_are_unknown_too() {
+    let mut partition = PartitionFixture::new(ProducerExpiry::KAFKA_DEFAULT);
+    partition.submit(&[NOW]);
+    partition.report(0, UNKNOWN_OFFSET);
+    partition.submit(&[NOW; 3]);
+    for (id, offset) in [(1, UNKNOWN_OFFSET), (2, 0), (3, 1)] {
+        assert_eq!(partition.report(id, offset), DeliveredAtUnknownOffset);
     }
 }
