@@ -32,6 +32,11 @@ async fn a_rejected_row_is_kept_and_reported_and_stops_no_other(server: Server) 
     it.add("a,checked,unknown,discarded,b", "0").await;
     let mut relay = Relay::start(&it.settings);
     assert_eq!(types(&mut relay, 2).await, ["a", "b"]);
+    // A slot can deliver a commit before other sessions see it.
+    wait_until("the move to be visible", async || {
+        it.database.sql().value("SELECT 1 FROM outbox WHERE event_type = 'b'").await
+    })
+    .await;
     assert_eq!(
         it.value(&format!("SELECT array_agg(left(error, 5) ORDER BY schedule_id) FROM {TABLE}"))
             .await,
