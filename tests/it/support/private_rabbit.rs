@@ -2,8 +2,11 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
+use std::os::unix::process::CommandExt;
 use std::path::Path;
+use std::process::Command;
 
+use rustix::process::getpgrp;
 use tempfile::TempDir;
 
 use super::Certificates;
@@ -124,13 +127,24 @@ async fn has_started(log: &str) -> bool {
 }
 
 fn launch(dir: &Path) -> Process {
-    let mut command = server_command(dir.join("run"));
+    let script = dir.join("run");
+    let is_benchmark = !cfg!(debug_assertions);
+    let mut command =
+        if is_benchmark { server_command(script) } else { command_for_busy_machine(&script) };
     command.arg("rabbitmq-server");
-    // Loading a module synchronizes all schedulers, which is slow on a busy machine. Benchmarks keep the defaults.
-    if cfg!(debug_assertions) {
-        command.env("ERL_FLAGS", "+S 1 +SDcpu 1 +SDio 1").env("RABBITMQ_SCHEDULER_BIND_TYPE", "u");
-    }
     Process::start(command, &dir.join("log"))
+}
+
+/// Runs the node in a new session, like the shared servers. Linux's autogroup scheduling divides the CPU among sessions, so
+/// the node would otherwise split one share with every test, relay and private server while other tests queue for it.
+fn command_for_busy_machine(script: &Path) -> Command {
+    let mut command = server_command("setsid");
+    command.arg(script);
+    // `setsid` forks if it leads a process group, and the node would then have another pid.
+    command.process_group(getpgrp().as_raw_nonzero().get());
+    // Loading a module synchronizes all schedulers, which is slow on a busy machine.
+    command.env("ERL_FLAGS", "+S 1 +SDcpu 1 +SDio 1").env("RABBITMQ_SCHEDULER_BIND_TYPE", "u");
+    command
 }
 
 /// The last line of a setting counts.
