@@ -121,6 +121,10 @@ rabbitmq_start() {
     rabbitmq_certificates "$account" "$dir"
     rabbitmq_configure "$server"
     echo "RabbitMQ $(<"$(rabbitmq_home "$server")/version")" >"$dir/version"
+    if [[ ${PGOUTBOX_SERVICES_SET:-} == test ]]; then
+        # By default each core has a scheduler bound to it. On a busy machine they keep waiting for each other.
+        local -x ERL_FLAGS='+S 1 +SDcpu 1 +SDio 1' RABBITMQ_SCHEDULER_BIND_TYPE=u
+    fi
     start_server "$server" "$account" rabbitmq_ready "$dir/run" rabbitmq-server
 }
 
