@@ -11,7 +11,8 @@ use time::OffsetDateTime;
 
 use super::scene::{Scene, command, fails, first_numbers, succeeds};
 use crate::support::{
-    Certificates, Keyspace, OutboxRow, PrivateCassandra, Relay, wait_until, wait_while_moving,
+    Certificates, Keyspace, OutboxRow, PrivateCassandra, Relay, sized, wait_until,
+    wait_while_moving,
 };
 
 /// With its tables and group, once the node has seen its `peers` join.
@@ -54,7 +55,7 @@ async fn one_of_three_replicas_is_killed_and_restarted_under_load() {
         .await;
     };
     let (mut written, mut ticks) =
-        (HashSet::new(), tokio::time::interval(Duration::from_millis(20)));
+        (HashSet::new(), tokio::time::interval(Duration::from_millis(sized(50, 20))));
     let load = async {
         for n in 0..u32::MAX {
             ticks.tick().await;

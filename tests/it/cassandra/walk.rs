@@ -18,6 +18,8 @@ use crate::support::{Keyspace, OutboxRow, PrivateCassandra, Relay, sized, wait_u
 const KEYS: u32 = 13;
 const DELAY: Duration = Duration::from_secs(1);
 const LAST_SWEEP: Duration = Duration::from_secs(8);
+/// The writer slows down after this many acknowledged rows, so that a slow machine does not get several times the work.
+const FULL_PACE_ROWS: usize = 3000;
 
 /// How old each row's offset was when its insert was acknowledged; `None` if that failed.
 type Ages = Vec<Option<Duration>>;
@@ -25,13 +27,18 @@ type Ages = Vec<Option<Duration>>;
 /// One row in twenty is later than the delay.
 async fn write(keyspace: Keyspace, mut rng: StdRng, stop: Arc<AtomicBool>) -> Ages {
     let mut ages = Ages::new();
+    let mut acknowledged = 0;
     while !stop.load(Ordering::Relaxed) {
         let n = u32::try_from(ages.len()).unwrap();
         let stall = if rng.random_ratio(1, 20) { rng.random_range(1500..4000) } else { 0 };
         let time = OffsetDateTime::now_utc() - Duration::from_millis(stall);
         let result = keyspace.try_insert(&OutboxRow::at(n, n % KEYS, time)).await;
+        if result.is_ok() {
+            acknowledged += 1;
+        }
         ages.push(result.ok().map(|()| (OffsetDateTime::now_utc() - time).unsigned_abs()));
-        sleep(Duration::from_millis(10)).await;
+        let pause_ms = if acknowledged < FULL_PACE_ROWS { 10 } else { sized(40, 10) };
+        sleep(Duration::from_millis(pause_ms)).await;
     }
     ages
 }

@@ -14,12 +14,12 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::task::JoinHandle;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_postgres::{Client, Statement};
 use uuid::{Builder, Uuid};
 
 use super::{Event, History};
-use crate::support::{Database, Sql, sized};
+use crate::support::{Database, Sql, is_soak, sized};
 
 /// What is written. The defaults are small and have a bit of everything.
 #[derive(Clone, Debug)]
@@ -38,7 +38,7 @@ pub(crate) struct Workload {
     pub(crate) rows: RangeInclusive<usize>,
     /// The same for one transaction of each writer; 0 is none.
     pub(crate) big: usize,
-    /// A writer begins a transaction this often, or as fast as it can.
+    /// A writer begins a transaction this often, or as fast as it can. See also [`FULL_PACE_TIME`].
     pub(crate) pace: Option<Duration>,
 }
 
@@ -56,6 +56,13 @@ impl Default for Workload {
         }
     }
 }
+
+/// How long paced writers keep their pace, except in a soak run. A test that lasts longer is usually waiting for a server on
+/// a busy machine, where the relay could barely catch up with the full pace.
+const FULL_PACE_TIME: Duration = Duration::from_secs(30);
+
+/// How many times longer the interval between transactions is after [`FULL_PACE_TIME`].
+const SLOWDOWN: u32 = 3;
 
 /// How often a transaction is rolled back.
 const ROLLBACK: f64 = 0.15;
@@ -170,9 +177,14 @@ impl Writer {
         if let Some(ticks) = &mut ticks {
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         }
+        let started = Instant::now();
         for transaction in 0..self.workload.transactions {
             if let Some(ticks) = &mut ticks {
                 ticks.tick().await;
+                if started.elapsed() > FULL_PACE_TIME && !is_soak() {
+                    let slow_pace = ticks.period() * SLOWDOWN;
+                    ticks.reset_after(slow_pace);
+                }
             }
             if self.stop.load(Ordering::Relaxed) {
                 break;

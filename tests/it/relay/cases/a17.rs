@@ -7,12 +7,13 @@ use std::collections::HashMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use pgoutbox::lsn::Lsn;
 use serde_json::Value;
 
 use crate::support::{
-    Database, Reader, Record, Relay, Server, Settings, Sql, Topics, kafka_brokers, sized,
+    Database, Reader, Record, Relay, Server, Settings, Sql, Topics, is_soak, kafka_brokers, sized,
 };
 
 on_postgres!(a17_million_row_tx_inserted, a17_million_row_tx_copied);
@@ -212,6 +213,10 @@ pub(super) struct Others {
 }
 
 impl Others {
+    /// The writer slows down after this many rows. They share one key, so on a busy machine RabbitMQ would confirm them more
+    /// slowly than they are written.
+    const FULL_PACE_ROWS: u64 = 1000;
+
     pub(super) fn start(sql: Sql) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
@@ -225,6 +230,9 @@ impl Others {
                 ))
                 .await;
                 n += 1;
+                if n > Self::FULL_PACE_ROWS && !is_soak() {
+                    tokio::time::sleep(Duration::from_millis(100)).await;
+                }
             }
             n
         });
