@@ -99,7 +99,10 @@ kafka_up() {
     kafka_properties "$(server_port "$server")" "$(server_port "$server" controller)" "$dir/data" >"$dir/server.properties"
     kafka_format "$account" "$java"
     echo "Kafka $KAFKA_VERSION" >"$dir/version"
-    start_server "$server" "$account" kafka_ready "$java" -Dpgoutbox.server="$dir" -Xms128m -Xmx512m \
+    local memory=(-Xms128m -Xmx512m)
+    # Huge pages save page faults, which are expensive in a virtual machine.
+    if [[ ${PGOUTBOX_SERVICES_SET:-} == test ]]; then memory+=(-XX:+UseTransparentHugePages); fi
+    start_server "$server" "$account" kafka_ready "$java" -Dpgoutbox.server="$dir" "${memory[@]}" \
         "@$KAFKA_ARGUMENTS" kafka.Kafka "$dir/server.properties"
 }
 

@@ -332,6 +332,10 @@ const PRODUCTION_JVM: &str =
 
 fn launch(dir: &Path) -> Process {
     let mut command = server_command(java());
+    // These save page faults and full collections during a start. Benchmarks keep the defaults.
+    if cfg!(debug_assertions) {
+        command.args(["-XX:+UseTransparentHugePages", "-XX:MetaspaceSize=128m"]);
+    }
     let keys = format!("file://{}", path(&dir.join(TOKEN_KEYS)));
     command
         .args(["-Xms64m", "-Xmx256m"])
