@@ -38,8 +38,10 @@ pub(crate) struct Workload {
     pub(crate) rows: RangeInclusive<usize>,
     /// The same for one transaction of each writer; 0 is none.
     pub(crate) big: usize,
-    /// A writer begins a transaction this often, or as fast as it can. See also [`FULL_PACE_TIME`].
+    /// A writer begins a transaction this often, or as fast as it can.
     pub(crate) pace: Option<Duration>,
+    /// Whether paced writers slow down after [`FULL_PACE_TIME`].
+    pub(crate) slows_down: bool,
 }
 
 impl Default for Workload {
@@ -53,6 +55,7 @@ impl Default for Workload {
             rows: 1..=15,
             big: 0,
             pace: None,
+            slows_down: !is_soak(),
         }
     }
 }
@@ -181,7 +184,7 @@ impl Writer {
         for transaction in 0..self.workload.transactions {
             if let Some(ticks) = &mut ticks {
                 ticks.tick().await;
-                if started.elapsed() > FULL_PACE_TIME && !is_soak() {
+                if self.workload.slows_down && started.elapsed() > FULL_PACE_TIME {
                     let slow_pace = ticks.period() * SLOWDOWN;
                     ticks.reset_after(slow_pace);
                 }

@@ -51,7 +51,8 @@ async fn a_topic_that_is_forbidden_holds_up_no_other(server: Server) {
     Relay::init(&settings, &database.admin_url());
     let mut relay = Relay::streaming(&settings).await;
 
-    let load = workload().start(&database).await;
+    // Retries are timed, so the number of refusals per event depends on the pace.
+    let load = Workload { slows_down: false, ..workload() }.start(&database).await;
     let mut reader = Reader::new(&topics);
     reader.read_count(100);
     acl(&["--remove", "--force"], ILL);
