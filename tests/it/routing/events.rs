@@ -1,5 +1,6 @@
 //! From a row to a record: types, nulls, and where an event goes.
 
+mod idle_topics;
 mod members;
 mod messages;
 mod routes;

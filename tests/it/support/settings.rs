@@ -118,6 +118,12 @@ impl Settings {
         self
     }
 
+    /// Each Kafka sink retires its topics every second, unless they have events in flight.
+    pub(crate) fn with_eager_topic_retirement(mut self) -> Self {
+        self.environment.push(("PGOUTBOX_RETIRE_TOPICS", "1".to_owned()));
+        self
+    }
+
     /// One of librdkafka's properties of the sink `events`; their names have dots themselves.
     #[must_use]
     pub(crate) fn with_kafka_property(mut self, name: &str, value: &str) -> Self {

@@ -173,6 +173,20 @@ fn a_closed_lane_waits_until_its_place_is_known() {
 }
 
 #[test]
+fn events_that_change_lanes_stay_ahead_of_later_ones() {
+    for is_open in [false, true] {
+        let (mut order, now) = order();
+        for (id, lane) in (0..).zip([LANE, OTHER, LANE, OTHER]) {
+            order.push(id, lane, is_open, now);
+        }
+        order.relane(LANE, now, |_| (OTHER, true));
+        assert_eq!(send(&mut order), [0]);
+        order.settle(DeliveryId(0), true, now);
+        assert_eq!(send(&mut order), [1, 2, 3]);
+    }
+}
+
+#[test]
 fn a_lane_that_opens_again_goes_on_in_order() {
     let (mut order, now) = order();
     order.push(0, LANE, false, now);

@@ -54,28 +54,3 @@ async fn delete_idle_topic(create_topics: Option<CreateTopics>) {
     assert_eq!(first_bytes(&broker, &topic), Vec::from_iter(1..20));
     relay.stop().await;
 }
-
-/// There are enough topics for the sink to look them up in a single request.
-#[tokio::test(flavor = "multi_thread")]
-async fn retired_topics_that_get_events_together_deliver_them_in_order() {
-    const TIME_TO_RETIRE: Duration = Duration::from_secs(64);
-    let broker = Broker::shared();
-    let mut topics = Vec::new();
-    for _ in 0..20 {
-        topics.push(broker.create(1, &[]).await);
-    }
-    let mut relay = setup::with(&broker.config(), &[]).await.expect("the sink starts");
-    relay.push(topics.iter().map(|topic| event(topic, "k", vec![0])));
-    relay.run_to_end().await;
-    tokio::time::sleep(TIME_TO_RETIRE).await;
-
-    for number in 1..5 {
-        relay.push(topics.iter().map(|topic| event(topic, "k", vec![number])));
-    }
-    relay.run_to_end().await;
-    assert_eq!(relay.resets, 0);
-    for topic in [&topics[0], &topics[19]] {
-        assert_eq!(first_bytes(&broker, topic), [0, 1, 2, 3, 4]);
-    }
-    relay.stop().await;
-}

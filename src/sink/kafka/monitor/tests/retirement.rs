@@ -28,13 +28,55 @@ fn the_next_event_of_a_retired_topic_waits_for_one_lookup() {
 fn a_topic_that_grew_while_retired_opens_only_with_its_new_count() {
     let mut fixture = retired();
     fixture.leaders = vec![1; 4];
-    fixture.send(0);
-    fixture.run(3);
     assert!(!fixture.send(0));
-    fixture.topic.lock().grow();
-    fixture.run(5);
+    fixture.run(1);
     assert!(fixture.send(3));
     assert_eq!(fixture.take_reports(), ["changed", "announced"]);
+    assert!(fixture.replacements.is_empty());
+
+    let state = fixture.topic.lock();
+    assert_eq!(state.flows.len(), 4);
+    assert_eq!(state.grown, None, "the relay needs no new session");
+    assert!(state.changed.is_some(), "the alert fires");
+}
+
+#[test]
+fn producers_that_cannot_use_a_new_count_are_replaced_before_the_topic_opens() {
+    for (count, has_several_producers) in [(1, false), (4, true)] {
+        let mut fixture = retired();
+        fixture.client.has_several_producers = has_several_producers;
+        fixture.leaders = vec![1; count];
+        fixture.send(0);
+        fixture.run(1);
+        assert!(!fixture.send(0));
+        fixture.run(1);
+        assert!(fixture.send(0));
+        assert_eq!(fixture.replacements, [Replacement::Planned]);
+        assert_eq!(fixture.topic.lock().flows.len(), count);
+    }
+}
+
+#[test]
+fn a_lower_count_is_announced_to_the_lanes_of_the_removed_partitions() {
+    let mut fixture = retired();
+    fixture.topic.lock().told_by = Some(1);
+    fixture.leaders = vec![1];
+    fixture.send(1);
+    fixture.run(1);
+    fixture.topic.update(|topic| {
+        assert_eq!(topic.state.told_partitions(1), None);
+        let removed = partition::lane(topic.index, 1);
+        assert!(matches!(topic.relanes().pop(), Some(Report::Relane(lane)) if lane == removed));
+    });
+}
+
+#[test]
+fn an_active_topic_keeps_its_count_until_the_next_session() {
+    let mut fixture = MonitorFixture::open(2);
+    fixture.leaders = vec![1; 4];
+    fixture.run(25);
+    let state = fixture.topic.lock();
+    assert_eq!((state.flows.len(), state.grown), (2, Some(4)));
 }
 
 #[test]

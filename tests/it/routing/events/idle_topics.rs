@@ -1,0 +1,66 @@
+//! Checks where events go after their Kafka topics were retired.
+
+use std::time::Duration;
+
+use serde_json::json;
+
+use super::Scene;
+use crate::support::{Reader, Server, Settings, Topics};
+
+on_postgres!(retired_topics_deliver_once_and_in_order_although_one_has_grown);
+
+/// This is enough for the sink to look the topics up in a single request.
+const TOPIC_COUNT: usize = 20;
+const TIME_TO_RETIRE: Duration = Duration::from_secs(3);
+const OUTBOX: &str = "CREATE TABLE outbox (id serial PRIMARY KEY, aggregate_type text,
+    aggregate_id text, event_type text, payload text)";
+
+async fn retired_topics_deliver_once_and_in_order_although_one_has_grown(server: Server) {
+    let scene = Scene::start(server, OUTBOX, retire_without_refreshing).await;
+    for number in 1..=TOPIC_COUNT {
+        scene.topics.create(&format!("t{number}"), 1, 1, &[]).await;
+    }
+    scene.records(&insert_into_each_topic(0, 0), TOPIC_COUNT).await;
+    scene.topics.grow("t1", 4).await;
+    tokio::time::sleep(TIME_TO_RETIRE).await;
+
+    scene.database.sql().run(&insert_into_each_topic(1, 4)).await;
+    let mut reader = Reader::new(&scene.topics);
+    reader.read_count(5 * TOPIC_COUNT);
+    let records = reader.read_to_end();
+    let payloads = |topic: &str, partition: i32| {
+        let mut payloads = Vec::new();
+        for record in records {
+            if scene.word(record) == topic && record.partition == partition {
+                payloads.push(record.text().to_owned());
+            }
+        }
+        payloads
+    };
+
+    assert_eq!(payloads("t1", 0), ["0"]);
+    assert_eq!(payloads("t1", 2), ["1", "2", "3", "4"], "the key has moved");
+    for number in 2..=TOPIC_COUNT {
+        assert_eq!(payloads(&format!("t{number}"), 0), ["0", "1", "2", "3", "4"]);
+    }
+    assert!(!scene.relay.log().contains("replacing the producer"));
+}
+
+/// With these settings, only the reactivation of a retired topic can reveal its new partitions.
+fn retire_without_refreshing(settings: Settings, topics: &Topics) -> Settings {
+    let routes = json!([{"sink": "events", "topic": topics.name("${aggregate_type}")}]);
+    settings
+        .with("routes", routes)
+        .with_kafka_property("topic.metadata.refresh.interval.ms", "600000")
+        .with_eager_topic_retirement()
+}
+
+/// Returns a statement that gives every topic the payloads from `first` to `last`, all with one key.
+fn insert_into_each_topic(first: u32, last: u32) -> String {
+    format!(
+        "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload)
+         SELECT 't' || topic, 'ord-1001', 'Paid', step::text
+         FROM generate_series({first}, {last}) step, generate_series(1, {TOPIC_COUNT}) topic
+         ORDER BY topic, step"
+    )
+}
