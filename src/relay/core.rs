@@ -384,8 +384,7 @@ impl<'a> Core<'a> {
         let is_recording = self.is_connected() && !self.cx.receipts.is_idle();
         // A stop also waits for probes, so that they can be parked.
         let is_sending = |sink: &dispatch::Outgoing| {
-            let can_deliver = || !sink.has_only_probes() && !sink.awaits_next_session();
-            sink.unsettled() > 0 && (self.cx.shutdown.is_stopping() || can_deliver())
+            sink.unsettled() > 0 && (self.cx.shutdown.is_stopping() || !sink.has_only_probes())
         };
         let awaits_schemas = self.is_connected() && self.parker.queues().has_schema_wait();
         !is_reading

@@ -7,8 +7,9 @@
 //!    └────────── Mailbox ◀────────────────────  Acknowledged     Rejected, Reset
 //! ```
 //!
-//! An event's lane is its topic's partition, computed here as Java does, from a partition count that holds for
-//! a whole session of the relay. The relay keeps order within lanes by what it hands over. The sink promises
+//! An event's lane is its topic's partition, computed here as Java does, from a partition count that changes only
+//! between sessions of the relay, or after the topic was retired.
+//! The relay keeps order within lanes by what it hands over. The sink promises
 //! that after something has failed, nothing later of the same lane is written, by never using a producer again
 //! that has failed once (see [`replacement`]). What a failure means is read from all failures together
 //! ([`failures`]). [`pipelining`] covers a broker that has forgotten the producer.
@@ -165,7 +166,9 @@ impl KafkaSink {
     fn defer_if_retired(&self, topic: &Arc<Topic>, lane: Lane) -> bool {
         let mut state = topic.lock();
         self.record_use(topic, &mut state);
-        let must_wait = state.awaits_lookup();
+        // Until the relay has taken the announcement of a new partition count, `lane` may be based on the old one.
+        let is_announced = state.told_partitions(self.shared.mailbox.taken()).is_some();
+        let must_wait = state.awaits_lookup() || !is_announced;
         drop(state);
 
         if must_wait {

@@ -278,14 +278,29 @@ impl<E> Order<E> {
     }
 
     /// Asks `place` again for the lane of each event that waits in `lane`, and whether that is open.
+    /// An event that moves to another lane goes ahead of the later events that wait there.
     pub fn relane(&mut self, lane: Lane, now: Instant, mut place: impl FnMut(&E) -> (Lane, bool)) {
         self.call_back(lane, 0);
         let Some(state) = self.lanes.get_mut(&lane) else { return };
+        let mut targets = BTreeSet::new();
+        let mut merged_lanes = Vec::new();
         for id in std::mem::take(&mut state.waiting) {
             let Some(delivery) = self.get_mut(id) else { continue };
-            let (lane, open) = place(&delivery.event);
-            delivery.lane = lane;
-            self.admit(id, lane, open, now);
+            let (target, open) = place(&delivery.event);
+            delivery.lane = target;
+            let is_new_target = target != lane && targets.insert(target);
+            if is_new_target && self.lanes.get(&target).is_some_and(|it| !it.is_empty()) {
+                merged_lanes.push(target);
+            }
+            self.admit(id, target, open, now);
+        }
+
+        for merged in merged_lanes {
+            self.call_back(merged, 0);
+            if let Some(state) = self.lanes.get_mut(&merged) {
+                state.waiting.make_contiguous().sort_unstable();
+            }
+            self.promote(merged, now);
         }
     }
 
@@ -299,13 +314,6 @@ impl<E> Order<E> {
     pub fn out(&self) -> Vec<DeliveryId> {
         let is_out = |id: &DeliveryId| self.get(*id).is_some_and(|it| it.stage == Stage::Out);
         self.ids().into_iter().map(DeliveryId).filter(is_out).collect()
-    }
-
-    /// Whether every unsettled delivery waits in a closed lane.
-    pub fn waits_only_in_closed_lanes(&self) -> bool {
-        self.lanes
-            .values()
-            .all(|lane| lane.admitted == 0 && (lane.closed || lane.waiting.is_empty()))
     }
 
     /// Whether an event like this is with the sink.

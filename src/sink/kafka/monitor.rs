@@ -16,6 +16,7 @@
 //! | `Open` | It is healthy and idle | `Stale` | It is [retired](retirement) until its next event |
 //! | `Open` | It is missing, with nothing in flight | `Unknown` | It is retired, and the producers are replaced |
 //! | Any | It has a problem, but no event for a long time | `Unknown` | It is retired and unblocked |
+//! | `Stale`, `Unknown` | A lookup finds another partition count | `Open`, after any replacement of the producers | The count is adopted and announced |
 //! | `Stale` | A lookup is refused | `Unknown` | The producers are replaced |
 //!
 //! A lane with events in flight closes only together with a replacement of the producers, which returns those events to the

@@ -385,7 +385,7 @@ impl MonitorShell {
         let topics = self.shared.topics();
         let Some(topic) = topics.at(index) else { return };
         self.shared.mailbox.put_all_noting(relanes, |number| {
-            // `told_by` keeps the sequence number of the first announcement's last report. Once the relay has taken that report from
+            // `told_by` keeps the sequence number of the report that first announces this count. Once the relay has taken that report from
             // the mailbox, it knows the partition count.
             topic.lock().told_by.get_or_insert(number);
         });

@@ -17,7 +17,7 @@ use crate::sink::{Lane, Report};
 
 #[derive(Debug)]
 pub(super) struct TopicState {
-    /// By partition. Their number holds for a whole session of the relay.
+    /// The counters of each partition. Their number changes only between sessions of the relay, or after a retirement.
     pub(super) flows: Vec<Flow>,
     /// A changed number of partitions, for the relay's next session.
     pub(super) grown: Option<usize>,
@@ -170,6 +170,16 @@ impl TopicState {
                 first.acked += gone;
             }
         }
+    }
+
+    /// Adopts the pending partition count of a topic that has nothing in flight. No event gets a partition until the next
+    /// announcement, which makes the relay reassign all the events that it has queued for the topic.
+    pub(super) fn adopt_count_within_session(&mut self) {
+        let old_partitions = (0_u32..).take(self.flows.len());
+        self.grow();
+        let removed_partitions = old_partitions.skip(self.flows.len());
+        self.awaited_partitions.extend(removed_partitions);
+        self.told_by = None;
     }
 
     /// The topic has refused an event; gives how many since it last took one.

@@ -241,11 +241,6 @@ impl Outgoing {
         self.events().all(|it| self.breakers.why_open(it, None).is_some())
     }
 
-    /// Whether the sink will accept none of its events before the next session, which adopts a topic's new partitions.
-    pub fn awaits_next_session(&self) -> bool {
-        self.order.waits_only_in_closed_lanes() && self.sink.has_new_lanes()
-    }
-
     /// Whether a destination of the sink takes nothing.
     pub fn has_blocked(&self) -> bool {
         self.blocked.has_destinations()

@@ -112,9 +112,8 @@ impl TopicMonitor {
     ) {
         let leaders = partitions.iter().map(|it| (it.partition as usize, it.leader));
         topic.state.watch.leaders = leaders.collect();
-        self.learn_partition_count(topic, partitions.len(), client);
-        // `grown` holds a partition count that is higher or lower than the one in use. The relay adopts it in its next session.
-        if topic.state.grown.is_some() {
+        let is_count_usable = self.learn_partition_count(topic, partitions.len(), client);
+        if !is_count_usable {
             return;
         }
 
@@ -137,25 +136,42 @@ impl TopicMonitor {
         }
     }
 
+    /// Returns whether events can be sent with this count now, without a new session of the relay or new producers.
     fn learn_partition_count(
         &mut self,
         topic: &mut LockedTopic<'_>,
         count: usize,
         client: &ClientState,
-    ) {
+    ) -> bool {
         let was_logged = topic.state.grown.is_some();
         let is_unchanged = topic.state.learn_partitions(count);
-        if is_unchanged || was_logged {
-            return;
+        if is_unchanged {
+            return true;
         }
+        if was_logged {
+            return false;
+        }
+        let old_count = topic.state.flows.len();
         self.actions.push(MonitorAction::LogPartitionChange {
             topic: Arc::from(topic.name),
-            from: topic.state.flows.len(),
+            from: old_count,
             to: count,
         });
-        if client.has_several_producers {
+
+        // An active topic keeps its count until the relay's next session, because its keys may have events in flight.
+        let was_retired = topic.state.awaits_lookup();
+        if was_retired {
+            topic.state.adopt_count_within_session();
+        }
+
+        // The lookup has refreshed only the first producer's metadata. A topic with fewer partitions was recreated, so the
+        // producers' sequence numbers do not match it.
+        let needs_new_producers =
+            client.has_several_producers || (was_retired && count < old_count);
+        if needs_new_producers {
             self.health.request(Replacement::Planned);
         }
+        was_retired && !needs_new_producers
     }
 
     fn open(&mut self, topic: &mut LockedTopic<'_>, now: Instant) {

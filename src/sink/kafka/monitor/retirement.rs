@@ -1,7 +1,7 @@
 //! When the monitor retires a topic that gets no events, so that it is no longer looked up, created or reported.
 //!
 //! A retired topic has nothing in flight. It keeps its lanes, its partition count and its offsets. The lanes are closed until
-//! a lookup has confirmed that count, so that no event goes to a partition that its key has left meanwhile.
+//! a lookup has confirmed or replaced that count, so that no event goes to a partition that its key has left meanwhile.
 
 use std::time::Duration;
 
