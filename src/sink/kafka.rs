@@ -237,7 +237,9 @@ impl SinkClient for KafkaSink {
     }
 
     fn take_new_lanes(&mut self) {
-        self.topics.list.iter().for_each(|topic| topic.lock().grow());
+        for topic in &self.topics.list {
+            topic.lock().grow();
+        }
     }
 
     /// Hands one event to the client, which copies it. One that is sure to be refused is rejected at once, while
@@ -260,10 +262,13 @@ impl SinkClient for KafkaSink {
         let mut active = self.active.lock();
         let ActivePool { pool, producers: Some(producers) } = &mut *active else { return false };
         // A reset follows a failure, and a partition that was closed since the relay asked.
-        let leader =
-            topic.lock().leader_if_open(partition).filter(|_| !producers.deliveries.has_failed());
-        let index = leader.and_then(|it| pool.admit(lane, it, self.shared.mailbox.taken()));
-        let Some(producer_index) = index else { return false };
+        let Some(leader) = topic.lock().leader_if_open(partition) else { return false };
+        if producers.deliveries.has_failed() {
+            return false;
+        }
+        let reports_taken = self.shared.mailbox.taken();
+        let Some(producer_index) = pool.admit(lane, leader, reports_taken) else { return false };
+
         let record = RecordToSend { id, lane, topic: &topic.name, producer_index, event, size };
         match producers.submit(&record) {
             Ok(()) => {
@@ -308,7 +313,9 @@ impl SinkClient for KafkaSink {
     /// Topics that take nothing are looked at now, and the next event that they may refuse goes to the broker.
     fn hurry(&mut self) {
         let now = Instant::now();
-        self.topics.list.iter().for_each(|topic| topic.lock().hurry(now));
+        for topic in &self.topics.list {
+            topic.lock().hurry(now);
+        }
         self.driver.unpark();
     }
 
@@ -393,7 +400,10 @@ fn size(event: &RoutedEvent) -> usize {
 
 fn headers(event: &RoutedEvent) -> Option<OwnedHeaders> {
     let count = event.headers.values.len();
-    let mut headers = (count > 0).then(|| OwnedHeaders::new_with_capacity(count))?;
+    if count == 0 {
+        return None;
+    }
+    let mut headers = OwnedHeaders::new_with_capacity(count);
     for (key, value) in event.headers.iter() {
         headers = headers.insert(Header { key, value: value.map(|value| &**value) });
     }

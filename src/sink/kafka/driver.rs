@@ -124,11 +124,13 @@ impl Driver {
         let accepts_events = self.monitor.health().accepts_events();
         let planned = (accepts_events && self.isolation_is_over()).then_some(Replacement::Planned);
         let topics = self.monitor.active_topic_count();
+        let replacement = if has_failed {
+            Some(Replacement::Failed)
+        } else {
+            self.monitor.health().replacement().or(planned)
+        };
         Observation {
-            replacement: has_failed
-                .then_some(Replacement::Failed)
-                .or(self.monitor.health().replacement())
-                .or(planned),
+            replacement,
             accepts_events,
             cluster: self.monitor.cluster_state(),
             pace: self.monitor.health().pace(),
@@ -138,18 +140,22 @@ impl Driver {
         }
     }
 
+    /// Returns whether the producers of a resize have connected, or `None` if there is no result yet.
     fn has_connected(&mut self) -> Option<bool> {
         if let NextProducers::Connecting(result) = self.next.as_ref()? {
             match result.try_recv() {
                 Ok(producers) => self.next = Some(NextProducers::Connected(producers)),
-                Err(error) => return (error == TryRecvError::Disconnected).then_some(false),
+                Err(TryRecvError::Empty) => return None,
+                Err(TryRecvError::Disconnected) => return Some(false),
             }
         }
         Some(true)
     }
 
+    /// Whether the search for the event that got its batch rejected has ended.
     fn isolation_is_over(&mut self) -> bool {
-        let (topics, suspects) = (self.shared.topics(), self.shared.suspects.lock());
+        let topics = self.shared.topics();
+        let suspects = self.shared.suspects.lock();
         let is_in_flight = suspects.values().any(|lane| topics.is_out(*lane));
         self.monitor.health().on_suspects(suspects.len(), is_in_flight, Instant::now())
     }
@@ -182,12 +188,12 @@ impl Driver {
         self.next = Some(NextProducers::Connecting(result));
         // New topics are checked against the current batch size.
         let Some(batch_size) = self.producers().map(|it| it.batch_size) else { return };
-        let (shared, driver) = (Arc::clone(&self.shared), thread::current());
+        let shared = Arc::clone(&self.shared);
+        let driver = thread::current();
         // Any failure drops the sender.
         spawn(move || {
-            if Producers::connect(&shared, size, batch_size)
-                .is_some_and(|it| sender.send(it).is_ok())
-            {
+            let Some(producers) = Producers::connect(&shared, size, batch_size) else { return };
+            if sender.send(producers).is_ok() {
                 driver.unpark();
             }
         });
@@ -195,11 +201,14 @@ impl Driver {
 
     fn switch(&mut self, pause: Duration) {
         let Some(NextProducers::Connected(producers)) = self.next.take() else {
-            return self.monitor.health().request(Replacement::Planned);
+            self.monitor.health().request(Replacement::Planned);
+            return;
         };
-        let (from, to) = (self.active.lock().pool.size(), producers.size());
+        let from = self.active.lock().pool.size();
+        let to = producers.size();
         // With many topics, the old and the new producers together would double the memory.
-        let (old, began) = (self.active.lock().producers.take(), Instant::now());
+        let old = self.active.lock().producers.take();
+        let began = Instant::now();
         close_in_background(old).recv_timeout(CLOSE_TIMEOUT).ok();
         self.activate(producers);
         let pause = pause + began.elapsed();
@@ -211,7 +220,9 @@ impl Driver {
         self.monitor.on_producers_created();
         self.reports.push(Report::Reset(self.monitor.health().pace()));
         // After the reset, which returns every event to the lane that the relay knows.
-        self.reports.extend(self.shared.topics().list.iter().flat_map(|topic| topic.closed()));
+        self.reports.extend(
+            self.shared.topics().list.iter().flat_map(|topic| topic.closed_lane_announcements()),
+        );
         self.shared.metrics.set_producers(producers.size());
         let mut active = self.active.lock();
         active.pool.on_created(producers.size(), Instant::now());
@@ -234,7 +245,9 @@ impl Driver {
 
     fn stop(self, deadline: Instant) {
         let producers = self.active.lock().producers.take();
-        producers.iter().for_each(|it| it.close(deadline));
+        if let Some(producers) = &producers {
+            producers.close(deadline);
+        }
         self.shared.mailbox.set_connected(false);
     }
 }

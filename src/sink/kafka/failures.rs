@@ -48,7 +48,7 @@ pub(super) type Suspects = BTreeMap<DeliveryId, Lane>;
 /// An acknowledgement clears a suspect, and the earlier ones of its lane: those have left it, behind another event
 /// of their key that was refused.
 pub(super) fn clear(suspects: &mut Suspects, id: DeliveryId, lane: Lane) {
-    suspects.retain(|suspect, of| *suspect > id || *of != lane);
+    suspects.retain(|suspect, suspect_lane| *suspect > id || *suspect_lane != lane);
 }
 
 /// What follows from the failures. Topics are given by their place in the table.
@@ -107,13 +107,13 @@ impl Diagnosis {
             diagnosis.codes.push(failed.code);
         }
         for batch in refused.into_values() {
-            diagnosis.refused(&batch);
+            diagnosis.add_rejected_batch(&batch);
         }
         diagnosis
     }
 
     /// Judges the events of one lane that were refused.
-    fn refused(&mut self, batch: &[Failed]) {
+    fn add_rejected_batch(&mut self, batch: &[Failed]) {
         let mut size = 0;
         if let [only] = batch {
             self.culprits.push(*only);

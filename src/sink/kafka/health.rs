@@ -68,6 +68,7 @@ enum Admission {
     Open,
     /// The relay has taken its events back. Nothing is accepted until a broker answers.
     Withdrawn,
+    /// A broker has answered since the withdrawal.
     Resuming,
 }
 
@@ -97,7 +98,9 @@ pub(super) struct ProducerHealth {
     brokers: BTreeMap<i32, BrokerActivity>,
     replacement: Option<Replacement>,
     /// Unexplained replacements in a row, and the count of acknowledgements at the last.
-    failures: (u32, u64),
+    unexplained_failures: u32,
+    /// The total of acknowledged events at the last unexplained failure.
+    acked_at_failure: u64,
 }
 
 impl Replacement {
@@ -120,7 +123,8 @@ impl ProducerHealth {
 
     pub(super) fn on_acknowledged(&mut self, broker: i32, now: Instant) {
         let broker = self.brokers.entry(broker).or_default();
-        (broker.acknowledged_at, broker.hanging_since) = (Some(now), None);
+        broker.acknowledged_at = Some(now);
+        broker.hanging_since = None;
     }
 
     /// Records an acknowledgement for a partition that had waited for `wait`.
@@ -206,7 +210,9 @@ impl ProducerHealth {
         if self.admission == Admission::Withdrawn {
             self.admission = Admission::Resuming;
         }
-        !matches!(std::mem::take(&mut self.reachability), Reachability::Reachable)
+        let was_unreachable = self.unreachable_since().is_some();
+        self.reachability = Reachability::Reachable;
+        was_unreachable
     }
 
     /// Whether a lookup that timed out may only have waited behind deliveries, or have reached the one broker that hangs.
@@ -217,7 +223,8 @@ impl ProducerHealth {
         now: Instant,
     ) -> bool {
         let mut acknowledgements = self.brokers.values().filter_map(|it| it.acknowledged_at);
-        used_producer && self.is_throttled(now) || acknowledgements.any(|at| now < at + timeout)
+        let was_throttled = used_producer && self.is_throttled(now);
+        was_throttled || acknowledgements.any(|at| now < at + timeout)
     }
 
     /// `others_answered` is whether a broker has answered another client.
@@ -237,7 +244,7 @@ impl ProducerHealth {
 
     /// Whether lookups have failed for long enough to report it.
     pub(super) fn is_unreachable(&self, now: Instant) -> bool {
-        matches!(self.reachability, Reachability::Unreachable { since, .. } if now >= since + UNREACHABLE_AFTER)
+        self.unreachable_since().is_some_and(|since| now >= since + UNREACHABLE_AFTER)
     }
 
     pub(super) fn is_available(&self) -> bool {
@@ -284,7 +291,8 @@ impl ProducerHealth {
     ) -> bool {
         let Some(isolation) = &mut self.isolation else { return false };
         if suspects != isolation.suspects {
-            (isolation.suspects, isolation.narrowed_at) = (suspects, now);
+            isolation.suspects = suspects;
+            isolation.narrowed_at = now;
         }
         if is_in_flight {
             isolation.in_flight_at = now;
@@ -304,8 +312,10 @@ impl ProducerHealth {
 
     /// Returns how many such failures have preceded this one with the same total of `acknowledged` events.
     pub(super) fn on_unexplained_failure(&mut self, acknowledged: u64) -> u32 {
-        let earlier = if acknowledged > self.failures.1 { 0 } else { self.failures.0 };
-        self.failures = (earlier.saturating_add(1), acknowledged);
+        let earlier =
+            if acknowledged > self.acked_at_failure { 0 } else { self.unexplained_failures };
+        self.unexplained_failures = earlier.saturating_add(1);
+        self.acked_at_failure = acknowledged;
         earlier
     }
 

@@ -51,8 +51,9 @@ pub(super) fn inspect(
     doubts: bool,
 ) -> io::Result<Receiver<Inspected>> {
     let (answers, receiver) = sync_channel(topics.len());
-    let (shared, producer, driver) =
-        (Arc::clone(shared), Arc::downgrade(producer), thread::current());
+    let shared = Arc::clone(shared);
+    let producer = Arc::downgrade(producer);
+    let driver = thread::current();
     let inspect = move || {
         let admins = LookupAdmins::default();
         let mut prefetched = prefetch_reactivated(&producer, &topics);

@@ -140,16 +140,24 @@ impl Pool {
 
     /// Returns whether the command is new.
     pub(super) fn submit(&mut self, command: Command) -> bool {
-        let is_repeat = command == Command::Withdraw && mem::replace(&mut self.is_withdrawn, true);
-        let is_new = !is_repeat
-            && self.commands.iter().all(|it| mem::discriminant(it) != mem::discriminant(&command));
-        self.commands.extend(is_new.then_some(command));
+        if command == Command::Withdraw {
+            if self.is_withdrawn {
+                return false;
+            }
+            self.is_withdrawn = true;
+        }
+        let kind = mem::discriminant(&command);
+        let is_new = self.commands.iter().all(|queued| mem::discriminant(queued) != kind);
+        if is_new {
+            self.commands.push(command);
+        }
         is_new
     }
 
     /// The producer for the next event of a partition, unless a relay that has taken `reports_taken` must wait.
     pub(super) fn admit(&mut self, lane: Lane, leader: i32, reports_taken: u64) -> Option<usize> {
-        (reports_taken >= self.opened_by?).then(|| self.assignment.producer(lane, leader))
+        let opening_report = self.opened_by?;
+        (reports_taken >= opening_report).then(|| self.assignment.producer(lane, leader))
     }
 
     /// Returns whether the driver was idle, and must be woken.
@@ -169,7 +177,9 @@ impl Pool {
 
     /// Takes the partition of each event that one poll found acknowledged.
     pub(super) fn on_polled(&mut self, acknowledged: &[Lane], now: Instant) {
-        acknowledged.iter().for_each(|lane| self.assignment.on_acknowledged(*lane));
+        for lane in acknowledged {
+            self.assignment.on_acknowledged(*lane);
+        }
         if !acknowledged.is_empty() {
             self.progress_at = now;
         }
@@ -190,7 +200,8 @@ impl Pool {
 
     /// New producers have replaced all others.
     pub(super) fn on_created(&mut self, size: usize, now: Instant) {
-        (self.phase, self.assignment) = (Phase::Running, Assignment::new(size));
+        self.phase = Phase::Running;
+        self.assignment = Assignment::new(size);
         self.scaling.on_created(now);
     }
 
@@ -217,7 +228,8 @@ impl Pool {
                 // A broker's limit on connections can cause a timeout, and only a resize tests the new connections.
                 _ => 1,
             };
-            (self.phase, self.opened_by) = (Phase::Stopped { size, until: now }, None);
+            self.phase = Phase::Stopped { size, until: now };
+            self.opened_by = None;
             self.scaling.on_replaced(size);
             return Action::Replace(why);
         }
@@ -253,7 +265,8 @@ impl Pool {
                 "a broker is slow, unavailable or throttling"
             }
             (Phase::Connecting, Some(true)) => {
-                (self.phase, self.opened_by) = (Phase::Draining { since: now }, None);
+                self.phase = Phase::Draining { since: now };
+                self.opened_by = None;
                 return None;
             }
             (Phase::Draining { since }, _) if self.assignment.in_flight() == 0 => {

@@ -58,8 +58,9 @@ impl Replacer<'_> {
         why: Replacement,
     ) -> (Vec<Report>, Duration) {
         producers.drain();
-        let (failures, fatal, batch_size) =
-            (producers.deliveries.take_failures(), producers.fatal_error(), producers.batch_size);
+        let failures = producers.deliveries.take_failures();
+        let fatal = producers.fatal_error();
+        let batch_size = producers.batch_size;
         let mut diagnosis = Diagnosis::of(&failures);
 
         // Azure Event Hubs answers `POLICY_VIOLATION` when its throttling delay exceeds the request's timeout.
@@ -81,7 +82,10 @@ impl Replacer<'_> {
             fatal = fatal.as_ref().map(|(_, reason)| reason.as_str()),
             "replacing the producer"
         );
-        diagnosis.codes.iter().for_each(|code| self.shared.metrics.failed(&error::name(*code)));
+        for code in &diagnosis.codes {
+            self.shared.metrics.failed(&error::name(*code));
+        }
+
         self.learn_limits(&diagnosis, batch_size);
         let mut reports = self.act_on(&diagnosis);
         let unwritten = failures.iter().filter(|failed| !failed.may_be_written);
@@ -167,10 +171,14 @@ impl Replacer<'_> {
         }
         let is_closed = |index| topics.at(index).is_some_and(|topic| topic.gate() == Gate::Closed);
         diagnosis.update(&mut self.shared.suspects.lock(), is_closed);
-        let rejected = diagnosis.culprits.iter().filter_map(|culprit| {
-            let (topic, site) = (topics.at(culprit.topic())?, &self.shared.site);
+
+        let site = &self.shared.site;
+        let mut reports = Vec::new();
+        for culprit in &diagnosis.culprits {
+            let Some(topic) = topics.at(culprit.topic()) else { continue };
             let mut state = topic.lock();
-            let (name, size) = (&topic.name, culprit.size);
+            let name = &topic.name;
+            let size = culprit.size;
             let failure = match culprit.code {
                 Code::InvalidTimestamp => site.topic(name, culprit.code),
                 code if is_size(code) => {
@@ -179,23 +187,23 @@ impl Replacer<'_> {
                 _ if state.refused_in_a_row() >= MAX_REJECTIONS => site.refuses_all(name, culprit),
                 _ => site.invalid(name, culprit),
             };
-            Some(Report::Outcome(culprit.id, Outcome::Rejected(failure)))
-        });
-        rejected.collect()
+            reports.push(Report::Outcome(culprit.id, Outcome::Rejected(failure)));
+        }
+        reports
     }
 
     /// It grows while nothing is acknowledged between the failures.
     fn backoff(&mut self, code: Option<Code>) -> Duration {
         let acked = self.shared.topics().acked();
-        let times = self.monitor.health().on_unexplained_failure(acked);
+        let earlier_failures = self.monitor.health().on_unexplained_failure(acked);
         if let Some(code) = code {
             let failure = self.shared.client_failure();
             let failure =
                 failure.unwrap_or_else(|| self.shared.site.client(code, &code.to_string()));
-            if times > 0 || failure.class() == Class::Fixable {
+            if earlier_failures > 0 || failure.class() == Class::Fixable {
                 self.monitor.block_sink(failure, Until::Acked(acked));
             }
         }
-        BACKOFF.after(times)
+        BACKOFF.after(earlier_failures)
     }
 }

@@ -44,7 +44,8 @@ pub(super) fn batch_of_one(
     headers: impl Iterator<Item = (usize, Option<usize>)>,
 ) -> usize {
     let bytes = |length: Option<usize>| varint(length.unwrap_or(0)) + length.unwrap_or(0);
-    let (mut count, mut size) = (0, 0);
+    let mut count = 0;
+    let mut size = 0;
     for (name, value) in headers {
         count += 1;
         size += bytes(Some(name)) + bytes(value);
@@ -119,8 +120,11 @@ impl SizeLimit {
     /// Takes note of the topic's settings, unless they could not be read.
     pub(super) fn learn(&mut self, told: SizeSettings) {
         let is_read = told.lowest().is_some();
-        self.is_doubtful &= !is_read;
-        if is_read && told != self.told {
+        if !is_read {
+            return;
+        }
+        self.is_doubtful = false;
+        if told != self.told {
             *self = Self {
                 told,
                 disputed: self.disputed,
@@ -142,7 +146,7 @@ impl SizeLimit {
     }
 
     /// A healthy partition has stalled with a large event in flight.
-    pub(super) fn stall(&mut self, now: Instant) {
+    pub(super) fn on_large_event_stalled(&mut self, now: Instant) {
         self.unanswered = Some(now);
     }
 
@@ -162,16 +166,17 @@ impl SizeLimit {
         let is_like_refused = self.refused.is_some_and(|(least, at)| size >= least && is_fresh(at));
         let is_unanswered =
             is_large(size) && self.unanswered.is_some_and(|at| now < at + UNANSWERED);
-        let fit = match is_compressed {
-            false
-                if !self.is_doubtful
-                    && (is_like_refused || self.configured().is_some_and(is_above)) =>
-            {
-                Fit::TooLarge
-            }
-            _ if is_unanswered => return Fit::Unanswered,
-            true if !self.is_doubtful && is_like_refused => Fit::Unsure,
-            _ => return Fit::Fits,
+        let exceeds_limit = is_like_refused || self.configured().is_some_and(is_above);
+        let trusts_limit = !self.is_doubtful;
+
+        let fit = if trusts_limit && !is_compressed && exceeds_limit {
+            Fit::TooLarge
+        } else if is_unanswered {
+            return Fit::Unanswered;
+        } else if trusts_limit && is_compressed && is_like_refused {
+            Fit::Unsure
+        } else {
+            return Fit::Fits;
         };
         self.disputed = Some(now);
         fit
@@ -237,7 +242,7 @@ mod tests {
     fn large_events_are_kept_back_for_a_while_after_one_was_not_answered() {
         let (mut limit, now) = (SizeLimit::default(), Instant::now());
         assert_eq!(limit.judge(MAX_REQUEST, false, now), Fit::Fits);
-        limit.stall(now);
+        limit.on_large_event_stalled(now);
         limit.learn(SizeSettings::new(Some(2_000_000), None));
         assert_eq!(limit.judge(MAX_REQUEST, false, now), Fit::Unanswered);
         assert_eq!(limit.judge(1_000_000, false, now), Fit::Fits);

@@ -42,7 +42,9 @@ pub(super) struct TopicState {
     /// By partition, the value of `sent` after its last large event.
     large: BTreeMap<usize, u64>,
     /// Events refused in a row, and the acknowledgements before them.
-    refused: (u32, u64),
+    consecutive_rejections: u32,
+    /// The total of acknowledged events at the last rejection.
+    acked_at_rejection: u64,
 }
 
 impl TopicState {
@@ -61,7 +63,8 @@ impl TopicState {
             usage: TopicUsage::Used,
             awaited_partitions: BTreeSet::new(),
             large: BTreeMap::new(),
-            refused: (0, 0),
+            consecutive_rejections: 0,
+            acked_at_rejection: 0,
         }
     }
 
@@ -102,8 +105,8 @@ impl TopicState {
 
     /// Whether a [large](size::is_large) event of this partition is unacknowledged.
     pub(super) fn has_large_out(&self, partition: usize) -> bool {
-        let both = self.large.get(&partition).zip(self.flows.get(partition));
-        both.is_some_and(|(large, flow)| *large > flow.acked)
+        let Some(flow) = self.flows.get(partition) else { return false };
+        self.large.get(&partition).is_some_and(|sent| *sent > flow.acked)
     }
 
     /// Whether events of this partition may be handed over.
@@ -185,9 +188,12 @@ impl TopicState {
     /// The topic has refused an event; gives how many since it last took one.
     pub(super) fn refused_in_a_row(&mut self) -> u32 {
         let acked = self.acked();
-        let (before, then) = self.refused;
-        self.refused = (if then == acked { before.saturating_add(1) } else { 1 }, acked);
-        self.refused.0
+        if acked != self.acked_at_rejection {
+            self.acked_at_rejection = acked;
+            self.consecutive_rejections = 0;
+        }
+        self.consecutive_rejections = self.consecutive_rejections.saturating_add(1);
+        self.consecutive_rejections
     }
 
     /// Acknowledged deliveries of all partitions.
@@ -201,7 +207,9 @@ impl TopicState {
 
     /// The producer is gone, with all that was out.
     pub(super) fn nothing_is_out(&mut self) {
-        self.flows.iter_mut().for_each(|flow| flow.sent = flow.acked);
+        for flow in &mut self.flows {
+            flow.sent = flow.acked;
+        }
         self.large.clear();
         self.watch.nothing_is_out();
     }
@@ -226,7 +234,7 @@ impl Topic {
     }
 
     /// Reports for the relay to ask again about every lane that is closed.
-    pub(super) fn closed(&self) -> Vec<Report> {
+    pub(super) fn closed_lane_announcements(&self) -> Vec<Report> {
         if self.gate() == Gate::Closed {
             let mut state = self.lock();
             let mut topic = LockedTopic { index: self.index, name: &self.name, state: &mut state };

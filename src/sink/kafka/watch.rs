@@ -35,7 +35,9 @@ pub(super) struct Watch {
     looked: Option<Instant>,
     looks: u32,
     /// Deliveries acknowledged when the topic was last closed, and how often it was without one in between.
-    closed: (u64, u32),
+    acked_at_closure: u64,
+    /// How often the topic was closed without an acknowledgement in between.
+    consecutive_closures: u32,
     /// By partition.
     heads: Vec<Head>,
     pub(super) leaders: BTreeMap<usize, i32>,
@@ -82,7 +84,8 @@ impl Watch {
             since: now,
             looked: None,
             looks: 0,
-            closed: (0, 0),
+            acked_at_closure: 0,
+            consecutive_closures: 0,
             heads: Vec::new(),
             leaders: BTreeMap::new(),
             stall: None,
@@ -100,11 +103,14 @@ impl Watch {
     /// It is left alone for a while, even if its metadata shows nothing wrong: only a write can show whether
     /// *writing* is allowed, and each costs the other topics a fresh producer.
     pub(super) fn close(&mut self, code: Code, acked: u64, now: Instant) {
-        let times = if self.closed.0 == acked { self.closed.1 } else { 0 };
-        self.closed = (acked, times + 1);
+        let earlier_closures =
+            if self.acked_at_closure == acked { self.consecutive_closures } else { 0 };
+        self.acked_at_closure = acked;
+        self.consecutive_closures = earlier_closures + 1;
+
         let is_missing = error::is_missing(code) || code == Code::UnknownPartition;
         let first = if is_missing { Duration::from_millis(250) } else { Duration::from_secs(5) };
-        let pause = Pauses { first, longest: Duration::from_secs(60) }.whole(times);
+        let pause = Pauses { first, longest: Duration::from_secs(60) }.whole(earlier_closures);
         self.enter(Gate::Closed, now + pause);
     }
 
@@ -159,7 +165,11 @@ impl Watch {
                 }
                 *head = Head { acked: flow.acked, since: None };
             }
-            head.since = (flow.sent > flow.acked).then(|| head.since.unwrap_or(now));
+            if flow.sent > flow.acked {
+                head.since.get_or_insert(now);
+            } else {
+                head.since = None;
+            }
         }
         self.find_stall(now);
     }
@@ -197,7 +207,9 @@ impl Watch {
 
     /// The producer is gone, with all that was out.
     pub(super) fn nothing_is_out(&mut self) {
-        self.heads.iter_mut().for_each(|it| it.since = None);
+        for head in &mut self.heads {
+            head.since = None;
+        }
         self.stall = None;
     }
 }
@@ -245,10 +257,10 @@ mod tests {
     }
 
     /// Looks at a topic after each time; gives what has not moved at the end.
-    fn stall(looks: &[(Duration, [Flow; 2])]) -> Option<Stall> {
+    fn stall(samples: &[(Duration, [Flow; 2])]) -> Option<Stall> {
         let start = Instant::now();
         let mut watch = Watch::new(start);
-        for (after, flows) in looks {
+        for (after, flows) in samples {
             watch.observe(flows, start + *after, drop);
         }
         watch.stall
@@ -269,11 +281,11 @@ mod tests {
     #[test]
     fn a_partition_that_was_empty_is_not_stuck() {
         let flows = |sent, acked| [Flow { sent, acked }, Flow::default()];
-        let looks = [
+        let samples = [
             (Duration::ZERO, flows(5, 3)),
             (STALL_TIMEOUT / 2, flows(5, 5)),
             (STALL_TIMEOUT, flows(6, 5)),
         ];
-        assert_eq!(stall(&looks), None);
+        assert_eq!(stall(&samples), None);
     }
 }

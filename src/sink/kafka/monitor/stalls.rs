@@ -147,7 +147,7 @@ impl TopicMonitor {
         if stall.partitions.iter().any(|id| topic.state.has_large_out(*id)) {
             // A large event is in flight. Azure Event Hubs closes the connection on an oversized request, which the client would retry
             // forever. Keep large events from this topic for a while, and replace the producers to cancel the request.
-            topic.state.limit.stall(now);
+            topic.state.limit.on_large_event_stalled(now);
             self.health.request(Replacement::Planned);
             return;
         }

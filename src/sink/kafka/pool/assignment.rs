@@ -38,8 +38,14 @@ struct ConnectionLoad {
 
 impl Assignment {
     pub(super) fn new(size: usize) -> Self {
-        let (partitions, connections, topics) = Default::default();
-        Self { size, partitions, connections, topics, topic_copies: 0, in_flight: 0 }
+        Self {
+            size,
+            partitions: HashMap::default(),
+            connections: HashMap::default(),
+            topics: HashMap::default(),
+            topic_copies: 0,
+            in_flight: 0,
+        }
     }
 
     pub(super) fn size(&self) -> usize {
@@ -62,9 +68,12 @@ impl Assignment {
         if known.leader != leader {
             let busy = usize::from(known.in_flight > 0);
             let old = self.connections.entry((known.leader, known.producer)).or_default();
-            (old.assigned, old.busy) = (old.assigned - 1, old.busy - busy);
+            old.assigned -= 1;
+            old.busy -= busy;
             let new = self.connections.entry((leader, known.producer)).or_default();
-            (new.assigned, new.busy, known.leader) = (new.assigned + 1, new.busy + busy, leader);
+            new.assigned += 1;
+            new.busy += busy;
+            known.leader = leader;
         }
         known.producer
     }
@@ -75,10 +84,13 @@ impl Assignment {
         let assigned =
             |producer: usize| self.connections.get(&(leader, producer)).map_or(0, |it| it.assigned);
         let candidates = (0..self.size).filter(|it| may_add || of_topic.contains(it));
+        // The least loaded connection wins. On a tie, a producer that already has the topic is preferred.
         let producer =
             candidates.min_by_key(|it| (assigned(*it), !of_topic.contains(it))).unwrap_or_default();
         if !of_topic.contains(&producer) {
-            self.topic_copies += usize::from(!of_topic.is_empty());
+            if !of_topic.is_empty() {
+                self.topic_copies += 1;
+            }
             of_topic.push(producer);
         }
         self.connections.entry((leader, producer)).or_default().assigned += 1;

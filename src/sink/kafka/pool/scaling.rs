@@ -158,13 +158,16 @@ impl Scaling {
     }
 
     pub(super) fn record(&mut self, assignment: &Assignment, acknowledged: &[Lane], now: Instant) {
-        let (depth, in_flight) =
-            std::mem::replace(&mut self.sample, (assignment.depth(), assignment.in_flight()));
+        let (depth, in_flight) = self.sample;
+        self.sample = (assignment.depth(), assignment.in_flight());
         let Some(elapsed) = now.checked_duration_since(self.sampled_at) else { return };
-        let (window, seconds) = (&mut self.window, elapsed.as_secs_f64());
+        let window = &mut self.window;
+        let seconds = elapsed.as_secs_f64();
         self.sampled_at = now;
         window.seconds += seconds;
-        window.saturated += if depth > MAX_IN_FLIGHT { seconds } else { 0.0 };
+        if depth > MAX_IN_FLIGHT {
+            window.saturated += seconds;
+        }
         window.depth += seconds * depth as f64;
         window.in_flight += seconds * in_flight as f64;
         window.acknowledged += acknowledged.len() as f64;
@@ -189,7 +192,10 @@ impl Scaling {
         }
         let doubled = (size * 2).min(self.max_size);
         if let Some(interval) = sabotage::resize_interval() {
-            self.busy_at = Some(now).filter(|now| *now >= self.busy_at + interval)?;
+            if now < self.busy_at + interval {
+                return None;
+            }
+            self.busy_at = now;
             return Some(if size < 8 { size * 2 } else { 1 });
         }
         let window = self.end_window(size, now)?;
@@ -210,7 +216,7 @@ impl Scaling {
                 self.stage = Stage::Shrinking(from);
                 return Some(from);
             }
-            Stage::Shrinking(to) if to < size => return Some(to).filter(|_| now >= self.retry_at),
+            Stage::Shrinking(to) if to < size => return (now >= self.retry_at).then_some(to),
             _ => Stage::Steady,
         };
         if now < self.retry_at {
@@ -265,7 +271,9 @@ impl Scaling {
     /// Discards the measurements of the old producers, and delays the next window. New producers start with one event in flight per
     /// partition, which would distort it.
     pub(super) fn on_created(&mut self, now: Instant) {
-        (self.window, self.previous, self.busy_at) = (Measurement::default(), None, now);
+        self.window = Measurement::default();
+        self.previous = None;
+        self.busy_at = now;
         self.sampled_at = now + (WINDOW / 2).max(self.latency * 2);
     }
 
@@ -285,6 +293,7 @@ impl Scaling {
 
     fn postpone(&mut self, now: Instant) {
         let earlier = if now > self.retry_at + RETRY.longest { 0 } else { self.failures };
-        (self.retry_at, self.failures) = (now + RETRY.whole(earlier), earlier.saturating_add(1));
+        self.retry_at = now + RETRY.whole(earlier);
+        self.failures = earlier.saturating_add(1);
     }
 }
