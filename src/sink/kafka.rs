@@ -7,12 +7,11 @@
 //!    └────────── Mailbox ◀────────────────────  Acknowledged     Rejected, Reset
 //! ```
 //!
-//! An event's lane is its topic's partition, computed here as Java does, from a partition count that changes only
-//! between sessions of the relay, or after the topic was retired.
-//! The relay keeps order within lanes by what it hands over. The sink promises
-//! that after something has failed, nothing later of the same lane is written, by never using a producer again
-//! that has failed once (see [`replacement`]). What a failure means is read from all failures together
-//! ([`failures`]). [`pipelining`] covers a broker that has forgotten the producer.
+//! An event's lane is its partition, which is computed here as the Java client does. A topic's partition count changes only
+//! between sessions of the relay, or after the topic was retired. The relay sends the events of a lane in order. After a failure,
+//! no later event of that lane is written, because a producer that has failed is never used again (see [`replacement`]).
+//! [`failures`] finds the cause from all failed deliveries together. [`pipelining`] covers a broker that has forgotten the
+//! producer.
 //!
 //! [`pool`] assigns partitions to producers, and decides when to resize or replace them, with the verdicts of [`health`]. The
 //! [`driver`] thread carries that out, and runs [`monitor`], which decides which topics accept events. Lookups can be slow, so
@@ -90,7 +89,7 @@ use crate::routing::{Destination, RoutedEvent};
 /// The most requests that an idempotent producer has in flight on a connection.
 pub const MAX_IN_FLIGHT: usize = 5;
 
-/// How long a changed number of partitions is news.
+/// How long a changed partition count is reported.
 const CHANGE: Duration = Duration::from_secs(600);
 /// How long a recreated topic is reported.
 const RECREATION: Duration = Duration::from_secs(3600);
@@ -98,12 +97,12 @@ const RECREATION: Duration = Duration::from_secs(3600);
 pub struct KafkaSink {
     shared: Arc<Shared>,
     active: Arc<Mutex<ActivePool>>,
-    /// The table as it was when the relay last had an event for a new topic.
+    /// A snapshot of the shared topic table. It is refreshed when an event names a new topic.
     topics: Arc<Topics>,
     driver: Thread,
-    /// Number of the report by which the relay learns of the last event that was rejected at once.
+    /// The mailbox sequence number of the last local rejection. No event is accepted until the relay has taken that report.
     rejected_by: u64,
-    /// Ends with the driver; without a value if it panicked.
+    /// Completes when the driver's thread ends, with an error if it panicked.
     is_done: oneshot::Receiver<()>,
 }
 
@@ -123,7 +122,7 @@ impl KafkaSink {
             return Some(site.partition(&topic.name, partition, partitions));
         }
         let now = Instant::now();
-        // Only a topic that has refused a time has such a limit.
+        // The limit is known only after the topic has rejected a timestamp.
         if let (Some(limit), Some(time)) = (&state.times, millis(event))
             && limit.excludes(time, Timestamp::now().as_micros().div_euclid(1000), now)
         {
@@ -139,7 +138,7 @@ impl KafkaSink {
         }
     }
 
-    /// Reports an event that has not been sent. Nothing more is taken until the relay knows.
+    /// Rejects an event without sending it. No other event is accepted until the relay has taken the report.
     fn reject(&mut self, id: DeliveryId, failure: Failure) {
         self.shared.suspects.lock().remove(&id);
         let reports = [Report::Outcome(id, Outcome::Rejected(failure)), Report::Room];
@@ -147,7 +146,7 @@ impl KafkaSink {
         self.shared.mailbox.put_all_noting(reports, |number| *rejected_by = number);
     }
 
-    /// Ends the driver; what is out may take until `deadline`. Only the first call counts.
+    /// Tells the driver to stop. Events in flight may be acknowledged until `deadline`. Only the first call has an effect.
     fn end(&self, deadline: Instant) {
         self.active.lock().pool.submit(Command::Stop(deadline));
         self.driver.unpark();
@@ -177,9 +176,9 @@ impl KafkaSink {
         must_wait
     }
 
-    /// The event's topic, which the driver asks the brokers about if it is new.
+    /// Returns the event's topic. A new topic is added to the table, and the driver is woken to look it up.
     fn topic(&mut self, event: &RoutedEvent) -> Arc<Topic> {
-        // A route to a Kafka sink has a topic: the configuration sees to it.
+        // The configuration ensures that a route to a Kafka sink has a topic.
         let (Destination::Topic(name) | Destination::Exchange { exchange: name, .. }) =
             &event.destination;
         if let Some(topic) = self.topics.find(name) {
@@ -197,8 +196,8 @@ impl SinkClient for KafkaSink {
         Lanes::SlowStart
     }
 
-    /// The lane that `event` waits in, and whether its events may be handed over: its partition, or the topic's
-    /// waiting lane while the partitions are not known. An event without a key goes where its id's hash says.
+    /// Returns the event's lane, and whether that lane is open. The lane is its partition, or the topic's waiting lane while the
+    /// partition count is unknown. An event without a key is partitioned by its ID.
     fn lane(&mut self, event: &RoutedEvent) -> (Lane, bool) {
         let topic = self.topic(event);
         let mut state = topic.lock();
@@ -206,7 +205,7 @@ impl SinkClient for KafkaSink {
         let Some(partitions) = state.told_partitions(self.shared.mailbox.taken()) else {
             return (partition::waiting_lane(topic.index), false);
         };
-        // A function of the event alone: an event that is sent again goes to the same partition.
+        // The partition depends only on the event, so that a retry goes to the same one.
         let by_key = || partition::of_key(event.key.as_ref().unwrap_or(&event.id), partitions);
         let partition = event.partition.unwrap_or_else(by_key);
         let is_open = state.request_lane(partition);
@@ -242,8 +241,8 @@ impl SinkClient for KafkaSink {
         }
     }
 
-    /// Hands one event to the client, which copies it. One that is sure to be refused is rejected at once, while
-    /// earlier ones of its lane may still be out.
+    /// Gives one event to a producer, which copies it. An event that the broker would certainly reject is rejected locally, even
+    /// if earlier events of its lane are still in flight.
     fn enqueue(&mut self, id: DeliveryId, lane: Lane, event: &RoutedEvent) -> bool {
         // Later events of its key must not overtake one that the relay does not know to be rejected.
         if self.shared.mailbox.taken() < self.rejected_by {
@@ -261,7 +260,7 @@ impl SinkClient for KafkaSink {
         }
         let mut active = self.active.lock();
         let ActivePool { pool, producers: Some(producers) } = &mut *active else { return false };
-        // A reset follows a failure, and a partition that was closed since the relay asked.
+        // If the partition has closed or a delivery has failed, a `Report::Reset` will make the relay offer the event again.
         let Some(leader) = topic.lock().leader_if_open(partition) else { return false };
         if producers.deliveries.has_failed() {
             return false;
@@ -282,7 +281,7 @@ impl SinkClient for KafkaSink {
                 pool.on_queue_full();
                 false
             }
-            // The client's own limit: it has not taken the event.
+            // The event exceeds librdkafka's own size limit, so it was not queued.
             Err(Code::MessageSizeTooLarge) => {
                 drop(active);
                 self.reject(id, error::too_large_for_client(size));
@@ -310,7 +309,7 @@ impl SinkClient for KafkaSink {
         }
     }
 
-    /// Topics that take nothing are looked at now, and the next event that they may refuse goes to the broker.
+    /// Looks up closed topics immediately, and lets the broker decide on the next event that a cached limit would reject.
     fn hurry(&mut self) {
         let now = Instant::now();
         for topic in &self.topics.list {
@@ -341,7 +340,7 @@ impl SinkClient for KafkaSink {
         }
     }
 
-    /// Gives what was handed over `grace` to be acknowledged, and closes.
+    /// Waits up to `grace` for the events in flight to be acknowledged, and closes the producers.
     fn stop(mut self: Box<Self>, grace: Duration) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             self.end(Instant::now() + grace);
@@ -386,12 +385,12 @@ fn send(
     producer.send(record).map_err(|(error, _)| error::code(&error))
 }
 
-/// The event's time as Kafka has it.
+/// Returns the event's timestamp in milliseconds since the Unix epoch.
 fn millis(event: &RoutedEvent) -> Option<i64> {
     event.timestamp_micros.map(|micros| micros.div_euclid(1000))
 }
 
-/// Bytes of a batch that holds this event alone.
+/// Returns the size in bytes of a batch that holds only this event.
 fn size(event: &RoutedEvent) -> usize {
     let length = |bytes: Option<&Bytes>| bytes.map(Bytes::len);
     let headers = event.headers.iter().map(|(name, value)| (name.len(), length(value)));

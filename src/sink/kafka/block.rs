@@ -1,23 +1,24 @@
-//! Which destinations are blocked, and until when. The relay compares the reports, and logs them.
+//! Tracks which destinations the monitor has reported as blocked, and what unblocks each. The relay detects repeated reports.
 
 use std::collections::BTreeMap;
 
 use crate::primitives::failure::Failure;
 use crate::sink::Report;
 
-/// When a destination counts as free again.
+/// The condition that ends a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Until {
-    /// Once [`Blocks::clear`] says so.
+    /// The block ends when [`Blocks::clear`] is called.
     Cleared,
-    /// Once more of the destination's deliveries than these are acknowledged.
+    /// The block ends when the destination's total of acknowledged events exceeds this number.
     Acked(u64),
-    /// The same, or once nothing is out for it; and none of its partitions is stuck.
+    /// The block ends when no partition is stalled, and either the total of acknowledged events exceeds this number or nothing is
+    /// in flight.
     Flowing(u64),
 }
 
 impl Until {
-    /// Whether that is now, with so many deliveries acknowledged.
+    /// Whether the condition holds for a destination with a total of `acked` acknowledged events.
     pub(super) fn has_come(self, acked: u64, is_out: bool, is_stuck: bool) -> bool {
         match self {
             Self::Cleared => false,
@@ -29,7 +30,7 @@ impl Until {
 
 #[derive(Default)]
 pub(super) struct Blocks {
-    /// By topic; `None` is the whole sink.
+    /// The key is a topic's name, or `None` for the whole sink.
     blocked: BTreeMap<Option<String>, Until>,
 }
 
@@ -45,12 +46,12 @@ impl Blocks {
         Report::Blocked { destination, failure }
     }
 
-    /// Unblocks a destination, unless only acknowledgements can show that it is free.
+    /// Unblocks a destination, unless its block waits for acknowledgements.
     pub(super) fn clear(&mut self, topic: Option<&str>) -> Vec<Report> {
         self.clear_if(|blocked, until| blocked == topic && until == Until::Cleared)
     }
 
-    /// Unblocks the destinations that are free, and returns the reports for the relay.
+    /// Unblocks the destinations that match the predicate, and returns the reports for the relay.
     pub(super) fn clear_if(
         &mut self,
         is_free: impl Fn(Option<&str>, Until) -> bool,

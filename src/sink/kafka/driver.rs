@@ -1,4 +1,5 @@
-//! The thread around the [pool](super::pool): polls the producers, and carries out the pool's actions.
+//! The Kafka sink's background thread. It polls the producers, runs the monitor, and carries out the actions of the
+//! [pool](super::pool).
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};
@@ -24,10 +25,11 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often to look for batches that have been in flight for so long that the broker may forget their producer.
 const STALE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The relay holds its lock while it sends, so that no event reaches a producer after the pool has closed.
+/// The pool and its producers, under one lock. The relay holds it while it sends, so that no event reaches a producer after the
+/// pool has closed.
 pub(super) struct ActivePool {
     pub(super) pool: Pool,
-    /// `None` while they are being replaced.
+    /// This is `None` while the producers are being replaced.
     pub(super) producers: Option<Arc<Producers>>,
 }
 
@@ -42,7 +44,7 @@ pub(super) struct Driver {
     active: Arc<Mutex<ActivePool>>,
     monitor: MonitorShell,
     next: Option<NextProducers>,
-    /// About the closed producers. They are sent with the next reset.
+    /// The reports about the events of closed producers. They are sent with the next `Report::Reset`.
     reports: Vec<Report>,
     next_stale_check: Instant,
 }
@@ -89,7 +91,7 @@ impl Driver {
         self.active.lock().producers.clone()
     }
 
-    /// Returns the time until the next topic lookup.
+    /// Polls the producers and the monitor, and returns the time until the next topic lookup.
     fn poll(&mut self) -> Duration {
         let Some(producers) = self.producers() else { return Duration::MAX };
         self.monitor.has_several_producers = self.active.lock().pool.has_several_producers();
@@ -215,11 +217,12 @@ impl Driver {
         info!(sink = %self.shared.name, from, to, pause_ms = u64::try_from(pause.as_millis()).ok(), "resized the producer pool");
     }
 
-    /// Events are accepted only once the relay has taken the reset. Until then, it would send them out of order.
+    /// Starts to use new producers. Events are accepted only once the relay has taken the reset, because it would send them out
+    /// of order until then.
     fn activate(&mut self, producers: Producers) {
         self.monitor.on_producers_created();
         self.reports.push(Report::Reset(self.monitor.health().pace()));
-        // After the reset, which returns every event to the lane that the relay knows.
+        // Closed lanes are announced after the reset, which first returns the events in flight to their lanes.
         self.reports.extend(
             self.shared.topics().list.iter().flat_map(|topic| topic.closed_lane_announcements()),
         );
@@ -252,7 +255,8 @@ impl Driver {
     }
 }
 
-/// For producers without events in flight. Closing one waits for its threads. The result disconnects when all are closed.
+/// Closes producers that have nothing in flight on another thread, because closing blocks. The returned channel disconnects when
+/// all are closed.
 fn close_in_background(producers: Option<impl Send + 'static>) -> Receiver<()> {
     let (sender, closed) = sync_channel(0);
     if producers.is_some() {
@@ -261,7 +265,7 @@ fn close_in_background(producers: Option<impl Send + 'static>) -> Receiver<()> {
     closed
 }
 
-/// Drops the task if there is no thread for it.
+/// Runs the task on a new thread, or drops it if no thread can be started.
 fn spawn(task: impl FnOnce() + Send + 'static) {
     thread::Builder::new().name("kafka-resize".to_owned()).spawn(task).ok();
 }

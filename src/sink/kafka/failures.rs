@@ -1,9 +1,8 @@
-//! What the failed deliveries of a producer say, read together once it has been emptied.
+//! Finds the cause of a producer's failed deliveries, once it has been purged and all of them are known.
 //!
-//! A broker judges a batch as a whole, so a refused batch names its culprit only if it held one event.
-//! Whether it did can be seen afterwards: events of one batch fail with one code together, and what waited
-//! behind it is only reported as purged. So one refusal in a partition is the culprit at any pace. After
-//! two or more, their events are suspects, and one event per lane is sent at a time to find the culprit.
+//! A broker rejects a batch as a whole. All its events fail with the same code, and those queued behind it are reported as
+//! purged. If a partition has exactly one rejected event, that event is therefore the cause: the *culprit*. If it has several,
+//! they are *suspects*, and the sink sends one event per lane at a time to find the culprit.
 
 use std::collections::BTreeMap;
 
@@ -18,15 +17,15 @@ pub(super) struct Failed {
     pub(super) id: DeliveryId,
     pub(super) lane: Lane,
     pub(super) code: Code,
-    /// Bytes of a batch that holds it alone.
+    /// The size in bytes of a batch that holds only this event.
     pub(super) size: usize,
     pub(super) has_key: bool,
-    /// It was transmitted, and the broker did not reject it.
+    /// Whether the event was transmitted, and the broker did not reject it.
     pub(super) may_be_written: bool,
 }
 
 impl Failed {
-    /// The topic's place in the table.
+    /// Returns the topic's index in the sink's topic table.
     pub(super) fn topic(&self) -> u32 {
         partition::parts(self.lane).0
     }
@@ -42,30 +41,29 @@ pub(super) fn is_size(code: Code) -> bool {
     matches!(code, Code::MessageSizeTooLarge | Code::MessageBatchTooLarge)
 }
 
-/// Events by delivery, with their lanes.
+/// The events of rejected batches, each with its lane.
 pub(super) type Suspects = BTreeMap<DeliveryId, Lane>;
 
-/// An acknowledgement clears a suspect, and the earlier ones of its lane: those have left it, behind another event
-/// of their key that was refused.
+/// Removes an acknowledged event from the suspects, with the earlier suspects of its lane. The relay has taken those out of the
+/// lane, because an event with the same key was rejected.
 pub(super) fn clear(suspects: &mut Suspects, id: DeliveryId, lane: Lane) {
     suspects.retain(|suspect, suspect_lane| *suspect > id || *suspect_lane != lane);
 }
 
-/// What follows from the failures. Topics are given by their place in the table.
+/// The causes of a producer's failures. Topics are identified by their index in the topic table.
 #[derive(Debug, Default)]
 pub(super) struct Diagnosis {
-    /// Events that were refused themselves.
+    /// The events that were rejected individually.
     pub(super) culprits: Vec<Failed>,
     /// Events of batches that were refused as a whole.
     pub(super) suspects: Suspects,
-    /// Topics that refused something for its size, with the size of the largest batch that was refused as a
-    /// whole.
+    /// The topics that rejected a size, each with its largest rejected batch of several events, or 0 if there was none.
     pub(super) too_large: BTreeMap<u32, usize>,
-    /// Topics that take nothing, and why.
+    /// The topics that reject all writes, each with its error code.
     pub(super) closed: BTreeMap<u32, Code>,
     /// A failure that neither an event nor a topic is to blame for.
     pub(super) unexplained: Option<Code>,
-    /// Of every delivery that failed, but for the culprits: those are reported, and the relay counts them.
+    /// The error codes to count in the metrics. Those of culprits are left out, because the relay counts them.
     pub(super) codes: Vec<Code>,
 }
 
@@ -76,7 +74,7 @@ impl Diagnosis {
         let mut refused: BTreeMap<Lane, Vec<Failed>> = BTreeMap::new();
         for failed in failures {
             match failed.code {
-                // Our own purge took it back, or it was in one batch with a bad record (KIP-467): it is innocent.
+                // The event is not at fault: it was purged, or shared a batch with an invalid record (KIP-467).
                 Code::PurgeQueue | Code::PurgeInflight | Code::InvalidDifferentRecord => continue,
                 // The broker will never take the batch as it is: some event in it is a poison event.
                 Code::MessageSizeTooLarge
@@ -88,7 +86,7 @@ impl Diagnosis {
                     refused.entry(failed.lane).or_default().push(*failed);
                     continue;
                 }
-                // The topic takes nothing at the moment, from anyone or from us.
+                // The topic currently rejects all of the sink's writes.
                 Code::TopicAuthorizationFailed
                 | Code::UnknownTopicOrPartition
                 | Code::UnknownTopic
@@ -99,7 +97,7 @@ impl Diagnosis {
                 | Code::PolicyViolation => {
                     diagnosis.closed.insert(failed.topic(), failed.code);
                 }
-                // Perhaps it was written, perhaps not.
+                // It is unknown whether the event was written.
                 _ => {
                     diagnosis.unexplained.get_or_insert(failed.code);
                 }
@@ -128,11 +126,9 @@ impl Diagnosis {
         }
     }
 
-    /// Updates the suspects: the events of refused batches, among which a poison event hides. Nothing is sent
-    /// to topics that are closed now.
+    /// Adds the new suspects, and removes the culprits. It also removes the suspects of closed topics, which cannot be tested.
     ///
-    /// A culprit that is found leaves the others of its lane under suspicion: the relay goes on with them, except
-    /// for those of its key, and another one may hide there.
+    /// The other suspects in a culprit's lane remain, because the batch may have held a second culprit.
     pub(super) fn update(&self, suspects: &mut Suspects, is_closed: impl Fn(u32) -> bool) {
         suspects.extend(&self.suspects);
         for culprit in &self.culprits {

@@ -12,7 +12,7 @@ use crate::sink::Pace;
 
 /// A partition is stalled once its oldest delivery has been in flight for this long.
 pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// After this long without any progress, waiting has failed.
+/// How long to wait for any progress before timing out.
 pub(super) const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 /// A partition that has waited this many times longer than any that its leader has recently served is not in the queue.
 const MAX_QUEUE_ROUNDS: u32 = 4;
@@ -22,7 +22,7 @@ const LOOKUP_BACKOFF: Duration = Duration::from_secs(1);
 /// How long brokers may answer another client but not the producer. librdkafka waits up to 15 s between two attempts to
 /// connect, and stops permanently once a broker says that the cluster has none.
 const DISCONNECTED_TIMEOUT: Duration = Duration::from_secs(15);
-/// Suspects whose partitions are idle for this long have been parked.
+/// A *suspect* is an event of a rejected batch. Suspects whose partitions are idle for this long are assumed to be parked.
 const SUSPECT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Why a producer is replaced. Slowness is no reason, because a replacement duplicates the events in flight.
@@ -32,9 +32,9 @@ pub(super) enum Replacement {
     Failed,
     /// A leader has neither acknowledged nor throttled anything for too long.
     TimedOut,
-    /// It finds no broker, although another client does.
+    /// The producer reaches no broker, although another client does.
     Disconnected,
-    /// Its batches are too large for a topic, a topic was closed, or the pace changes: nothing failed.
+    /// Nothing has failed. For example, the batches are too large for a topic, or a topic was closed.
     Planned,
     /// The relay withdraws its events. Purging them leaves gaps in the producer's sequence numbers.
     Withdrawn,
@@ -97,7 +97,7 @@ pub(super) struct ProducerHealth {
     isolation: Option<Isolation>,
     brokers: BTreeMap<i32, BrokerActivity>,
     replacement: Option<Replacement>,
-    /// Unexplained replacements in a row, and the count of acknowledgements at the last.
+    /// How many failures that no event or topic explains have occurred without an acknowledgement in between.
     unexplained_failures: u32,
     /// The total of acknowledged events at the last unexplained failure.
     acked_at_failure: u64,
@@ -147,7 +147,7 @@ impl ProducerHealth {
         PROGRESS_TIMEOUT.min(sabotage::max_wait()).max(self.socket_timeout)
     }
 
-    /// The broker reads no request until then.
+    /// Records that a throttling broker reads no request before `until`.
     pub(super) fn on_throttled(&mut self, broker: i32, until: Instant) {
         let broker = self.brokers.entry(broker).or_default();
         broker.throttled_until = broker.throttled_until.max(Some(until));
@@ -157,7 +157,7 @@ impl ProducerHealth {
         self.brokers.values().any(|it| it.is_throttled(now))
     }
 
-    /// A partition of `leader` has been stalled for `age`.
+    /// Judges a partition of `leader` that has been stalled for `age`, and requests a replacement if the leader has timed out.
     pub(super) fn on_stall(&mut self, leader: i32, age: Duration, now: Instant) -> StallVerdict {
         let broker = self.brokers.entry(leader).or_default();
         let active_at = broker.acknowledged_at.max(broker.throttled_until);
@@ -182,7 +182,8 @@ impl ProducerHealth {
         }
     }
 
-    /// Other events wait for those of a hanging leader, which therefore gets only the client's own timeout.
+    /// Times out a hanging leader after only the socket timeout, because its events fill the relay's window and hold up all
+    /// others.
     pub(super) fn on_window_full(&mut self, now: Instant) {
         let mut hanging = self.brokers.values().filter_map(|it| it.hanging_since);
         if self.is_available() && hanging.any(|since| now >= since + self.socket_timeout) {
@@ -190,7 +191,7 @@ impl ProducerHealth {
         }
     }
 
-    /// When the first of the lookups failed that have failed in a row.
+    /// Returns when the current series of failed lookups began.
     pub(super) fn unreachable_since(&self) -> Option<Instant> {
         match self.reachability {
             Reachability::Reachable => None,
@@ -258,8 +259,8 @@ impl ProducerHealth {
         }
     }
 
-    /// The producer would otherwise send its events when a broker returns, although the relay has parked them, and an operator
-    /// may have skipped them.
+    /// Stops accepting events, and requests a replacement. The producer would otherwise send the withdrawn events when a broker
+    /// returns, although the relay has parked them and an operator may have skipped them.
     pub(super) fn on_withdrawal(&mut self) {
         self.admission = Admission::Withdrawn;
         self.request(Replacement::Withdrawn);
@@ -319,7 +320,7 @@ impl ProducerHealth {
         earlier
     }
 
-    /// The next producer starts, with this many events of which one may have been rejected.
+    /// Records that new producers start. If there are `suspects`, events are sent one by one to find the rejected one.
     pub(super) fn on_replaced(&mut self, suspects: usize, now: Instant) {
         self.replacement = None;
         self.isolation =

@@ -22,28 +22,26 @@ use super::watch::Gate;
 /// If more retired topics than this get events together, one request for all of the cluster's topics replaces their lookups.
 const MAX_SEPARATE_REACTIVATIONS: usize = 16;
 
-/// What the brokers say about a topic, which may just have been created.
+/// The result of looking up one topic. The lookup may have created the topic.
 pub(super) struct Inspected {
     pub(super) topic: Arc<Topic>,
-    /// As it was when they were asked.
+    /// The topic's gate, which says whether it accepts events, when the lookup began.
     pub(super) gate: Gate,
-    /// Whether it did not move when they were asked.
+    /// Whether a partition was stalled when the lookup began.
     pub(super) is_stuck: bool,
-    /// The client's code if no broker answers.
+    /// The topic's metadata, or librdkafka's error code if no broker answered.
     pub(super) found: Result<Lookup, Code>,
     /// The lookup shared its connection with deliveries.
     pub(super) used_producer: bool,
-    /// No broker answers the producer's client, but one answers another; only if that was to be found out.
+    /// Whether a broker answered a new client after the lookup had failed. This is tested only on request.
     pub(super) is_deaf: bool,
-    /// Read only if something follows from them: the topic is unknown or closed, does not move, or has refused something
-    /// for its size.
+    /// The topic's settings. They are empty unless the topic is unknown, closed, stalled or throttled, or an event was too large.
     pub(super) settings: TopicSettings,
 }
 
-/// Asks about one topic after the other, up to the first for which no broker answers: the next question would
-/// wait as long for the same brokers. That happens in a thread that ends with the last answer, since one may
-/// take long. The calling thread is unparked for each answer, and once no more will come. Whoever `doubts` the
-/// producer's client wants to know, where no broker answers it, whether one answers another.
+/// Looks up the topics in turn on a new thread, and unparks the calling thread for each answer and at the end. It stops at the
+/// first lookup that no broker answers, because the others would time out too. With `doubts`, it then tests whether a broker
+/// answers a new client.
 pub(super) fn inspect(
     shared: &Arc<Shared>,
     producer: &Arc<Producer>,
@@ -133,8 +131,8 @@ impl Inspected {
         let used_producer = !is_busy || admin.is_none();
         let found = match (prefetched, admin) {
             (Some(found), _) => Ok(found),
-            // A broker answers one request of a connection after the other: behind deliveries that do not move,
-            // a question would wait as they do, and the broker would seem to be gone.
+            // A broker answers the requests of a connection in order. A lookup behind stalled deliveries would time out, and the
+            // broker would seem unreachable.
             (None, Some(admin)) if is_busy => look(admin.client.inner(), &topic.name),
             _ => look(producer.client(), &topic.name),
         };

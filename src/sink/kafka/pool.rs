@@ -30,7 +30,7 @@ use crate::sink::{Lane, Pace};
 
 /// Acknowledgements are collected for this long, so that the driver and the relay wake once for many.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// The same while each event waits for the previous one.
+/// The poll interval while each event waits for the acknowledgement of the previous one.
 const ONE_BY_ONE_POLL_INTERVAL: Duration = Duration::from_micros(500);
 const SILENT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -41,14 +41,14 @@ const MAX_SILENCE: Duration = Duration::from_secs(3);
 /// 128 partitions at 500 ms per write.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// From the relay to the driver.
+/// A request from the relay to the driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Command {
     /// Purge the events in flight, and accept none until a broker answers.
     Withdraw,
     /// The window is full, so a hanging broker gets a shorter timeout.
     WithdrawStalled,
-    /// The events in flight have until then.
+    /// Stop the sink. The events in flight may be acknowledged until this deadline.
     Stop(Instant),
 }
 
@@ -98,9 +98,9 @@ pub(super) struct Pool {
     phase: Phase,
     /// The number of the report that the relay must take before it may send. `None` while no event is accepted.
     opened_by: Option<u64>,
-    /// At most one of each kind.
+    /// The pending commands, with at most one of each kind.
     commands: Vec<Command>,
-    /// Nothing was sent since the last withdrawal.
+    /// Whether nothing was sent since the last withdrawal.
     is_withdrawn: bool,
     /// The last acknowledgement, or the first send after an idle time.
     progress_at: Instant,
@@ -109,7 +109,7 @@ pub(super) struct Pool {
 }
 
 impl Pool {
-    /// With one producer.
+    /// Creates a running pool of one producer.
     pub(super) fn new(max_size: usize, now: Instant) -> Self {
         Self {
             phase: Phase::Running,
@@ -138,7 +138,7 @@ impl Pool {
         self.size() > 1 || self.phase != Phase::Running
     }
 
-    /// Returns whether the command is new.
+    /// Queues the command unless it repeats an earlier one, and returns whether it was queued.
     pub(super) fn submit(&mut self, command: Command) -> bool {
         if command == Command::Withdraw {
             if self.is_withdrawn {
@@ -154,7 +154,8 @@ impl Pool {
         is_new
     }
 
-    /// The producer for the next event of a partition, unless a relay that has taken `reports_taken` must wait.
+    /// Returns the index of the producer for a partition's next event. Returns `None` if the pool is closed, or the relay has not
+    /// yet taken the report that opened it.
     pub(super) fn admit(&mut self, lane: Lane, leader: i32, reports_taken: u64) -> Option<usize> {
         let opening_report = self.opened_by?;
         (reports_taken >= opening_report).then(|| self.assignment.producer(lane, leader))
@@ -175,7 +176,7 @@ impl Pool {
         self.opened_by = None;
     }
 
-    /// Takes the partition of each event that one poll found acknowledged.
+    /// Records the result of one poll. `acknowledged` has the lane of each acknowledged event.
     pub(super) fn on_polled(&mut self, acknowledged: &[Lane], now: Instant) {
         for lane in acknowledged {
             self.assignment.on_acknowledged(*lane);

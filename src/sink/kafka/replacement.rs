@@ -31,7 +31,7 @@ use crate::sink::{Outcome, Report};
 /// After this many rejections in a row, other than for size, the topic is at fault and not its events.
 const MAX_REJECTIONS: u32 = 3;
 
-/// After a failure that no event and no topic explains.
+/// The backoff after a failure that no event and no topic explains.
 pub(super) const BACKOFF: Pauses =
     Pauses { first: Duration::from_millis(100), longest: Duration::from_secs(5) };
 
@@ -127,8 +127,8 @@ impl Replacer<'_> {
         }
     }
 
-    /// A refusal for size or time means that what is known of the topic's limits may be out of date. Batches were of
-    /// at most `batch_size` bytes.
+    /// Rereads the limits of the topics that rejected a size or a timestamp. `batch_size` is the closed producers' limit in
+    /// bytes.
     fn learn_limits(&self, diagnosis: &Diagnosis, batch_size: u32) {
         let topics = self.shared.topics();
         let settings = |topic: &Topic| {
@@ -141,7 +141,7 @@ impl Replacer<'_> {
             let mut state = topic.lock();
             state.limit.learn(told);
             if told.lowest().is_none() && *refused > 0 {
-                // It may not be read: halve until nothing is refused as a batch any more.
+                // The limit cannot be read, so halve the batch size until no batch is rejected.
                 let half = u32::try_from(refused / 2).unwrap_or(u32::MAX);
                 state.limit.guess(half.max(1024).min(batch_size));
             }
@@ -161,7 +161,8 @@ impl Replacer<'_> {
         }
     }
 
-    /// Closes topics and looks for culprits; gives the reports of those that were found.
+    /// Closes the topics that reject all writes, and records the events of rejected batches as suspects. Returns a rejection for
+    /// each *culprit*, which is an event that the broker rejected individually.
     fn act_on(&mut self, diagnosis: &Diagnosis) -> Vec<Report> {
         let topics = self.shared.topics();
         for (index, code) in &diagnosis.closed {
@@ -192,7 +193,8 @@ impl Replacer<'_> {
         reports
     }
 
-    /// It grows while nothing is acknowledged between the failures.
+    /// Returns the backoff, which grows while nothing is acknowledged between failures. It also blocks the sink if the failure
+    /// has repeated, or needs an operator.
     fn backoff(&mut self, code: Option<Code>) -> Duration {
         let acked = self.shared.topics().acked();
         let earlier_failures = self.monitor.health().on_unexplained_failure(acked);

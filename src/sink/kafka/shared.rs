@@ -1,4 +1,4 @@
-//! What the relay's side of a sink, the client's callbacks and the driver share.
+//! The state of a Kafka sink that the relay's thread, librdkafka's callbacks and the driver's thread share.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -25,7 +25,7 @@ use crate::primitives::failure::{Class, Failure};
 use crate::primitives::metrics::SinkMetrics;
 use crate::sink::Mailbox;
 
-/// How long what the client noticed explains why something does not move.
+/// How long a connection error is used to explain a stall or a timeout.
 const NEWS: Duration = Duration::from_secs(60);
 
 pub(super) struct Shared {
@@ -40,9 +40,9 @@ pub(super) struct Shared {
     pub(super) cluster: OnceLock<ClusterIdentity>,
     /// When the cluster forgets a producer. It is kept here to outlive a replacement of the producers.
     pub(super) producer_expiry: Mutex<ProducerExpiry>,
-    /// What clients log in with, if that changes.
+    /// Renews the clients' credentials, if they rotate.
     pub(super) login: Option<Renewal>,
-    /// How missing topics are created, if we do that.
+    /// The settings for creating missing topics, or `None` if the relay does not create them.
     pub(super) create_topics: Option<CreateTopics>,
     /// The source's limit in bytes, which a topic's own limit should exceed.
     pub(super) max_event_size: usize,
@@ -51,7 +51,7 @@ pub(super) struct Shared {
     pub(super) mailbox: Mailbox,
     pub(super) metrics: SinkMetrics,
     pub(super) runtime: Handle,
-    /// Replaced as a whole, so that the lock is held for no longer than a clone takes.
+    /// The topic table is copied on write, so that readers hold the lock only to clone the `Arc`.
     pub(super) topics: Mutex<Arc<Topics>>,
     pub(super) suspects: Mutex<Suspects>,
     pub(super) throttle_times: Mutex<ThrottleTimes>,
@@ -83,7 +83,7 @@ impl Shared {
         Arc::clone(&self.topics.lock())
     }
 
-    /// The topic of this name, put into the table if it is new.
+    /// Returns the topic with this name, and adds it to the table if it is new.
     pub(super) fn add_topic(&self, name: &Arc<str>) -> Arc<Topic> {
         Arc::make_mut(&mut self.topics.lock()).add(name)
     }
@@ -113,7 +113,7 @@ impl Shared {
         }
     }
 
-    /// A broker answered.
+    /// Records that a broker has answered. After a disconnection, this discards the last connection error.
     pub(super) fn connected(&self) {
         if !self.mailbox.is_connected() {
             *self.client_failure.lock() = None;
@@ -121,12 +121,12 @@ impl Shared {
         }
     }
 
-    /// The client noticed something about its connections.
+    /// Records a connection or authentication error that librdkafka has reported.
     pub(super) fn client_error(&self, code: Code, reason: &str) {
         let failure = self.site.client(code, reason);
         let is_summary = code == Code::AllBrokersDown;
-        // "All brokers are down", which follows a cause, does not hide it, and nothing that goes away by
-        // itself hides what an operator must fix.
+        // "All brokers are down" must not replace the error that caused it. Nor may a transient error replace one that an
+        // operator must fix.
         let is_minor = |last: &Failure| {
             is_summary || (last.class() == Class::Fixable && failure.class() != Class::Fixable)
         };
@@ -139,7 +139,7 @@ impl Shared {
         }
     }
 
-    /// Why no client can log in, or what the client noticed lately, and since the connection was last made.
+    /// Returns the failure to renew the credentials, or else a recent connection error since the last reconnection.
     pub(super) fn client_failure(&self) -> Option<Failure> {
         if let Some(failure) = self.login.as_ref().and_then(Renewal::failure) {
             return Some(failure);

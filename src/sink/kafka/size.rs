@@ -1,9 +1,8 @@
-//! How large an event is as Kafka counts it, and whether its topic is sure to refuse it.
+//! Computes an event's size as Kafka counts it, and predicts whether its topic will reject it.
 //!
-//! A refusal by the broker costs a producer, which all topics share. So what is known beforehand never goes
-//! there. While batches are not compressed, that is every event above the limit. With compression only the
-//! broker knows: after it has refused an event, others of that size wait for a moment, so that many of them
-//! cost no more producers than one.
+//! A rejection by the broker replaces the producers, which all topics share, so the sink rejects events locally where it can.
+//! Without compression, it does so for every event above the limit. With compression, only the broker can check the size. After
+//! it has rejected an event, others of at least that size are delayed briefly, so that they do not each cause a replacement.
 //!
 //! Pure: the time is an argument.
 
@@ -13,19 +12,19 @@ use tokio::time::Instant;
 
 use super::size_settings::{MAX_MESSAGE_BYTES, SizeSettings};
 
-/// What a batch has beside its records, in format 2, which idempotence needs.
+/// The size of a batch's header in record format 2, which idempotence requires.
 const BATCH: usize = 61;
 
-/// How long a refusal says that an event as large would be refused as well.
+/// How long after a rejection an event of at least that size is assumed to be too large.
 const FRESH: Duration = Duration::from_secs(2);
 
-/// How long after a refusal the limit is read often: an operator may be raising it.
+/// How long after a rejection the limit is reread frequently, because an operator may be raising it.
 const DISPUTED: Duration = Duration::from_secs(60);
 
 /// Azure Event Hubs closes the connection on a larger request, without an error.
 pub(super) const MAX_REQUEST: usize = 1_046_528;
 
-/// More than a produce request adds to its batch.
+/// An upper bound on the bytes that a produce request adds to its batch.
 const REQUEST_OVERHEAD: usize = 512;
 
 /// How long large events are kept from a topic after an unanswered one. Each new attempt may stall a partition.
@@ -50,56 +49,56 @@ pub(super) fn batch_of_one(
         count += 1;
         size += bytes(Some(name)) + bytes(value);
     }
-    // Attributes, and the differences to the first record's time and offset: none.
+    // The attributes, the timestamp delta and the offset delta take one byte each.
     let record = 3 + bytes(key) + bytes(value) + varint(count) + size;
     BATCH + varint(record) + record
 }
 
-/// The bytes of a batch that holds events of these sizes, each as a batch of its own would have it.
+/// Returns the size of a batch of several events. Each of `sizes` is a result of [`batch_of_one`].
 pub(super) fn batch_of_all(sizes: impl Iterator<Item = usize>) -> usize {
     BATCH + sizes.map(|size| size.saturating_sub(BATCH)).sum::<usize>()
 }
 
-/// The bytes that a length takes: seven bits in each, and one bit for the sign.
+/// Returns the size of `length` as a zigzag varint, which has seven bits per byte and one sign bit.
 fn varint(length: usize) -> usize {
     let bits = usize::BITS - length.leading_zeros() + 1;
     bits.div_ceil(7) as usize
 }
 
-/// What becomes of an event because of its size.
+/// The result of checking an event's size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fit {
-    /// As far as is known, the topic takes it.
+    /// The event is within every known limit.
     Fits,
-    /// The topic refuses it.
+    /// The topic would reject the event.
     TooLarge,
-    /// The topic has just refused one that was no larger. Compressed, this one may be smaller.
+    /// The topic has just rejected an event that was no larger, but this one may compress better.
     Unsure,
     /// It [is large](is_large), and a partition recently stalled on such an event.
     Unanswered,
 }
 
-/// What is known of the size that a topic takes.
+/// What the sink knows about a topic's size limit.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct SizeLimit {
-    /// The topic's settings, if they may be read. 0 refuses every event, and says nothing about batches.
+    /// The topic's settings, if they are readable. A limit of 0 rejects every event, and does not lower the batch size.
     told: SizeSettings,
-    /// The setting that the broker's last rejection stands for.
+    /// The setting that caused the broker's last rejection, according to its error code.
     blamed: Option<&'static str>,
-    /// Batches of this size may pass: a guess where the limit may not be read.
+    /// An estimate of the limit, for a topic whose settings cannot be read.
     guessed: Option<u32>,
-    /// The smallest event that a broker has refused under this limit, and when it last refused one.
+    /// The size of the smallest event that a broker has rejected under this limit, and the time of the last rejection.
     refused: Option<(usize, Instant)>,
-    /// What is known may be out of date: the broker decides about the next event.
+    /// Whether the cached limit may be out of date, so that the broker must decide on the next event.
     is_doubtful: bool,
-    /// When an event was last kept from the topic, or refused by it.
+    /// When an event was last rejected for its size, locally or by a broker.
     disputed: Option<Instant>,
     /// When a healthy partition last stalled with a large event in flight.
     unanswered: Option<Instant>,
 }
 
 impl SizeLimit {
-    /// The limit as far as it is known, for a batch too.
+    /// Returns the configured or else the estimated limit, which applies to both events and batches.
     pub(super) fn bytes(&self) -> Option<u32> {
         self.configured().or(self.guessed)
     }
@@ -117,7 +116,7 @@ impl SizeLimit {
         }
     }
 
-    /// Takes note of the topic's settings, unless they could not be read.
+    /// Records the topic's settings, unless they could not be read.
     pub(super) fn learn(&mut self, told: SizeSettings) {
         let is_read = told.lowest().is_some();
         if !is_read {
@@ -134,12 +133,12 @@ impl SizeLimit {
         }
     }
 
-    /// Where the limit may not be read: batches must be no larger than this.
+    /// Sets the estimated limit, for a topic whose settings cannot be read.
     pub(super) fn guess(&mut self, size: u32) {
         self.guessed = Some(size);
     }
 
-    /// An operator says that the limit is another one.
+    /// Distrusts the cached limit, because an operator has requested a retry and may have raised it.
     pub(super) fn doubt(&mut self) {
         self.is_doubtful = self.disputed.is_some();
         self.unanswered = None;
@@ -150,7 +149,7 @@ impl SizeLimit {
         self.unanswered = Some(now);
     }
 
-    /// A broker has refused an event that was alone in its batch, because of this size `setting`.
+    /// Records that a broker has rejected an event that was alone in its batch, because of `setting`.
     pub(super) fn refuse(&mut self, size: usize, setting: &'static str, now: Instant) {
         self.blamed = Some(setting);
         self.is_doubtful = false;
@@ -182,12 +181,12 @@ impl SizeLimit {
         fit
     }
 
-    /// Whether anything was kept from the topic, so that a higher limit would matter.
+    /// Whether an event was ever rejected for its size, so that lookups must check for a raised limit.
     pub(super) fn matters(&self) -> bool {
         self.disputed.is_some()
     }
 
-    /// Whether to read the limit often.
+    /// Whether an event was rejected so recently that the limit must be reread frequently.
     pub(super) fn is_disputed(&self, now: Instant) -> bool {
         self.disputed.is_some_and(|at| now.saturating_duration_since(at) < DISPUTED)
     }

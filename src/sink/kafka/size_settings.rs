@@ -9,7 +9,7 @@ pub const SEGMENT_BYTES: &str = "segment.bytes";
 /// Kafka 4 accepts no smaller `segment.bytes`.
 const MIN_SEGMENT: usize = 1 << 20;
 
-/// Each is `None` if it could not be read.
+/// A topic's `max.message.bytes` and `segment.bytes`. Each is `None` if it could not be read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SizeSettings {
     message: Option<u32>,
@@ -24,7 +24,7 @@ impl SizeSettings {
         }
     }
 
-    /// The effective limit, with its setting.
+    /// Returns the name and value of the lowest setting, or `None` if `max.message.bytes` is unknown.
     pub fn lowest(self) -> Option<(&'static str, u32)> {
         self.message.and(self.known().min_by_key(|(_, limit)| *limit))
     }
@@ -42,7 +42,7 @@ impl SizeSettings {
 
 /// The size limit that a topic needs for records whose key and value have `size` bytes.
 pub(super) fn limit_for(size: usize) -> usize {
-    // What a record adds is a fraction of this.
+    // This margin is much larger than the overhead of a record.
     size + size / 8 + 1024
 }
 

@@ -1,5 +1,6 @@
-//! The topics that events were sent to so far, and what is known of each: shared by the relay's side, the
-//! client's callbacks and the driver.
+//! The table of a sink's topics, and the state of each. The relay's thread, librdkafka's callbacks and the driver share them. A
+//! *lane* is the relay's queue for one partition. To *announce* a lane is to send `Report::Relane`, which makes the relay ask
+//! again where the lane's events can go.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::mem;
@@ -19,29 +20,28 @@ use crate::sink::{Lane, Report};
 pub(super) struct TopicState {
     /// The counters of each partition. Their number changes only between sessions of the relay, or after a retirement.
     pub(super) flows: Vec<Flow>,
-    /// A changed number of partitions, for the relay's next session.
+    /// A changed partition count, which the relay's next session adopts.
     pub(super) grown: Option<usize>,
-    /// When a changed number was last taken over.
+    /// When a changed partition count was last adopted.
     pub(super) changed: Option<Instant>,
     /// When the topic was last found to have lost its records.
     pub(super) recreated: Option<Instant>,
-    /// By partition, the offset of the last acknowledged record; negative if unknown.
+    /// The offset of each partition's last acknowledged record. It is negative if unknown.
     offsets: Vec<i64>,
-    /// Number of the report by which the relay learns of the partitions, as
-    /// [`Mailbox::put_all_noting`](crate::sink::Mailbox::put_all_noting) notes it.
+    /// The mailbox sequence number of the report that announces the current partition count to the relay.
     pub(super) told_by: Option<u64>,
     pub(super) limit: SizeLimit,
-    /// Known only while it matters.
+    /// The timestamps that the topic accepts. They are read only after it has rejected one.
     pub(super) times: Option<TimeLimit>,
-    /// Partitions that can take nothing, though the topic is open, and since when.
+    /// The partitions that accept no events although the topic is open, each with the time of its suspension.
     pub(super) shut: BTreeMap<u32, Instant>,
     pub(super) watch: Watch,
     pub(super) usage: TopicUsage,
     /// Partitions beyond the known count whose events wait for a lookup.
     awaited_partitions: BTreeSet<u32>,
-    /// By partition, the value of `sent` after its last large event.
+    /// The value of each partition's `sent` counter after its last [large](size::is_large) event.
     large: BTreeMap<usize, u64>,
-    /// Events refused in a row, and the acknowledgements before them.
+    /// How many events the topic has rejected without an acknowledgement in between.
     consecutive_rejections: u32,
     /// The total of acknowledged events at the last rejection.
     acked_at_rejection: u64,
@@ -68,7 +68,7 @@ impl TopicState {
         }
     }
 
-    /// Nothing that is known keeps anybody from trying now.
+    /// Ends the backoff and distrusts the cached limits, so that a retry reaches the broker.
     pub(super) fn hurry(&mut self, now: Instant) {
         self.watch.hurry(now);
         self.limit.doubt();
@@ -97,7 +97,7 @@ impl TopicState {
         }
     }
 
-    /// The topic is new, which is a loss if it existed before.
+    /// Records that the topic was just created. If it was known before, it has lost its records.
     pub(super) fn on_created(&mut self) {
         self.recreated = (!self.flows.is_empty()).then(Instant::now);
         self.offsets.clear();
@@ -109,7 +109,7 @@ impl TopicState {
         self.large.get(&partition).is_some_and(|sent| *sent > flow.acked)
     }
 
-    /// Whether events of this partition may be handed over.
+    /// Whether this partition accepts events.
     pub(super) fn takes(&self, partition: u32) -> bool {
         self.watch.gate == Gate::Open && !self.shut.contains_key(&partition)
     }
@@ -139,19 +139,19 @@ impl TopicState {
             .then(|| self.watch.leaders.get(&(partition as usize)).copied().unwrap_or(-1))
     }
 
-    /// Whether to look at it often: something does not move, or was refused for its size.
+    /// Whether a partition is stalled or suspended, or an event was recently too large. Such a topic is looked up more often.
     pub(super) fn is_in_trouble(&self, now: Instant) -> bool {
         self.watch.stall.is_some() || !self.shut.is_empty() || self.limit.is_disputed(now)
     }
 
-    /// The number of partitions, if the relay, which has taken `taken` reports, has learned of it.
+    /// Returns the partition count if its announcement is among the first `taken` reports, which the relay has read.
     pub(super) fn told_partitions(&self, taken: u64) -> Option<u32> {
         let is_told = self.told_by.is_some_and(|number| taken >= number);
         is_told.then(|| u32::try_from(self.flows.len()).unwrap_or(u32::MAX))
     }
 
-    /// Takes note of the number of partitions that the brokers give. `false`: it differs from the one in
-    /// use, and waits for [`TopicState::grow`].
+    /// Records the partition count from a lookup, and returns whether it is the one in use. A different count stays pending until
+    /// [`TopicState::grow`].
     pub(super) fn learn_partitions(&mut self, count: usize) -> bool {
         if self.flows.is_empty() {
             self.flows.resize_with(count, Flow::default);
@@ -160,13 +160,13 @@ impl TopicState {
         self.grown.is_none()
     }
 
-    /// Takes over a changed number of partitions, if there is one.
+    /// Adopts the pending partition count, if there is one.
     pub(super) fn grow(&mut self) {
         if let Some(count) = self.grown.take() {
             self.changed = Some(Instant::now());
             let acked = self.acked();
             self.flows.resize_with(count, Flow::default);
-            // Of partitions that are gone: the total never goes back.
+            // The first partition inherits the counts of removed ones, because the topic's total must never decrease.
             let gone = acked - self.acked();
             if let Some(first) = self.flows.first_mut() {
                 first.sent += gone;
@@ -185,7 +185,7 @@ impl TopicState {
         self.told_by = None;
     }
 
-    /// The topic has refused an event; gives how many since it last took one.
+    /// Counts a rejected event, and returns the number of rejections since the last acknowledgement.
     pub(super) fn refused_in_a_row(&mut self) -> u32 {
         let acked = self.acked();
         if acked != self.acked_at_rejection {
@@ -196,7 +196,7 @@ impl TopicState {
         self.consecutive_rejections
     }
 
-    /// Acknowledged deliveries of all partitions.
+    /// Returns the total of acknowledged events in all partitions.
     pub(super) fn acked(&self) -> u64 {
         self.flows.iter().map(|flow| flow.acked).sum()
     }
@@ -205,7 +205,7 @@ impl TopicState {
         self.flows.iter().any(|flow| flow.sent > flow.acked)
     }
 
-    /// The producer is gone, with all that was out.
+    /// Records that the producers were purged, so that nothing is in flight.
     pub(super) fn nothing_is_out(&mut self) {
         for flow in &mut self.flows {
             flow.sent = flow.acked;
@@ -217,14 +217,14 @@ impl TopicState {
 
 #[derive(Debug)]
 pub(super) struct Topic {
-    /// Its place in the table, and in its lanes.
+    /// The topic's index in the table, which is also a part of its lane numbers.
     pub(super) index: u32,
     pub(super) name: Arc<str>,
     state: Mutex<TopicState>,
 }
 
 impl Topic {
-    /// Held only for a moment, and never while something is put into the mailbox.
+    /// Locks the state. Release it before putting a report into the mailbox, whose lock is always taken first.
     pub(super) fn lock(&self) -> MutexGuard<'_, TopicState> {
         self.state.lock()
     }
@@ -233,7 +233,7 @@ impl Topic {
         self.lock().watch.gate
     }
 
-    /// Reports for the relay to ask again about every lane that is closed.
+    /// Returns a `Report::Relane` for every closed lane.
     pub(super) fn closed_lane_announcements(&self) -> Vec<Report> {
         if self.gate() == Gate::Closed {
             let mut state = self.lock();
@@ -259,7 +259,7 @@ pub(super) struct LockedTopic<'a> {
 }
 
 impl LockedTopic<'_> {
-    /// Reports for the relay to ask again about every lane that events may be waiting in.
+    /// Returns a `Report::Relane` for every lane in which events of the topic may be waiting.
     pub(super) fn relanes(&mut self) -> Vec<Report> {
         let mut reports = vec![Report::Relane(partition::waiting_lane(self.index))];
         let known = (0..).take(self.state.flows.len());
@@ -289,7 +289,7 @@ impl Topics {
         self.list.get(index as usize)
     }
 
-    /// The topic of this name, put into the table if it is new.
+    /// Returns the topic with this name, and adds it to the table if it is new.
     pub(super) fn add(&mut self, name: &Arc<str>) -> Arc<Topic> {
         if let Some(known) = self.find(name) {
             return Arc::clone(known);
@@ -312,19 +312,19 @@ impl Topics {
         mem::take(&mut *self.activated.lock())
     }
 
-    /// Whether a delivery of this partition is out.
+    /// Whether the lane's partition has events in flight.
     pub(super) fn is_out(&self, lane: Lane) -> bool {
         let (topic, partition) = partition::parts(lane);
         let flow = self.at(topic).and_then(|it| it.lock().flows.get(partition as usize).copied());
         flow.is_some_and(|flow| flow.sent > flow.acked)
     }
 
-    /// Acknowledged deliveries of all topics.
+    /// Returns the total of acknowledged events in all topics.
     pub(super) fn acked(&self) -> u64 {
         self.list.iter().map(|topic| topic.lock().acked()).sum()
     }
 
-    /// The largest batch, of at most `most` bytes, that every topic takes as far as is known.
+    /// Returns the largest batch size, up to `most` bytes, that is within the known limit of every topic.
     pub(super) fn batch_size(&self, most: u32) -> u32 {
         let limits = self.list.iter().filter_map(|topic| topic.lock().limit.bytes());
         limits.filter(|limit| *limit > 0).fold(most, u32::min).max(1)
@@ -348,7 +348,7 @@ mod tests {
         assert_eq!(topic.flows.len(), 6);
     }
 
-    /// What waits for more acknowledgements than there were would wait for as many again.
+    /// A block that waits for a higher total would otherwise last too long.
     #[test]
     fn fewer_partitions_do_not_take_acknowledgements_back() {
         let mut topic = TopicState::new(Instant::now());

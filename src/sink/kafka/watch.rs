@@ -1,5 +1,5 @@
-//! What the driver remembers of one topic: when to ask about it, and which of its partitions do not move.
-//! Pure: time is an argument.
+//! Tracks whether one topic accepts events, when the monitor must next look up its metadata, and which of its partitions are
+//! stalled. Pure: the time is an argument.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,10 +11,10 @@ use super::error;
 use super::health::STALL_TIMEOUT;
 use crate::primitives::backoff::Pauses;
 
-/// Between two looks at a topic that is not open.
+/// The backoff between lookups of a topic that is not open.
 const RETRY: Pauses = Pauses { first: Duration::from_millis(100), longest: Duration::from_secs(5) };
 
-/// Whether events of a topic may be handed over.
+/// Whether a topic accepts events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Gate {
     /// Nothing is known of the topic yet, or the producer's batches are too large for it.
@@ -22,23 +22,23 @@ pub(super) enum Gate {
     Open,
     /// The topic was open until it was retired. Its metadata must be refreshed before the next event.
     Stale,
-    /// The topic is missing, or takes nothing from us.
+    /// The topic is missing, or rejects all of the sink's writes.
     Closed,
 }
 
 #[derive(Debug)]
 pub(super) struct Watch {
     pub(super) gate: Gate,
-    /// When the gate came to be as it is; after a refusal, from when on the topic may be tried again.
+    /// When the gate last changed. After a closure, this is the end of the backoff, which may be in the future.
     since: Instant,
-    /// When the topic was looked at last since then, and how often.
+    /// The time of the last lookup, and the number of lookups, since the gate changed.
     looked: Option<Instant>,
     looks: u32,
-    /// Deliveries acknowledged when the topic was last closed, and how often it was without one in between.
+    /// The total of acknowledged events when the topic was last closed.
     acked_at_closure: u64,
     /// How often the topic was closed without an acknowledgement in between.
     consecutive_closures: u32,
-    /// By partition.
+    /// The oldest delivery in flight of each partition.
     heads: Vec<Head>,
     pub(super) leaders: BTreeMap<usize, i32>,
     pub(super) stall: Option<Stall>,
@@ -47,9 +47,9 @@ pub(super) struct Watch {
 /// The oldest delivery of a partition.
 #[derive(Debug, Default)]
 struct Head {
-    /// Deliveries acknowledged before it.
+    /// How many of the partition's deliveries were acknowledged before this one.
     acked: u64,
-    /// `None` if nothing is in flight.
+    /// When a sample first found this delivery in flight, or `None` if nothing is in flight.
     since: Option<Instant>,
 }
 
@@ -67,13 +67,13 @@ pub(super) struct PartitionWait {
     pub(super) age: Duration,
 }
 
-/// Partitions that do not move.
+/// The partitions that have waited at least `STALL_TIMEOUT` for an acknowledgement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Stall {
     pub(super) partitions: Vec<usize>,
-    /// How long the worst of them has not moved.
+    /// The longest wait among these partitions.
     pub(super) age: Duration,
-    /// The topic's acknowledged deliveries at that time: once there are more, it has moved.
+    /// The topic's total of acknowledged events at the time of the sample. A higher total shows progress.
     pub(super) acked: u64,
 }
 
@@ -94,14 +94,14 @@ impl Watch {
 
     pub(super) fn open(&mut self, now: Instant) {
         self.enter(Gate::Open, now);
-        // The look that opened it counts.
+        // A lookup has just opened the topic, so the next one is not due yet.
         self.looked = Some(now);
     }
 
-    /// The topic was closed because of `code`, after `acked` deliveries in all.
+    /// Closes the topic because of `code`. `acked` is its total of acknowledged events.
     ///
-    /// It is left alone for a while, even if its metadata shows nothing wrong: only a write can show whether
-    /// *writing* is allowed, and each costs the other topics a fresh producer.
+    /// The topic stays closed for a backoff, even if its metadata shows nothing wrong. Only a write shows whether writing is
+    /// allowed, and each failed write replaces the producers that all topics share.
     pub(super) fn close(&mut self, code: Code, acked: u64, now: Instant) {
         let earlier_closures =
             if self.acked_at_closure == acked { self.consecutive_closures } else { 0 };
@@ -122,14 +122,14 @@ impl Watch {
         self.looks = 0;
     }
 
-    /// The topic is to be looked at now, if it is closed.
+    /// Makes the lookup of a closed topic due immediately.
     pub(super) fn hurry(&mut self, now: Instant) {
         if self.gate == Gate::Closed {
             self.enter(Gate::Closed, self.since.min(now));
         }
     }
 
-    /// The topic was looked at; gives how long its gate has been as it is.
+    /// Records a lookup, and returns how long the gate has been unchanged.
     pub(super) fn looked(&mut self, now: Instant) -> Duration {
         self.looked = Some(now);
         self.looks += 1;
@@ -141,7 +141,7 @@ impl Watch {
         self.looked
     }
 
-    /// When to look at the topic, every `interval` while it is open.
+    /// Returns when the next lookup is due. An open topic is looked up once per `interval`, and any other with a backoff.
     pub(super) fn due(&self, interval: Duration) -> Instant {
         let wait = if self.gate == Gate::Open { interval } else { RETRY.whole(self.looks) };
         self.looked.map_or(self.since, |looked| looked + wait)
@@ -149,8 +149,8 @@ impl Watch {
 
     /// Notes which partitions are stalled, and calls `on_progress` with the wait of each that has advanced.
     ///
-    /// Deliveries of one partition are acknowledged in order, so one with something out and no
-    /// acknowledgement between two looks has had the same oldest delivery all the time.
+    /// A partition's deliveries are acknowledged in order. If it has events in flight and got no acknowledgement between two
+    /// samples, its oldest delivery is therefore still the same.
     pub(super) fn observe(
         &mut self,
         flows: &[Flow],
@@ -205,7 +205,7 @@ impl Watch {
         self.stall = (!stall.partitions.is_empty()).then_some(stall);
     }
 
-    /// The producer is gone, with all that was out.
+    /// Resets the waits of all partitions, because nothing is in flight any longer.
     pub(super) fn nothing_is_out(&mut self) {
         for head in &mut self.heads {
             head.since = None;
@@ -214,7 +214,7 @@ impl Watch {
     }
 }
 
-/// Deliveries of one partition.
+/// The totals of one partition's sent and acknowledged events. Their difference is the number in flight.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Flow {
     pub(super) sent: u64,
@@ -227,7 +227,7 @@ mod tests {
 
     const INTERVAL: Duration = Duration::from_secs(60);
 
-    /// Closes the topic, after `acked` deliveries in all; gives how long it is left alone.
+    /// Closes and reopens the topic, and returns the backoff of that closure.
     fn rest(watch: &mut Watch, acked: u64, now: Instant) -> Duration {
         watch.close(Code::TopicAuthorizationFailed, acked, now);
         let rest = watch.due(INTERVAL) - now;
@@ -256,7 +256,7 @@ mod tests {
         assert_eq!(watch.due(INTERVAL), now);
     }
 
-    /// Looks at a topic after each time; gives what has not moved at the end.
+    /// Takes each sample at its time, and returns the final stall.
     fn stall(samples: &[(Duration, [Flow; 2])]) -> Option<Stall> {
         let start = Instant::now();
         let mut watch = Watch::new(start);

@@ -1,4 +1,5 @@
-//! The fixed producer of each partition, and the load on each connection. Pure.
+//! Assigns each partition to one producer of the pool, and tracks the load on each connection. A partition keeps its producer,
+//! which preserves its order.
 
 use foldhash::HashMap;
 
@@ -13,7 +14,7 @@ pub(super) const MAX_TOPIC_COPIES: usize = 256;
 pub(super) struct Assignment {
     size: usize,
     partitions: HashMap<Lane, AssignedPartition>,
-    /// By leader and producer.
+    /// The key is the leader's broker ID and the producer's index.
     connections: HashMap<(i32, usize), ConnectionLoad>,
     /// The producers of each topic.
     topics: HashMap<u32, Vec<usize>>,
@@ -28,11 +29,11 @@ struct AssignedPartition {
     in_flight: usize,
 }
 
-/// In partitions.
+/// The load on one producer's connection to one broker, as numbers of partitions.
 #[derive(Debug, Default)]
 struct ConnectionLoad {
     assigned: usize,
-    /// With events in flight. Each needs at least one request.
+    /// The number of partitions with events in flight. Each needs at least one request.
     busy: usize,
 }
 
@@ -52,7 +53,7 @@ impl Assignment {
         self.size
     }
 
-    /// Unacknowledged events.
+    /// Returns the number of unacknowledged events.
     pub(super) fn in_flight(&self) -> usize {
         self.in_flight
     }
