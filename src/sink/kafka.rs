@@ -90,9 +90,9 @@ use crate::routing::{Destination, RoutedEvent};
 pub const MAX_IN_FLIGHT: usize = 5;
 
 /// How long a changed partition count is reported.
-const CHANGE: Duration = Duration::from_secs(600);
+const PARTITION_CHANGE_REPORT_TIME: Duration = Duration::from_secs(600);
 /// How long a recreated topic is reported.
-const RECREATION: Duration = Duration::from_secs(3600);
+const RECREATION_REPORT_TIME: Duration = Duration::from_secs(3600);
 
 pub struct KafkaSink {
     shared: Arc<Shared>,
@@ -101,14 +101,14 @@ pub struct KafkaSink {
     topics: Arc<Topics>,
     driver: Thread,
     /// The mailbox sequence number of the last local rejection. No event is accepted until the relay has taken that report.
-    rejected_by: u64,
+    rejection_report: u64,
     /// Completes when the driver's thread ends, with an error if it panicked.
-    is_done: oneshot::Receiver<()>,
+    driver_exit: oneshot::Receiver<()>,
 }
 
 impl KafkaSink {
     /// Why the event cannot go to this partition, as far as that is known without asking a broker.
-    fn refusal(
+    fn local_rejection(
         &self,
         topic: &Topic,
         partition: u32,
@@ -117,13 +117,13 @@ impl KafkaSink {
     ) -> Option<Failure> {
         let site = &self.shared.site;
         let mut state = topic.lock();
-        let partitions = state.flows.len();
+        let partitions = state.partition_counters.len();
         if event.partition.is_some() && partition as usize >= partitions {
             return Some(site.partition(&topic.name, partition, partitions));
         }
         let now = Instant::now();
         // The limit is known only after the topic has rejected a timestamp.
-        if let (Some(limit), Some(time)) = (&state.times, millis(event))
+        if let (Some(limit), Some(time)) = (&state.timestamp_limit, millis(event))
             && limit.excludes(time, Timestamp::now().as_micros().div_euclid(1000), now)
         {
             return Some(site.topic(&topic.name, Code::InvalidTimestamp));
@@ -142,12 +142,12 @@ impl KafkaSink {
     fn reject(&mut self, id: DeliveryId, failure: Failure) {
         self.shared.suspects.lock().remove(&id);
         let reports = [Report::Outcome(id, Outcome::Rejected(failure)), Report::Room];
-        let rejected_by = &mut self.rejected_by;
-        self.shared.mailbox.put_all_noting(reports, |number| *rejected_by = number);
+        let rejection_report = &mut self.rejection_report;
+        self.shared.mailbox.put_all_numbered(reports, |number| *rejection_report = number);
     }
 
     /// Tells the driver to stop. Events in flight may be acknowledged until `deadline`. Only the first call has an effect.
-    fn end(&self, deadline: Instant) {
+    fn request_stop(&self, deadline: Instant) {
         self.active.lock().pool.submit(Command::Stop(deadline));
         self.driver.unpark();
     }
@@ -166,7 +166,7 @@ impl KafkaSink {
         let mut state = topic.lock();
         self.record_use(topic, &mut state);
         // Until the relay has taken the announcement of a new partition count, `lane` may be based on the old one.
-        let is_announced = state.told_partitions(self.shared.mailbox.taken()).is_some();
+        let is_announced = state.announced_count(self.shared.mailbox.taken()).is_some();
         let must_wait = state.awaits_lookup() || !is_announced;
         drop(state);
 
@@ -202,7 +202,7 @@ impl SinkClient for KafkaSink {
         let topic = self.topic(event);
         let mut state = topic.lock();
         self.record_use(&topic, &mut state);
-        let Some(partitions) = state.told_partitions(self.shared.mailbox.taken()) else {
+        let Some(partitions) = state.announced_count(self.shared.mailbox.taken()) else {
             return (partition::waiting_lane(topic.index), false);
         };
         // The partition depends only on the event, so that a retry goes to the same one.
@@ -213,21 +213,22 @@ impl SinkClient for KafkaSink {
     }
 
     fn has_new_lanes(&self) -> bool {
-        self.topics.list.iter().any(|topic| topic.lock().grown.is_some())
+        self.topics.list.iter().any(|topic| topic.lock().pending_count.is_some())
     }
 
     /// The topics whose number of partitions changed a short time ago.
     fn changed_topics(&self) -> Vec<String> {
-        let is_recent = |changed: Instant| changed.elapsed() < CHANGE;
+        let is_recent = |changed: Instant| changed.elapsed() < PARTITION_CHANGE_REPORT_TIME;
         let topics = self.topics.list.iter();
-        let changed = topics.filter(|topic| topic.lock().changed.is_some_and(is_recent));
+        let changed = topics.filter(|topic| topic.lock().count_changed_at.is_some_and(is_recent));
         changed.map(|topic| topic.name.to_string()).collect()
     }
 
     fn recreated_topics(&self) -> Vec<String> {
-        let is_recent = |at: Instant| at.elapsed() < RECREATION;
+        let is_recent = |at: Instant| at.elapsed() < RECREATION_REPORT_TIME;
         let topics = self.shared.topics();
-        let recreated = topics.list.iter().filter(|it| it.lock().recreated.is_some_and(is_recent));
+        let recreated =
+            topics.list.iter().filter(|it| it.lock().recreated_at.is_some_and(is_recent));
         recreated.map(|topic| topic.name.to_string()).collect()
     }
 
@@ -237,7 +238,7 @@ impl SinkClient for KafkaSink {
 
     fn take_new_lanes(&mut self) {
         for topic in &self.topics.list {
-            topic.lock().grow();
+            topic.lock().adopt_pending_count();
         }
     }
 
@@ -245,7 +246,7 @@ impl SinkClient for KafkaSink {
     /// if earlier events of its lane are still in flight.
     fn enqueue(&mut self, id: DeliveryId, lane: Lane, event: &RoutedEvent) -> bool {
         // Later events of its key must not overtake one that the relay does not know to be rejected.
-        if self.shared.mailbox.taken() < self.rejected_by {
+        if self.shared.mailbox.taken() < self.rejection_report {
             return false;
         }
         let (topic, partition) = partition::parts(lane);
@@ -254,7 +255,7 @@ impl SinkClient for KafkaSink {
             return false;
         }
         let size = size(event);
-        if let Some(failure) = self.refusal(topic, partition, event, size) {
+        if let Some(failure) = self.local_rejection(topic, partition, event, size) {
             self.reject(id, failure);
             return true;
         }
@@ -343,10 +344,10 @@ impl SinkClient for KafkaSink {
     /// Waits up to `grace` for the events in flight to be acknowledged, and closes the producers.
     fn stop(mut self: Box<Self>, grace: Duration) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            self.end(Instant::now() + grace);
+            self.request_stop(Instant::now() + grace);
             // Beyond its deadline the driver only closes connections.
-            let patience = grace + Duration::from_secs(5);
-            if let Ok(Err(_)) = tokio::time::timeout(patience, &mut self.is_done).await {
+            let timeout = grace + Duration::from_secs(5);
+            if let Ok(Err(_)) = tokio::time::timeout(timeout, &mut self.driver_exit).await {
                 tracing::error!(sink = %self.shared.name, "the sink's thread panicked");
             }
         })
@@ -355,7 +356,7 @@ impl SinkClient for KafkaSink {
 
 impl Drop for KafkaSink {
     fn drop(&mut self) {
-        self.end(Instant::now());
+        self.request_stop(Instant::now());
     }
 }
 

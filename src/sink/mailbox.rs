@@ -47,12 +47,12 @@ impl Mailbox {
     /// Leaves several reports at once: one lock and at most one wake-up for all of them. `reports` runs
     /// under the lock, so it must not wait.
     pub fn put_all(&self, reports: impl IntoIterator<Item = Report>) {
-        self.put_all_noting(reports, |_| {});
+        self.put_all_numbered(reports, |_| {});
     }
 
     /// Like [`Mailbox::put_all`]; `note` is given the number of the last report before any of them can be
     /// taken: all have been taken once [`Mailbox::taken`] reaches it.
-    pub fn put_all_noting(
+    pub fn put_all_numbered(
         &self,
         reports: impl IntoIterator<Item = Report>,
         note: impl FnOnce(u64),
@@ -136,7 +136,7 @@ mod tests {
         mailbox.put(Report::Room);
         mailbox.take(&mut Vec::new());
         mailbox.put(Report::Room);
-        mailbox.put_all_noting([Report::Room, Report::Room], |given| number = given);
+        mailbox.put_all_numbered([Report::Room, Report::Room], |given| number = given);
         assert!(mailbox.taken() < number);
         mailbox.take(&mut Vec::new());
         assert_eq!(mailbox.taken(), number);

@@ -42,7 +42,7 @@ pub(super) struct Replicas {
 
 impl Replicas {
     /// Why the partition can take nothing, if it has to have `least` replicas in sync.
-    pub(super) fn lack(&self, topic: &str, least: usize) -> Option<Failure> {
+    pub(super) fn unavailability(&self, topic: &str, least: usize) -> Option<Failure> {
         let Self { partition, leader, in_sync, .. } = self;
         if *leader < 0 {
             let message = format!("partition {partition} of topic `{topic}` has no leader");

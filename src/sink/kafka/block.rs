@@ -14,16 +14,16 @@ pub(super) enum Until {
     Acked(u64),
     /// The block ends when no partition is stalled, and either the total of acknowledged events exceeds this number or nothing is
     /// in flight.
-    Flowing(u64),
+    Progressing(u64),
 }
 
 impl Until {
     /// Whether the condition holds for a destination with a total of `acked` acknowledged events.
-    pub(super) fn has_come(self, acked: u64, is_out: bool, is_stuck: bool) -> bool {
+    pub(super) fn is_met(self, acked: u64, has_in_flight: bool, is_stalled: bool) -> bool {
         match self {
             Self::Cleared => false,
             Self::Acked(before) => acked > before,
-            Self::Flowing(before) => !is_stuck && (acked > before || !is_out),
+            Self::Progressing(before) => !is_stalled && (acked > before || !has_in_flight),
         }
     }
 }
@@ -54,15 +54,15 @@ impl Blocks {
     /// Unblocks the destinations that match the predicate, and returns the reports for the relay.
     pub(super) fn clear_if(
         &mut self,
-        is_free: impl Fn(Option<&str>, Until) -> bool,
+        should_unblock: impl Fn(Option<&str>, Until) -> bool,
     ) -> Vec<Report> {
         let mut reports = Vec::new();
         self.blocked.retain(|topic, until| {
-            let is_free = is_free(topic.as_deref(), *until);
-            if is_free {
+            let should_unblock = should_unblock(topic.as_deref(), *until);
+            if should_unblock {
                 reports.push(Report::Unblocked { destination: topic.clone() });
             }
-            !is_free
+            !should_unblock
         });
         reports
     }
@@ -78,8 +78,8 @@ mod tests {
         let report = blocks.set(Some("t"), Failure::transient("does not move"), Until::Acked(3));
         assert!(matches!(report, Report::Blocked { .. }));
         assert!(blocks.clear(Some("t")).is_empty());
-        assert!(blocks.clear_if(|_, until| until.has_come(3, false, false)).is_empty());
-        let reports = blocks.clear_if(|_, until| until.has_come(4, false, false));
+        assert!(blocks.clear_if(|_, until| until.is_met(3, false, false)).is_empty());
+        let reports = blocks.clear_if(|_, until| until.is_met(4, false, false));
         assert!(matches!(reports[..], [Report::Unblocked { .. }]));
     }
 }

@@ -158,7 +158,7 @@ impl Driver {
     fn isolation_is_over(&mut self) -> bool {
         let topics = self.shared.topics();
         let suspects = self.shared.suspects.lock();
-        let is_in_flight = suspects.values().any(|lane| topics.is_out(*lane));
+        let is_in_flight = suspects.values().any(|lane| topics.has_in_flight(*lane));
         self.monitor.health().on_suspects(suspects.len(), is_in_flight, Instant::now())
     }
 
@@ -230,7 +230,7 @@ impl Driver {
         let mut active = self.active.lock();
         active.pool.on_created(producers.size(), Instant::now());
         active.producers = Some(Arc::new(producers));
-        self.shared.mailbox.put_all_noting(self.reports.drain(..), |number| {
+        self.shared.mailbox.put_all_numbered(self.reports.drain(..), |number| {
             if self.monitor.health().accepts_events() {
                 active.pool.open(number);
             }
@@ -239,7 +239,7 @@ impl Driver {
 
     fn resume(&mut self) {
         let mut active = self.active.lock();
-        self.shared.mailbox.put_all_noting([Report::Room], |number| active.pool.open(number));
+        self.shared.mailbox.put_all_numbered([Report::Room], |number| active.pool.open(number));
         let interval = active.pool.poll_interval(self.monitor.health().pace(), Instant::now());
         drop(active);
         // The queue may still be full.

@@ -37,7 +37,7 @@ impl Failed {
 }
 
 /// Whether an event or its batch was refused for its size.
-pub(super) fn is_size(code: Code) -> bool {
+pub(super) fn is_size_error(code: Code) -> bool {
     matches!(code, Code::MessageSizeTooLarge | Code::MessageBatchTooLarge)
 }
 
@@ -120,7 +120,7 @@ impl Diagnosis {
             self.codes.extend(batch.iter().map(|failed| failed.code));
             size = size::batch_of_all(batch.iter().map(|failed| failed.size));
         }
-        if let Some(failed) = batch.iter().find(|failed| is_size(failed.code)) {
+        if let Some(failed) = batch.iter().find(|failed| is_size_error(failed.code)) {
             let largest = self.too_large.entry(failed.topic()).or_default();
             *largest = size.max(*largest);
         }

@@ -217,7 +217,7 @@ impl ProducerHealth {
     }
 
     /// Whether a lookup that timed out may only have waited behind deliveries, or have reached the one broker that hangs.
-    pub(super) fn excuses_lookup(
+    pub(super) fn explains_lookup_timeout(
         &self,
         timeout: Duration,
         used_producer: bool,

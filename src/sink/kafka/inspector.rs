@@ -23,31 +23,31 @@ use super::watch::Gate;
 const MAX_SEPARATE_REACTIVATIONS: usize = 16;
 
 /// The result of looking up one topic. The lookup may have created the topic.
-pub(super) struct Inspected {
+pub(super) struct LookupResult {
     pub(super) topic: Arc<Topic>,
     /// The topic's gate, which says whether it accepts events, when the lookup began.
     pub(super) gate: Gate,
     /// Whether a partition was stalled when the lookup began.
-    pub(super) is_stuck: bool,
+    pub(super) was_stalled: bool,
     /// The topic's metadata, or librdkafka's error code if no broker answered.
     pub(super) found: Result<Lookup, Code>,
     /// The lookup shared its connection with deliveries.
     pub(super) used_producer: bool,
     /// Whether a broker answered a new client after the lookup had failed. This is tested only on request.
-    pub(super) is_deaf: bool,
+    pub(super) others_answered: bool,
     /// The topic's settings. They are empty unless the topic is unknown, closed, stalled or throttled, or an event was too large.
     pub(super) settings: TopicSettings,
 }
 
 /// Looks up the topics in turn on a new thread, and unparks the calling thread for each answer and at the end. It stops at the
-/// first lookup that no broker answers, because the others would time out too. With `doubts`, it then tests whether a broker
+/// first lookup that no broker answers, because the others would time out too. With `doubts_producer`, it then tests whether a broker
 /// answers a new client.
 pub(super) fn inspect(
     shared: &Arc<Shared>,
     producer: &Arc<Producer>,
     topics: Vec<Arc<Topic>>,
-    doubts: bool,
-) -> io::Result<Receiver<Inspected>> {
+    doubts_producer: bool,
+) -> io::Result<Receiver<LookupResult>> {
     let (answers, receiver) = sync_channel(topics.len());
     let shared = Arc::clone(shared);
     let producer = Arc::downgrade(producer);
@@ -62,10 +62,11 @@ pub(super) fn inspect(
             // A replaced producer must not outlive a long list. The remaining topics stay due.
             let Some(producer) = producer.upgrade() else { break };
             let known = prefetched.remove(&*topic.name);
-            let mut answer = Inspected::new(&shared, topic, known, &producer, &admins);
+            let mut answer = LookupResult::new(&shared, topic, known, &producer, &admins);
             shared.identify_cluster(producer.client());
             let is_last = answer.found.is_err();
-            answer.is_deaf = doubts && is_last && shared.admin().is_ok_and(|it| it.knows_brokers());
+            answer.others_answered =
+                doubts_producer && is_last && shared.admin().is_ok_and(|it| it.knows_brokers());
             if answers.send(answer).is_err() || is_last {
                 break;
             }
@@ -103,7 +104,7 @@ struct LookupAdmins {
     reading: OnceCell<Option<Admin>>,
 }
 
-impl Inspected {
+impl LookupResult {
     fn new(
         shared: &Shared,
         topic: Arc<Topic>,
@@ -111,19 +112,21 @@ impl Inspected {
         producer: &Producer,
         admins: &LookupAdmins,
     ) -> Self {
-        let (gate, is_stuck, is_troubled) = {
+        let (gate, was_stalled, needs_settings) = {
             let state = topic.lock();
-            let is_stuck = state.watch.stall.is_some();
-            let is_troubled = is_stuck || !state.shut.is_empty() || state.limit.matters();
-            (state.watch.gate, is_stuck, is_troubled)
+            let was_stalled = state.watch.stall.is_some();
+            let needs_settings = was_stalled
+                || !state.suspended_partitions.is_empty()
+                || state.limit.was_ever_exceeded();
+            (state.watch.gate, was_stalled, needs_settings)
         };
-        let is_busy = is_stuck || shared.is_throttled.load(Ordering::Relaxed);
+        let is_busy = was_stalled || shared.is_throttled.load(Ordering::Relaxed);
         // A topic that was deleted while open is closed first: its producer still has events for it, and a new topic
         // accepts whichever of them comes first.
         let may_create = matches!(gate, Gate::Unknown | Gate::Closed);
         let admin = if may_create {
             admins.creating.get_or_init(|| shared.admin().ok()).as_ref()
-        } else if is_troubled || is_busy {
+        } else if needs_settings || is_busy {
             admins.reading.get_or_init(|| shared.admin_without_auto_creation().ok()).as_ref()
         } else {
             None
@@ -146,7 +149,7 @@ impl Inspected {
             (Ok(Lookup::Exists(_)), Some(admin)) => admin.topic_settings(&topic.name),
             _ => TopicSettings::new(),
         };
-        Self { topic, gate, is_stuck, found, used_producer, is_deaf: false, settings }
+        Self { topic, gate, was_stalled, found, used_producer, others_answered: false, settings }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Decides when the cluster, a topic or a partition accepts events, and reports why it does not.
 //!
 //! A *lookup* requests a topic's metadata. A topic accepts events only while its *gate* is `Open`, and even then a partition that is
-//! *shut* accepts none. A *lane* is the relay's queue for one partition. To *announce* a lane is to send `Report::Relane`, which makes
+//! *suspended* accepts none. A *lane* is the relay's queue for one partition. To *announce* a lane is to send `Report::Relane`, which makes
 //! the relay ask again where the lane's events can go. To *block* a topic is to report to the relay why it cannot be written to.
 //!
 //! | A topic's gate | Input | Next gate | Effect |
@@ -9,10 +9,10 @@
 //! | `Unknown`, `Stale`, `Closed` | A lookup finds the topic | `Open` | Its lanes are announced, and it is unblocked |
 //! | `Unknown`, `Closed` | A lookup is refused | The same | It is blocked |
 //! | `Open` | A lookup or a write is refused | `Closed` | It is blocked, and the producers are replaced |
-//! | `Open` | A stalled partition lacks a leader or replicas | `Open` | It is blocked, the partition shut, and the producers replaced |
+//! | `Open` | A stalled partition lacks a leader or replicas | `Open` | It is blocked, the partition suspended, and the producers replaced |
 //! | `Open` | A stalled partition's leader is silent | `Open` | It is blocked with `NO_PROGRESS` |
 //! | `Open` | A partition queues behind others of its leader | `Open` | None, so that the pool can grow |
-//! | `Open` | A shut partition has recovered | `Open` | Its lane is announced |
+//! | `Open` | A suspended partition has recovered | `Open` | Its lane is announced |
 //! | `Open` | It is healthy and idle | `Stale` | It is [retired](retirement) until its next event |
 //! | `Open` | It is missing, with nothing in flight | `Unknown` | It is retired, and the producers are replaced |
 //! | Any | It has a problem, but no event for a long time | `Unknown` | It is retired and unblocked |
@@ -75,10 +75,10 @@ pub(super) struct ClientState {
 pub(super) enum MonitorAction {
     /// Send these reports to the relay in one batch.
     Report(Vec<Report>),
-    /// Send `relanes`, a `Report::Relane` for each lane of the topic with index `topic`, so that the relay learns its partitions.
+    /// Send `announcements`, a `Report::Relane` for each lane of the topic with index `topic`, so that the relay learns its partitions.
     Announce {
         topic: u32,
-        relanes: Vec<Report>,
+        announcements: Vec<Report>,
     },
     /// Deduct up to this much from each partition's wait for an acknowledgement, so that a cluster outage does not count as a stall.
     DeductOutage(Duration),

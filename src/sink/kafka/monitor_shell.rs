@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::block::Until;
 use super::health::ProducerHealth;
-use super::inspector::{Inspected, ProbeResult, inspect, probe};
+use super::inspector::{LookupResult, ProbeResult, inspect, probe};
 use super::monitor::{
     ClientState, FailedLookup, MonitorAction, RECHECK_INTERVAL, TopicAnswer, TopicMonitor,
 };
@@ -52,12 +52,12 @@ pub(super) struct MonitorShell {
     /// Receives the result of the running request for cluster metadata. Without active topics, only that shows that the brokers are back.
     probe: Option<Receiver<ProbeResult>>,
     /// The answers of the running round of lookups.
-    answers: Option<Receiver<Inspected>>,
+    answers: Option<Receiver<LookupResult>>,
     /// Retired topics that have events again get rounds of their own, because a round with a failing topic can take many seconds.
-    reactivation_answers: Option<Receiver<Inspected>>,
+    reactivation_answers: Option<Receiver<LookupResult>>,
     /// Answers about stalled topics wait for the end of their round. Each may cause a replacement of the producers, which
     /// would erase the stalls of the others.
-    deferred_answers: Vec<Inspected>,
+    deferred_answers: Vec<LookupResult>,
     /// Whether the pool has, or is about to have, a producer that lookups do not use. The sink's driver sets this before each poll.
     pub(super) has_several_producers: bool,
 }
@@ -163,9 +163,9 @@ impl MonitorShell {
     }
 
     /// Records that the producers were purged, so that nothing is in flight.
-    pub(super) fn nothing_is_out(&mut self) {
+    pub(super) fn clear_in_flight(&mut self) {
         for topic in self.active_topics.values() {
-            topic.lock().nothing_is_out();
+            topic.lock().clear_in_flight();
         }
         self.monitor.on_purged();
     }
@@ -218,7 +218,7 @@ impl MonitorShell {
                 wait = wait.min(due_at - now);
             } else if state.watch.gate == Gate::Stale {
                 reactivated.push(Arc::clone(topic));
-            } else if state.watch.gate == Gate::Open && !state.is_in_trouble(now) {
+            } else if state.watch.gate == Gate::Open && !state.has_problem(now) {
                 refreshes.push((state.watch.last_lookup(), Arc::clone(topic)));
             } else {
                 due.push(Arc::clone(topic));
@@ -244,7 +244,7 @@ impl MonitorShell {
         due: Vec<Arc<Topic>>,
         producers: &Producers,
         now: Instant,
-    ) -> Option<Receiver<Inspected>> {
+    ) -> Option<Receiver<LookupResult>> {
         if due.is_empty() {
             return None;
         }
@@ -305,7 +305,7 @@ impl MonitorShell {
     fn receive_answers(&mut self, producers: &Producers) {
         while let Some(answers) = &self.answers {
             match answers.try_recv() {
-                Ok(answer) if answer.is_stuck && answer.found.is_ok() => {
+                Ok(answer) if answer.was_stalled && answer.found.is_ok() => {
                     self.deferred_answers.push(answer);
                 }
                 Ok(answer) => self.pass_answer(answer, producers),
@@ -321,15 +321,23 @@ impl MonitorShell {
         }
     }
 
-    fn pass_answer(&mut self, answer: Inspected, producers: &Producers) {
-        let Inspected { topic, gate, is_stuck, found, used_producer, is_deaf, settings } = answer;
+    fn pass_answer(&mut self, answer: LookupResult, producers: &Producers) {
+        let LookupResult {
+            topic,
+            gate,
+            was_stalled,
+            found,
+            used_producer,
+            others_answered,
+            settings,
+        } = answer;
         let now = Instant::now();
         match found {
             Ok(found) => {
                 self.monitor.on_broker_answered(now);
                 self.perform_actions();
 
-                let answer = TopicAnswer { gate, was_stalled: is_stuck, found, settings };
+                let answer = TopicAnswer { gate, was_stalled, found, settings };
                 let client = self.client_state(producers);
                 topic.update(|topic| self.monitor.on_topic_answer(topic, &answer, &client, now));
                 // Until it is retired, a deleted topic still accepts events.
@@ -338,8 +346,8 @@ impl MonitorShell {
                 }
             }
             Err(code) => {
-                topic.lock().watch.looked(now);
-                let lookup = FailedLookup { code, used_producer, others_answered: is_deaf };
+                topic.lock().watch.on_lookup(now);
+                let lookup = FailedLookup { code, used_producer, others_answered };
                 let client = self.client_state(producers);
                 self.monitor.on_lookup_failed(lookup, &client, now);
             }
@@ -359,7 +367,9 @@ impl MonitorShell {
         for action in self.monitor.take_actions() {
             match action {
                 MonitorAction::Report(reports) => self.shared.mailbox.put_all(reports),
-                MonitorAction::Announce { topic, relanes } => self.announce(topic, relanes),
+                MonitorAction::Announce { topic, announcements } => {
+                    self.announce(topic, announcements);
+                }
                 MonitorAction::DeductOutage(outage) => {
                     let now = Instant::now();
                     for topic in self.active_topics.values() {
@@ -381,13 +391,13 @@ impl MonitorShell {
         }
     }
 
-    fn announce(&self, index: u32, relanes: Vec<Report>) {
+    fn announce(&self, index: u32, announcements: Vec<Report>) {
         let topics = self.shared.topics();
         let Some(topic) = topics.at(index) else { return };
-        self.shared.mailbox.put_all_noting(relanes, |number| {
-            // `told_by` keeps the sequence number of the report that first announces this count. Once the relay has taken that report from
+        self.shared.mailbox.put_all_numbered(announcements, |number| {
+            // `announcement_number` keeps the sequence number of the report that first announces this count. Once the relay has taken that report from
             // the mailbox, it knows the partition count.
-            topic.lock().told_by.get_or_insert(number);
+            topic.lock().announcement_number.get_or_insert(number);
         });
     }
 }

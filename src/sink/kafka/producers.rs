@@ -77,7 +77,7 @@ impl Producers {
             for (partition, leader) in
                 state.watch.leaders.iter().filter(|(_, leader)| **leader >= 0)
             {
-                if u32::try_from(*partition).is_ok_and(|it| state.takes(it)) {
+                if u32::try_from(*partition).is_ok_and(|it| state.accepts_events(it)) {
                     by_leader
                         .entry(*leader)
                         .or_insert((Arc::clone(&topic.name), i32::try_from(*partition).ok()?));

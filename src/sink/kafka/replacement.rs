@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::block::Until;
 use super::error;
-use super::failures::{Diagnosis, Failed, is_size};
+use super::failures::{Diagnosis, Failed, is_size_error};
 use super::health::Replacement;
 use super::monitor_shell::MonitorShell;
 use super::pool::STATISTICS_INTERVAL;
@@ -72,7 +72,7 @@ impl Replacer<'_> {
         }
 
         drop(producers);
-        self.monitor.nothing_is_out();
+        self.monitor.clear_in_flight();
         tracing::info!(
             sink = %self.shared.name, why = %why.log_name(), failures = failures.len(),
             culprits = diagnosis.culprits.len(), suspects = diagnosis.suspects.len(),
@@ -87,7 +87,7 @@ impl Replacer<'_> {
         }
 
         self.learn_limits(&diagnosis, batch_size);
-        let mut reports = self.act_on(&diagnosis);
+        let mut reports = self.apply_diagnosis(&diagnosis);
         let unwritten = failures.iter().filter(|failed| !failed.may_be_written);
         reports.push(Report::Withdrawn(unwritten.map(|failed| failed.id).collect()));
         if is_backpressure && diagnosis.unexplained.is_none() {
@@ -137,16 +137,16 @@ impl Replacer<'_> {
         };
         for (index, refused) in &diagnosis.too_large {
             let Some(topic) = topics.at(*index) else { continue };
-            let told = SizeSettings::of(&settings(topic));
+            let size_settings = SizeSettings::of(&settings(topic));
             let mut state = topic.lock();
-            state.limit.learn(told);
-            if told.lowest().is_none() && *refused > 0 {
+            state.limit.learn(size_settings);
+            if size_settings.lowest().is_none() && *refused > 0 {
                 // The limit cannot be read, so halve the batch size until no batch is rejected.
                 let half = u32::try_from(refused / 2).unwrap_or(u32::MAX);
                 state.limit.guess(half.max(1024).min(batch_size));
             }
         }
-        for culprit in diagnosis.culprits.iter().filter(|culprit| is_size(culprit.code)) {
+        for culprit in diagnosis.culprits.iter().filter(|culprit| is_size_error(culprit.code)) {
             if let Some(topic) = topics.at(culprit.topic()) {
                 let is_segment = culprit.code == Code::MessageBatchTooLarge;
                 let setting = if is_segment { SEGMENT_BYTES } else { MAX_MESSAGE_BYTES };
@@ -157,13 +157,13 @@ impl Replacer<'_> {
         for index in untimely.map(Failed::topic).collect::<BTreeSet<_>>() {
             let Some(topic) = topics.at(index) else { continue };
             let settings = settings(topic);
-            topic.lock().times = Some(TimeLimit::new(&settings, Instant::now()));
+            topic.lock().timestamp_limit = Some(TimeLimit::new(&settings, Instant::now()));
         }
     }
 
     /// Closes the topics that reject all writes, and records the events of rejected batches as suspects. Returns a rejection for
     /// each *culprit*, which is an event that the broker rejected individually.
-    fn act_on(&mut self, diagnosis: &Diagnosis) -> Vec<Report> {
+    fn apply_diagnosis(&mut self, diagnosis: &Diagnosis) -> Vec<Report> {
         let topics = self.shared.topics();
         for (index, code) in &diagnosis.closed {
             if let Some(topic) = topics.at(*index) {
@@ -182,10 +182,10 @@ impl Replacer<'_> {
             let size = culprit.size;
             let failure = match culprit.code {
                 Code::InvalidTimestamp => site.topic(name, culprit.code),
-                code if is_size(code) => {
+                code if is_size_error(code) => {
                     site.too_large(name, size, &state.limit, self.shared.max_event_size)
                 }
-                _ if state.refused_in_a_row() >= MAX_REJECTIONS => site.refuses_all(name, culprit),
+                _ if state.count_rejection() >= MAX_REJECTIONS => site.refuses_all(name, culprit),
                 _ => site.invalid(name, culprit),
             };
             reports.push(Report::Outcome(culprit.id, Outcome::Rejected(failure)));

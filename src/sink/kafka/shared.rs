@@ -26,7 +26,7 @@ use crate::primitives::metrics::SinkMetrics;
 use crate::sink::Mailbox;
 
 /// How long a connection error is used to explain a stall or a timeout.
-const NEWS: Duration = Duration::from_secs(60);
+const CLIENT_FAILURE_MAX_AGE: Duration = Duration::from_secs(60);
 
 pub(super) struct Shared {
     /// The sink's name in the configuration.
@@ -146,6 +146,6 @@ impl Shared {
         }
         let (at, failure) = self.client_failure.lock().clone()?;
         let age = Instant::now().saturating_duration_since(at);
-        (age < NEWS).then_some(failure)
+        (age < CLIENT_FAILURE_MAX_AGE).then_some(failure)
     }
 }

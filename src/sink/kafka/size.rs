@@ -13,13 +13,13 @@ use tokio::time::Instant;
 use super::size_settings::{MAX_MESSAGE_BYTES, SizeSettings};
 
 /// The size of a batch's header in record format 2, which idempotence requires.
-const BATCH: usize = 61;
+const BATCH_HEADER_BYTES: usize = 61;
 
 /// How long after a rejection an event of at least that size is assumed to be too large.
-const FRESH: Duration = Duration::from_secs(2);
+const REJECTION_MAX_AGE: Duration = Duration::from_secs(2);
 
 /// How long after a rejection the limit is reread frequently, because an operator may be raising it.
-const DISPUTED: Duration = Duration::from_secs(60);
+const FREQUENT_REREAD_PERIOD: Duration = Duration::from_secs(60);
 
 /// Azure Event Hubs closes the connection on a larger request, without an error.
 pub(super) const MAX_REQUEST: usize = 1_046_528;
@@ -28,7 +28,7 @@ pub(super) const MAX_REQUEST: usize = 1_046_528;
 const REQUEST_OVERHEAD: usize = 512;
 
 /// How long large events are kept from a topic after an unanswered one. Each new attempt may stall a partition.
-const UNANSWERED: Duration = Duration::from_secs(600);
+const LARGE_EVENT_BACKOFF: Duration = Duration::from_secs(600);
 
 /// Whether the request for a batch of `size` bytes may exceed [`MAX_REQUEST`].
 pub(super) fn is_large(size: usize) -> bool {
@@ -51,12 +51,12 @@ pub(super) fn batch_of_one(
     }
     // The attributes, the timestamp delta and the offset delta take one byte each.
     let record = 3 + bytes(key) + bytes(value) + varint(count) + size;
-    BATCH + varint(record) + record
+    BATCH_HEADER_BYTES + varint(record) + record
 }
 
 /// Returns the size of a batch of several events. Each of `sizes` is a result of [`batch_of_one`].
 pub(super) fn batch_of_all(sizes: impl Iterator<Item = usize>) -> usize {
-    BATCH + sizes.map(|size| size.saturating_sub(BATCH)).sum::<usize>()
+    BATCH_HEADER_BYTES + sizes.map(|size| size.saturating_sub(BATCH_HEADER_BYTES)).sum::<usize>()
 }
 
 /// Returns the size of `length` as a zigzag varint, which has seven bits per byte and one sign bit.
@@ -82,19 +82,19 @@ pub(super) enum Fit {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct SizeLimit {
     /// The topic's settings, if they are readable. A limit of 0 rejects every event, and does not lower the batch size.
-    told: SizeSettings,
+    size_settings: SizeSettings,
     /// The setting that caused the broker's last rejection, according to its error code.
-    blamed: Option<&'static str>,
+    exceeded_setting: Option<&'static str>,
     /// An estimate of the limit, for a topic whose settings cannot be read.
     guessed: Option<u32>,
     /// The size of the smallest event that a broker has rejected under this limit, and the time of the last rejection.
-    refused: Option<(usize, Instant)>,
+    smallest_rejected: Option<(usize, Instant)>,
     /// Whether the cached limit may be out of date, so that the broker must decide on the next event.
-    is_doubtful: bool,
+    may_be_outdated: bool,
     /// When an event was last rejected for its size, locally or by a broker.
-    disputed: Option<Instant>,
+    exceeded_at: Option<Instant>,
     /// When a healthy partition last stalled with a large event in flight.
-    unanswered: Option<Instant>,
+    large_event_stalled_at: Option<Instant>,
 }
 
 impl SizeLimit {
@@ -105,29 +105,31 @@ impl SizeLimit {
 
     /// The lowest of the topic's settings, if they may be read.
     pub(super) fn configured(&self) -> Option<u32> {
-        self.told.lowest().map(|(_, limit)| limit)
+        self.size_settings.lowest().map(|(_, limit)| limit)
     }
 
     /// The settings to raise for a rejected event, and the lowest value among them if that is known.
     pub(super) fn culprits(&self, size: usize) -> (Vec<&'static str>, Option<u32>) {
-        match self.told.exceeded_by(size) {
-            names if names.is_empty() => (vec![self.blamed.unwrap_or(MAX_MESSAGE_BYTES)], None),
+        match self.size_settings.exceeded_by(size) {
+            names if names.is_empty() => {
+                (vec![self.exceeded_setting.unwrap_or(MAX_MESSAGE_BYTES)], None)
+            }
             names => (names, self.configured()),
         }
     }
 
     /// Records the topic's settings, unless they could not be read.
-    pub(super) fn learn(&mut self, told: SizeSettings) {
-        let is_read = told.lowest().is_some();
+    pub(super) fn learn(&mut self, size_settings: SizeSettings) {
+        let is_read = size_settings.lowest().is_some();
         if !is_read {
             return;
         }
-        self.is_doubtful = false;
-        if told != self.told {
+        self.may_be_outdated = false;
+        if size_settings != self.size_settings {
             *self = Self {
-                told,
-                disputed: self.disputed,
-                unanswered: self.unanswered,
+                size_settings,
+                exceeded_at: self.exceeded_at,
+                large_event_stalled_at: self.large_event_stalled_at,
                 ..Self::default()
             };
         }
@@ -139,56 +141,58 @@ impl SizeLimit {
     }
 
     /// Distrusts the cached limit, because an operator has requested a retry and may have raised it.
-    pub(super) fn doubt(&mut self) {
-        self.is_doubtful = self.disputed.is_some();
-        self.unanswered = None;
+    pub(super) fn distrust(&mut self) {
+        self.may_be_outdated = self.exceeded_at.is_some();
+        self.large_event_stalled_at = None;
     }
 
     /// A healthy partition has stalled with a large event in flight.
     pub(super) fn on_large_event_stalled(&mut self, now: Instant) {
-        self.unanswered = Some(now);
+        self.large_event_stalled_at = Some(now);
     }
 
     /// Records that a broker has rejected an event that was alone in its batch, because of `setting`.
     pub(super) fn refuse(&mut self, size: usize, setting: &'static str, now: Instant) {
-        self.blamed = Some(setting);
-        self.is_doubtful = false;
-        let smallest = self.refused.map_or(size, |(smallest, _)| smallest.min(size));
-        self.refused = Some((smallest, now));
-        self.disputed = Some(now);
+        self.exceeded_setting = Some(setting);
+        self.may_be_outdated = false;
+        let smallest = self.smallest_rejected.map_or(size, |(smallest, _)| smallest.min(size));
+        self.smallest_rejected = Some((smallest, now));
+        self.exceeded_at = Some(now);
     }
 
     /// Whether to send an event whose batch would have `size` bytes.
     pub(super) fn judge(&mut self, size: usize, is_compressed: bool, now: Instant) -> Fit {
         let is_above = |limit: u32| usize::try_from(limit).is_ok_and(|limit| size > limit);
-        let is_fresh = |at: Instant| now.saturating_duration_since(at) < FRESH;
-        let is_like_refused = self.refused.is_some_and(|(least, at)| size >= least && is_fresh(at));
-        let is_unanswered =
-            is_large(size) && self.unanswered.is_some_and(|at| now < at + UNANSWERED);
-        let exceeds_limit = is_like_refused || self.configured().is_some_and(is_above);
-        let trusts_limit = !self.is_doubtful;
+        let is_fresh = |at: Instant| now.saturating_duration_since(at) < REJECTION_MAX_AGE;
+        let matches_recent_rejection =
+            self.smallest_rejected.is_some_and(|(least, at)| size >= least && is_fresh(at));
+        let is_unanswered = is_large(size)
+            && self.large_event_stalled_at.is_some_and(|at| now < at + LARGE_EVENT_BACKOFF);
+        let exceeds_limit = matches_recent_rejection || self.configured().is_some_and(is_above);
+        let trusts_limit = !self.may_be_outdated;
 
         let fit = if trusts_limit && !is_compressed && exceeds_limit {
             Fit::TooLarge
         } else if is_unanswered {
             return Fit::Unanswered;
-        } else if trusts_limit && is_compressed && is_like_refused {
+        } else if trusts_limit && is_compressed && matches_recent_rejection {
             Fit::Unsure
         } else {
             return Fit::Fits;
         };
-        self.disputed = Some(now);
+        self.exceeded_at = Some(now);
         fit
     }
 
     /// Whether an event was ever rejected for its size, so that lookups must check for a raised limit.
-    pub(super) fn matters(&self) -> bool {
-        self.disputed.is_some()
+    pub(super) fn was_ever_exceeded(&self) -> bool {
+        self.exceeded_at.is_some()
     }
 
     /// Whether an event was rejected so recently that the limit must be reread frequently.
-    pub(super) fn is_disputed(&self, now: Instant) -> bool {
-        self.disputed.is_some_and(|at| now.saturating_duration_since(at) < DISPUTED)
+    pub(super) fn was_recently_exceeded(&self, now: Instant) -> bool {
+        self.exceeded_at
+            .is_some_and(|at| now.saturating_duration_since(at) < FREQUENT_REREAD_PERIOD)
     }
 }
 
@@ -224,12 +228,15 @@ mod tests {
         assert_eq!(limit.judge(usize::MAX, false, now), Fit::Fits, "nothing is known");
         limit.learn(SizeSettings::new(Some(2000), None));
         assert_eq!(limit.judge(2000, false, now), Fit::Fits);
-        assert!(!limit.is_disputed(now));
+        assert!(!limit.was_recently_exceeded(now));
         assert_eq!(limit.judge(2001, false, now), Fit::TooLarge);
-        assert!(limit.is_disputed(now) && !limit.is_disputed(now + DISPUTED));
+        assert!(
+            limit.was_recently_exceeded(now)
+                && !limit.was_recently_exceeded(now + FREQUENT_REREAD_PERIOD)
+        );
         limit.learn(SizeSettings::new(None, None));
         assert_eq!(limit.judge(2001, false, now), Fit::TooLarge, "it could not be read again");
-        limit.doubt();
+        limit.distrust();
         assert_eq!(limit.judge(2001, false, now), Fit::Fits, "the broker is asked");
         limit.learn(SizeSettings::new(Some(2000), None));
         assert_eq!(limit.judge(2001, false, now), Fit::TooLarge);
@@ -245,8 +252,8 @@ mod tests {
         limit.learn(SizeSettings::new(Some(2_000_000), None));
         assert_eq!(limit.judge(MAX_REQUEST, false, now), Fit::Unanswered);
         assert_eq!(limit.judge(1_000_000, false, now), Fit::Fits);
-        assert_eq!(limit.judge(MAX_REQUEST, false, now + UNANSWERED), Fit::Fits);
-        limit.doubt();
+        assert_eq!(limit.judge(MAX_REQUEST, false, now + LARGE_EVENT_BACKOFF), Fit::Fits);
+        limit.distrust();
         assert_eq!(limit.judge(MAX_REQUEST, false, now), Fit::Fits, "an operator retries");
     }
 
@@ -258,7 +265,7 @@ mod tests {
         limit.refuse(9000, MAX_MESSAGE_BYTES, now);
         assert_eq!(limit.judge(9000, true, now), Fit::Unsure);
         assert_eq!(limit.judge(8999, true, now), Fit::Fits);
-        assert_eq!(limit.judge(9000, true, now + FRESH), Fit::Fits);
+        assert_eq!(limit.judge(9000, true, now + REJECTION_MAX_AGE), Fit::Fits);
         limit.learn(SizeSettings::new(Some(2000), None));
         assert_eq!(limit.judge(9000, true, now), Fit::Unsure, "the limit is the same");
         limit.learn(SizeSettings::new(Some(10_000), None));

@@ -101,7 +101,7 @@ impl KafkaSink {
         if !is_trial {
             expiry_reader::spawn(&shared).map_err(failed)?;
         }
-        let (alive, is_done) = oneshot::channel();
+        let (alive, driver_exit) = oneshot::channel();
         let pool =
             Pool::new(start.config.max_producers, Instant::now()).with_min_size(producers.size());
         let active =
@@ -114,7 +114,14 @@ impl KafkaSink {
         };
         let thread = thread::Builder::new().name("kafka-driver".to_owned()).spawn(run);
         let driver = thread.map_err(failed)?.thread().clone();
-        Ok(Self { shared, active, topics: Arc::default(), driver, rejected_by: 0, is_done })
+        Ok(Self {
+            shared,
+            active,
+            topics: Arc::default(),
+            driver,
+            rejection_report: 0,
+            driver_exit,
+        })
     }
 }
 

@@ -13,34 +13,34 @@ use super::partition;
 use super::size::{self, SizeLimit};
 use super::time::TimeLimit;
 use super::usage::TopicUsage;
-use super::watch::{Flow, Gate, Watch};
+use super::watch::{Gate, PartitionCounters, Watch};
 use crate::sink::{Lane, Report};
 
 #[derive(Debug)]
 pub(super) struct TopicState {
     /// The counters of each partition. Their number changes only between sessions of the relay, or after a retirement.
-    pub(super) flows: Vec<Flow>,
+    pub(super) partition_counters: Vec<PartitionCounters>,
     /// A changed partition count, which the relay's next session adopts.
-    pub(super) grown: Option<usize>,
+    pub(super) pending_count: Option<usize>,
     /// When a changed partition count was last adopted.
-    pub(super) changed: Option<Instant>,
+    pub(super) count_changed_at: Option<Instant>,
     /// When the topic was last found to have lost its records.
-    pub(super) recreated: Option<Instant>,
+    pub(super) recreated_at: Option<Instant>,
     /// The offset of each partition's last acknowledged record. It is negative if unknown.
     offsets: Vec<i64>,
     /// The mailbox sequence number of the report that announces the current partition count to the relay.
-    pub(super) told_by: Option<u64>,
+    pub(super) announcement_number: Option<u64>,
     pub(super) limit: SizeLimit,
     /// The timestamps that the topic accepts. They are read only after it has rejected one.
-    pub(super) times: Option<TimeLimit>,
+    pub(super) timestamp_limit: Option<TimeLimit>,
     /// The partitions that accept no events although the topic is open, each with the time of its suspension.
-    pub(super) shut: BTreeMap<u32, Instant>,
+    pub(super) suspended_partitions: BTreeMap<u32, Instant>,
     pub(super) watch: Watch,
     pub(super) usage: TopicUsage,
     /// Partitions beyond the known count whose events wait for a lookup.
     awaited_partitions: BTreeSet<u32>,
     /// The value of each partition's `sent` counter after its last [large](size::is_large) event.
-    large: BTreeMap<usize, u64>,
+    last_large_events: BTreeMap<usize, u64>,
     /// How many events the topic has rejected without an acknowledgement in between.
     consecutive_rejections: u32,
     /// The total of acknowledged events at the last rejection.
@@ -50,19 +50,19 @@ pub(super) struct TopicState {
 impl TopicState {
     fn new(now: Instant) -> Self {
         Self {
-            flows: Vec::new(),
-            grown: None,
-            changed: None,
-            recreated: None,
+            partition_counters: Vec::new(),
+            pending_count: None,
+            count_changed_at: None,
+            recreated_at: None,
             offsets: Vec::new(),
-            told_by: None,
+            announcement_number: None,
             limit: SizeLimit::default(),
-            times: None,
-            shut: BTreeMap::new(),
+            timestamp_limit: None,
+            suspended_partitions: BTreeMap::new(),
             watch: Watch::new(now),
             usage: TopicUsage::Used,
             awaited_partitions: BTreeSet::new(),
-            large: BTreeMap::new(),
+            last_large_events: BTreeMap::new(),
             consecutive_rejections: 0,
             acked_at_rejection: 0,
         }
@@ -71,27 +71,27 @@ impl TopicState {
     /// Ends the backoff and distrusts the cached limits, so that a retry reaches the broker.
     pub(super) fn hurry(&mut self, now: Instant) {
         self.watch.hurry(now);
-        self.limit.doubt();
-        self.times = None;
+        self.limit.distrust();
+        self.timestamp_limit = None;
     }
 
     /// Counts an event that the producer has taken.
     pub(super) fn on_sent(&mut self, partition: usize, size: usize) {
-        let Some(flow) = self.flows.get_mut(partition) else { return };
-        flow.sent += 1;
+        let Some(counters) = self.partition_counters.get_mut(partition) else { return };
+        counters.sent += 1;
         if size::is_large(size) {
-            self.large.insert(partition, flow.sent);
+            self.last_large_events.insert(partition, counters.sent);
         }
     }
 
     /// Counts an acknowledged event. An offset that does not ascend shows that earlier records are gone.
     pub(super) fn on_acknowledged(&mut self, partition: usize, offset: i64) {
-        let Some(flow) = self.flows.get_mut(partition) else { return };
-        flow.acked += 1;
+        let Some(counters) = self.partition_counters.get_mut(partition) else { return };
+        counters.acked += 1;
         if self.offsets.get(partition).is_some_and(|last| (0..=*last).contains(&offset)) {
             self.on_created();
         }
-        self.offsets.resize(self.flows.len(), -1);
+        self.offsets.resize(self.partition_counters.len(), -1);
         if let Some(last) = self.offsets.get_mut(partition) {
             *last = offset;
         }
@@ -99,19 +99,19 @@ impl TopicState {
 
     /// Records that the topic was just created. If it was known before, it has lost its records.
     pub(super) fn on_created(&mut self) {
-        self.recreated = (!self.flows.is_empty()).then(Instant::now);
+        self.recreated_at = (!self.partition_counters.is_empty()).then(Instant::now);
         self.offsets.clear();
     }
 
     /// Whether a [large](size::is_large) event of this partition is unacknowledged.
-    pub(super) fn has_large_out(&self, partition: usize) -> bool {
-        let Some(flow) = self.flows.get(partition) else { return false };
-        self.large.get(&partition).is_some_and(|sent| *sent > flow.acked)
+    pub(super) fn has_large_in_flight(&self, partition: usize) -> bool {
+        let Some(counters) = self.partition_counters.get(partition) else { return false };
+        self.last_large_events.get(&partition).is_some_and(|sent| *sent > counters.acked)
     }
 
     /// Whether this partition accepts events.
-    pub(super) fn takes(&self, partition: u32) -> bool {
-        self.watch.gate == Gate::Open && !self.shut.contains_key(&partition)
+    pub(super) fn accepts_events(&self, partition: u32) -> bool {
+        self.watch.gate == Gate::Open && !self.suspended_partitions.contains_key(&partition)
     }
 
     /// Whether the topic is new or was retired, and no lookup has opened it since.
@@ -121,8 +121,8 @@ impl TopicState {
 
     /// Returns whether the relay may hand over events of this partition. If not, its lane will be announced.
     pub(super) fn request_lane(&mut self, partition: u32) -> bool {
-        if (partition as usize) < self.flows.len() {
-            return self.takes(partition);
+        if (partition as usize) < self.partition_counters.len() {
+            return self.accepts_events(partition);
         }
         // The partition may have been added while the topic was retired.
         if self.awaits_lookup() {
@@ -135,42 +135,44 @@ impl TopicState {
 
     /// The partition's leader, or -1 if that is unknown. `None` unless it accepts events.
     pub(super) fn leader_if_open(&self, partition: u32) -> Option<i32> {
-        self.takes(partition)
+        self.accepts_events(partition)
             .then(|| self.watch.leaders.get(&(partition as usize)).copied().unwrap_or(-1))
     }
 
     /// Whether a partition is stalled or suspended, or an event was recently too large. Such a topic is looked up more often.
-    pub(super) fn is_in_trouble(&self, now: Instant) -> bool {
-        self.watch.stall.is_some() || !self.shut.is_empty() || self.limit.is_disputed(now)
+    pub(super) fn has_problem(&self, now: Instant) -> bool {
+        self.watch.stall.is_some()
+            || !self.suspended_partitions.is_empty()
+            || self.limit.was_recently_exceeded(now)
     }
 
     /// Returns the partition count if its announcement is among the first `taken` reports, which the relay has read.
-    pub(super) fn told_partitions(&self, taken: u64) -> Option<u32> {
-        let is_told = self.told_by.is_some_and(|number| taken >= number);
-        is_told.then(|| u32::try_from(self.flows.len()).unwrap_or(u32::MAX))
+    pub(super) fn announced_count(&self, taken: u64) -> Option<u32> {
+        let is_announced = self.announcement_number.is_some_and(|number| taken >= number);
+        is_announced.then(|| u32::try_from(self.partition_counters.len()).unwrap_or(u32::MAX))
     }
 
     /// Records the partition count from a lookup, and returns whether it is the one in use. A different count stays pending until
-    /// [`TopicState::grow`].
+    /// [`TopicState::adopt_pending_count`].
     pub(super) fn learn_partitions(&mut self, count: usize) -> bool {
-        if self.flows.is_empty() {
-            self.flows.resize_with(count, Flow::default);
+        if self.partition_counters.is_empty() {
+            self.partition_counters.resize_with(count, PartitionCounters::default);
         }
-        self.grown = (count != self.flows.len()).then_some(count);
-        self.grown.is_none()
+        self.pending_count = (count != self.partition_counters.len()).then_some(count);
+        self.pending_count.is_none()
     }
 
     /// Adopts the pending partition count, if there is one.
-    pub(super) fn grow(&mut self) {
-        if let Some(count) = self.grown.take() {
-            self.changed = Some(Instant::now());
+    pub(super) fn adopt_pending_count(&mut self) {
+        if let Some(count) = self.pending_count.take() {
+            self.count_changed_at = Some(Instant::now());
             let acked = self.acked();
-            self.flows.resize_with(count, Flow::default);
+            self.partition_counters.resize_with(count, PartitionCounters::default);
             // The first partition inherits the counts of removed ones, because the topic's total must never decrease.
-            let gone = acked - self.acked();
-            if let Some(first) = self.flows.first_mut() {
-                first.sent += gone;
-                first.acked += gone;
+            let acked_in_removed = acked - self.acked();
+            if let Some(first) = self.partition_counters.first_mut() {
+                first.sent += acked_in_removed;
+                first.acked += acked_in_removed;
             }
         }
     }
@@ -178,15 +180,15 @@ impl TopicState {
     /// Adopts the pending partition count of a topic that has nothing in flight. No event gets a partition until the next
     /// announcement, which makes the relay reassign all the events that it has queued for the topic.
     pub(super) fn adopt_count_within_session(&mut self) {
-        let old_partitions = (0_u32..).take(self.flows.len());
-        self.grow();
-        let removed_partitions = old_partitions.skip(self.flows.len());
+        let old_partitions = (0_u32..).take(self.partition_counters.len());
+        self.adopt_pending_count();
+        let removed_partitions = old_partitions.skip(self.partition_counters.len());
         self.awaited_partitions.extend(removed_partitions);
-        self.told_by = None;
+        self.announcement_number = None;
     }
 
     /// Counts a rejected event, and returns the number of rejections since the last acknowledgement.
-    pub(super) fn refused_in_a_row(&mut self) -> u32 {
+    pub(super) fn count_rejection(&mut self) -> u32 {
         let acked = self.acked();
         if acked != self.acked_at_rejection {
             self.acked_at_rejection = acked;
@@ -198,20 +200,20 @@ impl TopicState {
 
     /// Returns the total of acknowledged events in all partitions.
     pub(super) fn acked(&self) -> u64 {
-        self.flows.iter().map(|flow| flow.acked).sum()
+        self.partition_counters.iter().map(|counters| counters.acked).sum()
     }
 
-    pub(super) fn is_out(&self) -> bool {
-        self.flows.iter().any(|flow| flow.sent > flow.acked)
+    pub(super) fn has_in_flight(&self) -> bool {
+        self.partition_counters.iter().any(|counters| counters.sent > counters.acked)
     }
 
     /// Records that the producers were purged, so that nothing is in flight.
-    pub(super) fn nothing_is_out(&mut self) {
-        for flow in &mut self.flows {
-            flow.sent = flow.acked;
+    pub(super) fn clear_in_flight(&mut self) {
+        for counters in &mut self.partition_counters {
+            counters.sent = counters.acked;
         }
-        self.large.clear();
-        self.watch.nothing_is_out();
+        self.last_large_events.clear();
+        self.watch.clear_in_flight();
     }
 }
 
@@ -238,10 +240,10 @@ impl Topic {
         if self.gate() == Gate::Closed {
             let mut state = self.lock();
             let mut topic = LockedTopic { index: self.index, name: &self.name, state: &mut state };
-            return topic.relanes();
+            return topic.lane_announcements();
         }
         let lane = |partition: &u32| Report::Relane(partition::lane(self.index, *partition));
-        self.lock().shut.keys().map(lane).collect()
+        self.lock().suspended_partitions.keys().map(lane).collect()
     }
 
     /// Runs `change` while the topic is [locked](Self::lock).
@@ -260,9 +262,9 @@ pub(super) struct LockedTopic<'a> {
 
 impl LockedTopic<'_> {
     /// Returns a `Report::Relane` for every lane in which events of the topic may be waiting.
-    pub(super) fn relanes(&mut self) -> Vec<Report> {
+    pub(super) fn lane_announcements(&mut self) -> Vec<Report> {
         let mut reports = vec![Report::Relane(partition::waiting_lane(self.index))];
-        let known = (0..).take(self.state.flows.len());
+        let known = (0..).take(self.state.partition_counters.len());
         let awaited = mem::take(&mut self.state.awaited_partitions);
         for id in known.chain(awaited) {
             reports.push(Report::Relane(partition::lane(self.index, id)));
@@ -313,10 +315,12 @@ impl Topics {
     }
 
     /// Whether the lane's partition has events in flight.
-    pub(super) fn is_out(&self, lane: Lane) -> bool {
+    pub(super) fn has_in_flight(&self, lane: Lane) -> bool {
         let (topic, partition) = partition::parts(lane);
-        let flow = self.at(topic).and_then(|it| it.lock().flows.get(partition as usize).copied());
-        flow.is_some_and(|flow| flow.sent > flow.acked)
+        let counters = self
+            .at(topic)
+            .and_then(|it| it.lock().partition_counters.get(partition as usize).copied());
+        counters.is_some_and(|counters| counters.sent > counters.acked)
     }
 
     /// Returns the total of acknowledged events in all topics.
@@ -324,10 +328,10 @@ impl Topics {
         self.list.iter().map(|topic| topic.lock().acked()).sum()
     }
 
-    /// Returns the largest batch size, up to `most` bytes, that is within the known limit of every topic.
-    pub(super) fn batch_size(&self, most: u32) -> u32 {
+    /// Returns the largest batch size, up to `max_bytes` bytes, that is within the known limit of every topic.
+    pub(super) fn batch_size(&self, max_bytes: u32) -> u32 {
         let limits = self.list.iter().filter_map(|topic| topic.lock().limit.bytes());
-        limits.filter(|limit| *limit > 0).fold(most, u32::min).max(1)
+        limits.filter(|limit| *limit > 0).fold(max_bytes, u32::min).max(1)
     }
 }
 
@@ -341,11 +345,11 @@ mod tests {
         let mut topic = TopicState::new(Instant::now());
         assert!(topic.learn_partitions(3));
         assert!(!topic.learn_partitions(6));
-        assert_eq!((topic.flows.len(), topic.grown), (3, Some(6)));
-        topic.grow();
-        assert_eq!((topic.flows.len(), topic.grown), (6, None));
-        topic.grow();
-        assert_eq!(topic.flows.len(), 6);
+        assert_eq!((topic.partition_counters.len(), topic.pending_count), (3, Some(6)));
+        topic.adopt_pending_count();
+        assert_eq!((topic.partition_counters.len(), topic.pending_count), (6, None));
+        topic.adopt_pending_count();
+        assert_eq!(topic.partition_counters.len(), 6);
     }
 
     /// A block that waits for a higher total would otherwise last too long.
@@ -353,10 +357,13 @@ mod tests {
     fn fewer_partitions_do_not_take_acknowledgements_back() {
         let mut topic = TopicState::new(Instant::now());
         topic.learn_partitions(6);
-        topic.flows.fill(Flow { sent: 10, acked: 10 });
+        topic.partition_counters.fill(PartitionCounters { sent: 10, acked: 10 });
         topic.learn_partitions(2);
-        topic.grow();
-        assert_eq!((topic.flows.len(), topic.acked(), topic.is_out()), (2, 60, false));
+        topic.adopt_pending_count();
+        assert_eq!(
+            (topic.partition_counters.len(), topic.acked(), topic.has_in_flight()),
+            (2, 60, false)
+        );
     }
 
     #[test]
@@ -372,10 +379,10 @@ mod tests {
     fn the_relay_goes_by_partitions_once_it_has_taken_the_report() {
         let mut topic = TopicState::new(Instant::now());
         topic.learn_partitions(3);
-        assert_eq!(topic.told_partitions(9), None);
-        topic.told_by = Some(5);
-        assert_eq!(topic.told_partitions(4), None);
-        assert_eq!(topic.told_partitions(5), Some(3));
+        assert_eq!(topic.announced_count(9), None);
+        topic.announcement_number = Some(5);
+        assert_eq!(topic.announced_count(4), None);
+        assert_eq!(topic.announced_count(5), Some(3));
     }
 
     #[test]
@@ -387,7 +394,7 @@ mod tests {
         let acknowledged = [(0, 7), (1, 3), (0, -1), (0, 0), (0, 10), (0, 0), (1, 0), (0, 1)];
         let found = acknowledged.map(|(partition, offset)| {
             topic.on_acknowledged(partition, offset);
-            topic.recreated.take().is_some()
+            topic.recreated_at.take().is_some()
         });
         assert_eq!(found, [false, false, false, false, false, true, false, false]);
     }

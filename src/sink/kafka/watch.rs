@@ -12,7 +12,8 @@ use super::health::STALL_TIMEOUT;
 use crate::primitives::backoff::Pauses;
 
 /// The backoff between lookups of a topic that is not open.
-const RETRY: Pauses = Pauses { first: Duration::from_millis(100), longest: Duration::from_secs(5) };
+const LOOKUP_BACKOFF: Pauses =
+    Pauses { first: Duration::from_millis(100), longest: Duration::from_secs(5) };
 
 /// Whether a topic accepts events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,28 +33,28 @@ pub(super) struct Watch {
     /// When the gate last changed. After a closure, this is the end of the backoff, which may be in the future.
     since: Instant,
     /// The time of the last lookup, and the number of lookups, since the gate changed.
-    looked: Option<Instant>,
-    looks: u32,
+    last_lookup: Option<Instant>,
+    lookup_count: u32,
     /// The total of acknowledged events when the topic was last closed.
     acked_at_closure: u64,
     /// How often the topic was closed without an acknowledgement in between.
     consecutive_closures: u32,
     /// The oldest delivery in flight of each partition.
-    heads: Vec<Head>,
+    oldest_deliveries: Vec<OldestDelivery>,
     pub(super) leaders: BTreeMap<usize, i32>,
     pub(super) stall: Option<Stall>,
 }
 
 /// The oldest delivery of a partition.
 #[derive(Debug, Default)]
-struct Head {
+struct OldestDelivery {
     /// How many of the partition's deliveries were acknowledged before this one.
     acked: u64,
     /// When a sample first found this delivery in flight, or `None` if nothing is in flight.
     since: Option<Instant>,
 }
 
-impl Head {
+impl OldestDelivery {
     fn age(&self, now: Instant) -> Duration {
         self.since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since))
     }
@@ -82,11 +83,11 @@ impl Watch {
         Self {
             gate: Gate::Unknown,
             since: now,
-            looked: None,
-            looks: 0,
+            last_lookup: None,
+            lookup_count: 0,
             acked_at_closure: 0,
             consecutive_closures: 0,
-            heads: Vec::new(),
+            oldest_deliveries: Vec::new(),
             leaders: BTreeMap::new(),
             stall: None,
         }
@@ -95,7 +96,7 @@ impl Watch {
     pub(super) fn open(&mut self, now: Instant) {
         self.enter(Gate::Open, now);
         // A lookup has just opened the topic, so the next one is not due yet.
-        self.looked = Some(now);
+        self.last_lookup = Some(now);
     }
 
     /// Closes the topic because of `code`. `acked` is its total of acknowledged events.
@@ -118,8 +119,8 @@ impl Watch {
     pub(super) fn enter(&mut self, gate: Gate, since: Instant) {
         self.gate = gate;
         self.since = since;
-        self.looked = None;
-        self.looks = 0;
+        self.last_lookup = None;
+        self.lookup_count = 0;
     }
 
     /// Makes the lookup of a closed topic due immediately.
@@ -130,21 +131,25 @@ impl Watch {
     }
 
     /// Records a lookup, and returns how long the gate has been unchanged.
-    pub(super) fn looked(&mut self, now: Instant) -> Duration {
-        self.looked = Some(now);
-        self.looks += 1;
+    pub(super) fn on_lookup(&mut self, now: Instant) -> Duration {
+        self.last_lookup = Some(now);
+        self.lookup_count += 1;
         now.saturating_duration_since(self.since)
     }
 
     /// When the topic was last looked up, if that was after its gate changed.
     pub(super) fn last_lookup(&self) -> Option<Instant> {
-        self.looked
+        self.last_lookup
     }
 
     /// Returns when the next lookup is due. An open topic is looked up once per `interval`, and any other with a backoff.
     pub(super) fn due(&self, interval: Duration) -> Instant {
-        let wait = if self.gate == Gate::Open { interval } else { RETRY.whole(self.looks) };
-        self.looked.map_or(self.since, |looked| looked + wait)
+        let wait = if self.gate == Gate::Open {
+            interval
+        } else {
+            LOOKUP_BACKOFF.whole(self.lookup_count)
+        };
+        self.last_lookup.map_or(self.since, |last_lookup| last_lookup + wait)
     }
 
     /// Notes which partitions are stalled, and calls `on_progress` with the wait of each that has advanced.
@@ -153,22 +158,24 @@ impl Watch {
     /// samples, its oldest delivery is therefore still the same.
     pub(super) fn observe(
         &mut self,
-        flows: &[Flow],
+        partition_counters: &[PartitionCounters],
         now: Instant,
         mut on_progress: impl FnMut(PartitionWait),
     ) {
-        self.heads.resize_with(flows.len(), Head::default);
-        for (partition, (head, flow)) in self.heads.iter_mut().zip(flows).enumerate() {
-            if head.acked != flow.acked {
+        self.oldest_deliveries.resize_with(partition_counters.len(), OldestDelivery::default);
+        for (partition, (oldest, counters)) in
+            self.oldest_deliveries.iter_mut().zip(partition_counters).enumerate()
+        {
+            if oldest.acked != counters.acked {
                 if let Some(leader) = self.leaders.get(&partition) {
-                    on_progress(PartitionWait { leader: *leader, age: head.age(now) });
+                    on_progress(PartitionWait { leader: *leader, age: oldest.age(now) });
                 }
-                *head = Head { acked: flow.acked, since: None };
+                *oldest = OldestDelivery { acked: counters.acked, since: None };
             }
-            if flow.sent > flow.acked {
-                head.since.get_or_insert(now);
+            if counters.sent > counters.acked {
+                oldest.since.get_or_insert(now);
             } else {
-                head.since = None;
+                oldest.since = None;
             }
         }
         self.find_stall(now);
@@ -177,15 +184,18 @@ impl Watch {
     pub(super) fn wait_of(&self, partition: usize, now: Instant) -> PartitionWait {
         PartitionWait {
             leader: self.leaders.get(&partition).copied().unwrap_or(-1),
-            age: self.heads.get(partition).map_or(Duration::ZERO, |head| head.age(now)),
+            age: self
+                .oldest_deliveries
+                .get(partition)
+                .map_or(Duration::ZERO, |oldest| oldest.age(now)),
         }
     }
 
     /// Deducts an outage of the cluster from the time for which each partition has waited.
     pub(super) fn deduct_outage(&mut self, outage: Duration, now: Instant) {
-        for head in &mut self.heads {
-            let deducted = head.age(now).min(outage);
-            if let Some(since) = &mut head.since {
+        for oldest in &mut self.oldest_deliveries {
+            let deducted = oldest.age(now).min(outage);
+            if let Some(since) = &mut oldest.since {
                 *since += deducted;
             }
         }
@@ -194,9 +204,9 @@ impl Watch {
 
     fn find_stall(&mut self, now: Instant) {
         let mut stall = Stall { partitions: Vec::new(), age: Duration::ZERO, acked: 0 };
-        for (partition, head) in self.heads.iter().enumerate() {
-            stall.acked += head.acked;
-            let age = head.age(now);
+        for (partition, oldest) in self.oldest_deliveries.iter().enumerate() {
+            stall.acked += oldest.acked;
+            let age = oldest.age(now);
             if age >= STALL_TIMEOUT {
                 stall.partitions.push(partition);
                 stall.age = stall.age.max(age);
@@ -206,9 +216,9 @@ impl Watch {
     }
 
     /// Resets the waits of all partitions, because nothing is in flight any longer.
-    pub(super) fn nothing_is_out(&mut self) {
-        for head in &mut self.heads {
-            head.since = None;
+    pub(super) fn clear_in_flight(&mut self) {
+        for oldest in &mut self.oldest_deliveries {
+            oldest.since = None;
         }
         self.stall = None;
     }
@@ -216,7 +226,7 @@ impl Watch {
 
 /// The totals of one partition's sent and acknowledged events. Their difference is the number in flight.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Flow {
+pub(super) struct PartitionCounters {
     pub(super) sent: u64,
     pub(super) acked: u64,
 }
@@ -228,26 +238,26 @@ mod tests {
     const INTERVAL: Duration = Duration::from_secs(60);
 
     /// Closes and reopens the topic, and returns the backoff of that closure.
-    fn rest(watch: &mut Watch, acked: u64, now: Instant) -> Duration {
+    fn backoff(watch: &mut Watch, acked: u64, now: Instant) -> Duration {
         watch.close(Code::TopicAuthorizationFailed, acked, now);
-        let rest = watch.due(INTERVAL) - now;
+        let backoff = watch.due(INTERVAL) - now;
         watch.open(now);
-        rest
+        backoff
     }
 
     #[test]
-    fn a_topic_that_takes_nothing_again_and_again_is_tried_less_often() {
+    fn repeated_closures_double_the_backoff() {
         let now = Instant::now();
         let mut watch = Watch::new(now);
-        let first = rest(&mut watch, 7, now);
+        let first = backoff(&mut watch, 7, now);
         assert!(first > Duration::ZERO, "each try costs the other topics a fresh producer");
-        assert_eq!(rest(&mut watch, 7, now), 2 * first);
-        assert_eq!(rest(&mut watch, 7, now), 4 * first);
-        assert_eq!(rest(&mut watch, 8, now), first, "it has taken something");
+        assert_eq!(backoff(&mut watch, 7, now), 2 * first);
+        assert_eq!(backoff(&mut watch, 7, now), 4 * first);
+        assert_eq!(backoff(&mut watch, 8, now), first, "it has taken something");
     }
 
     #[test]
-    fn a_closed_topic_is_looked_at_when_somebody_asks() {
+    fn a_retry_request_ends_the_backoff() {
         let now = Instant::now();
         let mut watch = Watch::new(now);
         watch.close(Code::TopicAuthorizationFailed, 7, now);
@@ -257,21 +267,23 @@ mod tests {
     }
 
     /// Takes each sample at its time, and returns the final stall.
-    fn stall(samples: &[(Duration, [Flow; 2])]) -> Option<Stall> {
+    fn stall(samples: &[(Duration, [PartitionCounters; 2])]) -> Option<Stall> {
         let start = Instant::now();
         let mut watch = Watch::new(start);
-        for (after, flows) in samples {
-            watch.observe(flows, start + *after, drop);
+        for (after, partition_counters) in samples {
+            watch.observe(partition_counters, start + *after, drop);
         }
         watch.stall
     }
 
     #[test]
-    fn only_a_head_that_stays_is_stuck() {
-        let flows = |sent, acked| [Flow::default(), Flow { sent, acked }];
-        let moved = [(Duration::ZERO, flows(5, 3)), (STALL_TIMEOUT, flows(9, 4))];
+    fn only_a_partition_without_progress_is_stalled() {
+        let partition_counters =
+            |sent, acked| [PartitionCounters::default(), PartitionCounters { sent, acked }];
+        let moved =
+            [(Duration::ZERO, partition_counters(5, 3)), (STALL_TIMEOUT, partition_counters(9, 4))];
         assert_eq!(stall(&moved), None);
-        let stays = [&moved[..], &[(2 * STALL_TIMEOUT, flows(9, 4))]].concat();
+        let stays = [&moved[..], &[(2 * STALL_TIMEOUT, partition_counters(9, 4))]].concat();
         assert_eq!(
             stall(&stays),
             Some(Stall { partitions: vec![1], age: STALL_TIMEOUT, acked: 4 })
@@ -280,11 +292,12 @@ mod tests {
 
     #[test]
     fn a_partition_that_was_empty_is_not_stuck() {
-        let flows = |sent, acked| [Flow { sent, acked }, Flow::default()];
+        let partition_counters =
+            |sent, acked| [PartitionCounters { sent, acked }, PartitionCounters::default()];
         let samples = [
-            (Duration::ZERO, flows(5, 3)),
-            (STALL_TIMEOUT / 2, flows(5, 5)),
-            (STALL_TIMEOUT, flows(6, 5)),
+            (Duration::ZERO, partition_counters(5, 3)),
+            (STALL_TIMEOUT / 2, partition_counters(5, 5)),
+            (STALL_TIMEOUT, partition_counters(6, 5)),
         ];
         assert_eq!(stall(&samples), None);
     }

@@ -36,7 +36,7 @@ impl StateHandle {
         let result = change(&mut state, Instant::now());
         state.flush(|reports| {
             let mut last = 0;
-            self.mailbox.put_all_noting(reports.drain(..), |number| last = number);
+            self.mailbox.put_all_numbered(reports.drain(..), |number| last = number);
             last
         });
         result

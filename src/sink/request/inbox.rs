@@ -65,7 +65,7 @@ impl RequestInbox {
             .then_some(Report::Unblocked { destination: None })
             .into_iter()
             .chain([Report::Room]);
-        self.mailbox.put_all_noting(reports, |number| state.open_after = Some(number));
+        self.mailbox.put_all_numbered(reports, |number| state.open_after = Some(number));
     }
 
     /// Returns every delivery to the relay. No request may be in flight.

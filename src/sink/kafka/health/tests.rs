@@ -17,7 +17,7 @@ fn a_throttling_leader_keeps_the_producer_and_hides_no_other() {
     health.on_window_full(at(90));
     assert_eq!(health.replacement(), None);
     assert_eq!(
-        [true, false].map(|it| health.excuses_lookup(seconds(5), it, at(90))),
+        [true, false].map(|it| health.explains_lookup_timeout(seconds(5), it, at(90))),
         [true, false]
     );
     assert_eq!(health.on_stall(2, seconds(10), at(90)), StallVerdict::Hanging);

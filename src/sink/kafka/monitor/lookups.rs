@@ -40,7 +40,7 @@ impl TopicMonitor {
     /// Returns when the topic must be looked up next.
     pub fn next_lookup(&self, topic: &TopicState, is_connected: bool, now: Instant) -> Instant {
         // Deliveries can resume before lookups do, but only a lookup unblocks the sink.
-        let has_problem = !self.is_cluster_available(is_connected) || topic.is_in_trouble(now);
+        let has_problem = !self.is_cluster_available(is_connected) || topic.has_problem(now);
         let interval = if has_problem { RECHECK_INTERVAL } else { self.refresh_interval };
         topic.watch.due(interval).max(self.health.next_lookup(now))
     }
@@ -52,13 +52,13 @@ impl TopicMonitor {
         client: &ClientState,
         now: Instant,
     ) {
-        let time_in_gate = topic.state.watch.looked(now);
+        let time_in_gate = topic.state.watch.on_lookup(now);
         let may_be_propagating = time_in_gate < PROPAGATION_TIME;
         // The answer may be older than whatever changed the gate.
         if topic.state.watch.gate != answer.gate || topic.state.usage == TopicUsage::Retired {
             return;
         }
-        let is_needed = topic.state.usage == TopicUsage::Literal || topic.state.is_out();
+        let is_needed = topic.state.usage == TopicUsage::Literal || topic.state.has_in_flight();
 
         match (answer.gate, &answer.found) {
             (_, Lookup::Pending) => {}
@@ -143,7 +143,7 @@ impl TopicMonitor {
         count: usize,
         client: &ClientState,
     ) -> bool {
-        let was_logged = topic.state.grown.is_some();
+        let was_logged = topic.state.pending_count.is_some();
         let is_unchanged = topic.state.learn_partitions(count);
         if is_unchanged {
             return true;
@@ -151,7 +151,7 @@ impl TopicMonitor {
         if was_logged {
             return false;
         }
-        let old_count = topic.state.flows.len();
+        let old_count = topic.state.partition_counters.len();
         self.actions.push(MonitorAction::LogPartitionChange {
             topic: Arc::from(topic.name),
             from: old_count,
@@ -176,8 +176,11 @@ impl TopicMonitor {
 
     fn open(&mut self, topic: &mut LockedTopic<'_>, now: Instant) {
         topic.state.watch.open(now);
-        topic.state.shut.clear();
-        self.actions.push(MonitorAction::Announce { topic: topic.index, relanes: topic.relanes() });
+        topic.state.suspended_partitions.clear();
+        self.actions.push(MonitorAction::Announce {
+            topic: topic.index,
+            announcements: topic.lane_announcements(),
+        });
         self.unblock(Some(topic.name));
     }
 }

@@ -52,7 +52,7 @@ impl TopicMonitor {
     }
 
     pub fn on_lookup_failed(&mut self, lookup: FailedLookup, client: &ClientState, now: Instant) {
-        if self.health.excuses_lookup(PATIENCE, lookup.used_producer, now) {
+        if self.health.explains_lookup_timeout(PATIENCE, lookup.used_producer, now) {
             return;
         }
         self.health.on_lookup_failed(lookup.others_answered, now);

@@ -41,7 +41,7 @@ impl TopicMonitor {
         now: Instant,
     ) {
         // A topic with events in flight counts as used. So does every topic during an outage, when the relay may be holding events back.
-        if topic.state.is_out() || !self.is_cluster_available(is_connected) {
+        if topic.state.has_in_flight() || !self.is_cluster_available(is_connected) {
             topic.state.usage.on_event();
             return;
         }
@@ -57,7 +57,7 @@ impl TopicMonitor {
             return;
         }
         let is_healthy = topic.state.watch.gate == Gate::Open
-            && !topic.state.is_in_trouble(now)
+            && !topic.state.has_problem(now)
             && !self.blocks.contains(Some(topic.name));
         if is_healthy {
             self.retire(topic, Gate::Stale, now);
@@ -69,7 +69,7 @@ impl TopicMonitor {
             // The topic may only look idle because its events are queued in the relay. `Report::Relane` makes the relay call
             // `SinkClient::lane` for those events, which marks the topic as used.
             *has_asked_relay = true;
-            self.report(topic.relanes());
+            self.report(topic.lane_announcements());
         }
     }
 
@@ -86,14 +86,14 @@ impl TopicMonitor {
     fn retire(&mut self, topic: &mut LockedTopic<'_>, gate: Gate, now: Instant) {
         topic.state.usage = TopicUsage::Retired;
         topic.state.watch.enter(gate, now);
-        topic.state.watch.nothing_is_out();
+        topic.state.watch.clear_in_flight();
         self.retired_in_producers.insert(topic.index);
         self.actions.push(MonitorAction::Retire(topic.index));
 
         // Any event that still waits in the relay must activate the topic again. The relay offers the events of open lanes by itself,
         // those of closed lanes after `Report::Relane`, and parked ones after `Report::Unblocked`. Only a healthy topic becomes `Stale`.
         let were_all_lanes_open = gate == Gate::Stale;
-        let mut reports = if were_all_lanes_open { Vec::new() } else { topic.relanes() };
+        let mut reports = if were_all_lanes_open { Vec::new() } else { topic.lane_announcements() };
         // The sink may just have declined an event because the topic is no longer open. `Report::Room` makes the relay offer it again.
         reports.push(Report::Room);
         reports.extend(self.blocks.clear_if(|name, _| name == Some(topic.name)));

@@ -39,7 +39,7 @@ impl TopicMonitor {
 
     /// Samples one topic for [`Self::on_observed`], and records which of its leaders have acknowledged events.
     pub fn observe_topic(&mut self, topic: &mut TopicState, now: Instant) -> TopicProgress {
-        topic.watch.observe(&topic.flows, now, |wait| {
+        topic.watch.observe(&topic.partition_counters, now, |wait| {
             self.health.on_served(wait.leader, wait.age, now);
         });
         let long_waits = match &topic.watch.stall {
@@ -48,7 +48,7 @@ impl TopicMonitor {
             }
             None => Vec::new(),
         };
-        TopicProgress { acked: topic.acked(), is_in_flight: topic.is_out(), long_waits }
+        TopicProgress { acked: topic.acked(), is_in_flight: topic.has_in_flight(), long_waits }
     }
 
     /// Judges the samples of all topics, by name, and unblocks what has made progress. `total_acked` counts the
@@ -81,14 +81,14 @@ impl TopicMonitor {
         }
 
         let unblocked = self.blocks.clear_if(|name, until| {
-            let Some(name) = name else { return until.has_come(total_acked, true, false) };
+            let Some(name) = name else { return until.is_met(total_acked, true, false) };
             let Some(progress) = topics.get(name) else { return false };
-            until.has_come(progress.acked, progress.is_in_flight, stall_ages.contains_key(name))
+            until.is_met(progress.acked, progress.is_in_flight, stall_ages.contains_key(name))
         });
         self.report(unblocked);
     }
 
-    /// Reports why an open topic is stalled. A stalled partition without a leader or enough in-sync replicas is *shut*: it accepts no
+    /// Reports why an open topic is stalled. A stalled partition without a leader or enough in-sync replicas is *suspended*: it accepts no
     /// more events. Replacing the producers then returns its events to the relay, which frees capacity for other partitions.
     pub(super) fn explain_stall(
         &mut self,
@@ -104,9 +104,9 @@ impl TopicMonitor {
 
         let mut unavailable = BTreeMap::new();
         for replicas in &stalled {
-            if let Some(failure) = replicas.lack(topic.name, min_in_sync) {
+            if let Some(failure) = replicas.unavailability(topic.name, min_in_sync) {
                 let id = replicas.partition.cast_unsigned();
-                topic.state.shut.insert(id, now);
+                topic.state.suspended_partitions.insert(id, now);
                 unavailable.insert(id, failure);
             }
         }
@@ -144,7 +144,7 @@ impl TopicMonitor {
             return;
         }
 
-        if stall.partitions.iter().any(|id| topic.state.has_large_out(*id)) {
+        if stall.partitions.iter().any(|id| topic.state.has_large_in_flight(*id)) {
             // A large event is in flight. Azure Event Hubs closes the connection on an oversized request, which the client would retry
             // forever. Keep large events from this topic for a while, and replace the producers to cancel the request.
             topic.state.limit.on_large_event_stalled(now);
@@ -162,14 +162,17 @@ impl TopicMonitor {
             self.report(reports.collect());
         }
 
-        // `Until::Flowing` ends the block once no partition is stalled, and either more events are acknowledged or none is in flight.
+        // `Until::Progressing` ends the block once no partition is stalled, and either more events are acknowledged or none is in flight.
         // It counts from the sample that found the stall, so that an acknowledgement which has arrived since then is progress too.
-        let until =
-            if topic.state.shut.is_empty() { Until::Flowing(stall.acked) } else { Until::Cleared };
+        let until = if topic.state.suspended_partitions.is_empty() {
+            Until::Progressing(stall.acked)
+        } else {
+            Until::Cleared
+        };
         self.block(Some(topic.name), failure, until);
     }
 
-    /// Opens the partitions that were shut and can accept events again.
+    /// Opens the partitions that were suspended and can accept events again.
     pub(super) fn reopen_partitions(
         &mut self,
         topic: &mut LockedTopic<'_>,
@@ -177,29 +180,30 @@ impl TopicMonitor {
         min_in_sync: usize,
         now: Instant,
     ) {
-        let shut = &mut topic.state.shut;
-        if shut.is_empty() {
+        let suspended_partitions = &mut topic.state.suspended_partitions;
+        if suspended_partitions.is_empty() {
             return;
         }
 
-        let mut relanes = Vec::new();
+        let mut announcements = Vec::new();
         for replicas in partitions {
             let id = replicas.partition.cast_unsigned();
-            let Some(shut_at) = shut.get(&id) else { continue };
+            let Some(suspended_at) = suspended_partitions.get(&id) else { continue };
             // Newer brokers cap `min.insync.replicas` at the replication factor. Only a write shows whether this broker does, so a
             // partition with a lower replication factor is tried again after `PROGRESS_TIMEOUT`.
-            let may_try = replicas.count >= min_in_sync || now >= *shut_at + PROGRESS_TIMEOUT;
+            let may_try = replicas.count >= min_in_sync || now >= *suspended_at + PROGRESS_TIMEOUT;
             let required = min_in_sync.min(replicas.count);
-            if may_try && replicas.lack(topic.name, required).is_none() {
-                shut.remove(&id);
-                relanes.push(Report::Relane(partition::lane(topic.index, id)));
+            if may_try && replicas.unavailability(topic.name, required).is_none() {
+                suspended_partitions.remove(&id);
+                announcements.push(Report::Relane(partition::lane(topic.index, id)));
             }
         }
         // The topic may have been recreated with fewer partitions.
-        shut.retain(|id, _| partitions.iter().any(|it| it.partition.cast_unsigned() == *id));
+        suspended_partitions
+            .retain(|id, _| partitions.iter().any(|it| it.partition.cast_unsigned() == *id));
 
-        self.report(relanes);
-        if shut.is_empty() {
+        self.report(announcements);
+        if suspended_partitions.is_empty() {
             self.unblock(Some(topic.name));
         }
     }

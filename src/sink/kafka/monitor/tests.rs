@@ -34,7 +34,7 @@ fn an_answer_from_before_a_closure_does_not_open_the_topic() {
 }
 
 #[test]
-fn a_partition_without_a_leader_is_shut_until_it_has_one() {
+fn a_partition_without_a_leader_is_suspended_until_it_has_one() {
     let mut fixture = MonitorFixture::open(2);
     fixture.leaders = vec![1, -1];
     fixture.send(1);

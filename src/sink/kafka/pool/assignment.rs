@@ -80,19 +80,20 @@ impl Assignment {
     }
 
     fn assign(&mut self, lane: Lane, leader: i32) -> usize {
-        let of_topic = self.topics.entry(partition::parts(lane).0).or_default();
-        let may_add = of_topic.is_empty() || self.topic_copies < MAX_TOPIC_COPIES;
+        let topic_producers = self.topics.entry(partition::parts(lane).0).or_default();
+        let may_add = topic_producers.is_empty() || self.topic_copies < MAX_TOPIC_COPIES;
         let assigned =
             |producer: usize| self.connections.get(&(leader, producer)).map_or(0, |it| it.assigned);
-        let candidates = (0..self.size).filter(|it| may_add || of_topic.contains(it));
+        let candidates = (0..self.size).filter(|it| may_add || topic_producers.contains(it));
         // The least loaded connection wins. On a tie, a producer that already has the topic is preferred.
-        let producer =
-            candidates.min_by_key(|it| (assigned(*it), !of_topic.contains(it))).unwrap_or_default();
-        if !of_topic.contains(&producer) {
-            if !of_topic.is_empty() {
+        let producer = candidates
+            .min_by_key(|it| (assigned(*it), !topic_producers.contains(it)))
+            .unwrap_or_default();
+        if !topic_producers.contains(&producer) {
+            if !topic_producers.is_empty() {
                 self.topic_copies += 1;
             }
-            of_topic.push(producer);
+            topic_producers.push(producer);
         }
         self.connections.entry((leader, producer)).or_default().assigned += 1;
         self.partitions.insert(lane, AssignedPartition { producer, leader, in_flight: 0 });

@@ -74,7 +74,7 @@ impl MonitorFixture {
         }
 
         let mut state = self.topic.lock();
-        let is_open = state.request_lane(partition) && state.takes(partition);
+        let is_open = state.request_lane(partition) && state.accepts_events(partition);
         if is_open {
             state.on_sent(partition as usize, 100);
         }
@@ -84,8 +84,8 @@ impl MonitorFixture {
     /// Acknowledges all events of a partition.
     pub(super) fn acknowledge(&self, partition: u32) {
         let mut state = self.topic.lock();
-        let flow = &mut state.flows[partition as usize];
-        flow.acked = flow.sent;
+        let counters = &mut state.partition_counters[partition as usize];
+        counters.acked = counters.sent;
     }
 
     pub(super) fn run(&mut self, seconds: u64) {
@@ -121,7 +121,7 @@ impl MonitorFixture {
             return;
         }
         if !self.is_reachable {
-            self.topic.lock().watch.looked(now);
+            self.topic.lock().watch.on_lookup(now);
             let lookup = FailedLookup {
                 code: Code::OperationTimedOut,
                 used_producer: true,
@@ -165,7 +165,7 @@ impl MonitorFixture {
     fn replace_if_requested(&mut self) {
         let Some(reason) = self.monitor.health.replacement() else { return };
         self.replacements.push(reason);
-        self.topic.lock().nothing_is_out();
+        self.topic.lock().clear_in_flight();
         self.monitor.on_purged();
         self.monitor.health.on_replaced(0, self.now);
     }
@@ -183,7 +183,7 @@ impl MonitorFixture {
                     self.topic.lock().watch.deduct_outage(outage, self.now);
                 }
                 MonitorAction::Retire(_) => {
-                    assert!(!self.topic.lock().is_out());
+                    assert!(!self.topic.lock().has_in_flight());
                     self.is_retired = true;
                 }
                 MonitorAction::MarkConnected => self.is_connected = true,

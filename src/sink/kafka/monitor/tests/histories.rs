@@ -50,18 +50,21 @@ fn change_something(fixture: &mut MonitorFixture, random: &mut SmallRng) {
 }
 
 fn run_checked_second(fixture: &mut MonitorFixture, seed: u64) {
-    let was_open = [0, 1].map(|partition| fixture.topic.lock().takes(partition));
+    let was_open = [0, 1].map(|partition| fixture.topic.lock().accepts_events(partition));
     fixture.run(1);
     let reports = fixture.take_reports();
     let is_announced = reports.iter().any(|it| it == "announced" || it == "relane");
 
     let state = fixture.topic.lock();
     for (partition, was_open) in (0_u32..).zip(was_open) {
-        let flow = state.flows[partition as usize];
-        if state.takes(partition) {
+        let counters = state.partition_counters[partition as usize];
+        if state.accepts_events(partition) {
             assert!(was_open || is_announced, "seed {seed}: a lane opened silently");
         } else {
-            assert_eq!(flow.sent, flow.acked, "seed {seed}: a closed lane has events in flight");
+            assert_eq!(
+                counters.sent, counters.acked,
+                "seed {seed}: a closed lane has events in flight"
+            );
         }
     }
 }

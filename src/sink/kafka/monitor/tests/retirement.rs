@@ -35,9 +35,9 @@ fn a_topic_that_grew_while_retired_opens_only_with_its_new_count() {
     assert!(fixture.replacements.is_empty());
 
     let state = fixture.topic.lock();
-    assert_eq!(state.flows.len(), 4);
-    assert_eq!(state.grown, None, "the relay needs no new session");
-    assert!(state.changed.is_some(), "the alert fires");
+    assert_eq!(state.partition_counters.len(), 4);
+    assert_eq!(state.pending_count, None, "the relay needs no new session");
+    assert!(state.count_changed_at.is_some(), "the alert fires");
 }
 
 #[test]
@@ -52,21 +52,21 @@ fn producers_that_cannot_use_a_new_count_are_replaced_before_the_topic_opens() {
         fixture.run(1);
         assert!(fixture.send(0));
         assert_eq!(fixture.replacements, [Replacement::Planned]);
-        assert_eq!(fixture.topic.lock().flows.len(), count);
+        assert_eq!(fixture.topic.lock().partition_counters.len(), count);
     }
 }
 
 #[test]
 fn a_lower_count_is_announced_to_the_lanes_of_the_removed_partitions() {
     let mut fixture = retired();
-    fixture.topic.lock().told_by = Some(1);
+    fixture.topic.lock().announcement_number = Some(1);
     fixture.leaders = vec![1];
     fixture.send(1);
     fixture.run(1);
     fixture.topic.update(|topic| {
-        assert_eq!(topic.state.told_partitions(1), None);
+        assert_eq!(topic.state.announced_count(1), None);
         let removed = partition::lane(topic.index, 1);
-        assert!(matches!(topic.relanes().pop(), Some(Report::Relane(lane)) if lane == removed));
+        assert!(matches!(topic.lane_announcements().pop(), Some(Report::Relane(lane)) if lane == removed));
     });
 }
 
@@ -76,7 +76,7 @@ fn an_active_topic_keeps_its_count_until_the_next_session() {
     fixture.leaders = vec![1; 4];
     fixture.run(25);
     let state = fixture.topic.lock();
-    assert_eq!((state.flows.len(), state.grown), (2, Some(4)));
+    assert_eq!((state.partition_counters.len(), state.pending_count), (2, Some(4)));
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn a_stale_partition_count_rejects_no_event() {
     retired().topic.update(|topic| {
         assert!(!topic.state.request_lane(7));
         let awaited = partition::lane(topic.index, 7);
-        assert!(matches!(topic.relanes().pop(), Some(Report::Relane(lane)) if lane == awaited));
+        assert!(matches!(topic.lane_announcements().pop(), Some(Report::Relane(lane)) if lane == awaited));
     });
 }
 
