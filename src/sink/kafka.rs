@@ -115,26 +115,29 @@ impl KafkaSink {
         event: &RoutedEvent,
         size: usize,
     ) -> Option<Failure> {
-        let site = &self.shared.site;
+        let error_context = &self.shared.error_context;
         let mut state = topic.lock();
         let partitions = state.partition_counters.len();
         if event.partition.is_some() && partition as usize >= partitions {
-            return Some(site.partition(&topic.name, partition, partitions));
+            return Some(error_context.partition(&topic.name, partition, partitions));
         }
         let now = Instant::now();
         // The limit is known only after the topic has rejected a timestamp.
         if let (Some(limit), Some(time)) = (&state.timestamp_limit, millis(event))
             && limit.excludes(time, Timestamp::now().as_micros().div_euclid(1000), now)
         {
-            return Some(site.topic(&topic.name, Code::InvalidTimestamp));
+            return Some(error_context.topic(&topic.name, Code::InvalidTimestamp));
         }
         match state.limit.judge(size, self.shared.is_compressed, now) {
             Fit::Fits => None,
-            Fit::TooLarge => {
-                Some(site.too_large(&topic.name, size, &state.limit, self.shared.max_event_size))
-            }
-            Fit::Unsure => Some(site.unsure(&topic.name, size)),
-            Fit::Unanswered => Some(site.unanswered(&topic.name, size)),
+            Fit::TooLarge => Some(error_context.too_large(
+                &topic.name,
+                size,
+                &state.limit,
+                self.shared.max_event_size,
+            )),
+            Fit::Unsure => Some(error_context.unsure(&topic.name, size)),
+            Fit::Unanswered => Some(error_context.unanswered(&topic.name, size)),
         }
     }
 
@@ -325,7 +328,7 @@ impl SinkClient for KafkaSink {
 
     fn throttling(&self) -> Option<String> {
         let is_throttled = self.shared.is_throttled.load(Ordering::Relaxed);
-        let is_event_hubs = properties::is_event_hubs(&self.shared.site.brokers);
+        let is_event_hubs = properties::is_event_hubs(&self.shared.error_context.brokers);
         let times = self.shared.throttle_times.lock();
         times.describe(is_throttled, is_event_hubs, Instant::now()).map(str::to_owned)
     }

@@ -28,7 +28,7 @@ use super::{error, properties};
 use crate::config::{CreateTopics, KafkaConfig};
 use crate::primitives::failure::Failure;
 
-pub use super::error::Site;
+pub use super::error::ErrorContext;
 pub use super::settings::number;
 
 /// How long each step may take.
@@ -47,7 +47,7 @@ pub struct Broker {
 /// A cluster, as far as it concerns some topics.
 #[derive(Clone, Debug, Default)]
 pub struct Cluster {
-    pub site: Site,
+    pub site: ErrorContext,
     /// How many brokers there are.
     pub size: usize,
     /// Ids of the brokers that lead partitions of the topics.
@@ -108,7 +108,7 @@ pub async fn cluster(
 ) -> Result<Cluster, Failure> {
     let properties = properties::client(config, client_id, true);
     let (runtime, create_topics) = (Handle::current(), config.create_topics.clone());
-    let site = Site::of(config);
+    let site = ErrorContext::of(config);
     let token = token::get(config).await?;
     blocking(move || {
         let admin = Admin::new(&properties, runtime);
@@ -127,7 +127,7 @@ pub(super) async fn blocking<T: Send + 'static>(
     spawn_blocking(ask).await.map_err(interrupted)?
 }
 
-fn no_response(site: &Site, error: &KafkaError) -> Failure {
+fn no_response(site: &ErrorContext, error: &KafkaError) -> Failure {
     let code = error::code(error);
     let message = format!("brokers `{}` are not responding: {code}", site.brokers);
     let failure = Failure::transient(message).code(error::name(code));
@@ -142,7 +142,7 @@ async fn connect(address: &str) -> io::Result<TcpStream> {
     timeout(PATIENCE, TcpStream::connect(address)).await?
 }
 
-fn ask(admin: &Admin, site: &Site, topics: Vec<String>) -> Result<Cluster, KafkaError> {
+fn ask(admin: &Admin, site: &ErrorContext, topics: Vec<String>) -> Result<Cluster, KafkaError> {
     let metadata = admin.metadata()?;
     let mut cluster =
         Cluster { site: site.clone(), size: metadata.brokers().len(), ..Cluster::default() };

@@ -8,7 +8,7 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::metadata::Metadata;
 
 use super::admin::{Admin, Lookup, PATIENCE, look};
-use super::error::{self, Site};
+use super::error::{self, ErrorContext};
 use super::safe_settings;
 use super::settings::TopicSettings;
 use super::shared::Shared;
@@ -92,7 +92,7 @@ impl Admin {
         how: &CreateTopics,
         is_trial: bool,
     ) -> Result<bool, Failure> {
-        let site = &shared.site;
+        let site = &shared.error_context;
         let settings = pairs(&how.config);
         let broker = self.broker_defaults.get_or_init(|| {
             self.metadata().map(|metadata| self.broker_settings(&metadata)).unwrap_or_default()
@@ -160,7 +160,7 @@ fn pairs(settings: &TopicSettings) -> Vec<(&str, &str)> {
     settings.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect()
 }
 
-impl Site {
+impl ErrorContext {
     /// A missing topic that the brokers do not create; `size` counts them.
     fn uncreated(&self, topic: &str, code: Code, size: impl FnOnce() -> usize) -> Failure {
         let (why, fix) = match code {

@@ -78,7 +78,7 @@ pub(super) fn too_large_for_client(size: usize) -> Failure {
 
 /// Where an operator's commands connect to, and who we are there.
 #[derive(Clone, Debug, Default)]
-pub struct Site {
+pub struct ErrorContext {
     /// The bootstrap servers, comma-separated.
     pub brokers: String,
     /// Our principal, if the properties say it.
@@ -89,7 +89,7 @@ pub struct Site {
     pub uses_iam: bool,
 }
 
-impl Site {
+impl ErrorContext {
     pub(super) fn of(config: &KafkaConfig) -> Self {
         let source = config.tokens.as_ref().map(|tokens| &tokens.source);
         Self {
@@ -375,8 +375,11 @@ mod tests {
     #[test]
     fn pasted_fixes_pass_each_name_as_one_argument() {
         for name in AWKWARD_NAMES {
-            let site =
-                Site { brokers: name.to_owned(), user: Some(name.to_owned()), ..Site::default() };
+            let site = ErrorContext {
+                brokers: name.to_owned(),
+                user: Some(name.to_owned()),
+                ..ErrorContext::default()
+            };
             let runs = |failure: Failure, tool: &str, arguments: &str| {
                 let line = format!("kafka-{tool}.sh --bootstrap-server @ {arguments}");
                 let words: Vec<_> = line.split(' ').map(|word| word.replace('@', name)).collect();
@@ -408,7 +411,7 @@ mod tests {
 
     #[test]
     fn fixes_for_msk_name_iam_actions() {
-        let site = Site { uses_iam: true, has_token: true, ..Site::default() };
+        let site = ErrorContext { uses_iam: true, has_token: true, ..ErrorContext::default() };
         for (failure, action) in [
             (site.topic("t", Code::TopicAuthorizationFailed), "WriteData"),
             (site.client(Code::ClusterAuthorizationFailed, ""), "WriteDataIdempotently"),
@@ -425,7 +428,7 @@ mod tests {
             "sasl_ssl://b:9098/1: SASL authentication error: [446c81dc]: Too many connects";
         // A token for MSK can also come from a command.
         for uses_iam in [true, false] {
-            let site = Site { uses_iam, has_token: true, ..Site::default() };
+            let site = ErrorContext { uses_iam, has_token: true, ..ErrorContext::default() };
             for code in [Code::Authentication, Code::SaslAuthenticationFailed] {
                 let failure = site.client(code, reason);
                 assert_eq!(failure.class(), Class::Transient);
@@ -445,7 +448,7 @@ mod tests {
 
     #[test]
     fn an_unsupported_format_is_fixed_in_the_configuration() {
-        let failure = Site::default().topic("t", Code::UnsupportedForMessageFormat);
+        let failure = ErrorContext::default().topic("t", Code::UnsupportedForMessageFormat);
         assert_eq!(failure.class(), Class::Fixable);
         assert!(failure.known_fix().unwrap().contains("`compression.type`"));
     }
@@ -461,7 +464,7 @@ mod tests {
 
     #[test]
     fn a_missing_client_certificate_is_for_the_operator() {
-        let site = Site { brokers: "b:9093".to_owned(), ..Site::default() };
+        let site = ErrorContext { brokers: "b:9093".to_owned(), ..ErrorContext::default() };
         let reason = "ssl://b:9093: SSL alert number 42 (after 5ms in state APIVERSION_QUERY)";
         let failure = site.client(Code::BrokerTransportFailure, reason);
         assert_eq!(failure.class(), Class::Fixable);

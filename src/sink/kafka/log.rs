@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 pub use self::sample::{SampleRange, WholeRecord};
 use super::admin::Quiet;
-use super::cluster::{Site, blocking};
+use super::cluster::{ErrorContext, blocking};
 use super::identity::ClusterIdentity;
 use super::{error, partition, properties};
 use crate::config::KafkaConfig;
@@ -40,7 +40,7 @@ impl ConsumerContext for Quiet {}
 #[derive(Clone, Debug)]
 pub struct TopicLogs {
     properties: ClientConfig,
-    site: Site,
+    site: ErrorContext,
     cluster: Option<ClusterIdentity>,
     /// How many partitions each topic has.
     partitions: HashMap<String, u32>,
@@ -95,7 +95,7 @@ impl TopicLogs {
             .set("auto.offset.reset", "earliest")
             .set("isolation.level", "read_committed")
             .set("queued.max.messages.kbytes", "16384");
-        let site = Site::of(config);
+        let site = ErrorContext::of(config);
         blocking(move || {
             let client = consumer(&properties)?;
             let found = client.fetch_metadata(None, PATIENCE);
@@ -316,7 +316,7 @@ fn consumer(properties: &ClientConfig) -> Result<BaseConsumer<Quiet>, Failure> {
         .map_err(|error| error::creation(&error))
 }
 
-fn silent(site: &Site, error: &KafkaError) -> Failure {
+fn silent(site: &ErrorContext, error: &KafkaError) -> Failure {
     let code = error::code(error);
     Failure::transient(format!("brokers `{}` are not responding: {code}", site.brokers))
         .code(error::name(code))

@@ -40,14 +40,14 @@ use std::time::Duration;
 pub(super) use self::lookups::{RECHECK_INTERVAL, TopicAnswer};
 pub(super) use self::reachability::FailedLookup;
 use super::block::{Blocks, Until};
-use super::error::Site;
+use super::error::ErrorContext;
 use super::health::ProducerHealth;
 use crate::primitives::failure::Failure;
 use crate::sink::Report;
 
 pub(super) struct TopicMonitor {
     pub(super) health: ProducerHealth,
-    site: Site,
+    error_context: ErrorContext,
     /// How often a healthy topic is looked up, to notice added partitions.
     refresh_interval: Duration,
     blocks: Blocks,
@@ -94,10 +94,14 @@ pub(super) enum MonitorAction {
 }
 
 impl TopicMonitor {
-    pub(super) fn new(site: Site, refresh_interval: Duration, socket_timeout: Duration) -> Self {
+    pub(super) fn new(
+        error_context: ErrorContext,
+        refresh_interval: Duration,
+        socket_timeout: Duration,
+    ) -> Self {
         Self {
             health: ProducerHealth::new(socket_timeout),
-            site,
+            error_context,
             refresh_interval,
             blocks: Blocks::default(),
             is_window_full: false,

@@ -76,7 +76,11 @@ impl MonitorShell {
             };
         let socket_timeout = properties::socket_timeout(&shared.client);
         Self {
-            monitor: TopicMonitor::new(shared.site.clone(), refresh_interval, socket_timeout),
+            monitor: TopicMonitor::new(
+                shared.error_context.clone(),
+                refresh_interval,
+                socket_timeout,
+            ),
             active_topics: BTreeMap::new(),
             next_scan: Instant::now(),
             next_retirement: Instant::now(),

@@ -107,7 +107,7 @@ impl Replacer<'_> {
     /// Returns whether a policy violation is due to throttling. It may wait for the producers' next statistics, because
     /// only those have the throttle time of the response that failed.
     fn detect_throttling(&mut self, producers: &Producers) -> bool {
-        if properties::is_event_hubs(&self.shared.site.brokers) {
+        if properties::is_event_hubs(&self.shared.error_context.brokers) {
             self.monitor.health().on_throttled(UNKNOWN_BROKER, Instant::now());
             return true;
         }
@@ -173,7 +173,7 @@ impl Replacer<'_> {
         let is_closed = |index| topics.at(index).is_some_and(|topic| topic.gate() == Gate::Closed);
         diagnosis.update(&mut self.shared.suspects.lock(), is_closed);
 
-        let site = &self.shared.site;
+        let error_context = &self.shared.error_context;
         let mut reports = Vec::new();
         for culprit in &diagnosis.culprits {
             let Some(topic) = topics.at(culprit.topic()) else { continue };
@@ -181,12 +181,14 @@ impl Replacer<'_> {
             let name = &topic.name;
             let size = culprit.size;
             let failure = match culprit.code {
-                Code::InvalidTimestamp => site.topic(name, culprit.code),
+                Code::InvalidTimestamp => error_context.topic(name, culprit.code),
                 code if is_size_error(code) => {
-                    site.too_large(name, size, &state.limit, self.shared.max_event_size)
+                    error_context.too_large(name, size, &state.limit, self.shared.max_event_size)
                 }
-                _ if state.count_rejection() >= MAX_REJECTIONS => site.refuses_all(name, culprit),
-                _ => site.invalid(name, culprit),
+                _ if state.count_rejection() >= MAX_REJECTIONS => {
+                    error_context.refuses_all(name, culprit)
+                }
+                _ => error_context.invalid(name, culprit),
             };
             reports.push(Report::Outcome(culprit.id, Outcome::Rejected(failure)));
         }
@@ -200,8 +202,8 @@ impl Replacer<'_> {
         let earlier_failures = self.monitor.health().on_unexplained_failure(acked);
         if let Some(code) = code {
             let failure = self.shared.client_failure();
-            let failure =
-                failure.unwrap_or_else(|| self.shared.site.client(code, &code.to_string()));
+            let failure = failure
+                .unwrap_or_else(|| self.shared.error_context.client(code, &code.to_string()));
             if earlier_failures > 0 || failure.class() == Class::Fixable {
                 self.monitor.block_sink(failure, Until::Acked(acked));
             }

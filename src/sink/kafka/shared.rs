@@ -13,7 +13,7 @@ use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use super::admin::Admin;
-use super::error::Site;
+use super::error::ErrorContext;
 use super::failures::Suspects;
 use super::identity::ClusterIdentity;
 use super::login::Renewal;
@@ -35,7 +35,8 @@ pub(super) struct Shared {
     pub(super) client: ClientConfig,
     /// Properties of producers.
     pub(super) producer: ClientConfig,
-    pub(super) site: Site,
+    /// Builds failures whose messages and fixes name this sink's brokers and user.
+    pub(super) error_context: ErrorContext,
     /// The cluster that answered first. It is known before any topic accepts events.
     pub(super) cluster: OnceLock<ClusterIdentity>,
     /// When the cluster forgets a producer. It is kept here to outlive a replacement of the producers.
@@ -109,7 +110,7 @@ impl Shared {
             return;
         }
         if let Some(id) = client.fetch_cluster_id(Duration::ZERO) {
-            self.cluster.get_or_init(|| ClusterIdentity::new(id, &self.site.brokers));
+            self.cluster.get_or_init(|| ClusterIdentity::new(id, &self.error_context.brokers));
         }
     }
 
@@ -123,7 +124,7 @@ impl Shared {
 
     /// Records a connection or authentication error that librdkafka has reported.
     pub(super) fn client_error(&self, code: Code, reason: &str) {
-        let failure = self.site.client(code, reason);
+        let failure = self.error_context.client(code, reason);
         let is_summary = code == Code::AllBrokersDown;
         // "All brokers are down" must not replace the error that caused it. Nor may a transient error replace one that an
         // operator must fix.

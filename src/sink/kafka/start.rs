@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::admin::{self, Admin, Lookup};
 use super::driver::{ActivePool, Driver};
-use super::error::{self, Site};
+use super::error::{self, ErrorContext};
 use super::login::Renewal;
 use super::pool::Pool;
 use super::producer::Producer;
@@ -73,7 +73,7 @@ impl KafkaSink {
         let shared = Arc::new(Shared {
             name: start.name.to_owned(),
             producer: properties::producer(&client, start.window_bytes, start.max_event_size),
-            site: Site::of(start.config),
+            error_context: ErrorContext::of(start.config),
             cluster: OnceLock::new(),
             producer_expiry: Mutex::default(),
             login: Renewal::start(start.config, start.name),
@@ -220,7 +220,7 @@ fn wait_for_brokers(
             return Err(failure.clone());
         }
         if Instant::now() >= deadline {
-            let brokers = &shared.site.brokers;
+            let brokers = &shared.error_context.brokers;
             return Err(failure.unwrap_or_else(|| {
                 Failure::transient(format!("no broker of `{brokers}` is responding"))
                     .code("_TIMED_OUT")
@@ -243,11 +243,13 @@ fn find_topic(
             Ok(Lookup::Exists(_)) => return Ok(()),
             Ok(Lookup::Refused(code)) if error::is_missing(code) && **would_create => return Ok(()),
             Ok(Lookup::Refused(code)) if is_late || !error::is_missing(code) => {
-                return Err(shared.site.topic(name, code));
+                return Err(shared.error_context.topic(name, code));
             }
             // The driver goes on asking.
             Ok(Lookup::Pending) if is_late => return Ok(()),
-            Err(code) if is_late => return Err(shared.site.client(code, &code.to_string())),
+            Err(code) if is_late => {
+                return Err(shared.error_context.client(code, &code.to_string()));
+            }
             _ => producer.poll(Duration::from_millis(100)),
         }
     }
@@ -265,9 +267,9 @@ fn find_or_ask(
             let admin = shared.admin().map_err(|error| error::creation(&error))?;
             admin.create(shared, name, how, true).map(drop)
         }
-        Ok(Lookup::Refused(code)) => Err(shared.site.topic(name, code)),
+        Ok(Lookup::Refused(code)) => Err(shared.error_context.topic(name, code)),
         Ok(_) => Ok(()),
-        Err(code) => Err(shared.site.client(code, &code.to_string())),
+        Err(code) => Err(shared.error_context.client(code, &code.to_string())),
     }
 }
 

@@ -80,7 +80,7 @@ impl TopicMonitor {
             (Gate::Unknown, Lookup::Refused(code))
                 if error::is_missing(*code) && may_be_propagating => {}
             (Gate::Unknown | Gate::Closed, Lookup::Refused(code)) => {
-                let failure = self.site.topic(topic.name, *code);
+                let failure = self.error_context.topic(topic.name, *code);
                 self.block(Some(topic.name), failure, Until::Cleared);
             }
             (_, Lookup::Uncreated(failure)) => {
@@ -98,7 +98,7 @@ impl TopicMonitor {
         topic.state.watch.close(code, acked, now);
 
         let until = if error::is_missing(code) { Until::Cleared } else { Until::Acked(acked) };
-        let failure = self.site.topic(topic.name, code);
+        let failure = self.error_context.topic(topic.name, code);
         self.block(Some(topic.name), failure, until);
     }
 

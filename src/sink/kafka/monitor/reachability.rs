@@ -57,7 +57,7 @@ impl TopicMonitor {
         }
         self.health.on_lookup_failed(lookup.others_answered, now);
 
-        let message = format!("no broker of `{}` is responding", self.site.brokers);
+        let message = format!("no broker of `{}` is responding", self.error_context.brokers);
         let failure = Failure::transient(message).code(error::name(lookup.code));
         self.disconnect(failure, client, now);
     }

@@ -113,7 +113,7 @@ impl TopicMonitor {
 
         if let Some((_, failure)) = unavailable.pop_first() {
             self.health.request(Replacement::Planned);
-            let failure = failure.fix(self.site.start_brokers(topic.name));
+            let failure = failure.fix(self.error_context.start_brokers(topic.name));
             self.block(Some(topic.name), failure, Until::Cleared);
         } else {
             self.judge_leaders(topic, &stall, &stalled, client, now);

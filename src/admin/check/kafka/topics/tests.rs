@@ -1,6 +1,6 @@
 use super::*;
 use crate::report::finding::Level;
-use crate::sink::kafka::cluster::Site;
+use crate::sink::kafka::cluster::ErrorContext;
 
 const MIB: usize = 1024 * 1024;
 
@@ -26,8 +26,12 @@ fn with(name: &str, value: &str) -> FoundTopic {
     topic
 }
 
-fn site(user: Option<&str>) -> Site {
-    Site { brokers: "b:9092".to_owned(), user: user.map(str::to_owned), ..Site::default() }
+fn site(user: Option<&str>) -> ErrorContext {
+    ErrorContext {
+        brokers: "b:9092".to_owned(),
+        user: user.map(str::to_owned),
+        ..ErrorContext::default()
+    }
 }
 
 fn lines(topics: Vec<FoundTopic>, size: usize, max_event_size: usize) -> Vec<String> {

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::sink::Report;
 use crate::sink::kafka::admin::{Lookup, Replicas};
-use crate::sink::kafka::error::Site;
+use crate::sink::kafka::error::ErrorContext;
 use crate::sink::kafka::health::Replacement;
 use crate::sink::kafka::monitor::{
     ClientState, FailedLookup, MonitorAction, TopicAnswer, TopicMonitor,
@@ -40,7 +40,7 @@ impl MonitorFixture {
         let topic = Topics::default().add(&Arc::from("orders"));
         Self {
             monitor: TopicMonitor::new(
-                Site::default(),
+                ErrorContext::default(),
                 Duration::from_secs(20),
                 Duration::from_secs(18),
             ),
