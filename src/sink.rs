@@ -160,6 +160,9 @@ pub trait SinkClient: Debug + Send + Sync {
         false
     }
 
+    /// Tells the sink that a restart would repeat only the events that were read within the last `age`.
+    fn set_unconfirmed_age(&mut self, _age: Duration) {}
+
     /// Topics whose partitions changed a short time ago, so that keys have moved.
     fn changed_topics(&self) -> Vec<String> {
         Vec::new()

@@ -25,6 +25,7 @@ mod order;
 mod overlap;
 mod pressure;
 mod queues;
+mod unconfirmed;
 mod unsettled;
 mod interface;
 mod recorder;
@@ -57,6 +58,7 @@ use self::parking::Parker;
 pub use self::pipeline::Pipeline;
 use self::shutdown::Drain;
 use self::status::StatusView;
+use self::unconfirmed::{StreamSample, UnconfirmedAge};
 use super::backend::Storage;
 use super::receipt::ReceiptBatch;
 use super::report::state::State;
@@ -86,6 +88,7 @@ pub struct Core<'a> {
     /// A reused buffer.
     outcomes: Outcomes,
     swept_at: Instant,
+    unconfirmed_age: UnconfirmedAge,
 }
 
 impl<'a> Core<'a> {
@@ -113,6 +116,7 @@ impl<'a> Core<'a> {
             health: Health::default(),
             outcomes: Outcomes::default(),
             swept_at: now.instant,
+            unconfirmed_age: UnconfirmedAge::new(now.instant),
         }
     }
 
@@ -258,6 +262,8 @@ impl<'a> Core<'a> {
         let must_reread = self.look_ahead();
         effects.status = Some(self.status().snapshot());
         self.cx.pipeline.dispatch.publish_traffic(self.cx.now.instant);
+        let unconfirmed_age = self.unconfirmed_age.upper_bound(self.cx.now.instant);
+        self.cx.pipeline.dispatch.set_unconfirmed_age(unconfirmed_age);
         if sabotage::active(Fault::SwitchLanesEarly) {
             self.cx.pipeline.dispatch.take_new_lanes();
         }
@@ -365,6 +371,14 @@ impl<'a> Core<'a> {
         let (settled, is_draining, now) = (self.settled(), !self.is_running(), self.cx.now.instant);
         effects.confirm =
             self.cx.receipts.advance(settled, is_draining, now, &mut effects.store_jobs);
+
+        let marks = &self.cx.marks;
+        let sample = StreamSample {
+            taken_at: now,
+            position: marks.received(),
+            in_transaction: marks.in_transaction(),
+        };
+        self.unconfirmed_age.observe(sample, effects.confirm);
     }
 
     fn settled(&self) -> Position {

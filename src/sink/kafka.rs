@@ -215,6 +215,10 @@ impl SinkClient for KafkaSink {
         (partition::lane(topic.index, partition), is_open)
     }
 
+    fn set_unconfirmed_age(&mut self, age: Duration) {
+        *self.shared.unconfirmed_age.lock() = age;
+    }
+
     fn has_new_lanes(&self) -> bool {
         self.topics.list.iter().any(|topic| topic.lock().pending_count.is_some())
     }

@@ -93,6 +93,12 @@ impl Dispatch {
         self.sinks().any(|outgoing| outgoing.sink.has_new_lanes())
     }
 
+    pub(super) fn set_unconfirmed_age(&mut self, age: Duration) {
+        for outgoing in self.sinks_mut() {
+            outgoing.sink.set_unconfirmed_age(age);
+        }
+    }
+
     /// Forgets the events of the previous session.
     pub(super) fn begin_session(&mut self, recoveries: &Recoveries) {
         self.sinks_mut().for_each(|it| it.sink.set_recoveries(recoveries));

@@ -57,6 +57,8 @@ pub(super) struct TopicMonitor {
     has_stall: bool,
     /// The indexes of the topics that were retired during the life of the current producers.
     retired_in_producers: BTreeSet<u32>,
+    /// How far back a restart of the relay would repeat events.
+    unconfirmed_age: Duration,
     actions: Vec<MonitorAction>,
 }
 
@@ -107,6 +109,7 @@ impl TopicMonitor {
             is_window_full: false,
             has_stall: false,
             retired_in_producers: BTreeSet::new(),
+            unconfirmed_age: Duration::ZERO,
             actions: Vec::new(),
         }
     }

@@ -137,6 +137,7 @@ impl MonitorShell {
         }
         self.next_retirement = now + OBSERVATION_INTERVAL;
 
+        self.monitor.set_unconfirmed_age(*self.shared.unconfirmed_age.lock());
         let is_connected = self.shared.mailbox.is_connected();
         for topic in self.active_topics.values() {
             topic.update(|topic| self.monitor.retire_if_idle(topic, is_connected, now));

@@ -57,6 +57,8 @@ pub(super) struct Shared {
     pub(super) suspects: Mutex<Suspects>,
     pub(super) throttle_times: Mutex<ThrottleTimes>,
     pub(super) is_throttled: AtomicBool,
+    /// How far back a restart of the relay would repeat events.
+    pub(super) unconfirmed_age: Mutex<Duration>,
     pub(super) client_failure: Mutex<Option<(Instant, Failure)>>,
 }
 

@@ -88,6 +88,7 @@ impl KafkaSink {
             suspects: Mutex::default(),
             throttle_times: Mutex::default(),
             is_throttled: AtomicBool::new(false),
+            unconfirmed_age: Mutex::default(),
             client_failure: Mutex::default(),
         });
         let (connecting, topics) = (Arc::clone(&shared), start.topics.to_vec());

@@ -33,6 +33,11 @@ impl TopicMonitor {
         topic.state.watch.enter(gate, now);
     }
 
+    /// Records how far back a restart of the relay would repeat events.
+    pub fn set_unconfirmed_age(&mut self, age: Duration) {
+        self.unconfirmed_age = age;
+    }
+
     /// Retires the topic if it is idle or deleted. The relay must not be in the middle of sending an event.
     pub fn retire_if_idle(
         &mut self,
@@ -52,7 +57,9 @@ impl TopicMonitor {
             return;
         }
 
-        let idle_time = topic.state.usage.sample(now);
+        // A topic is not idle while a restart could repeat its events. A retired topic adopts new partitions at once, and the
+        // repeated events would then follow newer ones in a new partition.
+        let idle_time = topic.state.usage.sample(now).saturating_sub(self.unconfirmed_age);
         if idle_time < IDLE_TIMEOUT && !sabotage::retires_topics_eagerly() {
             return;
         }

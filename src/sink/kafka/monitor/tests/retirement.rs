@@ -1,5 +1,7 @@
 //! Checks which topics are retired, and what their next event finds.
 
+use std::time::Duration;
+
 use super::fixture::MonitorFixture;
 use crate::sink::Report;
 use crate::sink::kafka::health::Replacement;
@@ -134,4 +136,16 @@ fn the_producers_are_replaced_once_most_of_their_topics_are_retired() {
     monitor.retired_in_producers.extend(0..200_u32);
     assert!(!monitor.needs_new_producers(800));
     assert!(monitor.needs_new_producers(10));
+}
+
+#[test]
+fn a_topic_is_not_retired_while_a_restart_could_repeat_its_events() {
+    let mut fixture = MonitorFixture::open(2);
+    fixture.monitor.set_unconfirmed_age(Duration::from_secs(200));
+    fixture.run(200);
+    assert!(!fixture.is_retired);
+
+    fixture.monitor.set_unconfirmed_age(Duration::ZERO);
+    fixture.run(1);
+    assert!(fixture.is_retired);
 }

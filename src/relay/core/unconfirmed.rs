@@ -1,0 +1,77 @@
+//! Bounds the age of the events that a restart would read again. The core passes it to the sinks on each tick.
+//!
+//! Instead of a time for each event, it keeps one *sample*: how far the stream had been read at some moment. Once that
+//! position is confirmed, it takes the next sample.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::outbox::Position;
+
+#[derive(Debug)]
+pub(super) struct UnconfirmedAge {
+    /// Every event that was read before this time is confirmed.
+    confirmed_until: Instant,
+    sample: Option<StreamSample>,
+}
+
+/// How far the stream had been read at one moment.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct StreamSample {
+    pub(super) taken_at: Instant,
+    /// The position of the last commit or keepalive.
+    pub(super) position: Position,
+    /// Whether a transaction was being read. Only a later position covers its events.
+    pub(super) in_transaction: bool,
+}
+
+impl UnconfirmedAge {
+    pub(super) fn new(session_start: Instant) -> Self {
+        Self { confirmed_until: session_start, sample: None }
+    }
+
+    /// Records the `confirmed` position, and keeps `current` as the sample unless an earlier one is still unconfirmed.
+    pub(super) fn observe(&mut self, current: StreamSample, confirmed: Position) {
+        let sample = *self.sample.get_or_insert(current);
+        let is_confirmed = if sample.in_transaction {
+            confirmed > sample.position
+        } else {
+            confirmed >= sample.position
+        };
+        if is_confirmed {
+            self.confirmed_until = sample.taken_at;
+            self.sample = None;
+        }
+    }
+
+    /// No unconfirmed event was read longer ago than this.
+    pub(super) fn upper_bound(&self, now: Instant) -> Duration {
+        now - self.confirmed_until
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_age_grows_until_the_sampled_events_are_confirmed() {
+        let start = Instant::now();
+        let mut age = UnconfirmedAge::new(start);
+        for (second, read, in_transaction, confirmed, expected_age) in [
+            (1, 10, false, 10, 0),
+            (2, 10, true, 10, 1),
+            (50, 90, false, 10, 49),
+            (51, 90, false, 20, 49),
+            (52, 90, false, 80, 50),
+            (53, 95, false, 90, 1),
+        ] {
+            let now = start + Duration::from_secs(second);
+            let sample =
+                StreamSample { taken_at: now, position: Position::new(read, 0), in_transaction };
+            age.observe(sample, Position::new(confirmed, 0));
+            assert_eq!(age.upper_bound(now).as_secs(), expected_age, "at {second} s");
+        }
+    }
+}
