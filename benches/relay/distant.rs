@@ -126,7 +126,7 @@ async fn idle_topics(bench: &Bench, report: &mut Report) {
         topics: ACTIVE_TOPICS,
         active_topics: ACTIVE_TOPICS,
         partitions: 6,
-        events_per_second: 1000,
+        events_per_second: variable("BENCH_RATE", 1000),
         warm_up_seconds: 20,
         // This covers one round of the periodic topic lookups.
         measured_seconds: variable("BENCH_SECONDS", 60),

@@ -184,15 +184,19 @@ pub(crate) async fn write_by(
         let sql = bench.database.connect().await;
         // Without it a commit waits for the WAL writer's rounds before a walsender may send it.
         sql.run("SET synchronous_commit = on").await;
+        // A procedure keeps its plan. Planning each insert would take a whole slow core at 1,000 events/s.
         let insert = insert(writer);
-        let insert =
-            format!("DO $$ BEGIN FOR i IN 1..{each} LOOP {insert}; COMMIT; END LOOP; END $$");
+        sql.run(&format!(
+            "CREATE PROCEDURE pg_temp.write_turn() LANGUAGE plpgsql
+             AS $$ BEGIN FOR i IN 1..{each} LOOP {insert}; COMMIT; END LOOP; END $$"
+        ))
+        .await;
         tasks.push(tokio::spawn(async move {
             let first = tokio::time::Instant::now() + pause * u32::try_from(writer).unwrap() / 5;
             let mut ticks = tokio::time::interval_at(first, pause);
             for _ in 0..turns * seconds {
                 ticks.tick().await;
-                sql.run(&insert).await;
+                sql.run("CALL pg_temp.write_turn()").await;
             }
         }));
     }
