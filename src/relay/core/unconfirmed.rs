@@ -1,6 +1,7 @@
-//! Bounds the age of the events that a restart would read again. The core passes it to the sinks on each tick.
+//! Computes an upper bound on the age of the unconfirmed events, which a restart would read again. The core passes it to the sinks on each
+//! tick, so that the Kafka sink does not retire a topic as idle while its events could still be redelivered.
 //!
-//! Instead of a time for each event, it keeps one *sample*: how far the stream had been read at some moment. Once that
+//! Instead of a time for each event, this module keeps one *sample*: how far the stream had been read at some moment. Once that
 //! position is confirmed, it takes the next sample.
 
 use std::time::Duration;

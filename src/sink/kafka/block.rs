@@ -1,4 +1,7 @@
-//! Tracks which destinations the monitor has reported as blocked, and what unblocks each. The relay detects repeated reports.
+//! Tracks which destinations the monitor has reported as blocked, and what unblocks each.
+//!
+//! A *destination* is a topic or the whole sink. It is *blocked* from a `Report::Blocked`, which tells the relay why it cannot be written
+//! to, until a `Report::Unblocked`. Blocking it twice yields two reports, because the relay recognizes repeated ones.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Finds out when the cluster forgets a producer, which [`pipelining`](super::pipelining) needs to know.
+//! Reads the cluster's `producer.id.expiration.ms`, after which a broker forgets a producer and no longer checks its sequence numbers.
+//! [`pipelining`](super::pipelining) uses it to decide when a partition may have several batches in flight.
 //!
 //! A sink does this once, on a thread and a client of its own, so that neither its start nor a delivery waits for the answer.
 
@@ -55,12 +56,12 @@ impl ExpiryReader {
         }
     }
 
-    /// Returns `None` if the attempt should be repeated.
+    /// Asks the cluster for its expiry once. Returns `None` if the attempt should be retried.
     fn read(&mut self, shared: &Shared) -> Option<ProducerExpiry> {
         let admin = shared.admin().ok()?;
         let metadata = admin.metadata().ok()?;
         shared.identify_cluster(admin.client.inner());
-        // Redpanda evicts producers beyond `max_concurrent_producer_ids`, and then accepts any sequence number (`rm_stm.cc`).
+        // Redpanda evicts producers beyond `max_concurrent_producer_ids`, and then accepts any sequence number (see its `rm_stm.cc`).
         if shared.cluster.get().is_some_and(properties::is_redpanda) {
             return Some(ProducerExpiry::Unpredictable);
         }
@@ -71,7 +72,8 @@ impl ExpiryReader {
         self.on_response(response)
     }
 
-    /// Returns `None` if the request should be repeated. A denied request succeeds with empty settings.
+    /// Derives the expiry from a `DescribeConfigs` response, in which `TopicSettings` holds a broker's settings. Returns `None` if the
+    /// request should be retried. Without the ACL, the request succeeds with empty settings, and Kafka's default is assumed.
     fn on_response(
         &mut self,
         response: Result<Vec<TopicSettings>, KafkaError>,
@@ -94,7 +96,7 @@ impl ExpiryReader {
     }
 }
 
-/// Before Kafka 3.4, the setting for transactional IDs also applied to producer IDs.
+/// Returns the expiry in a broker's settings. Before Kafka 3.4, the setting for transactional IDs also applied to producer IDs.
 fn configured_expiry(broker: &TopicSettings) -> Option<ProducerExpiry> {
     number(broker, "producer.id.expiration.ms")
         .or_else(|| number(broker, "transactional.id.expiration.ms"))

@@ -1,5 +1,8 @@
 //! Decides whether the cluster is reachable, whether a partition hangs or is only slow, and when to replace the producer.
 //!
+//! A *lookup* requests a topic's metadata. A leader *serves* a partition when it acknowledges one of its events. The relay *withdraws* the
+//! events in flight when it takes them back to park them. A *suspect* is an event of a rejected batch, and may have caused the rejection.
+//!
 //! Pure: the time is an argument. The [monitor](super::monitor) and the [driver](super::driver) supply the observations.
 
 use std::collections::BTreeMap;
@@ -12,9 +15,10 @@ use crate::sink::Pace;
 
 /// A partition is stalled once its oldest delivery has been in flight for this long.
 pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long to wait for any progress before timing out.
+/// The least time for which a leader may normally be silent, or neglect a partition. It also limits a search among suspects that makes no
+/// progress, and how long the waits of served partitions are remembered.
 pub(super) const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
-/// A partition that has waited this many times longer than any that its leader has recently served is not in the queue.
+/// A busy leader explains a partition's wait up to this multiple of the longest wait among the partitions that it has recently served.
 const MAX_QUEUE_ROUNDS: u32 = 4;
 /// Lookups may fail for this long before the cluster is reported as unreachable.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(10);
@@ -22,7 +26,7 @@ const LOOKUP_BACKOFF: Duration = Duration::from_secs(1);
 /// How long brokers may answer another client but not the producer. librdkafka waits up to 15 s between two attempts to
 /// connect, and stops permanently once a broker says that the cluster has none.
 const DISCONNECTED_TIMEOUT: Duration = Duration::from_secs(15);
-/// A *suspect* is an event of a rejected batch. Suspects whose partitions are idle for this long are assumed to be parked.
+/// If no suspect's partition has had an event in flight for this long, the relay is assumed to have parked the remaining suspects.
 const SUSPECT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Why a producer is replaced. Slowness is no reason, because a replacement duplicates the events in flight.
@@ -56,12 +60,16 @@ enum Reachability {
     #[default]
     Reachable,
     Unreachable {
+        /// When the first of the consecutive lookups failed.
         since: Instant,
+        /// When the latest lookup failed.
         last: Instant,
+        /// Since when brokers have answered another client of this sink, which suggests that only the producer is disconnected.
         others_answered_since: Option<Instant>,
     },
 }
 
+/// Whether the sink accepts events from the relay.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Admission {
     #[default]
@@ -76,16 +84,19 @@ enum Admission {
 #[derive(Clone, Copy, Debug)]
 struct Isolation {
     suspects: usize,
+    /// When the number of suspects last changed.
     narrowed_at: Instant,
+    /// When a suspect's partition was last seen with an event in flight.
     in_flight_at: Instant,
 }
 
 #[derive(Debug, Default)]
 struct BrokerActivity {
-    /// How many seconds recently served partitions had waited, each with the time when that last happened.
+    /// The recent waits for this broker's acknowledgements. The key is a wait in seconds, and the value is when such a wait last ended.
     served_waits: BTreeMap<u64, Instant>,
     acknowledged_at: Option<Instant>,
     throttled_until: Option<Instant>,
+    /// When the broker fell silent. It is set only once one of its partitions is judged `Hanging`.
     hanging_since: Option<Instant>,
 }
 
@@ -104,7 +115,7 @@ pub(super) struct ProducerHealth {
 }
 
 impl Replacement {
-    /// The released value of the log field `why`.
+    /// The value of the log field `why`. Some differ from the variant's name, to stay compatible with earlier releases.
     pub(super) fn log_name(self) -> &'static str {
         match self {
             Self::Failed => "Failed",
@@ -135,14 +146,14 @@ impl ProducerHealth {
         waits.insert(wait.as_secs(), now);
     }
 
-    /// Whether a partition that has waited for `age` may only be queueing behind others that its leader acknowledges.
+    /// Whether a partition's wait of `age` can be explained by its leader being busy acknowledging other partitions.
     pub(super) fn is_queueing(&self, leader: i32, age: Duration, now: Instant) -> bool {
         let Some(broker) = self.brokers.get(&leader) else { return false };
         let is_serving = broker.acknowledged_at.is_some_and(|at| now < at + STALL_TIMEOUT);
         is_serving && age < self.pool_timeout().max(broker.max_queue_wait())
     }
 
-    /// How long a partition may be stalled before several producers are replaced.
+    /// How long a partition may be stalled before a pool of several producers is replaced. `sabotage::max_wait` shortens it only in tests.
     fn pool_timeout(&self) -> Duration {
         PROGRESS_TIMEOUT.min(sabotage::max_wait()).max(self.socket_timeout)
     }
@@ -153,6 +164,7 @@ impl ProducerHealth {
         broker.throttled_until = broker.throttled_until.max(Some(until));
     }
 
+    /// Whether any broker is throttling, or was within the last `STALL_TIMEOUT`.
     pub(super) fn is_throttled(&self, now: Instant) -> bool {
         self.brokers.values().any(|it| it.is_throttled(now))
     }
@@ -174,8 +186,9 @@ impl ProducerHealth {
         StallVerdict::Hanging
     }
 
-    /// A leader at its connection limit serves some producers but refuses others, and also the lookup that would explain the
-    /// stall. With several producers, the timeout therefore depends on neither.
+    /// Requests the replacement of a pool of several producers if a stall of `age` has timed out, and no broker is throttling. Unlike
+    /// [`Self::on_stall`], this needs neither a silent leader nor a successful lookup: a leader at its connection limit keeps serving some
+    /// producers, while it refuses the connections of the others and of the lookup.
     pub(super) fn on_stall_in_pool(&mut self, age: Duration, now: Instant) {
         if age >= self.pool_timeout() && !self.is_throttled(now) {
             self.request(Replacement::TimedOut);
@@ -199,14 +212,14 @@ impl ProducerHealth {
         }
     }
 
-    /// Forgets which leaders hang, until the next verdicts.
+    /// Forgets which leaders hang, until [`Self::on_stall`] judges them again.
     pub(super) fn forget_hanging_leaders(&mut self) {
         for broker in self.brokers.values_mut() {
             broker.hanging_since = None;
         }
     }
 
-    /// Returns whether the cluster was unreachable.
+    /// Records that a broker has answered a lookup. Returns whether lookups were failing until now.
     pub(super) fn on_lookup_answered(&mut self) -> bool {
         if self.admission == Admission::Withdrawn {
             self.admission = Admission::Resuming;
@@ -216,7 +229,8 @@ impl ProducerHealth {
         was_unreachable
     }
 
-    /// Whether a lookup that timed out may only have waited behind deliveries, or have reached the one broker that hangs.
+    /// Whether recent acknowledgements or throttling show that the cluster is reachable, although a lookup timed out. The lookup may have
+    /// waited behind deliveries, or have reached the one broker that hangs. `used_producer` is whether it shared the producer's connection.
     pub(super) fn explains_lookup_timeout(
         &self,
         timeout: Duration,
@@ -228,7 +242,8 @@ impl ProducerHealth {
         was_throttled || acknowledgements.any(|at| now < at + timeout)
     }
 
-    /// `others_answered` is whether a broker has answered another client.
+    /// Records a lookup that no broker answered. `others_answered` is whether a broker has answered another client of this sink. If that
+    /// continues for `DISCONNECTED_TIMEOUT`, a replacement is requested.
     pub(super) fn on_lookup_failed(&mut self, others_answered: bool, now: Instant) {
         let (since, others) = match self.reachability {
             Reachability::Reachable => (now, None),
@@ -248,10 +263,13 @@ impl ProducerHealth {
         self.unreachable_since().is_some_and(|since| now >= since + UNREACHABLE_AFTER)
     }
 
+    /// Whether lookups are not failing, and the sink accepts events. One failed lookup makes this false, well before `is_unreachable`
+    /// holds.
     pub(super) fn is_available(&self) -> bool {
         matches!(self.reachability, Reachability::Reachable) && self.accepts_events()
     }
 
+    /// Returns the earliest time for any lookup, which is after a backoff if the last one failed.
     pub(super) fn next_lookup(&self, now: Instant) -> Instant {
         match self.reachability {
             Reachability::Reachable => now,
@@ -266,7 +284,7 @@ impl ProducerHealth {
         self.request(Replacement::Withdrawn);
     }
 
-    /// Accepts events again if a broker has answered since the withdrawal. Returns whether that is new.
+    /// Accepts events again if a broker has answered since the withdrawal. Returns whether this call resumed the sink.
     pub(super) fn resume(&mut self) -> bool {
         let resumes = self.admission == Admission::Resuming;
         if resumes {
@@ -279,11 +297,14 @@ impl ProducerHealth {
         self.admission == Admission::Open
     }
 
+    /// How the relay should send to new producers: one event at a time per partition, either throughout a search among suspects
+    /// (`OneByOne`), or only until the partition acknowledges (`SlowStart`).
     pub(super) fn pace(&self) -> Pace {
         if self.isolation.is_some() { Pace::OneByOne } else { Pace::SlowStart }
     }
 
-    /// Returns whether the isolation is over: every suspect has an outcome or was parked, or the search makes no progress.
+    /// Records how many `suspects` remain, and whether any of their partitions has an event in flight. Returns whether the search is over:
+    /// every suspect has an outcome or was parked, or the search makes no progress.
     pub(super) fn on_suspects(
         &mut self,
         suspects: usize,
@@ -303,6 +324,7 @@ impl ProducerHealth {
             || now >= isolation.narrowed_at + PROGRESS_TIMEOUT
     }
 
+    /// Asks the driver to replace the producers. This overwrites the reason of a pending request.
     pub(super) fn request(&mut self, replacement: Replacement) {
         self.replacement = Some(replacement);
     }
@@ -311,7 +333,8 @@ impl ProducerHealth {
         self.replacement
     }
 
-    /// Returns how many such failures have preceded this one with the same total of `acknowledged` events.
+    /// Counts a failure that no event or topic explains. Returns how many preceded it since the last acknowledgement, which determines the
+    /// backoff. `acknowledged` is the sink's total of acknowledged events.
     pub(super) fn on_unexplained_failure(&mut self, acknowledged: u64) -> u32 {
         let earlier =
             if acknowledged > self.acked_at_failure { 0 } else { self.unexplained_failures };

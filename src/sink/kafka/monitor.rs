@@ -4,14 +4,17 @@
 //! *suspended* accepts none. A *lane* is the relay's queue for one partition. To *announce* a lane is to send `Report::Relane`, which makes
 //! the relay ask again where the lane's events can go. To *block* a topic is to report to the relay why it cannot be written to.
 //!
+//! A lookup is *refused* if the broker answers with an error for the topic, for example because it is missing. A partition is *stalled*
+//! once an event has waited 10 s for its acknowledgement. A *retired* topic is not monitored until its next event.
+//!
 //! | A topic's gate | Input | Next gate | Effect |
 //! |---|---|---|---|
 //! | `Unknown`, `Stale`, `Closed` | A lookup finds the topic | `Open` | Its lanes are announced, and it is unblocked |
 //! | `Unknown`, `Closed` | A lookup is refused | The same | It is blocked |
 //! | `Open` | A lookup or a write is refused | `Closed` | It is blocked, and the producers are replaced |
 //! | `Open` | A stalled partition lacks a leader or replicas | `Open` | It is blocked, the partition suspended, and the producers replaced |
-//! | `Open` | A stalled partition's leader is silent | `Open` | It is blocked with `NO_PROGRESS` |
-//! | `Open` | A partition queues behind others of its leader | `Open` | None, so that the pool can grow |
+//! | `Open` | A stalled partition's leader is silent | `Open` | It is blocked with the error code `NO_PROGRESS` |
+//! | `Open` | A partition queues behind others of its leader | `Open` | None, so that the pool can add producers |
 //! | `Open` | A suspended partition has recovered | `Open` | Its lane is announced |
 //! | `Open` | It is healthy and idle | `Stale` | It is [retired](retirement) until its next event |
 //! | `Open` | It is missing, with nothing in flight | `Unknown` | It is retired, and the producers are replaced |
@@ -46,7 +49,9 @@ use crate::primitives::failure::Failure;
 use crate::sink::Report;
 
 pub(super) struct TopicMonitor {
+    /// The state of the cluster and its brokers, and any pending request to replace the producers.
     pub(super) health: ProducerHealth,
+    /// The bootstrap servers and the principal, for error messages and their remediations.
     error_context: ErrorContext,
     /// How often a healthy topic is looked up, to notice added partitions.
     refresh_interval: Duration,
@@ -57,7 +62,8 @@ pub(super) struct TopicMonitor {
     has_stall: bool,
     /// The indexes of the topics that were retired during the life of the current producers.
     retired_in_producers: BTreeSet<u32>,
-    /// How far back a restart of the relay would repeat events.
+    /// An upper bound on how long ago the relay read its oldest unconfirmed event. A restart would redeliver such events, so their topics
+    /// do not count as idle.
     unconfirmed_age: Duration,
     actions: Vec<MonitorAction>,
 }
@@ -67,7 +73,8 @@ pub(super) struct TopicMonitor {
 pub(super) struct ClientState {
     /// The most that a batch holds, in bytes.
     pub(super) batch_size: u32,
-    /// Whether the pool has, or is about to have, producers besides the first. Lookups neither test those nor refresh their metadata.
+    /// Whether the pool has, or is about to have, producers besides the first. Lookups never use the additional producers, so they neither
+    /// show whether those are connected nor refresh their metadata.
     pub(super) has_several_producers: bool,
     /// A recent connection or authentication error, which explains more than a timeout does.
     pub(super) failure: Option<Failure>,
@@ -86,8 +93,11 @@ pub(super) enum MonitorAction {
     DeductOutage(Duration),
     /// Stop sampling and looking up the topic with this index, until the relay has another event for it.
     Retire(u32),
+    /// Tell the relay that the sink is connected, because a broker has answered.
     MarkConnected,
+    /// Tell the relay that the sink is disconnected, because a lookup got no answer or could not start.
     MarkDisconnected,
+    /// Log that the topic's partition count has changed.
     LogPartitionChange {
         topic: Arc<str>,
         from: usize,

@@ -2,12 +2,13 @@
 //!
 //! An idempotent producer can send a batch behind another because the broker rejects a gap in the sequence numbers. But Kafka forgets a
 //! producer once the *timestamp of its last record* is older than `producer.id.expiration.ms`, and then accepts any sequence number. If the
-//! first batch fails, the second is written anyway, and librdkafka reports both as delivered. Two rules prevent the damage:
+//! first batch fails, the second is written anyway, and librdkafka reports both as delivered. The first delivery is only *inferred*, so
+//! its reports have no offset. Two rules prevent the damage:
 //!
 //! 1. While a partition's records have old timestamps, its events are *held* here, and released to the client one batch at a time.
 //!    The cluster's [`ProducerExpiry`] decides what is old. If that is unknown, very short or unpredictable, every record is.
 //! 2. A report without an offset proves nothing, and neither does any later report of its partition. Those events are sent again. This
-//!    also covers a broker that forgets a producer for another reason, whose expiry is unpredictable from then on.
+//!    also covers a broker that forgets a producer for another reason. If the offsets suggest that, every record counts as old from then on.
 //!
 //! The code is pure. All times are in milliseconds since 1970, like the timestamps of records.
 
@@ -41,6 +42,7 @@ pub struct BatchLimit {
 }
 
 impl BatchLimit {
+    /// Allows exactly one record of any size, because the limit on bytes never applies to a batch's first record.
     pub const ONE_RECORD: Self = Self { records: 1, bytes: 0 };
 
     fn allows(self, records: usize, bytes: usize) -> bool {
@@ -76,6 +78,7 @@ struct PartitionPipeline<E> {
     in_flight: VecDeque<SentRecord>,
     /// How many of those had an old timestamp when they were sent, or when the expiry last changed.
     old_in_flight: usize,
+    /// Whether the events in flight may span several batches. The client does not reveal how it has batched them.
     may_have_several_batches: bool,
     /// The timestamp of the last record that was delivered.
     acknowledged_ms: Option<i64>,
@@ -100,7 +103,7 @@ impl<E> PartitionPipelines<E> {
         self.expiry
     }
 
-    /// Merges `learned` into the expiry, and decides again which records in flight are old.
+    /// Adopts the `learned` expiry if it is the first or stricter than the known one, and decides again which records in flight are old.
     pub fn learn_expiry(&mut self, learned: ProducerExpiry, now_ms: i64) {
         let expiry = self.expiry.merge(learned);
         if expiry == self.expiry {
@@ -236,8 +239,9 @@ impl<E> PartitionPipeline<E> {
         self.old_in_flight == 0 && !is_old(acknowledged_ms, expiry, now_ms)
     }
 
-    /// Whether a report with this offset suggests that the broker has accepted a gap in the sequence numbers. An inferred delivery alone
-    /// does not, because a batch that timed out waiting for a replica is written all the same. The offsets then add up.
+    /// Whether the first real `offset` after an inferred delivery suggests that the broker has accepted a gap in the sequence numbers. An
+    /// inferred delivery alone does not: a batch that timed out waiting for a replica is still written, and `offset` then equals
+    /// `expected_offset`.
     fn suggests_lost_batch(&self, offset: i64) -> bool {
         self.was_last_report_inferred && !is_inferred(offset) && offset != self.expected_offset
     }
@@ -264,6 +268,7 @@ fn is_inferred(offset: i64) -> bool {
     offset < UNKNOWN_OFFSET
 }
 
+/// Whether a record is too old for another batch to be sent behind it. Tests inject the fault to disable rule 1.
 fn is_old(timestamp_ms: i64, expiry: ProducerExpiry, now_ms: i64) -> bool {
     expiry.is_old(now_ms.saturating_sub(timestamp_ms))
         && !sabotage::active(Fault::PipelineOldRecords)

@@ -1,6 +1,8 @@
 //! The table of a sink's topics, and the state of each. The relay's thread, librdkafka's callbacks and the driver share them. A
 //! *lane* is the relay's queue for one partition. To *announce* a lane is to send `Report::Relane`, which makes the relay ask
 //! again where the lane's events can go.
+//!
+//! A *lookup* requests a topic's metadata. The monitor *retires* an idle topic: it stops looking the topic up until its next event.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::mem;
@@ -24,22 +26,27 @@ pub(super) struct TopicState {
     pub(super) pending_count: Option<usize>,
     /// When a changed partition count was last adopted.
     pub(super) count_changed_at: Option<Instant>,
-    /// When the topic was last found to have lost its records.
+    /// When the topic was last found to have been deleted and created again, which loses its records.
     pub(super) recreated_at: Option<Instant>,
     /// The offset of each partition's last acknowledged record. It is negative if unknown.
     offsets: Vec<i64>,
-    /// The mailbox sequence number of the report that announces the current partition count to the relay.
+    /// The sequence number, in the sink's mailbox of reports, of the first announcement with the current partition count. Events are
+    /// assigned to partitions only once the relay has read that report.
     pub(super) announcement_number: Option<u64>,
+    /// What is known about the largest batch that the topic accepts.
     pub(super) limit: SizeLimit,
     /// The timestamps that the topic accepts. They are read only after it has rejected one.
     pub(super) timestamp_limit: Option<TimeLimit>,
     /// The partitions that accept no events although the topic is open, each with the time of its suspension.
     pub(super) suspended_partitions: BTreeMap<u32, Instant>,
+    /// Whether the topic accepts events (its *gate*), when its next lookup is due, and which partitions are stalled.
     pub(super) watch: Watch,
+    /// Whether the topic is in use, idle or retired.
     pub(super) usage: TopicUsage,
-    /// Partitions beyond the known count whose events wait for a lookup.
+    /// Partitions beyond the known count whose lanes may hold events, and must therefore be included in the next announcement.
     awaited_partitions: BTreeSet<u32>,
-    /// The value of each partition's `sent` counter after its last [large](size::is_large) event.
+    /// The value of each partition's `sent` counter after its last [large](size::is_large) event, which is one that may exceed a service's
+    /// limit on the size of a request.
     last_large_events: BTreeMap<usize, u64>,
     /// How many events the topic has rejected without an acknowledgement in between.
     consecutive_rejections: u32,
@@ -68,7 +75,8 @@ impl TopicState {
         }
     }
 
-    /// Ends the backoff and distrusts the cached limits, so that a retry reaches the broker.
+    /// Handles an operator's request to retry. It ends the backoff, and lets the broker decide on the next event that the cached size or
+    /// timestamp limit would reject.
     pub(super) fn hurry(&mut self, now: Instant) {
         self.watch.hurry(now);
         self.limit.distrust();
@@ -84,7 +92,7 @@ impl TopicState {
         }
     }
 
-    /// Counts an acknowledged event. An offset that does not ascend shows that earlier records are gone.
+    /// Counts an acknowledged event. An offset at or below the partition's previous one shows that the topic was recreated.
     pub(super) fn on_acknowledged(&mut self, partition: usize, offset: i64) {
         let Some(counters) = self.partition_counters.get_mut(partition) else { return };
         counters.acked += 1;
@@ -119,7 +127,7 @@ impl TopicState {
         matches!(self.watch.gate, Gate::Unknown | Gate::Stale)
     }
 
-    /// Returns whether the relay may hand over events of this partition. If not, its lane will be announced.
+    /// Returns whether the relay may hand over events of this partition. If not, its lane is announced once it may.
     pub(super) fn request_lane(&mut self, partition: u32) -> bool {
         if (partition as usize) < self.partition_counters.len() {
             return self.accepts_events(partition);
@@ -177,7 +185,7 @@ impl TopicState {
         }
     }
 
-    /// Adopts the pending partition count of a topic that has nothing in flight. No event gets a partition until the next
+    /// Adopts the pending partition count of a topic that has nothing in flight. No event is assigned to a partition until the next
     /// announcement, which makes the relay reassign all the events that it has queued for the topic.
     pub(super) fn adopt_count_within_session(&mut self) {
         let old_partitions = (0_u32..).take(self.partition_counters.len());
@@ -263,6 +271,7 @@ pub(super) struct LockedTopic<'a> {
 impl LockedTopic<'_> {
     /// Returns a `Report::Relane` for every lane in which events of the topic may be waiting.
     pub(super) fn lane_announcements(&mut self) -> Vec<Report> {
+        // The waiting lane holds the topic's events until the relay knows the partition count.
         let mut reports = vec![Report::Relane(partition::waiting_lane(self.index))];
         let known = (0..).take(self.state.partition_counters.len());
         let awaited = mem::take(&mut self.state.awaited_partitions);

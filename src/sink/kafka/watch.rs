@@ -21,12 +21,13 @@ pub(super) enum Gate {
     /// Nothing is known of the topic yet, or the producer's batches are too large for it.
     Unknown,
     Open,
-    /// The topic was open until it was retired. Its metadata must be refreshed before the next event.
+    /// The topic was open until the monitor retired it for being idle. Its metadata must be refreshed before the next event.
     Stale,
     /// The topic is missing, or rejects all of the sink's writes.
     Closed,
 }
 
+/// The monitor's record of one topic: its gate, the schedule of its metadata lookups, and how long each partition has waited.
 #[derive(Debug)]
 pub(super) struct Watch {
     pub(super) gate: Gate,
@@ -41,6 +42,7 @@ pub(super) struct Watch {
     consecutive_closures: u32,
     /// The oldest delivery in flight of each partition.
     oldest_deliveries: Vec<OldestDelivery>,
+    /// The broker ID of each partition's leader, by partition, from the last lookup that found the topic.
     pub(super) leaders: BTreeMap<usize, i32>,
     pub(super) stall: Option<Stall>,
 }
@@ -111,6 +113,7 @@ impl Watch {
 
         let is_missing = error::is_missing(code) || code == Code::UnknownPartition;
         let first = if is_missing { Duration::from_millis(250) } else { Duration::from_secs(5) };
+        // The backoff doubles with each consecutive closure. `whole` returns it without jitter.
         let pause = Pauses { first, longest: Duration::from_secs(60) }.whole(earlier_closures);
         self.enter(Gate::Closed, now + pause);
     }
@@ -123,7 +126,7 @@ impl Watch {
         self.lookup_count = 0;
     }
 
-    /// Makes the lookup of a closed topic due immediately.
+    /// Ends the backoff of a closed topic, so that its lookup is due immediately.
     pub(super) fn hurry(&mut self, now: Instant) {
         if self.gate == Gate::Closed {
             self.enter(Gate::Closed, self.since.min(now));

@@ -1,14 +1,15 @@
-//! Limits how far a catch-up may fill the store.
+//! Limits how far the store of parked events may fill during a *catch-up*, which delivers them after their destination has recovered.
 //!
 //! While a key's parked events are being delivered, its newer events are parked behind them, so that the position advances and other
 //! keys continue. The source is much faster than a sink, so without a limit its whole backlog would move into the store. That would
-//! raise `PgoutboxParkingFull` after the outage has ended, and leave no room for events that really fail.
+//! raise the alert `PgoutboxParkingFull` after the outage has ended, and leave no room for events that really fail.
 
 use crate::relay::parked::ParkedTotals;
 
 /// A catch-up may fill half of the store. If an outage has filled more, the catch-up may only replace the rows that it removes.
 #[derive(Debug, Default)]
 pub(super) struct CatchUpLimit {
+    /// The usage of the store, in events and in bytes, up to which a catch-up may park newer events.
     ceiling: ParkedTotals,
 }
 

@@ -1,4 +1,8 @@
-//! When the monitor looks a topic up, and how the answer opens or closes the topic.
+//! Decides when the monitor *looks up* a topic, which requests its metadata, and how the answer changes the topic's gate.
+//!
+//! The *gate* says whether the topic accepts events, which it does only while `Open`. A new topic is `Unknown`, and one that went missing or
+//! rejects all writes is `Closed`. A healthy topic becomes `Stale` when it is *retired*: it is idle, and not looked up until its next event.
+//! To *block* a topic is to report to the relay why it cannot be written to.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,6 +35,8 @@ pub(in crate::sink::kafka) struct TopicAnswer {
     pub gate: Gate,
     /// Whether a partition was stalled when the lookup began.
     pub was_stalled: bool,
+    /// The topic's partitions (`Exists`), or why there are none: it is being created (`Pending`), the broker returned an error for it
+    /// (`Refused`), or the sink could not create it (`Uncreated`).
     pub found: Lookup,
     /// Empty if the settings were not needed, or cannot be read.
     pub settings: TopicSettings,
@@ -45,6 +51,7 @@ impl TopicMonitor {
         topic.watch.due(interval).max(self.health.next_lookup(now))
     }
 
+    /// Opens, closes or blocks the topic according to a lookup's answer, and requests new producers if the current ones cannot continue.
     pub fn on_topic_answer(
         &mut self,
         topic: &mut LockedTopic<'_>,
@@ -58,6 +65,7 @@ impl TopicMonitor {
         if topic.state.watch.gate != answer.gate || topic.state.usage == TopicUsage::Retired {
             return;
         }
+        // A topic that a route names without placeholders (`Literal`) must exist even while it has no events.
         let is_needed = topic.state.usage == TopicUsage::Literal || topic.state.has_in_flight();
 
         match (answer.gate, &answer.found) {
@@ -66,6 +74,7 @@ impl TopicMonitor {
                 self.on_found(topic, partitions, answer, client, now);
             }
             (Gate::Open, Lookup::Refused(code)) if error::is_missing(*code) && !is_needed => {
+                // The topic will be retired instead of being reported or created again.
                 topic.state.usage = TopicUsage::Deleted;
             }
             (Gate::Stale, Lookup::Refused(_)) => {
@@ -84,7 +93,7 @@ impl TopicMonitor {
                 self.block(Some(topic.name), failure, Until::Cleared);
             }
             (_, Lookup::Uncreated(failure)) => {
-                // A transient failure may only mean that the controller is changing.
+                // A transient failure may only mean that the controller is changing. A `Fixable` one needs an operator.
                 if failure.class() == Class::Fixable || !may_be_propagating {
                     self.block(Some(topic.name), failure.clone(), Until::Cleared);
                 }
@@ -97,11 +106,14 @@ impl TopicMonitor {
         let acked = topic.state.acked();
         topic.state.watch.close(code, acked, now);
 
+        // A lookup shows that a missing topic is back, but only an acknowledgement shows that writes are allowed again.
         let until = if error::is_missing(code) { Until::Cleared } else { Until::Acked(acked) };
         let failure = self.error_context.topic(topic.name, code);
         self.block(Some(topic.name), failure, until);
     }
 
+    /// Records the leaders, partition count and size limit of an existing topic. Then opens it if the producers can serve it, or, if it is
+    /// open already, checks its suspended and stalled partitions.
     fn on_found(
         &mut self,
         topic: &mut LockedTopic<'_>,
@@ -119,6 +131,7 @@ impl TopicMonitor {
 
         topic.state.limit.learn(SizeSettings::of(&answer.settings));
         let limit = topic.state.limit.bytes();
+        // A limit of 0 is ignored: no batch size would satisfy it, and all topics share the producers' batch size.
         let needs_smaller_batches = limit.is_some_and(|it| (1..client.batch_size).contains(&it));
         if needs_smaller_batches {
             self.health.request(Replacement::Planned);
@@ -136,13 +149,15 @@ impl TopicMonitor {
         }
     }
 
-    /// Returns whether events can be sent with this count now, without a new session of the relay or new producers.
+    /// Records the partition count from a lookup. Returns whether events can be sent with it now, without a new session of the relay or new
+    /// producers.
     fn learn_partition_count(
         &mut self,
         topic: &mut LockedTopic<'_>,
         count: usize,
         client: &ClientState,
     ) -> bool {
+        // A pending count means that an earlier lookup has already logged and handled a change.
         let was_logged = topic.state.pending_count.is_some();
         let is_unchanged = topic.state.learn_partitions(count);
         if is_unchanged {

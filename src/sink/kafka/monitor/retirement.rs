@@ -1,7 +1,10 @@
-//! When the monitor retires a topic that gets no events, so that it is no longer looked up, created or reported.
+//! Decides when the monitor retires a topic that gets no events, so that it is no longer looked up, created or reported.
 //!
 //! A retired topic has nothing in flight. It keeps its lanes, its partition count and its offsets. The lanes are closed until
 //! a lookup has confirmed or replaced that count, so that no event goes to a partition that its key has left meanwhile.
+//!
+//! A *lane* is the relay's queue for one partition, and a *lookup* requests a topic's metadata. A topic accepts events only while its *gate*
+//! is `Open`. Retirement sets the gate to `Stale` if the topic was healthy, and to `Unknown` otherwise.
 
 use std::time::Duration;
 
@@ -22,7 +25,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// exceed their backoff.
 const BLOCKED_IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Fewer retired topics than this are not worth a replacement of the producers.
+/// How many topics must be retired before the producers are replaced to free librdkafka's state for them.
 const MIN_TOPICS_TO_RELEASE: usize = 100;
 
 impl TopicMonitor {
@@ -33,12 +36,13 @@ impl TopicMonitor {
         topic.state.watch.enter(gate, now);
     }
 
-    /// Records how far back a restart of the relay would repeat events.
+    /// Records an upper bound on how long ago the relay read its oldest unconfirmed event. That period does not count as idle time.
     pub fn set_unconfirmed_age(&mut self, age: Duration) {
         self.unconfirmed_age = age;
     }
 
-    /// Retires the topic if it is idle or deleted. The relay must not be in the middle of sending an event.
+    /// Retires the topic if it is idle or deleted. The caller must keep the relay from sending meanwhile, or a retired topic
+    /// could have an event in flight.
     pub fn retire_if_idle(
         &mut self,
         topic: &mut LockedTopic<'_>,
@@ -57,8 +61,9 @@ impl TopicMonitor {
             return;
         }
 
-        // A topic is not idle while a restart could repeat its events. A retired topic adopts new partitions at once, and the
-        // repeated events would then follow newer ones in a new partition.
+        // `sample` returns how long the topic has had no event. Only the confirmed part of that time counts, because a retired topic adopts
+        // a new partition count without rereading the stream. A key's next event could then go to a new partition, and a restart would
+        // redeliver the key's older, unconfirmed events behind it.
         let idle_time = topic.state.usage.sample(now).saturating_sub(self.unconfirmed_age);
         if idle_time < IDLE_TIMEOUT && !sabotage::retires_topics_eagerly() {
             return;
@@ -97,7 +102,7 @@ impl TopicMonitor {
         self.retired_in_producers.insert(topic.index);
         self.actions.push(MonitorAction::Retire(topic.index));
 
-        // Any event that still waits in the relay must activate the topic again. The relay offers the events of open lanes by itself,
+        // Any event that still waits in the relay must activate the topic again. The relay offers the events of open lanes automatically,
         // those of closed lanes after `Report::Relane`, and parked ones after `Report::Unblocked`. Only a healthy topic becomes `Stale`.
         let were_all_lanes_open = gate == Gate::Stale;
         let mut reports = if were_all_lanes_open { Vec::new() } else { topic.lane_announcements() };

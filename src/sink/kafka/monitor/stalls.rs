@@ -1,4 +1,7 @@
-//! How the monitor notices stalled partitions, explains them, and reopens those that have recovered.
+//! Detects stalled partitions for the monitor, reports the cause, and reopens those that have recovered.
+//!
+//! A partition is *stalled* once an event has waited `STALL_TIMEOUT` for its acknowledgement. To *block* a topic is to report to the relay
+//! why it cannot be written to. `Report::Relane` makes the relay check again whether a partition accepts its queued events.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +17,7 @@ use crate::sink::kafka::partition;
 use crate::sink::kafka::topic::{LockedTopic, TopicState};
 use crate::sink::kafka::watch::{PartitionWait, Stall};
 
-/// The code of a stalled topic whose metadata shows nothing wrong.
+/// The error code of a stalled topic whose metadata shows nothing wrong.
 const NO_PROGRESS: &str = "NO_PROGRESS";
 
 /// A periodic sample of one topic: its total of acknowledged events, whether any are in flight, and which partitions are overdue.
@@ -28,6 +31,7 @@ pub(in crate::sink::kafka) struct TopicProgress {
 }
 
 impl TopicMonitor {
+    /// Records that the relay's memory window is full, so that the next sample applies a shorter timeout to silent leaders.
     pub fn on_window_full(&mut self) {
         self.is_window_full = true;
     }
@@ -51,8 +55,8 @@ impl TopicMonitor {
         TopicProgress { acked: topic.acked(), is_in_flight: topic.has_in_flight(), long_waits }
     }
 
-    /// Judges the samples of all topics, by name, and unblocks what has made progress. `total_acked` counts the
-    /// acknowledgements of the whole sink.
+    /// Evaluates the samples of all active topics, keyed by name. Requests new producers if a stall has timed out, and unblocks the topics,
+    /// or the sink, that have made progress. `total_acked` counts the acknowledgements of the whole sink.
     pub fn on_observed(
         &mut self,
         topics: &BTreeMap<&str, TopicProgress>,
@@ -81,6 +85,8 @@ impl TopicMonitor {
         }
 
         let unblocked = self.blocks.clear_if(|name, until| {
+            // A block without a name covers the whole sink. The sink is treated as having events in flight (`true`) and no stall (`false`),
+            // so that only its acknowledgements decide.
             let Some(name) = name else { return until.is_met(total_acked, true, false) };
             let Some(progress) = topics.get(name) else { return false };
             until.is_met(progress.acked, progress.is_in_flight, stall_ages.contains_key(name))
@@ -113,6 +119,7 @@ impl TopicMonitor {
 
         if let Some((_, failure)) = unavailable.pop_first() {
             self.health.request(Replacement::Planned);
+            // Attach the remediation, which tells the operator to start the brokers that are down.
             let failure = failure.fix(self.error_context.start_brokers(topic.name));
             self.block(Some(topic.name), failure, Until::Cleared);
         } else {
@@ -153,6 +160,7 @@ impl TopicMonitor {
         }
 
         let failure = client.failure.clone().unwrap_or_else(|| no_progress(topic.name));
+        // Unless the failure is a rejection, `Report::Stalled` opens the circuit breaker of each partition whose leader is silent.
         if failure.is_unavailability() {
             let reports = hanging.into_iter().map(|id| Report::Stalled {
                 lane: partition::lane(topic.index, id),
