@@ -68,8 +68,7 @@ impl TopicMonitor {
         !self.is_cluster_available(is_connected) && now >= self.health.next_lookup(now)
     }
 
-    /// A sink that has used no topic reports each outage only once. A standby shows its sinks' reports in its status, but never
-    /// removes them from the mailbox.
+    /// A failed probe blocks only a sink that has used a topic. A standby does not read its sinks' reports.
     pub fn on_probe_failed(
         &mut self,
         probe: FailedLookup,
@@ -77,7 +76,7 @@ impl TopicMonitor {
         client: &ClientState,
         now: Instant,
     ) {
-        if has_used_topics || !self.is_sink_blocked() {
+        if has_used_topics {
             self.on_lookup_failed(probe, client, now);
         } else {
             self.health.on_lookup_failed(probe.others_answered, now);

@@ -2,12 +2,9 @@ mod fixture;
 mod histories;
 mod retirement;
 
-use std::time::Duration;
-
 use rdkafka::error::RDKafkaErrorCode as Code;
 
 use self::fixture::MonitorFixture;
-use super::{FailedLookup, MonitorAction};
 use crate::sink::kafka::health::Replacement;
 use crate::sink::kafka::pool::ClusterState;
 
@@ -70,23 +67,6 @@ fn an_outage_does_not_count_as_a_leaders_silence() {
 
     fixture.run(10);
     assert_eq!(fixture.take_reports()[..2], ["stalled", "NO_PROGRESS"]);
-}
-
-#[test]
-fn a_sink_without_topics_reports_an_outage_once() {
-    let MonitorFixture { mut monitor, client, mut now, .. } = MonitorFixture::new(0);
-    let probe =
-        FailedLookup { code: Code::OperationTimedOut, used_producer: true, others_answered: false };
-    for _ in 0..10 {
-        now += Duration::from_secs(5);
-        monitor.on_probe_failed(probe, false, &client, now);
-    }
-    assert!(monitor.is_sink_blocked());
-    let actions = monitor.take_actions();
-    assert_eq!(actions.iter().filter(|it| matches!(it, MonitorAction::Report(_))).count(), 1);
-
-    monitor.on_broker_answered(now);
-    assert!(!monitor.is_sink_blocked());
 }
 
 #[test]
