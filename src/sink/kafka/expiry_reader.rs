@@ -22,6 +22,7 @@ const RETRY_BACKOFF: Pauses =
     Pauses { first: Duration::from_secs(2), longest: Duration::from_secs(60) };
 /// Kafka's default is assumed once this many `DescribeConfigs` requests have failed, although the cluster returned its metadata.
 const MAX_FAILED_REQUESTS: usize = 3;
+const RETRIES_BEFORE_WARNING: u32 = 4;
 
 /// Starts a thread that ends once it has stored the expiry in `shared`, or the sink is gone.
 pub(super) fn spawn(shared: &Arc<Shared>) -> io::Result<()> {
@@ -49,6 +50,12 @@ impl ExpiryReader {
                 }
                 pause = RETRY_BACKOFF.after(retries);
                 retries += 1;
+                if retries == RETRIES_BEFORE_WARNING {
+                    tracing::warn!(
+                        sink = %shared.name,
+                        "cannot read the cluster's metadata to learn its producer expiry; sending one batch at a time per partition until then"
+                    );
+                }
             }
             // A stopped sink must not be kept alive during the pause.
             drop(shared);
