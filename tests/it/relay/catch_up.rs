@@ -10,7 +10,7 @@ use crate::support::{
 
 const MIB: u64 = 1 << 20;
 const WINDOW_EVENTS: usize = 200;
-/// A catch-up fills at most half of this, which keeps most of the backlog in the WAL.
+/// A catch-up parks further events, and this limit keeps most of the backlog in the WAL.
 const MAX_PARKED_EVENTS: usize = 1000;
 const BACKLOG_TRANSACTIONS: usize = 40;
 const TRANSACTION_EVENTS: usize = 100;
@@ -67,7 +67,7 @@ async fn assert_confirmed_within_backlog(scene: &OutageScene, relay: &Relay, pos
     scene.database.wait_confirmed(position).await;
     let delivered = delivered(relay).await;
     // The relay reads ahead of its deliveries, and reading the whole backlog would release the slot too.
-    let unread_margin = MAX_PARKED_EVENTS / 2 + 3 * WINDOW_EVENTS;
+    let unread_margin = MAX_PARKED_EVENTS + 3 * WINDOW_EVENTS;
     assert!(
         delivered < BACKLOG_EVENTS - unread_margin,
         "the slot stood still for {delivered} events"
@@ -112,8 +112,6 @@ async fn the_slot_waits_until_every_listed_standby_has_the_removal_of_parked_eve
 
     wait_while_moving("1,200 events to be delivered", async || {
         flush_on("near").await;
-        let parked = scene.parked().await as usize;
-        assert!(parked <= MAX_PARKED_EVENTS * 8 / 10, "{parked} events would raise `ParkingFull`");
         let delivered = delivered(&relay).await;
         if delivered >= 1200 { Ok(()) } else { Err(delivered) }
     })

@@ -38,9 +38,10 @@ impl KeyBackoff {
         Self { level: age.map_or(0, |_| doublings as u8 + 1), due }
     }
 
-    /// Whether the key has failed on its own, and not only as part of its group.
+    /// Whether the key has failed on its own in this session, and not only as part of its group.
     pub(super) fn has_failed(self) -> bool {
-        self.level > 0
+        let was_restored_from_store = self.due == 0;
+        self.level > 0 && !was_restored_from_store
     }
 }
 
