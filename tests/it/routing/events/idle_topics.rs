@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::Scene;
-use crate::support::{Reader, Server, Settings, Topics};
+use crate::support::{Reader, Server, Settings, Topics, wait_until};
 
 on_postgres!(retired_topics_deliver_once_and_in_order_although_one_has_grown);
 
@@ -22,6 +22,9 @@ async fn retired_topics_deliver_once_and_in_order_although_one_has_grown(server:
     }
     scene.records(&insert_into_each_topic(0, 0), TOPIC_COUNT).await;
     scene.topics.grow("t1", 4).await;
+    wait_until("the new partitions", async || (scene.topics.partitions("t1") == 4).then_some(()))
+        .await;
+    scene.database.wait_confirmed(scene.database.wal_end().await).await;
     tokio::time::sleep(TIME_TO_RETIRE).await;
 
     scene.database.sql().run(&insert_into_each_topic(1, 4)).await;
@@ -51,6 +54,7 @@ fn retire_without_refreshing(settings: Settings, topics: &Topics) -> Settings {
     let routes = json!([{"sink": "events", "topic": topics.name("${aggregate_type}")}]);
     settings
         .with("routes", routes)
+        .with("sinks.events.kafka.max_producers", 1)
         .with_kafka_property("topic.metadata.refresh.interval.ms", "600000")
         .with_eager_topic_retirement()
 }
