@@ -13,6 +13,7 @@
 //! librdkafka's properties (`linger.ms=20,compression.type=lz4`). `BENCH_FAULT_SECONDS` is how long a destination refuses
 //! events, in the figures `parking/…`, and `BENCH_SECONDS` how long tables are polled, in `polling/…` and `tenants/…`.
 //! In `distant/…`, `BENCH_SECONDS` is how long latency is measured, and `BENCH_IDLE_SECONDS` how long topics are idle before that.
+//! `BENCH_RATE` sets the events per second of `distant/idle-topics`.
 
 #![allow(
     dead_code,
