@@ -85,10 +85,7 @@ pub(super) enum MonitorAction {
     /// Send these reports to the relay in one batch.
     Report(Vec<Report>),
     /// Send `announcements`, a `Report::Relane` for each lane of the topic with index `topic`, so that the relay learns its partitions.
-    Announce {
-        topic: u32,
-        announcements: Vec<Report>,
-    },
+    Announce { topic: u32, announcements: Vec<Report> },
     /// Deduct up to this much from each partition's wait for an acknowledgement, so that a cluster outage does not count as a stall.
     DeductOutage(Duration),
     /// Stop sampling and looking up the topic with this index, until the relay has another event for it.
@@ -98,11 +95,7 @@ pub(super) enum MonitorAction {
     /// Tell the relay that the sink is disconnected, because a lookup got no answer or could not start.
     MarkDisconnected,
     /// Log that the topic's partition count has changed.
-    LogPartitionChange {
-        topic: Arc<str>,
-        from: usize,
-        to: usize,
-    },
+    LogPartitionChange { topic: Arc<str>, from: usize, to: usize },
 }
 
 impl TopicMonitor {
