@@ -74,9 +74,10 @@ fn a_catch_up_fills_the_store_only_to_half() {
 }
 
 #[test]
-fn a_catch_up_only_replaces_delivered_rows_in_a_store_that_is_over_half_full() {
+fn a_catch_up_shrinks_a_store_that_is_over_half_full() {
     let mut actions = begin_catch_up_before_a_backlog(35);
-    actions.push(ExpectStored(35 * TRANSACTION_EVENTS));
+    // After the first retry, 17 delivered rows are removed together, and half of them are replaced.
+    actions.push(ExpectStored(35 * TRANSACTION_EVENTS - 17 / 2));
     replay(&[Setting::MediumStore], &actions);
 }
 

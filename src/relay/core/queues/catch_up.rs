@@ -39,6 +39,11 @@ impl CatchUpObserver {
         self.silent_since = None;
     }
 
+    /// Discards the measured rate. A backlog of unknown size is refilling the store, so the rate says nothing about the end.
+    pub(super) fn on_limit_reached(&mut self) {
+        self.samples.clear();
+    }
+
     pub fn on_loaded(&mut self) {
         self.load_failure = None;
     }

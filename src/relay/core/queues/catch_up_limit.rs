@@ -6,11 +6,20 @@
 
 use crate::relay::parked::ParkedTotals;
 
-/// A catch-up may fill half of the store. If an outage has filled more, the catch-up may only replace the rows that it removes.
+/// A catch-up may fill half of the store. If an outage has filled more, the catch-up may refill half of what it removes, so that
+/// the store shrinks while the position still advances.
 #[derive(Debug, Default)]
 pub(super) struct CatchUpLimit {
-    /// The usage of the store, in events and in bytes, up to which a catch-up may park newer events.
-    ceiling: ParkedTotals,
+    events: UsageCeiling,
+    bytes: UsageCeiling,
+}
+
+/// The limit in one unit, which is either events or bytes.
+#[derive(Debug, Default)]
+struct UsageCeiling {
+    /// The usage of the store up to which a catch-up may park newer events.
+    ceiling: u64,
+    previous_usage: u64,
 }
 
 impl CatchUpLimit {
@@ -20,21 +29,24 @@ impl CatchUpLimit {
         usage: ParkedTotals,
         store_limits: ParkedTotals,
     ) -> ParkedTotals {
-        self.ceiling = ParkedTotals {
-            events: next_ceiling(self.ceiling.events, usage.events, store_limits.events),
-            bytes: next_ceiling(self.ceiling.bytes, usage.bytes, store_limits.bytes),
-        };
         ParkedTotals {
-            events: self.ceiling.events - usage.events,
-            bytes: self.ceiling.bytes - usage.bytes,
+            events: self.events.update(usage.events, store_limits.events),
+            bytes: self.bytes.update(usage.bytes, store_limits.bytes),
         }
     }
 }
 
-/// Returns half of `store_limit`, or the highest usage since the store was last at most half full.
-fn next_ceiling(ceiling: u64, usage: u64, store_limit: u64) -> u64 {
-    let half = store_limit / 2;
-    if usage <= half { half } else { ceiling.max(usage) }
+impl UsageCeiling {
+    /// Returns the room between `usage` and the adjusted ceiling.
+    fn update(&mut self, usage: u64, store_limit: u64) -> u64 {
+        let removed = self.previous_usage.saturating_sub(usage);
+        self.previous_usage = usage;
+
+        let half = store_limit / 2;
+        let lowered = self.ceiling.saturating_sub(removed / 2);
+        self.ceiling = if usage <= half { half } else { lowered.max(usage) };
+        self.ceiling - usage
+    }
 }
 
 #[cfg(test)]
@@ -42,10 +54,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn room_is_up_to_half_of_the_store_or_what_was_removed() {
+    fn room_is_up_to_half_of_the_store_or_half_of_what_was_removed() {
         let totals = |events| ParkedTotals { events, bytes: events * 10 };
         let mut limit = CatchUpLimit::default();
-        for (usage, room) in [(10, 40), (50, 0), (70, 0), (60, 10), (45, 5), (55, 0)] {
+        for (usage, room) in [(10, 40), (50, 0), (70, 0), (60, 5), (65, 0), (45, 5), (55, 0)] {
             assert_eq!(limit.update(totals(usage), totals(100)), totals(room), "at {usage}");
         }
     }

@@ -147,6 +147,7 @@ impl Queues {
                 let fits_catch_up =
                     events < catch_up_room.events && bytes + size <= catch_up_room.bytes;
                 if is_catch_up_write && !fits_catch_up {
+                    self.catch_up.on_limit_reached();
                     break;
                 }
                 // Later events must not take the allowance that a large one waits for.

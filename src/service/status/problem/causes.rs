@@ -186,7 +186,7 @@ fn catch_up(relay: &RelayStatus) -> Option<Problem> {
         }
         None => (
             progress,
-            "no action is needed, unless that number keeps growing: then new events arrive faster than the destination takes them",
+            "no action is needed, unless that number keeps growing after the backlog in the WAL is read: then new events arrive faster than the destination takes them",
         ),
     };
     Some(Problem::new(Kind::CatchUp, Info, cause, KEYS_WAIT).with_fix(fix.to_owned()))
