@@ -75,7 +75,7 @@ pub mod internals {
         };
     }
     pub mod pgoutput {
-        pub use crate::postgres::pgoutput::{Message, Streamed};
+        pub use crate::postgres::replication::pgoutput::{Message, Streamed};
     }
     pub mod postgres {
         pub use crate::postgres::client::{Settings, SqlSession, connect};

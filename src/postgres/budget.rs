@@ -1,9 +1,9 @@
 //! The `wal_budget` that applies to a slot.
 
-use super::client::SqlSession;
-use super::store::{Stored, View};
-use super::walsender::WalsenderProbe;
 use crate::config::{Config, PostgresConfig, WalBudget, WalVolume};
+use crate::postgres::client::SqlSession;
+use crate::postgres::replication::walsender::WalsenderProbe;
+use crate::postgres::store::{Stored, View};
 use crate::primitives::failure::Failure;
 use crate::relay::source::RetainedLog;
 

@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use super::client::Managed;
+use crate::postgres::client::Managed;
 use crate::report::finding::{Finding, Remedy};
 
 #[derive(Clone, Debug, PartialEq, Eq)]

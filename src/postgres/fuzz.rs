@@ -13,7 +13,7 @@ use crate::config::{Config, TableConfig, is_topic};
 use crate::outbox::{
     Column, LogicalMessages, OutboxEvent, Shape, Transaction, Tuple, Value, types,
 };
-use crate::postgres::pgoutput::{Message, Streamed};
+use crate::postgres::replication::pgoutput::{Message, Streamed};
 use crate::routing::{Content, Destination, Routed, RoutedEvent, Router};
 
 /// Of CopyData and XLogData, before pgoutput's message.

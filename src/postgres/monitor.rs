@@ -33,12 +33,12 @@ pub use report::{
     FORECAST_OMITS, HoldingTransaction, SlotFigures, SlotReport, WalHolder, Walsender,
 };
 
-use super::client::{Settings, SqlSession, connect, renew_after};
-use super::danger::Danger;
-use super::standbys::{self, StandbySlot};
-use super::store::members::{Members, SetStatus};
-use super::walsender::matching_standby_name;
 use crate::config::{Config, PostgresConfig, SourceMode, WalVolume};
+use crate::postgres::client::{Settings, SqlSession, connect, renew_after};
+use crate::postgres::danger::Danger;
+use crate::postgres::replication::standbys::{self, StandbySlot};
+use crate::postgres::replication::walsender::matching_standby_name;
+use crate::postgres::store::members::{Members, SetStatus};
 use crate::primitives::backoff::Pauses;
 use crate::primitives::failure::Failure;
 use crate::primitives::log_limit::LogLimit;

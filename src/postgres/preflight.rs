@@ -14,15 +14,15 @@ pub use table::{Reading, coverage, endangered};
 
 use std::collections::HashMap;
 
-use super::shards;
-use super::store::members::{Member, Members};
-use super::store::{Decision, StateFormat, View, lease};
-use super::table::Catalog;
 use crate::config::{Config, PostgresConfig, SourceMode};
 use crate::postgres::client::{self, Managed, Settings, SqlSession};
 use crate::postgres::replication::publication::Coverage;
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::replication::slot::SlotInfo;
+use crate::postgres::shards;
+use crate::postgres::store::members::{Member, Members};
+use crate::postgres::store::{Decision, StateFormat, View, lease};
+use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 use crate::report::finding::{Finding, Level};
 use crate::routing::Router;

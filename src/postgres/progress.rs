@@ -42,10 +42,10 @@ pub use self::protocol::SlotSample;
 use self::schedule::Schedule;
 pub use self::stream::StreamState;
 pub use self::survey::{Goal, Outcome, Survey, SurveyRequest, SurveyStep, Writer};
-pub use super::store::CANNOT_CONNECT_NOW;
-use super::store::state::State;
-use super::store::{OwnTransactions, Owner, state_failure};
-use super::table::{Catalog, PgSnapshot};
+pub use crate::postgres::store::CANNOT_CONNECT_NOW;
+use crate::postgres::store::state::State;
+use crate::postgres::store::{OwnTransactions, Owner, state_failure};
+use crate::postgres::table::{Catalog, PgSnapshot};
 use crate::primitives::failure::{Class, Failure};
 use crate::primitives::lsn::Lsn;
 

@@ -1,14 +1,14 @@
 //! `on_slot_lost: recover`: replaces a slot that PostgreSQL has invalidated, as a plain `recover` would.
 
-use super::client::{Settings, SqlSession, functions};
-use super::replication::slot::SlotInfo;
-use super::standbys::{StandbySlot, other_primaries};
-use super::store::members::Members;
-use super::store::receipts::current_horizon;
-use super::store::state::Source;
-use super::store::{Edit, View};
-use super::table::Table;
 use crate::config::PostgresConfig;
+use crate::postgres::client::{Settings, SqlSession, functions};
+use crate::postgres::replication::slot::SlotInfo;
+use crate::postgres::replication::standbys::{StandbySlot, other_primaries};
+use crate::postgres::store::members::Members;
+use crate::postgres::store::receipts::current_horizon;
+use crate::postgres::store::state::Source;
+use crate::postgres::store::{Edit, View};
+use crate::postgres::table::Table;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 

@@ -20,6 +20,9 @@ mod socket;
 mod protocol;
 mod connection;
 mod stream;
+pub mod pgoutput;
+pub(super) mod walsender;
+pub mod standbys;
 #[cfg(feature = "internals")]
 pub mod fuzz;
 

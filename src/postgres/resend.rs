@@ -14,7 +14,9 @@ mod force;
 mod status;
 pub mod worker;
 
-pub use super::store::resend_job::{ResendFilter, ResendJob, SelectedRow, ask_all, cancel, read};
+pub use crate::postgres::store::resend_job::{
+    ResendFilter, ResendJob, SelectedRow, ask_all, cancel, read,
+};
 pub use force::force_cancel;
 pub use rows::{ResendTable, ResendTotals};
 pub use status::IncompleteStatus;

@@ -15,8 +15,8 @@ use tokio_postgres::SimpleQueryRow;
 
 pub use self::files::{FileVersion, REWRITTEN, TableFile};
 pub use self::sql::{Condition, Expression};
-use super::client::SqlSession;
-use super::table::Table;
+use crate::postgres::client::SqlSession;
+use crate::postgres::table::Table;
 use crate::primitives::failure::Failure;
 
 const MIN_BLOCKS: u64 = 8;

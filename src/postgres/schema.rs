@@ -1,6 +1,6 @@
 //! Which state tables exist.
 
-use super::client::SqlSession;
+use crate::postgres::client::SqlSession;
 use crate::primitives::failure::Failure;
 
 /// The relay's own tables, with the columns that their first release lacked.

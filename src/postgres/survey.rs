@@ -1,5 +1,5 @@
 //! Prepares backfills in the background, so that an open transaction on one table does not delay the others.
-//! [`Survey`](super::progress::Survey) has the procedure.
+//! [`Survey`](crate::postgres::progress::Survey) has the procedure.
 
 mod measure;
 mod task;
@@ -12,10 +12,10 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
-use super::client::Settings;
-use super::progress::{Goal, Outcome, SurveyRequest};
-use super::store::state::State;
-use super::table::{Incarnation, Table};
+use crate::postgres::client::Settings;
+use crate::postgres::progress::{Goal, Outcome, SurveyRequest};
+use crate::postgres::store::state::State;
+use crate::postgres::table::{Incarnation, Table};
 
 /// Before a failed survey is repeated.
 const RETRY: Duration = Duration::from_secs(1);

@@ -39,9 +39,9 @@ pub use self::sequence::UnorderedSequence;
 pub use self::shard_key::ShardKey;
 pub use self::snapshot::PgSnapshot;
 pub use self::statements::mark_grant_sql;
-use super::replication::quote::{TableName, literal};
 use crate::config::TableConfig;
 use crate::outbox::{Shape, types};
+use crate::postgres::replication::quote::{TableName, literal};
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 

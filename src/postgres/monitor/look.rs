@@ -14,7 +14,7 @@ use tokio_postgres::{Statement, ToStatement};
 use super::archiver::Archiver;
 use super::report::SlotReport;
 use crate::postgres::client::{self, Managed, Settings, SqlSession};
-use crate::postgres::walsender::IS_BUSY;
+use crate::postgres::replication::walsender::IS_BUSY;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 

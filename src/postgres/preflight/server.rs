@@ -5,7 +5,7 @@ use crate::config::{Origin, PostgresConfig, SourceMode};
 use crate::postgres::client::{Settings, SqlSession};
 use crate::postgres::danger::{Danger, name_standbys, release_standby};
 use crate::postgres::replication::slot::{self, SlotInfo};
-use crate::postgres::walsender::{can_stream, list, matching_standby_name};
+use crate::postgres::replication::walsender::{can_stream, list, matching_standby_name};
 use crate::primitives::failure::{Class, Failure};
 use crate::report::finding::Finding;
 use crate::report::finding::Remedy;
@@ -190,7 +190,7 @@ fn standby_slot(name: &str, found: Option<&SlotInfo>, others: &str) -> Option<Fi
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::postgres::walsender::standby_names;
+    use crate::postgres::replication::walsender::standby_names;
     use crate::report::finding::Level;
 
     #[track_caller]

@@ -17,7 +17,7 @@ use super::Connection;
 use super::quote::literal;
 use crate::config::{Origin, PostgresConfig};
 use crate::postgres::client::{Settings, SqlSession, connect};
-use crate::postgres::walsender::IS_BUSY;
+use crate::postgres::replication::walsender::IS_BUSY;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 

@@ -22,10 +22,10 @@ use crate::postgres::progress::{
     BackfillOverlap, CANNOT_CONNECT_NOW, Effects, Input, OwnedState, Tracker, TrackerConfig,
     Urgency,
 };
+use crate::postgres::replication::walsender::WalsenderProbe;
 use crate::postgres::store::Owner;
 use crate::postgres::survey::Surveys;
 use crate::postgres::table::Catalog;
-use crate::postgres::walsender::WalsenderProbe;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 

@@ -12,7 +12,7 @@ use super::Subscription;
 use crate::config::TableConfig;
 use crate::config::is_schedule_table;
 use crate::outbox::{Column, Shape, types};
-use crate::postgres::pgoutput::Relation;
+use crate::postgres::replication::pgoutput::Relation;
 use crate::postgres::replication::publication::Stranger;
 use crate::postgres::replication::quote::TableName;
 use crate::primitives::failure::Failure;

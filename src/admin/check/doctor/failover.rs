@@ -6,7 +6,7 @@ use serde_json::json;
 use crate::postgres::client::{Managed, Manager, Settings};
 use crate::postgres::preflight::Context;
 use crate::postgres::replication::slot::SlotInfo;
-use crate::postgres::standbys::{self, SlotCopy, StandbySlot};
+use crate::postgres::replication::standbys::{self, SlotCopy, StandbySlot};
 use crate::primitives::failure::Failure;
 use crate::primitives::shell;
 use crate::report::finding::Finding;

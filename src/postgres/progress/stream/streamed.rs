@@ -11,7 +11,7 @@ use tracing::info;
 
 use super::super::{Protocol, Urgency};
 use super::{StreamState, VISIBILITY};
-use crate::postgres::pgoutput::Streamed;
+use crate::postgres::replication::pgoutput::Streamed;
 use crate::primitives::sabotage::{self, Fault};
 
 /// How long a commit may stay invisible. A synchronous standby can be seconds behind after a bulk job.

@@ -10,7 +10,7 @@ use bytes::{BufMut, BytesMut};
 use super::super::protocol::{Frame, XLOG_DATA_HEADER};
 use crate::config::MAX_PREFIX;
 use crate::outbox::Value;
-use crate::postgres::pgoutput::OMITTED_MESSAGE;
+use crate::postgres::replication::pgoutput::OMITTED_MESSAGE;
 
 /// A value up to this long is kept.
 const KEPT_VALUE: usize = 8 * 1024;
@@ -166,7 +166,7 @@ fn logical_header(message: &[u8]) -> Option<impl Iterator<Item = u8>> {
 mod tests {
     use super::*;
     use crate::outbox::Tuple;
-    use crate::postgres::pgoutput::Message;
+    use crate::postgres::replication::pgoutput::Message;
 
     fn message(values: &[Option<&[u8]>]) -> Vec<u8> {
         let mut bytes = vec![0; XLOG_DATA_HEADER];

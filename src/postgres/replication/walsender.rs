@@ -1,6 +1,6 @@
 //! What an ordinary connection can tell about the relay's walsender.
 
-use super::client::SqlSession;
+use crate::postgres::client::SqlSession;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 
@@ -60,14 +60,14 @@ pub fn matching_standby_name(setting: &str, application_name: &str) -> Option<St
 }
 
 /// The names in `a, "B"`, `2 (a, b)`, `FIRST 2 (a, b)` or `ANY 2 (a, b)`.
-pub(super) fn standby_names(setting: &str) -> Vec<String> {
+pub(in crate::postgres) fn standby_names(setting: &str) -> Vec<String> {
     // A quoted name may hold anything; the number and the word before the list may not.
     let in_brackets = setting.split_once('(').filter(|(head, _)| !head.contains('"'));
     list(in_brackets.map_or(setting, |(_, tail)| tail.trim_end().trim_end_matches(')')))
 }
 
 /// A list of identifiers: between commas, `"…"` around what is not a plain word, `""` for `"`.
-pub(super) fn list(text: &str) -> Vec<String> {
+pub(in crate::postgres) fn list(text: &str) -> Vec<String> {
     let mut names = vec![String::new()];
     let mut quoted = false;
     for char in text.chars() {

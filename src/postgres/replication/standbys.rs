@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use super::client::{Settings, SqlSession, connect};
-use super::replication::quote::literal;
-use super::replication::slot;
+use crate::postgres::client::{Settings, SqlSession, connect};
+use crate::postgres::replication::quote::literal;
+use crate::postgres::replication::slot;
 use crate::primitives::failure::Failure;
 
 /// For all questions to one host, so that a frozen one delays nothing else.
