@@ -80,8 +80,8 @@ pub mod internals {
     pub mod postgres {
         pub use crate::postgres::client::{Settings, SqlSession, connect};
         pub use crate::postgres::replication::quote;
-        pub use crate::postgres::scan;
         pub use crate::postgres::store::worker as store;
+        pub use crate::postgres::table::scan;
     }
     /// The tracker and the stored state, for the simulation.
     pub mod progress {

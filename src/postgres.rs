@@ -6,7 +6,6 @@ pub mod danger;
 pub mod gap;
 pub mod replication;
 pub mod table;
-pub mod scan;
 pub mod store;
 pub mod shards;
 pub mod budget;

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use crate::postgres::scan::Condition;
 use crate::postgres::store::Stored;
 use crate::postgres::store::state::{Horizon, State};
 use crate::postgres::table::Table;
+use crate::postgres::table::scan::Condition;
 use crate::primitives::timestamp::Timestamp;
 
 #[derive(Clone, Debug)]

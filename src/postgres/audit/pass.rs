@@ -6,9 +6,9 @@ use super::{Comparison, Expectation};
 use crate::config::PostgresConfig;
 use crate::postgres::client::is_lasting;
 use crate::postgres::resend::SelectedRow;
-use crate::postgres::scan::{Condition, TableFile};
 use crate::postgres::store::RenewedSession;
 use crate::postgres::store::receipts::{AuditProgress, Findings, UnaccountedRow};
+use crate::postgres::table::scan::{Condition, TableFile};
 use crate::primitives::failure::Failure;
 
 pub struct Audit {

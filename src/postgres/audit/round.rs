@@ -12,10 +12,10 @@ use super::expiry::Expiry;
 use super::scope::AuditScope;
 use super::table_audit::{AuditCursor, TableAudit};
 use crate::postgres::client::{CANCELED, LOCKED, is_lasting};
-use crate::postgres::scan::REWRITTEN;
 use crate::postgres::store::receipts::{
     AuditProgress, MAX_UNACCOUNTED, UnaccountedRow, current_horizon,
 };
+use crate::postgres::table::scan::REWRITTEN;
 use crate::postgres::table::{Incarnation, Table};
 use crate::primitives::advice::AUDIT;
 use crate::primitives::failure::Failure;

@@ -7,10 +7,10 @@ use serde::{Deserialize, Serialize};
 use super::scope::AuditScope;
 use super::{Comparison, Expectation};
 use crate::postgres::client::SqlSession;
-use crate::postgres::scan::{Condition, FileVersion, TableFile};
 use crate::postgres::store::receipts::UnaccountedRow;
 use crate::postgres::store::state::Horizon;
 use crate::postgres::table::Progress;
+use crate::postgres::table::scan::{Condition, FileVersion, TableFile};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 

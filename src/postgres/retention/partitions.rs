@@ -8,7 +8,7 @@ use serde::Deserialize;
 use super::table::may_drop;
 use crate::postgres::client::{CANCELED, SqlSession};
 use crate::postgres::replication::quote::{TableName, literal};
-use crate::postgres::scan::Condition;
+use crate::postgres::table::scan::Condition;
 use crate::primitives::advice::CLEAN;
 use crate::primitives::failure::Failure;
 

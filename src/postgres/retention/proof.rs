@@ -9,11 +9,11 @@ use super::table::CleanedTable;
 use crate::postgres::audit::{Comparison, Expectation};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::{literal, text_array};
-use crate::postgres::scan::{Condition, TableFile};
 use crate::postgres::store::receipts::schema::{ReceiptAccess, require_unused};
 use crate::postgres::store::receipts::{self, Findings, MAX_UNACCOUNTED};
 use crate::postgres::table::Progress;
 use crate::postgres::table::page::LONG_READ;
+use crate::postgres::table::scan::{Condition, TableFile};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 

@@ -13,9 +13,9 @@ use super::table::CleanedTable;
 use crate::postgres::client::{CANCELED, LOCKED, SqlSession};
 use crate::postgres::replication::quote::{dollar_quote, literal};
 use crate::postgres::replication::rows::TRIGGER_PATH;
-use crate::postgres::scan::{BlockScan, Condition, REWRITTEN, ScanLimits, TableFile};
 use crate::postgres::store::parked::needed_rows;
 use crate::postgres::store::resend_job::is_resending;
+use crate::postgres::table::scan::{BlockScan, Condition, REWRITTEN, ScanLimits, TableFile};
 use crate::primitives::failure::Failure;
 
 const DELETING: &str = "deleting expired rows";
