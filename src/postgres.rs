@@ -1,14 +1,10 @@
 //! The PostgreSQL backend. A module uses only those above it.
 
 pub mod client;
-mod schema;
 pub mod danger;
-pub mod gap;
 pub mod replication;
 pub mod table;
 pub mod store;
-pub mod shards;
-pub mod budget;
 pub mod recovery;
 pub mod progress;
 mod survey;

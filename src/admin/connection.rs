@@ -8,8 +8,8 @@ use crate::config::{Config, PostgresConfig, Secret};
 use crate::postgres::client::{Settings, SqlSession, connect};
 use crate::postgres::preflight::suitable_server;
 use crate::postgres::replication::slot;
-use crate::postgres::shards;
 use crate::postgres::store::StateFormat;
+use crate::postgres::store::shards;
 use crate::primitives::failure::{Class, Failure};
 
 /// Limits the delay if the configured address cannot be reached from the administrator's machine.

@@ -11,8 +11,8 @@ use crate::postgres::preflight::wrong_kind;
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::replication::slot;
 use crate::postgres::setup::live;
-use crate::postgres::shards;
 use crate::postgres::store::receipts::current_horizon;
+use crate::postgres::store::shards;
 use crate::postgres::store::state::{Repair, Selection, Source, State};
 use crate::postgres::store::{
     Edit, SkipNotice, SkippedRows, StateFormat, Unsent, View, tables_with_event,

@@ -4,9 +4,9 @@ use super::connection;
 use crate::config::{Config, PostgresConfig};
 use crate::postgres::client::Settings;
 use crate::postgres::monitor::{SlotFigures, read_slots};
-use crate::postgres::shards;
 use crate::postgres::store::members::SetStatus;
 use crate::postgres::store::relays;
+use crate::postgres::store::shards;
 use crate::primitives::failure::Failure;
 
 /// The set's status, and the number of parked events of each shard.

@@ -24,10 +24,11 @@ use crate::postgres::client::{self, Settings, SqlSession, functions};
 use crate::postgres::preflight::{Preflight, Reading, preflight};
 use crate::postgres::preview::Preview;
 use crate::postgres::replication::publication;
+use crate::postgres::store::budget;
 use crate::postgres::store::deployment::TrialPosition;
 use crate::postgres::store::state::Action;
 use crate::postgres::store::{Decision, Edit, Owner, Stored, Unsent, View, deployment};
-use crate::postgres::{budget, recovery, resend, store};
+use crate::postgres::{recovery, resend, store};
 use crate::primitives::failure::{Class, Failure};
 use crate::primitives::lsn::Lsn;
 use crate::relay::backend::{

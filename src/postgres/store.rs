@@ -28,6 +28,10 @@ pub mod receipts;
 pub mod deployment;
 mod durability;
 pub mod worker;
+mod schema;
+pub mod gap;
+pub mod shards;
+pub mod budget;
 
 pub use access::state_failure;
 pub use committed::CommittedRows;
@@ -44,4 +48,4 @@ pub use unsent::{Unsent, count_rows, made_after_slot, tables_with_event};
 pub use view::{View, no_relay};
 pub use write::{Edit, amend, check_writable, create_relay, record_slot, set_timeline};
 
-pub use crate::postgres::schema::{TableState, table_states};
+pub use crate::postgres::store::schema::{TableState, table_states};

@@ -6,13 +6,13 @@ use tokio::time::Instant;
 
 use super::backfill::{BackfillMeter, BackfillProgress, TableProgress};
 use crate::config::{Config, PostgresConfig, SourceMode};
-use crate::postgres::budget::SlotBudget;
 use crate::postgres::client::SqlSession;
-use crate::postgres::gap::TableGap;
 use crate::postgres::poll::{Backlog, BacklogCounter};
 use crate::postgres::resend::IncompleteStatus;
 use crate::postgres::schedule::ScheduleStatus;
 use crate::postgres::store::Stored;
+use crate::postgres::store::budget::SlotBudget;
+use crate::postgres::store::gap::TableGap;
 use crate::postgres::store::incomplete;
 use crate::postgres::store::receipts::{Findings, ReceiptStatus};
 use crate::postgres::store::state::{Registry, Source, State};

@@ -10,7 +10,7 @@ use super::poller::Poller;
 use super::{is_of_table, is_unsendable};
 use crate::config::SourceMode;
 use crate::postgres::client::{LIMIT_EXCEEDED, SqlSession};
-use crate::postgres::shards;
+use crate::postgres::store::shards;
 use crate::postgres::store::state::{Repair, Source, State};
 use crate::postgres::table::page::CHANGED;
 use crate::postgres::table::{Catalog, Mark, Table};

@@ -3,10 +3,10 @@
 use postgres_protocol::escape::escape_identifier;
 
 use super::{Context, Preflight};
-use crate::postgres::gap::TableGap;
 use crate::postgres::recovery;
 use crate::postgres::replication::quote::literal;
 use crate::postgres::replication::slot::{self, PLUGIN, SlotInfo};
+use crate::postgres::store::gap::TableGap;
 use crate::postgres::store::{self, Decision, StateFormat, TableState, Unsent, View};
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;

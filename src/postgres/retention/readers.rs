@@ -6,7 +6,7 @@ use crate::config::PostgresConfig;
 use crate::postgres::audit::Expectation;
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::literal;
-use crate::postgres::shards;
+use crate::postgres::store::shards;
 use crate::postgres::store::state::{Source, State};
 use crate::postgres::store::{Stored, no_relay};
 use crate::postgres::table::{Catalog, Mark, OtherStatus, PgSnapshot, Table};

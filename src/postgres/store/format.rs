@@ -7,7 +7,7 @@ use serde::Deserialize;
 use tokio_postgres::error::SqlState;
 
 use crate::postgres::client::SqlSession;
-use crate::postgres::schema::{TABLES, TableState, table_state};
+use crate::postgres::store::schema::{TABLES, TableState, table_state};
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 

@@ -8,7 +8,7 @@ use super::state::{Pin, Source, State};
 use super::unsent::count_rows;
 use crate::config::{Origin, PostgresConfig, SourceMode};
 use crate::postgres::client::SqlSession;
-use crate::postgres::gap::TableGap;
+use crate::postgres::store::gap::TableGap;
 use crate::postgres::table::{Catalog, Table};
 use crate::primitives::advice::{CHECK, INIT, RECOVER};
 use crate::primitives::timestamp::Timestamp;

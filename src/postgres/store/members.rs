@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::state::{Membership, ReplacedSet};
 use crate::config::Shard;
 use crate::postgres::client::SqlSession;
-use crate::postgres::schema::{TableState, table_state};
+use crate::postgres::store::schema::{TableState, table_state};
 use crate::primitives::advice::{RESHARD, RUN};
 use crate::primitives::failure::Failure;
 

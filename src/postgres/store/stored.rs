@@ -13,7 +13,7 @@ use super::import::RelayRow;
 use super::state::{Entry, Repair, Source, State};
 use crate::config::PostgresConfig;
 use crate::postgres::client::SqlSession;
-use crate::postgres::schema::{TableState, table_state};
+use crate::postgres::store::schema::{TableState, table_state};
 use crate::postgres::table::{Catalog, precedes_rewrite};
 use crate::primitives::failure::Failure;
 

@@ -5,8 +5,8 @@ use std::cmp::Reverse;
 use serde::Serialize;
 
 use super::Tone;
-use crate::postgres::gap::TableGap;
 use crate::postgres::monitor::SlotReport;
+use crate::postgres::store::gap::TableGap;
 use crate::primitives::advice::STATUS;
 use crate::primitives::unit::counted;
 

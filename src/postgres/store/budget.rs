@@ -43,7 +43,7 @@ impl SlotBudget {
         }
     }
 
-    pub(super) fn log(self, probe: WalsenderProbe) -> Option<RetainedLog> {
+    pub(in crate::postgres) fn log(self, probe: WalsenderProbe) -> Option<RetainedLog> {
         Some(RetainedLog { end: probe.wal_end.into(), budget: self.bytes(probe.slot_limit)? })
     }
 }
