@@ -85,12 +85,12 @@ pub mod internals {
     }
     /// The tracker and the stored state, for the simulation.
     pub mod progress {
-        pub use crate::postgres::progress::{
+        pub use crate::postgres::replication::slot::{SlotInfo, untagged};
+        pub use crate::postgres::source::progress::{
             BackfillOverlap, Effects, Goal, Input, Outcome, OwnedState, Permit, Protocol, Query,
             Response, SlotSample, StreamReport, StreamState, Survey, SurveyRequest, SurveyStep,
             Tracker, TrackerConfig, Urgency, WalSnapshot, Writer, backfill_start, next_session,
         };
-        pub use crate::postgres::replication::slot::{SlotInfo, untagged};
         pub use crate::postgres::store::OwnTransactions;
         pub use crate::postgres::store::receipts::DiscardedReceipts;
         pub use crate::postgres::store::state::{

@@ -9,10 +9,10 @@ use crate::config::{Config, PostgresConfig, PreviewStart, SourceMode, TrialSourc
 use crate::postgres::backend::{PostgresSource, UncomparedTables};
 use crate::postgres::client::Settings;
 use crate::postgres::preflight::{Reading, preflight};
-use crate::postgres::preview::Preview;
+use crate::postgres::source::preview::Preview;
+use crate::postgres::source::wal::{Subscription, Wal};
 use crate::postgres::store::StateFormat;
 use crate::postgres::store::budget::SlotBudget;
-use crate::postgres::wal::{Subscription, Wal};
 use crate::primitives::failure::Failure;
 use crate::primitives::metrics::Metrics;
 use crate::primitives::window::Window;

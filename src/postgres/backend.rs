@@ -22,8 +22,8 @@ use crate::config::{Config, PostgresConfig, PreviewStart, SourceMode, TrialSourc
 use crate::outbox::Position;
 use crate::postgres::client::{self, Settings, SqlSession, functions};
 use crate::postgres::preflight::{Preflight, Reading, preflight};
-use crate::postgres::preview::Preview;
 use crate::postgres::replication::publication;
+use crate::postgres::source::preview::Preview;
 use crate::postgres::store::budget;
 use crate::postgres::store::deployment::TrialPosition;
 use crate::postgres::store::state::Action;

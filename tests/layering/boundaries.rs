@@ -176,17 +176,17 @@ fn the_core_is_synchronous_and_deterministic() {
 #[test]
 fn the_tracker_has_no_clock_no_shared_memory_and_no_sql() {
     enforce(
-        "postgres/progress",
+        "postgres/source/progress",
         nondeterminism,
         &["async fn f() {}", "Instant::now()", "at.elapsed()"],
     );
-    enforce("postgres/progress", database_access, &["f(\"SELECT 1\")", "&SqlSession"]);
+    enforce("postgres/source/progress", database_access, &["f(\"SELECT 1\")", "&SqlSession"]);
     let examples = [
         "use std::sync::atomic::AtomicU64;",
         "parking_lot::Mutex",
         "use std::sync::{Arc, OnceLock};",
     ];
-    enforce("postgres/progress", shared_memory, &examples);
+    enforce("postgres/source/progress", shared_memory, &examples);
 }
 
 #[test]

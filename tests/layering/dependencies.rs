@@ -27,7 +27,7 @@ const ACYCLIC: [(&str, &[&str]); 6] = [
     ("routing", &["cloudevents", "json", "message", "route", "target", "template"]),
     ("sink/kafka", &["admin", "inspector", "producer", "shared", "time", "topic", "watch"]),
     ("relay", &["report/board"]),
-    ("postgres/poll", &["ledger", "round", "places"]),
+    ("postgres/source/poll", &["ledger", "round", "places"]),
     ("postgres/table", &["page"]),
     ("admin/check", &["sinks"]),
 ];

@@ -13,8 +13,8 @@ use tracing::warn;
 
 use crate::config::{Config, PostgresConfig, SourceMode};
 use crate::postgres::client::{Settings, SqlSession, connect};
-use crate::postgres::poll::is_of_table;
 use crate::postgres::replication::quote::TableName;
+use crate::postgres::source::poll::is_of_table;
 use crate::postgres::store::parked::ParkingHolder;
 use crate::postgres::store::state::{Source, State};
 use crate::postgres::store::{Owner, View};

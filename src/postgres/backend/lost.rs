@@ -7,8 +7,8 @@ use crate::outbox::Position;
 use crate::postgres::client::Settings;
 use crate::postgres::replication::slot::SlotInfo;
 use crate::postgres::replication::{Connection, Identity};
+use crate::postgres::source::wal::Remains;
 use crate::postgres::store::View;
-use crate::postgres::wal::Remains;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use super::comparison::UncomparedTables;
 use crate::outbox::Position;
-use crate::postgres::poll::TableSource;
-use crate::postgres::preview::Preview;
-use crate::postgres::wal::{Remains, Wal};
+use crate::postgres::source::poll::TableSource;
+use crate::postgres::source::preview::Preview;
+use crate::postgres::source::wal::{Remains, Wal};
 use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
 use crate::relay::source::{Health, Source};

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use super::{Context, Preflight, slot, table};
 use crate::postgres::client::{SqlSession, listen};
-use crate::postgres::poll::WakeupTrigger;
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
+use crate::postgres::source::poll::WakeupTrigger;
 use crate::postgres::store::{self, Decision, StateFormat, Stored, View, relays};
 use crate::postgres::table::{Catalog, Mark, Table, mark_grant_sql};
 use crate::primitives::advice::INIT;

@@ -2,12 +2,12 @@
 
 use super::register::Start;
 use super::{APPLICATION_NAME, Init};
-use crate::postgres::poll::WakeupTrigger;
 use crate::postgres::preflight::polling::breaks_two_phase_commit;
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::setup::index::IndexBuilder;
 use crate::postgres::setup::live;
+use crate::postgres::source::poll::WakeupTrigger;
 use crate::postgres::store::Stored;
 use crate::postgres::table::{Catalog, Index, Mark, Table, mark_grant_sql};
 use crate::primitives::failure::Failure;

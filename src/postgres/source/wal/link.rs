@@ -8,7 +8,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Duration, Instant, timeout_at};
 
 use super::contact::ServerContact;
-use crate::postgres::progress::{Permit, StreamReport, StreamState, Urgency};
+use crate::postgres::source::progress::{Permit, StreamReport, StreamState, Urgency};
 use crate::postgres::store::receipts::DiscardedReceipts;
 use crate::primitives::clock::Now;
 use crate::primitives::lsn::Lsn;

@@ -5,7 +5,7 @@ use tracing::info;
 
 use super::super::start;
 use super::{Reader, TICK};
-use crate::postgres::progress::{Protocol, StreamState};
+use crate::postgres::source::progress::{Protocol, StreamState};
 use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
 

@@ -1,5 +1,5 @@
 //! Prepares backfills in the background, so that an open transaction on one table does not delay the others.
-//! [`Survey`](crate::postgres::progress::Survey) has the procedure.
+//! [`Survey`](crate::postgres::source::progress::Survey) has the procedure.
 
 mod measure;
 mod task;
@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
 use crate::postgres::client::Settings;
-use crate::postgres::progress::{Goal, Outcome, SurveyRequest};
+use crate::postgres::source::progress::{Goal, Outcome, SurveyRequest};
 use crate::postgres::store::state::State;
 use crate::postgres::table::{Incarnation, Table};
 

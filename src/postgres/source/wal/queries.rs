@@ -6,11 +6,11 @@ use serde::Deserialize;
 
 use super::Subscription;
 use crate::postgres::client::{SqlSession, functions};
-use crate::postgres::progress::{Query, Response, WalSnapshot};
 use crate::postgres::replication::publication::{self, Coverage, coverage};
 use crate::postgres::replication::quote::TableName;
+use crate::postgres::source::progress::{Query, Response, WalSnapshot};
+use crate::postgres::source::survey::Surveys;
 use crate::postgres::store::{Owner, StateFormat, relays};
-use crate::postgres::survey::Surveys;
 use crate::postgres::table::{Catalog, Progress};
 use crate::primitives::failure::Failure;
 

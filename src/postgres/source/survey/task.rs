@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use super::SurveyJob;
 use crate::postgres::client::{Settings, SqlSession, connect};
-use crate::postgres::progress::{Outcome, Survey, SurveyStep, Writer};
+use crate::postgres::source::progress::{Outcome, Survey, SurveyStep, Writer};
 use crate::postgres::table::Incarnation;
 use crate::primitives::failure::Failure;
 

@@ -1,7 +1,7 @@
 //! The reads of a survey.
 
 use crate::postgres::client::{SqlSession, functions};
-use crate::postgres::progress::{Outcome, SurveyRequest};
+use crate::postgres::source::progress::{Outcome, SurveyRequest};
 use crate::postgres::store::state::Target;
 use crate::postgres::table::page::{KEPT_VALUE, LONG_READ, PageLimits, PageQuery, select};
 use crate::postgres::table::{Incarnation, Leftovers, Progress, digest};

@@ -18,13 +18,13 @@ use super::link::Link;
 use super::queries::Queries;
 use crate::outbox::Position;
 use crate::postgres::client::{SqlSession, renew_after};
-use crate::postgres::progress::{
+use crate::postgres::replication::walsender::WalsenderProbe;
+use crate::postgres::source::progress::{
     BackfillOverlap, CANNOT_CONNECT_NOW, Effects, Input, OwnedState, Tracker, TrackerConfig,
     Urgency,
 };
-use crate::postgres::replication::walsender::WalsenderProbe;
+use crate::postgres::source::survey::Surveys;
 use crate::postgres::store::Owner;
-use crate::postgres::survey::Surveys;
 use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;

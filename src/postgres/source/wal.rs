@@ -37,9 +37,11 @@ use self::reader::{Channels, Reader};
 use crate::config::PostgresConfig;
 use crate::outbox::Position;
 use crate::postgres::client::{Settings, SqlSession, connect};
-use crate::postgres::progress::{BackfillOverlap, Permit, Protocol, StreamState, WalSnapshot};
 use crate::postgres::replication::Identity;
 use crate::postgres::replication::quote::TableName;
+use crate::postgres::source::progress::{
+    BackfillOverlap, Permit, Protocol, StreamState, WalSnapshot,
+};
 use crate::postgres::store::budget::SlotBudget;
 use crate::postgres::store::{Owner, StateFormat};
 use crate::postgres::table::Catalog;

@@ -14,7 +14,7 @@ use super::watched_table::{WatchedTable, written_since_sql};
 use crate::config::{Config, PostgresConfig, PreviewStart};
 use crate::outbox::{Place, Position};
 use crate::postgres::client::{Settings, SqlSession, renew_after};
-use crate::postgres::poll::changes_of_page;
+use crate::postgres::source::poll::changes_of_page;
 use crate::postgres::store::{RenewedSession, Stored};
 use crate::postgres::table::page::{PageLimits, PolledRow};
 use crate::postgres::table::{Catalog, Mark, Table};
