@@ -123,7 +123,7 @@ pub mod internals {
     }
     /// The resender and its stored state, for the simulation.
     pub mod resend {
-        pub use crate::postgres::resend::machine::{
+        pub use crate::postgres::jobs::resend::machine::{
             ReadRow, ResendKey, ResendLimits, ResendMachine, ResendRow, ResendStep, SelectedTable,
         };
         pub use crate::postgres::store::incomplete::{

@@ -17,7 +17,7 @@ use crate::outbox::OutboxEvent;
 use crate::postgres::client::functions::parse_time;
 use crate::postgres::client::functions::wal_end;
 use crate::postgres::client::{Settings, SqlSession};
-use crate::postgres::resend::{
+use crate::postgres::jobs::resend::{
     self, ResendFilter, ResendJob, ResendTable, ResendTotals, SelectedRow,
 };
 use crate::postgres::store::incomplete::{self, IncompleteEntry};

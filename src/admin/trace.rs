@@ -17,7 +17,7 @@ use super::connection;
 use crate::config::{Config, PostgresConfig};
 use crate::outbox::{Place, Role};
 use crate::postgres::client::{Settings, SqlSession};
-use crate::postgres::schedule::ScheduleTable;
+use crate::postgres::jobs::schedule::ScheduleTable;
 use crate::postgres::store::receipts::schema::ReceiptAccess;
 use crate::postgres::store::receipts::{
     Findings, ReceiptSource, UnaccountedRow, WantedReceipt, latest_receipts,

@@ -15,7 +15,7 @@ use super::screen::{Screen, StatusLine, Tone, note, print_json};
 use super::{ConfigArgs, runtime, unwritable};
 use crate::admin::audit;
 use crate::config::{Config, PostgresConfig, SourceConfig};
-use crate::postgres::audit::Audit;
+use crate::postgres::jobs::audit::Audit;
 use crate::postgres::store::receipts::{MAX_UNACCOUNTED, UnaccountedRow};
 use crate::primitives::advice::AUDIT;
 use crate::primitives::failure::Failure;

@@ -22,7 +22,7 @@ use super::screen::{Screen, StatusLine, note};
 use super::{ConfigArgs, runtime, unwritable};
 use crate::admin::resend::{ResendJobs, ResendOptions, ResendPlan, ResendStore};
 use crate::config::{Config, SourceConfig};
-use crate::postgres::resend::SelectedRow;
+use crate::postgres::jobs::resend::SelectedRow;
 use crate::primitives::failure::Failure;
 use crate::relay::control::ParkedRequest;
 

@@ -21,6 +21,7 @@ use self::take::Overlap;
 use crate::config::{Config, PostgresConfig, PreviewStart, SourceMode, TrialSource};
 use crate::outbox::Position;
 use crate::postgres::client::{self, Settings, SqlSession, functions};
+use crate::postgres::jobs::resend;
 use crate::postgres::preflight::{Preflight, Reading, preflight};
 use crate::postgres::replication::publication;
 use crate::postgres::source::preview::Preview;
@@ -28,7 +29,7 @@ use crate::postgres::store::budget;
 use crate::postgres::store::deployment::TrialPosition;
 use crate::postgres::store::state::Action;
 use crate::postgres::store::{Decision, Edit, Owner, Stored, Unsent, View, deployment};
-use crate::postgres::{recovery, resend, store};
+use crate::postgres::{recovery, store};
 use crate::primitives::failure::{Class, Failure};
 use crate::primitives::lsn::Lsn;
 use crate::relay::backend::{

@@ -198,8 +198,8 @@ fn the_kafka_monitor_has_no_clock_and_no_lock() {
 
 #[test]
 fn the_resender_has_no_clock_and_no_sql() {
-    enforce("postgres/resend/machine", nondeterminism, &["async fn f() {}", "Instant::now()"]);
-    enforce("postgres/resend/machine", database_access, &["f(\"SELECT 1\")", "&SqlSession"]);
+    enforce("postgres/jobs/resend/machine", nondeterminism, &["async fn f() {}", "Instant::now()"]);
+    enforce("postgres/jobs/resend/machine", database_access, &["f(\"SELECT 1\")", "&SqlSession"]);
 }
 
 #[test]

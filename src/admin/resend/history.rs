@@ -1,6 +1,6 @@
 //! Compares a new resend with the relay's previous one, so that an operator notices a repeated command.
 
-use crate::postgres::resend::{ResendFilter, ResendJob};
+use crate::postgres::jobs::resend::{ResendFilter, ResendJob};
 use crate::primitives::advice::RESEND;
 use crate::primitives::timestamp::Timestamp;
 

@@ -1,7 +1,7 @@
 //! Plans the resends that repair incomplete keys, and dismisses such keys.
 
 use super::{ResendJobs, ResendOptions};
-use crate::postgres::resend::SelectedRow;
+use crate::postgres::jobs::resend::SelectedRow;
 use crate::postgres::store::Edit;
 use crate::postgres::store::incomplete::{self, IncompleteEdit, IncompleteEntry};
 use crate::primitives::failure::Failure;

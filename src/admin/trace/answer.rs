@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use super::StoredRecord;
-use crate::postgres::schedule::{ScheduleTable, ScheduledRow};
+use crate::postgres::jobs::schedule::{ScheduleTable, ScheduledRow};
 use crate::postgres::store::receipts::UnaccountedRow;
 use crate::primitives::advice::{AUDIT, PARKED_SHOW, RESEND, STATUS, WAIT};
 use crate::primitives::timestamp::Timestamp;

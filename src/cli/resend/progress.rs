@@ -9,7 +9,7 @@ use super::requirement::Requirement;
 use crate::admin::resend::ResendStore;
 use crate::cli::screen::{Screen, StatusLine, Tone};
 use crate::cli::unwritable;
-use crate::postgres::resend::IncompleteStatus;
+use crate::postgres::jobs::resend::IncompleteStatus;
 use crate::primitives::advice::{PARKED_LIST, RESEND};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;

@@ -8,8 +8,8 @@ use postgres_protocol::escape::escape_identifier;
 use super::script::{ScriptOptions, index_name};
 use super::statements::table_sql;
 use crate::config::{PostgresConfig, SourceMode};
+use crate::postgres::jobs::schedule::ScheduleTable;
 use crate::postgres::replication::quote::qualified;
-use crate::postgres::schedule::ScheduleTable;
 use crate::primitives::failure::Failure;
 
 pub fn migration(source: &PostgresConfig, options: &ScriptOptions) -> Result<String, Failure> {

@@ -7,12 +7,12 @@ use postgres_protocol::escape::escape_identifier;
 use super::statements::{NOTIFY, grants, partition_grants, partitions_sql, table_sql};
 use crate::config::{Config, PostgresConfig, SourceMode, TableConfig};
 use crate::postgres::client::Settings;
+use crate::postgres::jobs::retention::AHEAD;
+use crate::postgres::jobs::schedule::ScheduleTable;
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::{
     TableName, comment, dollar_quote, fill, literal, qualified,
 };
-use crate::postgres::retention::AHEAD;
-use crate::postgres::schedule::ScheduleTable;
 use crate::postgres::source::poll::WakeupTrigger;
 use crate::postgres::store::format;
 use crate::postgres::store::receipts::schema;

@@ -4,8 +4,8 @@ use postgres_protocol::escape::escape_identifier;
 
 use crate::config::{Config, PostgresConfig, TableConfig};
 use crate::postgres::client::Settings;
+use crate::postgres::jobs::retention::drop_function;
 use crate::postgres::replication::quote::{TableName, fill, literal, qualified};
-use crate::postgres::retention::drop_function;
 
 /// An advisory lock that nobody else is likely to take: the bytes of `pgoutbox`.
 const INIT_LOCK: i64 = i64::from_be_bytes(*b"pgoutbox");

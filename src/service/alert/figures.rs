@@ -2,8 +2,8 @@
 
 use super::readings::Readings;
 use crate::config::{AlertMetric as M, WAL_STATUSES};
+use crate::postgres::jobs::schedule::ScheduleStatus;
 use crate::postgres::monitor::SlotFigures;
-use crate::postgres::schedule::ScheduleStatus;
 use crate::relay::report::state::{SinkStatus, State};
 use crate::service::status::{RankedGaps, confirmed_lag};
 

@@ -5,8 +5,8 @@ use prometheus::{Error, GaugeVec, Opts};
 
 use super::{RankedGaps, confirmed_lag, oldest_age};
 use crate::config::WAL_STATUSES;
+use crate::postgres::jobs::schedule::ScheduleStatus;
 use crate::postgres::monitor::{SlotFigures, SlotReport};
-use crate::postgres::schedule::ScheduleStatus;
 use crate::postgres::store::state::LossCause;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::report::state::{ParkedStatus, RelayStatus, SinkStatus, State};

@@ -2,10 +2,10 @@
 
 use super::default_partition::blocks_tomorrow;
 use crate::config::{OnOperation, Operation, RetentionConfig, TableConfig};
+use crate::postgres::jobs::retention::{AHEAD, CleanedTable, CleaningWay, Days};
 use crate::postgres::preflight::Context;
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
-use crate::postgres::retention::{AHEAD, CleanedTable, CleaningWay, Days};
 use crate::postgres::setup::live;
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;

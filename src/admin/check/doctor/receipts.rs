@@ -1,7 +1,7 @@
 //! Whether receipts are stored, which tables they do not protect, and what the audit has found.
 
 use crate::config::Origin;
-use crate::postgres::audit::{omission, postponement};
+use crate::postgres::jobs::audit::{omission, postponement};
 use crate::postgres::preflight::Context;
 use crate::postgres::store::Stored;
 use crate::postgres::store::receipts::Findings;

@@ -1,8 +1,8 @@
 //! Schedule tables whose rows do not reach their outbox.
 
 use crate::postgres::client::SqlSession;
+use crate::postgres::jobs::schedule::{ScheduleTable, existing_tables};
 use crate::postgres::preflight::Context;
-use crate::postgres::schedule::{ScheduleTable, existing_tables};
 use crate::primitives::failure::Failure;
 use crate::report::finding::Finding;
 

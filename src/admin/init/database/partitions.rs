@@ -1,9 +1,9 @@
 //! Daily partitions: the functions by which the relay looks after them, and the first of them.
 
 use super::Init;
+use crate::postgres::jobs::retention::Days;
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
-use crate::postgres::retention::Days;
 use crate::postgres::setup::live::{self, Partitioning};
 use crate::postgres::setup::statements::partition_grants;
 use crate::primitives::failure::Failure;

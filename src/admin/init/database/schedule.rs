@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::Init;
+use crate::postgres::jobs::schedule::{ScheduleTable, existing_tables, orphaned_tables};
 use crate::postgres::preflight::Context;
-use crate::postgres::schedule::{ScheduleTable, existing_tables, orphaned_tables};
 use crate::postgres::setup::live;
 use crate::primitives::failure::Failure;
 

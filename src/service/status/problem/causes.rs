@@ -2,8 +2,8 @@
 
 use super::{Problem, ProblemKind as Kind};
 use crate::config::Severity::{Critical, Info, Warning};
+use crate::postgres::jobs::schedule::ScheduleStatus;
 use crate::postgres::monitor::{SlotFigures, SlotReport};
-use crate::postgres::schedule::ScheduleStatus;
 use crate::postgres::store::members::SetStatus;
 use crate::postgres::store::receipts::ReceiptStatus;
 use crate::primitives::advice::{CHECK, CLEAN, PARKED_LIST};

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use crate::config::PostgresConfig;
-use crate::postgres::audit::Expectation;
 use crate::postgres::client::SqlSession;
+use crate::postgres::jobs::audit::Expectation;
 use crate::postgres::replication::quote::literal;
 use crate::postgres::store::shards;
 use crate::postgres::store::state::{Source, State};

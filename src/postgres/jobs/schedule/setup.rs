@@ -8,7 +8,7 @@ use crate::postgres::store::receipts::schema::subscribed_publication_sql;
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 
-const CREATE: &str = include_str!("../../../migrations/0012_schedule.sql");
+const CREATE: &str = include_str!("../../../../migrations/0012_schedule.sql");
 
 const OWNER: &str = include_str!("owner.sql");
 

@@ -5,7 +5,7 @@ use super::search::{ReceiptSearch, WantedKeys};
 use super::{Comparison, Expectation};
 use crate::config::PostgresConfig;
 use crate::postgres::client::is_lasting;
-use crate::postgres::resend::SelectedRow;
+use crate::postgres::jobs::resend::SelectedRow;
 use crate::postgres::store::RenewedSession;
 use crate::postgres::store::receipts::{AuditProgress, Findings, UnaccountedRow};
 use crate::postgres::table::scan::{Condition, TableFile};

@@ -6,8 +6,8 @@ use postgres_protocol::escape::escape_identifier;
 
 use super::readers::TableReader;
 use super::table::CleanedTable;
-use crate::postgres::audit::{Comparison, Expectation};
 use crate::postgres::client::SqlSession;
+use crate::postgres::jobs::audit::{Comparison, Expectation};
 use crate::postgres::replication::quote::{literal, text_array};
 use crate::postgres::store::receipts::schema::{ReceiptAccess, require_unused};
 use crate::postgres::store::receipts::{self, Findings, MAX_UNACCOUNTED};

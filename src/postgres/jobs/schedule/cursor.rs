@@ -81,7 +81,7 @@ impl ScanCursor {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::postgres::schedule::pace::INTERVAL;
+    use crate::postgres::jobs::schedule::pace::INTERVAL;
 
     /// The rounds of a minute that scan from the start.
     fn full_scans(cost_millis: u64, is_at_horizon: bool) -> usize {
