@@ -1,11 +1,9 @@
 //! The PostgreSQL backend. A module uses only those above it.
 
 pub mod client;
-pub mod danger;
 pub mod replication;
 pub mod table;
 pub mod store;
-pub mod recovery;
 pub mod source;
 pub mod jobs;
 pub mod preflight;

@@ -11,7 +11,7 @@ use super::connection;
 use crate::config::{Config, PostgresConfig, SourceConfig, SourceMode, WalBudget};
 use crate::postgres::client::{Settings, SqlSession, functions, renew_after};
 use crate::postgres::jobs::schedule::ScheduleTable;
-use crate::postgres::recovery;
+use crate::postgres::preflight::recovery;
 use crate::postgres::replication::slot;
 use crate::postgres::store::receipts::schema::ReceiptAccess;
 use crate::postgres::store::receipts::{Findings, current_horizon};

@@ -22,14 +22,15 @@ use crate::config::{Config, PostgresConfig, PreviewStart, SourceMode, TrialSourc
 use crate::outbox::Position;
 use crate::postgres::client::{self, Settings, SqlSession, functions};
 use crate::postgres::jobs::resend;
+use crate::postgres::preflight::recovery;
 use crate::postgres::preflight::{Preflight, Reading, preflight};
 use crate::postgres::replication::publication;
 use crate::postgres::source::preview::Preview;
+use crate::postgres::store;
 use crate::postgres::store::budget;
 use crate::postgres::store::deployment::TrialPosition;
 use crate::postgres::store::state::Action;
 use crate::postgres::store::{Decision, Edit, Owner, Stored, Unsent, View, deployment};
-use crate::postgres::{recovery, store};
 use crate::primitives::failure::{Class, Failure};
 use crate::primitives::lsn::Lsn;
 use crate::relay::backend::{

@@ -35,7 +35,7 @@ pub use report::{
 
 use crate::config::{Config, PostgresConfig, SourceMode, WalVolume};
 use crate::postgres::client::{Settings, SqlSession, connect, renew_after};
-use crate::postgres::danger::Danger;
+use crate::postgres::preflight::danger::Danger;
 use crate::postgres::replication::standbys::{self, StandbySlot};
 use crate::postgres::replication::walsender::matching_standby_name;
 use crate::postgres::store::members::{Members, SetStatus};

@@ -1,5 +1,7 @@
 //! What `run` checks of PostgreSQL before it reads. `check` reports the same findings, and more.
 
+pub mod danger;
+pub mod recovery;
 pub mod server;
 pub mod table;
 pub mod large_object;

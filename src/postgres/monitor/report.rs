@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use super::backfill::BackfillProgress;
 use crate::postgres::client::Managed;
-use crate::postgres::danger::Danger;
 use crate::postgres::jobs::resend::IncompleteStatus;
 use crate::postgres::jobs::schedule::ScheduleStatus;
+use crate::postgres::preflight::danger::Danger;
 use crate::postgres::replication::standbys::StandbySlot;
 use crate::postgres::store::gap::TableGap;
 use crate::postgres::store::members::SetStatus;

@@ -3,7 +3,7 @@
 use super::Context;
 use crate::config::{Origin, PostgresConfig, SourceMode};
 use crate::postgres::client::{Settings, SqlSession};
-use crate::postgres::danger::{Danger, name_standbys, release_standby};
+use crate::postgres::preflight::danger::{Danger, name_standbys, release_standby};
 use crate::postgres::replication::slot::{self, SlotInfo};
 use crate::postgres::replication::walsender::{can_stream, list, matching_standby_name};
 use crate::primitives::failure::{Class, Failure};

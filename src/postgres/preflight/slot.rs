@@ -3,7 +3,7 @@
 use postgres_protocol::escape::escape_identifier;
 
 use super::{Context, Preflight};
-use crate::postgres::recovery;
+use crate::postgres::preflight::recovery;
 use crate::postgres::replication::quote::literal;
 use crate::postgres::replication::slot::{self, PLUGIN, SlotInfo};
 use crate::postgres::store::gap::TableGap;

@@ -2,8 +2,8 @@
 
 use super::readings::Readings;
 use crate::config::AlertMetric as M;
-use crate::postgres::danger::{limit_wal, retain_more_wal};
 use crate::postgres::monitor::{FORECAST_OMITS, SlotFigures};
+use crate::postgres::preflight::danger::{limit_wal, retain_more_wal};
 use crate::primitives::advice::{AUDIT, CHECK};
 use crate::primitives::metrics::FailureCount;
 use crate::primitives::unit::{counted, show_bytes};

@@ -2,7 +2,7 @@
 
 use crate::config::WalBudget;
 use crate::postgres::preflight::Context;
-use crate::postgres::recovery::table_obstacle;
+use crate::postgres::preflight::recovery::table_obstacle;
 use crate::postgres::store::View;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::show_bytes;

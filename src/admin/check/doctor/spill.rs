@@ -1,7 +1,7 @@
 //! Suggests `large_transactions: stream` for a slot that spills to disk.
 
-use crate::postgres::danger::STREAM_LARGE_TRANSACTIONS;
 use crate::postgres::preflight::Context;
+use crate::postgres::preflight::danger::STREAM_LARGE_TRANSACTIONS;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::show_bytes;
 use crate::report::finding::Finding;

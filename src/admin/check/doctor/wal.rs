@@ -6,8 +6,8 @@ use std::io;
 use std::path::Path;
 
 use crate::config::WalVolume;
-use crate::postgres::danger::Danger;
 use crate::postgres::preflight::Context;
+use crate::postgres::preflight::danger::Danger;
 use crate::postgres::replication::slot::SlotInfo;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::{show_bytes, show_seconds};

@@ -1,8 +1,8 @@
 //! The slot, as the relay's monitor sees it.
 
 use super::figure;
-use crate::postgres::danger::STREAM_LARGE_TRANSACTIONS;
 use crate::postgres::monitor::{HoldingTransaction, SlotFigures, SlotReport, Walsender};
+use crate::postgres::preflight::danger::STREAM_LARGE_TRANSACTIONS;
 use crate::primitives::advice::RECOVER;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::unit::{counted, show_bytes, show_seconds};

@@ -2,8 +2,8 @@
 
 use super::{Problem, ProblemKind as Kind};
 use crate::config::Severity::Warning;
-use crate::postgres::danger::release_standby;
 use crate::postgres::monitor::{HoldingTransaction, SlotReport, WalHolder};
+use crate::postgres::preflight::danger::release_standby;
 use crate::postgres::replication::quote::literal;
 use crate::primitives::unit::show_seconds;
 use crate::relay::report::state::SinkStatus;
