@@ -9,8 +9,6 @@ pub mod jobs;
 pub mod preflight;
 pub mod backend;
 pub mod monitor;
-pub mod discovery;
 pub mod setup;
-pub mod teardown;
 #[cfg(feature = "internals")]
 pub mod fuzz;

@@ -27,7 +27,7 @@ use crate::admin::discover::Catalog;
 use crate::admin::trial::{self, TrialOptions, TrialPlan};
 use crate::config::{PostgresConfig, Secret, SourceMode};
 use crate::postgres::client::Settings;
-use crate::postgres::discovery::FoundServer;
+use crate::postgres::setup::discovery::FoundServer;
 use crate::primitives::failure::Failure;
 use crate::primitives::terminal::escape_lines;
 use crate::primitives::unit::counted;

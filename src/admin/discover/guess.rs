@@ -5,7 +5,7 @@
 
 use super::frameworks::{FRAMEWORKS, Framework};
 use crate::outbox::Role;
-use crate::postgres::discovery::FoundOutbox;
+use crate::postgres::setup::discovery::FoundOutbox;
 
 /// The names of a column that holds the destination, the likeliest first.
 const TOPICS: &str = "topic topicname kafkatopic destination";

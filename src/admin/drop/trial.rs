@@ -8,9 +8,9 @@ use crate::admin::trial::describe_relay;
 use crate::config::{Config, PostgresConfig, Secret, Shard};
 use crate::postgres::client::Settings;
 use crate::postgres::replication::slot;
+use crate::postgres::setup::teardown::Leaving;
 use crate::postgres::store::state::{Deployment, DeploymentKind, Source};
 use crate::postgres::store::{NamedRelay, Stored};
-use crate::postgres::teardown::Leaving;
 use crate::primitives::failure::Failure;
 use crate::primitives::shell;
 

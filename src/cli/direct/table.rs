@@ -6,8 +6,8 @@ use super::sink::DirectSink;
 use super::{Direct, mapping, say, user_agrees};
 use crate::admin::discover::{Catalog, Guess, STANDARD, has_default_columns, large_object_payload};
 use crate::outbox::Role;
-use crate::postgres::discovery::FoundOutbox;
 use crate::postgres::replication::quote::TableName;
+use crate::postgres::setup::discovery::FoundOutbox;
 use crate::primitives::failure::Failure;
 
 /// Polling treats a column of this name as the status column.
