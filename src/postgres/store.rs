@@ -48,4 +48,4 @@ pub use unsent::{Unsent, count_rows, made_after_slot, tables_with_event};
 pub use view::{View, no_relay};
 pub use write::{Edit, amend, check_writable, create_relay, record_slot, set_timeline};
 
-pub use crate::postgres::store::schema::{TableState, table_states};
+pub use schema::{TableState, table_states};

@@ -156,6 +156,12 @@ fn cassandra_and_the_checks_of_sinks_use_nothing_of_postgresql() {
 }
 
 #[test]
+fn no_background_job_uses_a_source() {
+    let rule = |source: &Source| paths(source, &["crate/postgres/source"], &[]);
+    enforce("postgres/jobs", rule, &["use crate::postgres::source::poll;"]);
+}
+
+#[test]
 fn the_core_is_synchronous_and_deterministic() {
     let examples = [
         "async fn f() {}",

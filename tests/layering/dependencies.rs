@@ -22,6 +22,19 @@ const FOLDERS: [&str; 14] = [
     "cli",
 ];
 
+const POSTGRES_FOLDERS: [&str; 10] = [
+    "client",
+    "replication",
+    "table",
+    "store",
+    "source",
+    "jobs",
+    "preflight",
+    "monitor",
+    "setup",
+    "backend",
+];
+
 /// By folder, the files that must not be part of a cycle among the files under that folder.
 const ACYCLIC: [(&str, &[&str]); 6] = [
     ("routing", &["cloudevents", "json", "message", "route", "target", "template"]),
@@ -98,8 +111,17 @@ fn each_folder_uses_only_earlier_ones() {
 }
 
 #[test]
-fn a_postgres_module_uses_only_earlier_ones() {
-    assert_none(&order_violations("postgres/", &modules_of("postgres"), &ALL));
+fn a_postgres_folder_uses_only_earlier_ones() {
+    let modules = modules_of("postgres");
+    assert_eq!(modules, [&POSTGRES_FOLDERS[..], &["fuzz"]].concat());
+    assert_none(&order_violations("postgres/", &modules, &ALL));
+}
+
+#[test]
+fn a_source_or_a_job_uses_only_earlier_ones() {
+    for folder in ["postgres/source", "postgres/jobs"] {
+        assert_none(&order_violations(&format!("{folder}/"), &modules_of(folder), &ALL));
+    }
 }
 
 #[test]

@@ -184,7 +184,7 @@ fn is_unsendable(failure: &Failure) -> bool {
 }
 
 /// Whether a statement failed because of its table, so that the connection and other tables are unaffected.
-pub(super) fn is_of_table(failure: &Failure) -> bool {
+pub(in crate::postgres) fn is_of_table(failure: &Failure) -> bool {
     let ends_session = |code: &str| code.starts_with("08") || code.starts_with("57P");
     !Owner::is_fenced(failure) && failure.peer_code().is_some_and(|code| !ends_session(code))
 }
