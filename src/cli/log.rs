@@ -2,6 +2,7 @@
 
 mod escaped;
 mod hint;
+mod moved;
 
 use std::env::{self, VarError};
 use std::io::{self, IsTerminal};
@@ -14,6 +15,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 
 use self::escaped::{EscapedFields, EscapedJson};
 use self::hint::WithHint;
+use self::moved::with_current_paths;
 use crate::primitives::failure::Failure;
 
 /// What is logged: `info,pgoutbox::relay=debug`. A mistake in it is an error.
@@ -45,7 +47,7 @@ pub(super) fn init(is_direct: bool, is_report: bool) -> Result<(), Failure> {
             return Err(Failure::configuration(message));
         }
         _ => common()
-            .and_then(|text| EnvFilter::try_new(text).ok())
+            .and_then(|text| EnvFilter::try_new(with_current_paths(&text)).ok())
             .unwrap_or_else(|| EnvFilter::new(usual)),
     };
     // As a directive of the filter, a longer target would beat it: `lapin::channel=trace`.
@@ -83,7 +85,7 @@ fn filter(text: &str) -> Result<EnvFilter, Failure> {
         }
         part.parse::<Directive>().map_err(|error| wrong().cause(error))?;
     }
-    EnvFilter::try_new(parts.join(",")).map_err(|error| {
+    EnvFilter::try_new(with_current_paths(&parts.join(","))).map_err(|error| {
         Failure::configuration(format!("invalid environment variable `{VARIABLE}`")).cause(error)
     })
 }
@@ -101,6 +103,14 @@ mod tests {
             ("[span]=debug", "[span]=debug"),
         ] {
             assert_eq!(filter(text).unwrap().to_string(), heard);
+        }
+    }
+
+    #[test]
+    fn a_module_can_be_named_by_its_earlier_path() {
+        let current = "pgoutbox::postgres::source::wal::guard=debug";
+        for text in ["pgoutbox::postgres::wal::guard=debug", current] {
+            assert_eq!(filter(text).unwrap().to_string(), current);
         }
     }
 
