@@ -48,6 +48,10 @@ pub(crate) struct KafkaFaults {
     pub(crate) hides_offsets: bool,
     /// `DescribeConfigs` is missing from the list of supported APIs.
     pub(crate) lacks_describe_configs: bool,
+    /// The client lacks the `DescribeConfigs` ACL on the cluster.
+    pub(crate) denies_broker_settings: bool,
+    /// The cluster ID starts like that of a Redpanda cluster.
+    pub(crate) has_redpanda_id: bool,
     /// Each of these messages fails one SASL login. Any other login with the mechanism `PLAIN` succeeds.
     pub(crate) login_errors: Vec<&'static str>,
 }
@@ -59,6 +63,8 @@ pub(crate) struct ProduceCounts {
     pub(crate) records: usize,
     /// The most requests for one partition that were unanswered at the same time, over all connections.
     pub(crate) max_in_flight_per_partition: usize,
+    /// The `request.timeout.ms` of the first request.
+    pub(crate) first_timeout_ms: Option<i32>,
 }
 
 impl KafkaProxy {
@@ -202,6 +208,9 @@ impl ProxyState {
                 let error = self.faults.lock().login_errors.pop();
                 Some(wire::authenticate_response(request, error))
             }
+            wire::DESCRIBE_CONFIGS if self.faults.lock().denies_broker_settings => {
+                wire::deny_broker_settings(request)
+            }
             _ => None,
         };
         PendingRequest { api_key, own_response, produce: None }
@@ -229,6 +238,10 @@ impl ProxyState {
                 *response = wire::restrict_api_versions(response, hidden_api);
             }
             wire::PRODUCE if faults.hides_offsets => wire::hide_base_offset(response),
+            wire::METADATA if faults.has_redpanda_id => {
+                wire::overwrite_cluster_id(response, "redpanda.");
+                replace_advertised_port(response, self.broker_port, self.port);
+            }
             _ => replace_advertised_port(response, self.broker_port, self.port),
         }
     }
@@ -240,6 +253,7 @@ impl ProxyState {
 
         let mut counts = self.counts.lock();
         counts.requests += 1;
+        counts.first_timeout_ms.get_or_insert(request.timeout_ms);
         counts.records += request.record_count();
         counts.max_in_flight_per_partition = counts.max_in_flight_per_partition.max(*unanswered);
     }

@@ -59,6 +59,23 @@ async fn the_brokers_producer_expiry_decides_which_events_are_old() {
     relay.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn recent_events_stay_in_order_when_the_expiry_may_not_be_read() {
+    let fixture = Fixture::new(1, Duration::ZERO).await;
+    fixture.proxy.faults().denies_broker_settings = true;
+    fixture.assert_order_survives_a_forgotten_producer().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn redpanda_gets_one_batch_at_a_time_and_a_long_request_timeout() {
+    let fixture = Fixture::new(1, Duration::ZERO).await;
+    fixture.proxy.faults().has_redpanda_id = true;
+    fixture.assert_order_survives_a_forgotten_producer().await;
+
+    // The sink creates its first producer before it knows the cluster, and must replace it.
+    assert_eq!(fixture.proxy.produced().first_timeout_ms, Some(30_000));
+}
+
 /// The sink cannot foresee that a broker forgets a producer sooner than its settings say.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_overtaken_event_of_an_evicted_producer_is_redelivered_with_all_later_ones() {
@@ -238,6 +255,22 @@ impl Fixture {
         self.proxy.faults().next_produce_error = Some(Code::NotLeaderForPartition);
         self.proxy.hold_responses();
         self.send(relay, 1..2).await;
+    }
+
+    /// Runs a sink, and checks that it sends no batch behind one that fails.
+    async fn assert_order_survives_a_forgotten_producer(&self) {
+        let mut relay = self.start_and_deliver_event_0().await;
+        self.forget_producer_and_refuse_event_1(&mut relay).await;
+
+        relay.push(self.events(2..20));
+        // In this time the sink reads the expiry. If it trusted the result, it would send the later events.
+        relay.run_for(Duration::from_secs(3)).await;
+        self.proxy.release_responses();
+        relay.run_to_end().await;
+
+        assert_eq!(self.numbers_in_topic(), Vec::from_iter(0..20));
+        assert_eq!(self.proxy.produced().max_in_flight_per_partition, 1);
+        relay.stop().await;
     }
 
     /// Enqueues events, and runs the relay until the proxy has received another Produce request.

@@ -9,6 +9,7 @@ use tokio::net::tcp::{ReadHalf, WriteHalf};
 
 // These are API keys.
 pub(super) const PRODUCE: i16 = 0;
+pub(super) const METADATA: i16 = 3;
 pub(super) const SASL_HANDSHAKE: i16 = 17;
 pub(super) const API_VERSIONS: i16 = 18;
 pub(super) const DESCRIBE_CONFIGS: i16 = 32;
@@ -16,6 +17,9 @@ pub(super) const SASL_AUTHENTICATE: i16 = 36;
 
 /// The proxy offers no later version, because those add record errors and variable-length integers.
 const PRODUCE_VERSION: i16 = 7;
+
+/// The resource type of a broker in `DescribeConfigs`.
+const BROKER_RESOURCE: i8 = 4;
 
 // These are byte positions in a record batch. The CRC covers everything from the attributes on.
 const CRC_AT: usize = 17;
@@ -32,6 +36,7 @@ pub(super) struct TopicPartition {
 /// A Produce request. librdkafka sends one record batch in each.
 pub(super) struct ProduceRequest<'a> {
     pub(super) partition: TopicPartition,
+    pub(super) timeout_ms: i32,
     /// Everything that precedes the record batch.
     header: &'a [u8],
     batch: &'a mut [u8],
@@ -46,7 +51,7 @@ impl<'a> ProduceRequest<'a> {
         let _client_id = get_string(&mut fields);
         let _transactional_id = get_string(&mut fields);
         let _acks = fields.get_i16();
-        let _timeout_ms = fields.get_i32();
+        let timeout_ms = fields.get_i32();
         assert_eq!(fields.get_i32(), 1, "the number of topics");
         let topic = get_string(&mut fields);
         assert_eq!(fields.get_i32(), 1, "the number of partitions");
@@ -55,7 +60,7 @@ impl<'a> ProduceRequest<'a> {
 
         let header_size = request.len() - batch_size;
         let (header, batch) = request.split_at_mut(header_size);
-        Self { partition: TopicPartition { topic, index }, header, batch }
+        Self { partition: TopicPartition { topic, index }, timeout_ms, header, batch }
     }
 
     pub(super) fn record_count(&self) -> usize {
@@ -145,6 +150,53 @@ pub(super) fn restrict_api_versions(mut response: &[u8], hidden_api: Option<i16>
     restricted
 }
 
+/// Overwrites the start of the cluster ID in a Metadata response of version 9 or later.
+pub(super) fn overwrite_cluster_id(response: &mut [u8], prefix: &str) {
+    let mut fields: &[u8] = response;
+    let _correlation_id = fields.get_i32();
+    assert_eq!(fields.get_u8(), 0, "the number of tagged fields");
+    let _throttle_time_ms = fields.get_i32();
+    for _ in 0..get_compact_length(&mut fields) {
+        let _broker_id = fields.get_i32();
+        let host_length = get_compact_length(&mut fields);
+        fields.advance(host_length);
+        let _port = fields.get_i32();
+        let rack_length = get_compact_length(&mut fields);
+        fields.advance(rack_length);
+        assert_eq!(fields.get_u8(), 0, "the number of tagged fields");
+    }
+    let id_length = get_compact_length(&mut fields);
+
+    let start = response.len() - fields.len();
+    let mut id = &mut response[start..start + id_length];
+    id.put_slice(prefix.as_bytes());
+}
+
+/// Answers a `DescribeConfigs` request of version 1 as for a user without that ACL on the cluster. Returns `None` if the request is not
+/// about a broker.
+pub(super) fn deny_broker_settings(request: &[u8]) -> Option<Vec<u8>> {
+    let mut fields = request;
+    let _api_key = fields.get_i16();
+    assert_eq!(fields.get_i16(), 1, "the version");
+    let _correlation_id = fields.get_i32();
+    let _client_id = get_string(&mut fields);
+    let _resource_count = fields.get_i32();
+    if fields.get_i8() != BROKER_RESOURCE {
+        return None;
+    }
+    let broker_id = get_string(&mut fields);
+
+    let mut response = response_header(request);
+    response.put_i32(0); // The throttle time.
+    response.put_i32(1); // The number of resources.
+    response.put_i16(Code::ClusterAuthorizationFailed as i16);
+    put_string(&mut response, "Cluster authorization failed.");
+    response.put_i8(BROKER_RESOURCE);
+    put_string(&mut response, &broker_id);
+    response.put_i32(0); // The number of settings.
+    Some(response)
+}
+
 pub(super) fn handshake_response(request: &[u8]) -> Vec<u8> {
     let mut response = response_header(request);
     response.put_i16(Code::NoError as i16);
@@ -173,6 +225,13 @@ fn get_string(fields: &mut &[u8]) -> String {
     let length = usize::try_from(fields.get_i16()).unwrap_or(0);
     let bytes = fields.copy_to_bytes(length);
     String::from_utf8(bytes.to_vec()).unwrap()
+}
+
+/// Reads the length of a compact string or array, which is stored plus one. A null value counts as empty.
+fn get_compact_length(fields: &mut &[u8]) -> usize {
+    let encoded = fields.get_u8();
+    assert!(encoded < 128, "the length must fit in one byte");
+    usize::from(encoded.saturating_sub(1))
 }
 
 fn put_string(message: &mut Vec<u8>, text: &str) {
