@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use tracing::warn;
 
@@ -52,6 +53,8 @@ pub struct KafkaConfig {
     pub min_producers: usize,
     /// The upper limit of the producer pool.
     pub max_producers: usize,
+    /// The brokers' `producer.id.expiration.ms`, as the user states it. If a broker reports a shorter one, that applies.
+    pub producer_expiry: Option<Duration>,
 }
 
 impl SinkConfig {
@@ -234,6 +237,7 @@ fn kafka(field: &Field<'_>) -> Result<KafkaConfig, ConfigError> {
         "create_topics",
         "min_producers",
         "max_producers",
+        "producer_expiry",
     ])?;
     let brokers = fields.require("brokers", "unset:9092", brokers)?;
     let (mut properties, password_file) =
@@ -256,6 +260,8 @@ fn kafka(field: &Field<'_>) -> Result<KafkaConfig, ConfigError> {
         }
         Ok(count)
     })?;
+    let producer_expiry =
+        fields.read("producer_expiry", |it| it.duration(Duration::from_millis(1)))?;
     Ok(KafkaConfig {
         brokers,
         properties,
@@ -264,6 +270,7 @@ fn kafka(field: &Field<'_>) -> Result<KafkaConfig, ConfigError> {
         create_topics,
         min_producers,
         max_producers,
+        producer_expiry,
     })
 }
 

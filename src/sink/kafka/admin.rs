@@ -3,6 +3,7 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use rdkafka::ClientContext;
 use rdkafka::admin::{AdminClient, AdminOptions, ConfigResource, ResourceSpecifier};
 use rdkafka::client::Client as NativeClient;
@@ -127,8 +128,30 @@ impl Admin {
         &self,
         resources: &[ResourceSpecifier<'_>],
     ) -> Result<Vec<TopicSettings>, KafkaError> {
+        self.runtime.block_on(self.describe_configs(resources))
+    }
+
+    /// The settings of each broker of `metadata`, which are empty if they may not be read. The requests run concurrently, so that the
+    /// timeouts of unreachable brokers do not add up.
+    pub(super) fn settings_of_all_brokers(
+        &self,
+        metadata: &Metadata,
+    ) -> Vec<Result<TopicSettings, KafkaError>> {
+        let requests = metadata.brokers().iter().map(|broker| self.describe_broker(broker.id()));
+        self.runtime.block_on(join_all(requests))
+    }
+
+    async fn describe_broker(&self, id: i32) -> Result<TopicSettings, KafkaError> {
+        let mut found = self.describe_configs(&[ResourceSpecifier::Broker(id)]).await?;
+        Ok(found.pop().unwrap_or_default())
+    }
+
+    async fn describe_configs(
+        &self,
+        resources: &[ResourceSpecifier<'_>],
+    ) -> Result<Vec<TopicSettings>, KafkaError> {
         let options = AdminOptions::new().request_timeout(Some(PATIENCE));
-        let answer = self.runtime.block_on(self.client.describe_configs(resources, &options))?;
+        let answer = self.client.describe_configs(resources, &options).await?;
         let values = |resource: ConfigResource| {
             let entries = resource.entries.into_iter();
             entries.filter_map(|entry| Some((entry.name, entry.value?))).collect()

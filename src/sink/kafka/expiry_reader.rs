@@ -1,14 +1,17 @@
 //! Reads the cluster's `producer.id.expiration.ms`, after which a broker forgets a producer and no longer checks its sequence numbers.
 //! [`pipelining`](super::pipelining) uses it to decide when a partition may have several batches in flight.
 //!
-//! A sink does this once, on a thread and a client of its own, so that neither its start nor a delivery waits for the answer.
+//! Every broker is asked, and the shortest expiry counts, including the one that the user has *stated* in `producer_expiry`. Nothing is
+//! assumed about a broker that denies the request or does not answer.
+//!
+//! A sink repeats this on a thread and a client of its own, so that neither its start nor a delivery waits for the answers.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use std::{io, thread};
 
-use rdkafka::admin::ResourceSpecifier;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
+use tokio::time::Instant;
 
 use super::pipelining::ProducerExpiry;
 use super::properties;
@@ -16,90 +19,157 @@ use super::settings::{TopicSettings, number};
 use super::shared::Shared;
 use crate::primitives::backoff::Pauses;
 
-/// How often to check whether the sink has connected to the cluster.
-const CONNECTION_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// How often to check whether the sink still exists, and is connected to the cluster.
+const SINK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How often to read the expiry, so that a lowered one or a new ACL needs no restart.
+const READ_INTERVAL: Duration = Duration::from_secs(5 * 60);
 const RETRY_BACKOFF: Pauses =
     Pauses { first: Duration::from_secs(2), longest: Duration::from_secs(60) };
-/// Kafka's default is assumed once this many `DescribeConfigs` requests have failed, although the cluster returned its metadata.
-const MAX_FAILED_REQUESTS: usize = 3;
 const RETRIES_BEFORE_WARNING: u32 = 4;
 
-/// Starts a thread that ends once it has stored the expiry in `shared`, or the sink is gone.
-pub(super) fn spawn(shared: &Arc<Shared>) -> io::Result<()> {
-    let shared = Arc::downgrade(shared);
-    let run = move || ExpiryReader::default().run(&shared);
-    thread::Builder::new().name("kafka-expiry".to_owned()).spawn(run)?;
+/// One broker's response to `DescribeConfigs`. Here, `TopicSettings` holds the broker's own settings.
+type SettingsResponse = Result<TopicSettings, KafkaError>;
+
+/// Starts a thread that keeps the expiry in `shared` up to date, and ends once the sink is gone.
+pub(super) fn spawn(shared: &Arc<Shared>, stated_expiry: Option<Duration>) -> io::Result<()> {
+    let reader = ExpiryReader {
+        sink: Arc::downgrade(shared),
+        stated_expiry,
+        retries: 0,
+        has_logged_remedies: false,
+    };
+    thread::Builder::new().name("kafka-expiry".to_owned()).spawn(move || reader.run())?;
     Ok(())
 }
 
-#[derive(Default)]
 struct ExpiryReader {
-    /// How many `DescribeConfigs` requests have failed.
-    failed_requests: usize,
+    /// This is never upgraded during a request or a pause, which would keep a stopped sink alive.
+    sink: Weak<Shared>,
+    stated_expiry: Option<Duration>,
+    /// How many consecutive readings have failed or were incomplete.
+    retries: u32,
+    has_logged_remedies: bool,
+}
+
+/// The result of asking every broker once.
+#[derive(Debug, PartialEq, Eq)]
+struct ExpiryReading {
+    shortest: ProducerExpiry,
+    /// Whether every broker has answered, if only with a denial.
+    is_complete: bool,
 }
 
 impl ExpiryReader {
-    fn run(mut self, sink: &Weak<Shared>) {
-        let mut retries = 0;
-        while let Some(shared) = sink.upgrade() {
-            let mut pause = CONNECTION_CHECK_INTERVAL;
-            if shared.mailbox.is_connected() {
-                if let Some(expiry) = self.read(&shared) {
-                    shared.learn_producer_expiry(expiry);
-                    return;
-                }
-                pause = RETRY_BACKOFF.after(retries);
-                retries += 1;
-                if retries == RETRIES_BEFORE_WARNING {
-                    tracing::warn!(
-                        sink = %shared.name,
-                        "cannot read the cluster's metadata to learn its producer expiry; sending one batch at a time per partition until then"
-                    );
-                }
+    fn run(mut self) {
+        let mut next_reading = Instant::now();
+        while self.sink.strong_count() > 0 {
+            if Instant::now() >= next_reading && self.is_connected() {
+                let reading = self.read();
+                let Some(shared) = self.sink.upgrade() else { return };
+                let pause = match reading {
+                    Some(reading) => self.on_reading(&shared, &reading),
+                    None => self.on_missing_metadata(&shared),
+                };
+                next_reading = Instant::now() + pause;
             }
-            // A stopped sink must not be kept alive during the pause.
-            drop(shared);
-            thread::park_timeout(pause);
+            thread::park_timeout(SINK_CHECK_INTERVAL);
         }
     }
 
-    /// Asks the cluster for its expiry once. Returns `None` if the attempt should be retried.
-    fn read(&mut self, shared: &Shared) -> Option<ProducerExpiry> {
-        let admin = shared.admin().ok()?;
+    fn is_connected(&self) -> bool {
+        self.sink.upgrade().is_some_and(|shared| shared.mailbox.is_connected())
+    }
+
+    /// Returns `None` if the brokers cannot be listed, or the sink is gone.
+    fn read(&self) -> Option<ExpiryReading> {
+        let admin = self.sink.upgrade()?.admin().ok()?;
         let metadata = admin.metadata().ok()?;
+        if metadata.brokers().is_empty() {
+            return None;
+        }
+
+        let shared = self.sink.upgrade()?;
         shared.identify_cluster(admin.client.inner());
         // Redpanda evicts producers beyond `max_concurrent_producer_ids`, and then accepts any sequence number (see its `rm_stm.cc`).
         if shared.cluster.get().is_some_and(properties::is_redpanda) {
-            return Some(ProducerExpiry::Unpredictable);
+            return Some(ExpiryReading {
+                shortest: ProducerExpiry::Unpredictable,
+                is_complete: true,
+            });
         }
+        drop(shared);
 
-        // A retry asks the next broker, because one of them may be unreachable.
-        let broker = metadata.brokers().iter().cycle().nth(self.failed_requests)?;
-        let response = admin.settings(&[ResourceSpecifier::Broker(broker.id())]);
-        self.on_response(response)
+        let responses = admin.settings_of_all_brokers(&metadata);
+        Some(ExpiryReading::new(&responses, self.stated_expiry))
     }
 
-    /// Derives the expiry from a `DescribeConfigs` response, in which `TopicSettings` holds a broker's settings. Returns `None` if the
-    /// request should be retried. Without the ACL, the request succeeds with empty settings, and Kafka's default is assumed.
-    fn on_response(
-        &mut self,
-        response: Result<Vec<TopicSettings>, KafkaError>,
-    ) -> Option<ProducerExpiry> {
-        match response {
-            Ok(brokers) => {
-                let configured = brokers.first().and_then(configured_expiry);
-                Some(configured.unwrap_or(ProducerExpiry::KAFKA_DEFAULT))
-            }
-            Err(KafkaError::AdminOp(Code::UnsupportedFeature)) => {
-                Some(ProducerExpiry::KAFKA_DEFAULT)
-            }
-            Err(error) => {
-                tracing::debug!(%error, "cannot read the broker's configuration");
-                self.failed_requests += 1;
-                let is_last_attempt = self.failed_requests >= MAX_FAILED_REQUESTS;
-                is_last_attempt.then_some(ProducerExpiry::KAFKA_DEFAULT)
-            }
+    /// Passes the expiry to the sink. Returns the pause before the next reading.
+    fn on_reading(&mut self, shared: &Shared, reading: &ExpiryReading) -> Duration {
+        let known = shared.learn_producer_expiry(reading.shortest);
+        if known == ProducerExpiry::Unknown && !self.has_logged_remedies {
+            self.has_logged_remedies = true;
+            tracing::info!(
+                sink = %shared.name,
+                "sending one batch at a time per partition, which can lower throughput and add a round trip of latency, because no \
+                 broker has revealed its `producer.id.expiration.ms`; to send several, grant the `DescribeConfigs` ACL on the \
+                 cluster, or set the sink's `producer_expiry` to the brokers' value (Kafka's default is `1d`)"
+            );
         }
+
+        if !reading.is_complete {
+            return self.next_backoff();
+        }
+        self.retries = 0;
+        READ_INTERVAL
+    }
+
+    /// Returns the pause before the next reading.
+    fn on_missing_metadata(&mut self, shared: &Shared) -> Duration {
+        let pause = self.next_backoff();
+        let is_unknown = *shared.producer_expiry.lock() == ProducerExpiry::Unknown;
+        if is_unknown && self.retries == RETRIES_BEFORE_WARNING {
+            tracing::warn!(
+                sink = %shared.name,
+                "cannot read the cluster's metadata to learn its producer expiry; sending one batch at a time per partition until then"
+            );
+        }
+        pause
+    }
+
+    fn next_backoff(&mut self) -> Duration {
+        let pause = RETRY_BACKOFF.after(self.retries);
+        self.retries += 1;
+        pause
+    }
+}
+
+impl ExpiryReading {
+    fn new(responses: &[SettingsResponse], stated_expiry: Option<Duration>) -> Self {
+        let mut shortest = match stated_expiry {
+            Some(stated) => {
+                ProducerExpiry::AfterMs(i64::try_from(stated.as_millis()).unwrap_or(i64::MAX))
+            }
+            None => ProducerExpiry::Unknown,
+        };
+        let mut is_complete = true;
+        for response in responses {
+            let expiry = match response {
+                // The client reports a denied request as a success without settings.
+                Ok(settings) if settings.is_empty() => ProducerExpiry::Unknown,
+                // If a service lacks the setting or the whole request, its users cannot change the expiry.
+                Ok(settings) => {
+                    configured_expiry(settings).unwrap_or(ProducerExpiry::KAFKA_DEFAULT)
+                }
+                Err(KafkaError::AdminOp(Code::UnsupportedFeature)) => ProducerExpiry::KAFKA_DEFAULT,
+                Err(error) => {
+                    tracing::debug!(%error, "cannot read the broker's configuration");
+                    is_complete = false;
+                    ProducerExpiry::Unknown
+                }
+            };
+            shortest = shortest.merge(expiry);
+        }
+        Self { shortest, is_complete }
     }
 }
 
@@ -114,7 +184,13 @@ fn configured_expiry(broker: &TopicSettings) -> Option<ProducerExpiry> {
 mod tests {
     use super::*;
 
-    const DEFAULT: Option<ProducerExpiry> = Some(ProducerExpiry::KAFKA_DEFAULT);
+    const DENIED: SettingsResponse = Ok(TopicSettings::new());
+    const TIMED_OUT: SettingsResponse = Err(KafkaError::AdminOp(Code::OperationTimedOut));
+    const UNSUPPORTED: SettingsResponse = Err(KafkaError::AdminOp(Code::UnsupportedFeature));
+
+    fn expiring_after(ms: i64) -> SettingsResponse {
+        Ok(TopicSettings::from([("producer.id.expiration.ms".to_owned(), ms.to_string())]))
+    }
 
     #[test]
     fn the_transactional_setting_counts_only_without_the_one_for_producers() {
@@ -126,20 +202,41 @@ mod tests {
     }
 
     #[test]
-    fn a_denied_or_unsupported_request_is_not_repeated() {
-        let denied = Ok(vec![TopicSettings::new()]);
-        let unsupported = Err(KafkaError::AdminOp(Code::UnsupportedFeature));
-        for response in [denied, unsupported] {
-            assert_eq!(ExpiryReader::default().on_response(response), DEFAULT);
+    fn a_denied_or_failed_request_assumes_nothing() {
+        for (response, is_complete) in [(DENIED, true), (TIMED_OUT, false)] {
+            let expected = ExpiryReading { shortest: ProducerExpiry::Unknown, is_complete };
+            assert_eq!(ExpiryReading::new(&[response], None), expected);
         }
     }
 
     #[test]
-    fn the_default_is_assumed_after_three_timeouts() {
-        let mut reader = ExpiryReader::default();
-        for expected in [None, None, DEFAULT] {
-            let timeout = Err(KafkaError::AdminOp(Code::OperationTimedOut));
-            assert_eq!(reader.on_response(timeout), expected);
+    fn a_service_without_the_request_or_the_setting_has_the_default() {
+        let other_settings = TopicSettings::from([("num.partitions".to_owned(), "1".to_owned())]);
+        let expected = ExpiryReading { shortest: ProducerExpiry::KAFKA_DEFAULT, is_complete: true };
+        for response in [UNSUPPORTED, Ok(other_settings)] {
+            assert_eq!(ExpiryReading::new(&[response], None), expected);
+        }
+    }
+
+    #[test]
+    fn the_shortest_expiry_of_the_reachable_brokers_counts() {
+        let responses = [expiring_after(9), TIMED_OUT, expiring_after(5), expiring_after(7)];
+        let expected = ExpiryReading { shortest: ProducerExpiry::AfterMs(5), is_complete: false };
+        assert_eq!(ExpiryReading::new(&responses, None), expected);
+    }
+
+    #[test]
+    fn a_stated_expiry_counts_unless_a_broker_has_a_shorter_one() {
+        let stated = Some(Duration::from_millis(7));
+        for (response, expected_ms) in [
+            (DENIED, 7),
+            (TIMED_OUT, 7),
+            (UNSUPPORTED, 7),
+            (expiring_after(9), 7),
+            (expiring_after(5), 5),
+        ] {
+            let reading = ExpiryReading::new(&[response], stated);
+            assert_eq!(reading.shortest, ProducerExpiry::AfterMs(expected_ms));
         }
     }
 }

@@ -100,7 +100,7 @@ impl KafkaSink {
             .map_err(|_| Failure::transient("the connection attempt was interrupted"))??;
         let failed = |error: io::Error| Failure::transient("cannot start a thread").cause(error);
         if !is_trial {
-            expiry_reader::spawn(&shared).map_err(failed)?;
+            expiry_reader::spawn(&shared, start.config.producer_expiry).map_err(failed)?;
         }
         let (alive, driver_exit) = oneshot::channel();
         let pool =

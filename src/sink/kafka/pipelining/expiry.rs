@@ -9,7 +9,7 @@ const MAX_TRUSTED_EXPIRY_MS: i64 = 120 * MINUTE_MS;
 /// What the sink knows about when the cluster forgets a producer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ProducerExpiry {
-    /// No broker has answered yet.
+    /// Neither a broker nor the configuration has provided the expiry yet.
     #[default]
     Unknown,
     /// A producer is forgotten once the timestamp of its last record is this old.

@@ -98,6 +98,7 @@ impl Broker {
             create_topics: None,
             min_producers: 1,
             max_producers: 8,
+            producer_expiry: None,
         }
     }
 
@@ -111,6 +112,7 @@ impl Broker {
             create_topics: None,
             min_producers: 1,
             max_producers: 8,
+            producer_expiry: None,
         }
     }
 

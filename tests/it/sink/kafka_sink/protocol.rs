@@ -76,6 +76,24 @@ async fn redpanda_gets_one_batch_at_a_time_and_a_long_request_timeout() {
     assert_eq!(fixture.proxy.produced().first_timeout_ms, Some(30_000));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stated_expiry_allows_several_batches_when_the_brokers_hide_theirs() {
+    let mut fixture = Fixture::new(1, Duration::ZERO).await;
+    fixture.proxy.faults().denies_broker_settings = true;
+    fixture.stated_expiry = Some(THREE_DAYS);
+    let mut relay = fixture.start_and_deliver_event_0().await;
+
+    fixture.proxy.hold_responses();
+    fixture.send(&mut relay, 1..2).await;
+    fixture.send(&mut relay, 2..3).await;
+    fixture.proxy.release_responses();
+    relay.run_to_end().await;
+
+    assert_eq!(fixture.proxy.produced().max_in_flight_per_partition, 2);
+    assert_eq!(fixture.numbers_in_topic(), [0, 1, 2]);
+    relay.stop().await;
+}
+
 /// The sink cannot foresee that a broker forgets a producer sooner than its settings say.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_overtaken_event_of_an_evicted_producer_is_redelivered_with_all_later_ones() {
@@ -214,6 +232,8 @@ struct Fixture {
     partitions: u32,
     /// How far the events' timestamps are in the past.
     event_age: Duration,
+    /// The sink's `producer_expiry`.
+    stated_expiry: Option<Duration>,
 }
 
 impl Fixture {
@@ -224,12 +244,13 @@ impl Fixture {
     async fn with_broker(broker: Broker, partitions: u32, event_age: Duration) -> Self {
         let topic = broker.create(partitions.try_into().unwrap(), &[]).await;
         let proxy = KafkaProxy::start(&broker.config().brokers[0]).await;
-        Self { broker, proxy, topic, partitions, event_age }
+        Self { broker, proxy, topic, partitions, event_age, stated_expiry: None }
     }
 
     fn config(&self, properties: &[(&str, &str)]) -> KafkaConfig {
         let mut config = self.broker.config();
         config.brokers = vec![self.proxy.address()];
+        config.producer_expiry = self.stated_expiry;
         for &(name, value) in properties {
             config.properties.insert(name.to_owned(), Secret::new(value));
         }
