@@ -53,8 +53,8 @@ mod token;
 pub mod validate;
 mod login;
 mod topic;
+mod tracker;
 mod usage;
-mod watch;
 
 use std::fmt;
 use std::sync::Arc;
@@ -321,7 +321,7 @@ impl SinkClient for KafkaSink {
     fn hurry(&mut self) {
         let now = Instant::now();
         for topic in &self.topics.list {
-            topic.lock().hurry(now);
+            topic.lock().on_retry_request(now);
         }
         self.driver.unpark();
     }

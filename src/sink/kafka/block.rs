@@ -20,13 +20,28 @@ pub(super) enum Until {
     Progressing(u64),
 }
 
+/// Whether a destination has events in flight, and whether they are overdue.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum DestinationActivity {
+    /// Nothing is in flight.
+    Idle,
+    /// Events are in flight, and no partition is stalled.
+    Sending,
+    /// At least one partition is stalled.
+    Stalled,
+}
+
 impl Until {
     /// Whether the condition holds for a destination with a total of `acked` acknowledged events.
-    pub(super) fn is_met(self, acked: u64, has_in_flight: bool, is_stalled: bool) -> bool {
+    pub(super) fn is_met(self, acked: u64, activity: DestinationActivity) -> bool {
         match self {
             Self::Cleared => false,
             Self::Acked(before) => acked > before,
-            Self::Progressing(before) => !is_stalled && (acked > before || !has_in_flight),
+            Self::Progressing(before) => match activity {
+                DestinationActivity::Idle => true,
+                DestinationActivity::Sending => acked > before,
+                DestinationActivity::Stalled => false,
+            },
         }
     }
 }
@@ -81,8 +96,8 @@ mod tests {
         let report = blocks.set(Some("t"), Failure::transient("does not move"), Until::Acked(3));
         assert!(matches!(report, Report::Blocked { .. }));
         assert!(blocks.clear(Some("t")).is_empty());
-        assert!(blocks.clear_if(|_, until| until.is_met(3, false, false)).is_empty());
-        let reports = blocks.clear_if(|_, until| until.is_met(4, false, false));
+        assert!(blocks.clear_if(|_, until| until.is_met(3, DestinationActivity::Idle)).is_empty());
+        let reports = blocks.clear_if(|_, until| until.is_met(4, DestinationActivity::Idle));
         assert!(matches!(reports[..], [Report::Unblocked { .. }]));
     }
 }

@@ -115,7 +115,7 @@ impl Driver {
         }
         self.next_stale_check = now + STALE_CHECK_INTERVAL;
         if producers.has_stale_batches() {
-            self.monitor.health().request(Replacement::Planned);
+            self.monitor.health().request_replacement(Replacement::Planned);
         }
     }
 
@@ -203,7 +203,7 @@ impl Driver {
 
     fn switch(&mut self, pause: Duration) {
         let Some(NextProducers::Connected(producers)) = self.next.take() else {
-            self.monitor.health().request(Replacement::Planned);
+            self.monitor.health().request_replacement(Replacement::Planned);
             return;
         };
         let from = self.active.lock().pool.size();

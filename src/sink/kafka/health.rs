@@ -181,7 +181,7 @@ impl ProducerHealth {
         }
         broker.hanging_since = Some(now - silence);
         if silence >= PROGRESS_TIMEOUT.max(self.socket_timeout) {
-            self.request(Replacement::TimedOut);
+            self.request_replacement(Replacement::TimedOut);
         }
         StallVerdict::Hanging
     }
@@ -191,7 +191,7 @@ impl ProducerHealth {
     /// producers, while it refuses the connections of the others and of the lookup.
     pub(super) fn on_stall_in_pool(&mut self, age: Duration, now: Instant) {
         if age >= self.pool_timeout() && !self.is_throttled(now) {
-            self.request(Replacement::TimedOut);
+            self.request_replacement(Replacement::TimedOut);
         }
     }
 
@@ -200,7 +200,7 @@ impl ProducerHealth {
     pub(super) fn on_window_full(&mut self, now: Instant) {
         let mut hanging = self.brokers.values().filter_map(|it| it.hanging_since);
         if self.is_available() && hanging.any(|since| now >= since + self.socket_timeout) {
-            self.request(Replacement::TimedOut);
+            self.request_replacement(Replacement::TimedOut);
         }
     }
 
@@ -253,7 +253,7 @@ impl ProducerHealth {
         };
         let others_answered_since = others_answered.then(|| others.unwrap_or(now));
         if others_answered_since.is_some_and(|since| now >= since + DISCONNECTED_TIMEOUT) {
-            self.request(Replacement::Disconnected);
+            self.request_replacement(Replacement::Disconnected);
         }
         self.reachability = Reachability::Unreachable { since, last: now, others_answered_since };
     }
@@ -281,7 +281,7 @@ impl ProducerHealth {
     /// returns, although the relay has parked them and an operator may have skipped them.
     pub(super) fn on_withdrawal(&mut self) {
         self.admission = Admission::Withdrawn;
-        self.request(Replacement::Withdrawn);
+        self.request_replacement(Replacement::Withdrawn);
     }
 
     /// Accepts events again if a broker has answered since the withdrawal. Returns whether this call resumed the sink.
@@ -325,7 +325,7 @@ impl ProducerHealth {
     }
 
     /// Asks the driver to replace the producers. This overwrites the reason of a pending request.
-    pub(super) fn request(&mut self, replacement: Replacement) {
+    pub(super) fn request_replacement(&mut self, replacement: Replacement) {
         self.replacement = Some(replacement);
     }
 

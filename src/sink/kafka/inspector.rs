@@ -16,8 +16,8 @@ use super::producer::Producer;
 use super::settings::TopicSettings;
 use super::shared::Shared;
 use super::topic::Topic;
+use super::tracker::Gate;
 use super::usage::TopicUsage;
-use super::watch::Gate;
 
 /// If more retired topics than this get events together, one request for all of the cluster's topics replaces their lookups.
 const MAX_SEPARATE_REACTIVATIONS: usize = 16;
@@ -114,11 +114,11 @@ impl LookupResult {
     ) -> Self {
         let (gate, was_stalled, needs_settings) = {
             let state = topic.lock();
-            let was_stalled = state.watch.stall.is_some();
+            let was_stalled = state.tracker.stall.is_some();
             let needs_settings = was_stalled
                 || !state.suspended_partitions.is_empty()
                 || state.limit.was_ever_exceeded();
-            (state.watch.gate, was_stalled, needs_settings)
+            (state.tracker.gate, was_stalled, needs_settings)
         };
         let is_busy = was_stalled || shared.is_throttled.load(Ordering::Relaxed);
         // A topic that was deleted while open is closed first: its producer still has events for it, and a new topic

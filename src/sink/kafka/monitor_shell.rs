@@ -24,8 +24,8 @@ use super::producers::Producers;
 use super::properties;
 use super::shared::Shared;
 use super::topic::Topic;
+use super::tracker::Gate;
 use super::usage::TopicUsage;
-use super::watch::Gate;
 use crate::primitives::failure::Failure;
 use crate::sink::Report;
 
@@ -221,10 +221,10 @@ impl MonitorShell {
             let due_at = self.monitor.next_lookup(&state, is_connected, now);
             if due_at > now {
                 wait = wait.min(due_at - now);
-            } else if state.watch.gate == Gate::Stale {
+            } else if state.tracker.gate == Gate::Stale {
                 reactivated.push(Arc::clone(topic));
-            } else if state.watch.gate == Gate::Open && !state.has_problem(now) {
-                refreshes.push((state.watch.last_lookup(), Arc::clone(topic)));
+            } else if state.tracker.gate == Gate::Open && !state.has_problem(now) {
+                refreshes.push((state.tracker.last_lookup(), Arc::clone(topic)));
             } else {
                 due.push(Arc::clone(topic));
             }
@@ -351,7 +351,7 @@ impl MonitorShell {
                 }
             }
             Err(code) => {
-                topic.lock().watch.on_lookup(now);
+                topic.lock().tracker.on_lookup(now);
                 let lookup = FailedLookup { code, used_producer, others_answered };
                 let client = self.client_state(producers);
                 self.monitor.on_lookup_failed(lookup, &client, now);
@@ -378,7 +378,7 @@ impl MonitorShell {
                 MonitorAction::DeductOutage(outage) => {
                     let now = Instant::now();
                     for topic in self.active_topics.values() {
-                        topic.lock().watch.deduct_outage(outage, now);
+                        topic.lock().tracker.deduct_outage(outage, now);
                     }
                 }
                 MonitorAction::Retire(index) => {

@@ -75,7 +75,7 @@ impl Producers {
         for topic in &shared.topics().list {
             let state = topic.lock();
             for (partition, leader) in
-                state.watch.leaders.iter().filter(|(_, leader)| **leader >= 0)
+                state.tracker.leaders.iter().filter(|(_, leader)| **leader >= 0)
             {
                 if u32::try_from(*partition).is_ok_and(|it| state.accepts_events(it)) {
                     by_leader

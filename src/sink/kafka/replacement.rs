@@ -23,7 +23,7 @@ use super::shared::Shared;
 use super::size_settings::{MAX_MESSAGE_BYTES, SEGMENT_BYTES, SizeSettings};
 use super::time::TimeLimit;
 use super::topic::Topic;
-use super::watch::Gate;
+use super::tracker::Gate;
 use crate::primitives::backoff::Pauses;
 use crate::primitives::failure::Class;
 use crate::sink::{Outcome, Report};

@@ -14,8 +14,8 @@ use tokio::time::Instant;
 use super::partition;
 use super::size::{self, SizeLimit};
 use super::time::TimeLimit;
+use super::tracker::{Gate, PartitionCounters, TopicTracker};
 use super::usage::TopicUsage;
-use super::watch::{Gate, PartitionCounters, Watch};
 use crate::sink::{Lane, Report};
 
 #[derive(Debug)]
@@ -40,7 +40,7 @@ pub(super) struct TopicState {
     /// The partitions that accept no events although the topic is open, each with the time of its suspension.
     pub(super) suspended_partitions: BTreeMap<u32, Instant>,
     /// Whether the topic accepts events (its *gate*), when its next lookup is due, and which partitions are stalled.
-    pub(super) watch: Watch,
+    pub(super) tracker: TopicTracker,
     /// Whether the topic is in use, idle or retired.
     pub(super) usage: TopicUsage,
     /// Partitions beyond the known count whose lanes may hold events, and must therefore be included in the next announcement.
@@ -66,7 +66,7 @@ impl TopicState {
             limit: SizeLimit::default(),
             timestamp_limit: None,
             suspended_partitions: BTreeMap::new(),
-            watch: Watch::new(now),
+            tracker: TopicTracker::new(now),
             usage: TopicUsage::Used,
             awaited_partitions: BTreeSet::new(),
             last_large_events: BTreeMap::new(),
@@ -77,8 +77,8 @@ impl TopicState {
 
     /// Handles an operator's request to retry. It ends the backoff, and lets the broker decide on the next event that the cached size or
     /// timestamp limit would reject.
-    pub(super) fn hurry(&mut self, now: Instant) {
-        self.watch.hurry(now);
+    pub(super) fn on_retry_request(&mut self, now: Instant) {
+        self.tracker.end_backoff(now);
         self.limit.distrust();
         self.timestamp_limit = None;
     }
@@ -119,12 +119,12 @@ impl TopicState {
 
     /// Whether this partition accepts events.
     pub(super) fn accepts_events(&self, partition: u32) -> bool {
-        self.watch.gate == Gate::Open && !self.suspended_partitions.contains_key(&partition)
+        self.tracker.gate == Gate::Open && !self.suspended_partitions.contains_key(&partition)
     }
 
     /// Whether the topic is new or was retired, and no lookup has opened it since.
     pub(super) fn awaits_lookup(&self) -> bool {
-        matches!(self.watch.gate, Gate::Unknown | Gate::Stale)
+        matches!(self.tracker.gate, Gate::Unknown | Gate::Stale)
     }
 
     /// Returns whether the relay may hand over events of this partition. If not, its lane is announced once it may.
@@ -144,12 +144,12 @@ impl TopicState {
     /// The partition's leader, or -1 if that is unknown. `None` unless it accepts events.
     pub(super) fn leader_if_open(&self, partition: u32) -> Option<i32> {
         self.accepts_events(partition)
-            .then(|| self.watch.leaders.get(&(partition as usize)).copied().unwrap_or(-1))
+            .then(|| self.tracker.leaders.get(&(partition as usize)).copied().unwrap_or(-1))
     }
 
     /// Whether a partition is stalled or suspended, or an event was recently too large. Such a topic is looked up more often.
     pub(super) fn has_problem(&self, now: Instant) -> bool {
-        self.watch.stall.is_some()
+        self.tracker.stall.is_some()
             || !self.suspended_partitions.is_empty()
             || self.limit.was_recently_exceeded(now)
     }
@@ -221,7 +221,7 @@ impl TopicState {
             counters.sent = counters.acked;
         }
         self.last_large_events.clear();
-        self.watch.clear_in_flight();
+        self.tracker.clear_in_flight();
     }
 }
 
@@ -240,7 +240,7 @@ impl Topic {
     }
 
     pub(super) fn gate(&self) -> Gate {
-        self.lock().watch.gate
+        self.lock().tracker.gate
     }
 
     /// Returns a `Report::Relane` for every closed lane.

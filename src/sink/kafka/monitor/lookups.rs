@@ -19,8 +19,8 @@ use crate::sink::kafka::health::Replacement;
 use crate::sink::kafka::settings::{TopicSettings, number};
 use crate::sink::kafka::size_settings::SizeSettings;
 use crate::sink::kafka::topic::{LockedTopic, TopicState};
+use crate::sink::kafka::tracker::Gate;
 use crate::sink::kafka::usage::TopicUsage;
-use crate::sink::kafka::watch::Gate;
 
 /// How often a topic with a problem is looked up, and every topic while no broker answers.
 pub(in crate::sink::kafka) const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -48,7 +48,7 @@ impl TopicMonitor {
         // Deliveries can resume before lookups do, but only a lookup unblocks the sink.
         let has_problem = !self.is_cluster_available(is_connected) || topic.has_problem(now);
         let interval = if has_problem { RECHECK_INTERVAL } else { self.refresh_interval };
-        topic.watch.due(interval).max(self.health.next_lookup(now))
+        topic.tracker.due(interval).max(self.health.next_lookup(now))
     }
 
     /// Opens, closes or blocks the topic according to a lookup's answer, and requests new producers if the current ones cannot continue.
@@ -59,10 +59,10 @@ impl TopicMonitor {
         client: &ClientState,
         now: Instant,
     ) {
-        let time_in_gate = topic.state.watch.on_lookup(now);
+        let time_in_gate = topic.state.tracker.on_lookup(now);
         let may_be_propagating = time_in_gate < PROPAGATION_TIME;
         // The answer may be older than whatever changed the gate.
-        if topic.state.watch.gate != answer.gate || topic.state.usage == TopicUsage::Retired {
+        if topic.state.tracker.gate != answer.gate || topic.state.usage == TopicUsage::Retired {
             return;
         }
         // A topic that a route names without placeholders (`Literal`) must exist even while it has no events.
@@ -79,12 +79,12 @@ impl TopicMonitor {
             }
             (Gate::Stale, Lookup::Refused(_)) => {
                 // The next lookup may create the topic, and the producers' sequence numbers would not match it.
-                topic.state.watch.enter(Gate::Unknown, now);
-                self.health.request(Replacement::Planned);
+                topic.state.tracker.enter(Gate::Unknown, now);
+                self.health.request_replacement(Replacement::Planned);
             }
             (Gate::Open, Lookup::Refused(code)) => {
                 self.close(topic, *code, now);
-                self.health.request(Replacement::Planned);
+                self.health.request_replacement(Replacement::Planned);
             }
             (Gate::Unknown, Lookup::Refused(code))
                 if error::is_missing(*code) && may_be_propagating => {}
@@ -104,7 +104,7 @@ impl TopicMonitor {
     /// Accepts no events for the topic until a lookup opens it again.
     pub fn close(&mut self, topic: &mut LockedTopic<'_>, code: Code, now: Instant) {
         let acked = topic.state.acked();
-        topic.state.watch.close(code, acked, now);
+        topic.state.tracker.close(code, acked, now);
 
         // A lookup shows that a missing topic is back, but only an acknowledgement shows that writes are allowed again.
         let until = if error::is_missing(code) { Until::Cleared } else { Until::Acked(acked) };
@@ -123,7 +123,7 @@ impl TopicMonitor {
         now: Instant,
     ) {
         let leaders = partitions.iter().map(|it| (it.partition as usize, it.leader));
-        topic.state.watch.leaders = leaders.collect();
+        topic.state.tracker.leaders = leaders.collect();
         let is_count_usable = self.learn_partition_count(topic, partitions.len(), client);
         if !is_count_usable {
             return;
@@ -134,7 +134,7 @@ impl TopicMonitor {
         // A limit of 0 is ignored: no batch size would satisfy it, and all topics share the producers' batch size.
         let needs_smaller_batches = limit.is_some_and(|it| (1..client.batch_size).contains(&it));
         if needs_smaller_batches {
-            self.health.request(Replacement::Planned);
+            self.health.request_replacement(Replacement::Planned);
         }
 
         if answer.gate == Gate::Open {
@@ -184,13 +184,13 @@ impl TopicMonitor {
         let needs_new_producers =
             client.has_several_producers || (was_retired && count < old_count);
         if needs_new_producers {
-            self.health.request(Replacement::Planned);
+            self.health.request_replacement(Replacement::Planned);
         }
         was_retired && !needs_new_producers
     }
 
     fn open(&mut self, topic: &mut LockedTopic<'_>, now: Instant) {
-        topic.state.watch.open(now);
+        topic.state.tracker.open(now);
         topic.state.suspended_partitions.clear();
         self.actions.push(MonitorAction::Announce {
             topic: topic.index,

@@ -15,8 +15,8 @@ use crate::primitives::sabotage;
 use crate::sink::Report;
 use crate::sink::kafka::health::Replacement;
 use crate::sink::kafka::topic::LockedTopic;
+use crate::sink::kafka::tracker::Gate;
 use crate::sink::kafka::usage::TopicUsage;
-use crate::sink::kafka::watch::Gate;
 
 /// A healthy topic is retired after this long without an event.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -32,8 +32,8 @@ impl TopicMonitor {
     /// Starts to monitor a topic that is new, or that has an event after its retirement. Its lookup is due immediately.
     pub fn on_activated(&mut self, topic: &mut LockedTopic<'_>, now: Instant) {
         self.retired_in_producers.remove(&topic.index);
-        let gate = topic.state.watch.gate;
-        topic.state.watch.enter(gate, now);
+        let gate = topic.state.tracker.gate;
+        topic.state.tracker.enter(gate, now);
     }
 
     /// Records an upper bound on how long ago the relay read its oldest unconfirmed event. That period does not count as idle time.
@@ -68,7 +68,7 @@ impl TopicMonitor {
         if idle_time < IDLE_TIMEOUT && !sabotage::retires_topics_eagerly() {
             return;
         }
-        let is_healthy = topic.state.watch.gate == Gate::Open
+        let is_healthy = topic.state.tracker.gate == Gate::Open
             && !topic.state.has_problem(now)
             && !self.blocks.contains(Some(topic.name));
         if is_healthy {
@@ -97,8 +97,8 @@ impl TopicMonitor {
 
     fn retire(&mut self, topic: &mut LockedTopic<'_>, gate: Gate, now: Instant) {
         topic.state.usage = TopicUsage::Retired;
-        topic.state.watch.enter(gate, now);
-        topic.state.watch.clear_in_flight();
+        topic.state.tracker.enter(gate, now);
+        topic.state.tracker.clear_in_flight();
         self.retired_in_producers.insert(topic.index);
         self.actions.push(MonitorAction::Retire(topic.index));
 
@@ -115,7 +115,7 @@ impl TopicMonitor {
     /// Requests a replacement without hiding the reason of one that is pending.
     fn plan_replacement(&mut self) {
         if self.health.replacement().is_none() {
-            self.health.request(Replacement::Planned);
+            self.health.request_replacement(Replacement::Planned);
         }
     }
 }

@@ -11,11 +11,11 @@ use super::{ClientState, TopicMonitor};
 use crate::primitives::failure::Failure;
 use crate::sink::Report;
 use crate::sink::kafka::admin::Replicas;
-use crate::sink::kafka::block::Until;
+use crate::sink::kafka::block::{DestinationActivity, Until};
 use crate::sink::kafka::health::{PROGRESS_TIMEOUT, Replacement, StallVerdict};
 use crate::sink::kafka::partition;
 use crate::sink::kafka::topic::{LockedTopic, TopicState};
-use crate::sink::kafka::watch::{PartitionWait, Stall};
+use crate::sink::kafka::tracker::{PartitionWait, Stall};
 
 /// The error code of a stalled topic whose metadata shows nothing wrong.
 const NO_PROGRESS: &str = "NO_PROGRESS";
@@ -43,12 +43,12 @@ impl TopicMonitor {
 
     /// Samples one topic for [`Self::on_observed`], and records which of its leaders have acknowledged events.
     pub fn observe_topic(&mut self, topic: &mut TopicState, now: Instant) -> TopicProgress {
-        topic.watch.observe(&topic.partition_counters, now, |wait| {
+        topic.tracker.observe(&topic.partition_counters, now, |wait| {
             self.health.on_served(wait.leader, wait.age, now);
         });
-        let long_waits = match &topic.watch.stall {
+        let long_waits = match &topic.tracker.stall {
             Some(stall) => {
-                stall.partitions.iter().map(|id| topic.watch.wait_of(*id, now)).collect()
+                stall.partitions.iter().map(|id| topic.tracker.wait_of(*id, now)).collect()
             }
             None => Vec::new(),
         };
@@ -85,11 +85,19 @@ impl TopicMonitor {
         }
 
         let unblocked = self.blocks.clear_if(|name, until| {
-            // A block without a name covers the whole sink. The sink is treated as having events in flight (`true`) and no stall (`false`),
-            // so that only its acknowledgements decide.
-            let Some(name) = name else { return until.is_met(total_acked, true, false) };
+            // A block without a name covers the whole sink. It counts as sending, so that only its acknowledgements decide.
+            let Some(name) = name else {
+                return until.is_met(total_acked, DestinationActivity::Sending);
+            };
             let Some(progress) = topics.get(name) else { return false };
-            until.is_met(progress.acked, progress.is_in_flight, stall_ages.contains_key(name))
+            let activity = if stall_ages.contains_key(name) {
+                DestinationActivity::Stalled
+            } else if progress.is_in_flight {
+                DestinationActivity::Sending
+            } else {
+                DestinationActivity::Idle
+            };
+            until.is_met(progress.acked, activity)
         });
         self.report(unblocked);
     }
@@ -104,7 +112,7 @@ impl TopicMonitor {
         client: &ClientState,
         now: Instant,
     ) {
-        let Some(stall) = topic.state.watch.stall.clone() else { return };
+        let Some(stall) = topic.state.tracker.stall.clone() else { return };
         let mut stalled = partitions.to_vec();
         stalled.retain(|it| stall.partitions.contains(&(it.partition as usize)));
 
@@ -118,7 +126,7 @@ impl TopicMonitor {
         }
 
         if let Some((_, failure)) = unavailable.pop_first() {
-            self.health.request(Replacement::Planned);
+            self.health.request_replacement(Replacement::Planned);
             // Attach the remediation, which tells the operator to start the brokers that are down.
             let failure = failure.fix(self.error_context.start_brokers(topic.name));
             self.block(Some(topic.name), failure, Until::Cleared);
@@ -140,7 +148,7 @@ impl TopicMonitor {
         let mut is_starved = false;
         let mut hanging = Vec::new();
         for replicas in stalled {
-            let wait = topic.state.watch.wait_of(replicas.partition as usize, now);
+            let wait = topic.state.tracker.wait_of(replicas.partition as usize, now);
             match self.health.on_stall(replicas.leader, wait.age, now) {
                 StallVerdict::Slow => {}
                 StallVerdict::Starved => is_starved = true,
@@ -155,7 +163,7 @@ impl TopicMonitor {
             // A large event is in flight. Azure Event Hubs closes the connection on an oversized request, which the client would retry
             // forever. Keep large events from this topic for a while, and replace the producers to cancel the request.
             topic.state.limit.on_large_event_stalled(now);
-            self.health.request(Replacement::Planned);
+            self.health.request_replacement(Replacement::Planned);
             return;
         }
 

@@ -121,7 +121,7 @@ impl MonitorFixture {
             return;
         }
         if !self.is_reachable {
-            self.topic.lock().watch.on_lookup(now);
+            self.topic.lock().tracker.on_lookup(now);
             let lookup = FailedLookup {
                 code: Code::OperationTimedOut,
                 used_producer: true,
@@ -148,8 +148,8 @@ impl MonitorFixture {
         };
         let state = self.topic.lock();
         TopicAnswer {
-            gate: state.watch.gate,
-            was_stalled: state.watch.stall.is_some(),
+            gate: state.tracker.gate,
+            was_stalled: state.tracker.stall.is_some(),
             found,
             settings: BTreeMap::new(),
         }
@@ -180,7 +180,7 @@ impl MonitorFixture {
                 }
                 MonitorAction::Announce { .. } => self.reports.push("announced".to_owned()),
                 MonitorAction::DeductOutage(outage) => {
-                    self.topic.lock().watch.deduct_outage(outage, self.now);
+                    self.topic.lock().tracker.deduct_outage(outage, self.now);
                 }
                 MonitorAction::Retire(_) => {
                     assert!(!self.topic.lock().has_in_flight());

@@ -29,7 +29,7 @@ pub(super) enum Gate {
 
 /// The monitor's record of one topic: its gate, the schedule of its metadata lookups, and how long each partition has waited.
 #[derive(Debug)]
-pub(super) struct Watch {
+pub(super) struct TopicTracker {
     pub(super) gate: Gate,
     /// When the gate last changed. After a closure, this is the end of the backoff, which may be in the future.
     since: Instant,
@@ -80,7 +80,7 @@ pub(super) struct Stall {
     pub(super) acked: u64,
 }
 
-impl Watch {
+impl TopicTracker {
     pub(super) fn new(now: Instant) -> Self {
         Self {
             gate: Gate::Unknown,
@@ -127,7 +127,7 @@ impl Watch {
     }
 
     /// Ends the backoff of a closed topic, so that its lookup is due immediately.
-    pub(super) fn hurry(&mut self, now: Instant) {
+    pub(super) fn end_backoff(&mut self, now: Instant) {
         if self.gate == Gate::Closed {
             self.enter(Gate::Closed, self.since.min(now));
         }
@@ -241,42 +241,42 @@ mod tests {
     const INTERVAL: Duration = Duration::from_secs(60);
 
     /// Closes and reopens the topic, and returns the backoff of that closure.
-    fn backoff(watch: &mut Watch, acked: u64, now: Instant) -> Duration {
-        watch.close(Code::TopicAuthorizationFailed, acked, now);
-        let backoff = watch.due(INTERVAL) - now;
-        watch.open(now);
+    fn backoff(tracker: &mut TopicTracker, acked: u64, now: Instant) -> Duration {
+        tracker.close(Code::TopicAuthorizationFailed, acked, now);
+        let backoff = tracker.due(INTERVAL) - now;
+        tracker.open(now);
         backoff
     }
 
     #[test]
     fn repeated_closures_double_the_backoff() {
         let now = Instant::now();
-        let mut watch = Watch::new(now);
-        let first = backoff(&mut watch, 7, now);
+        let mut tracker = TopicTracker::new(now);
+        let first = backoff(&mut tracker, 7, now);
         assert!(first > Duration::ZERO, "each try costs the other topics a fresh producer");
-        assert_eq!(backoff(&mut watch, 7, now), 2 * first);
-        assert_eq!(backoff(&mut watch, 7, now), 4 * first);
-        assert_eq!(backoff(&mut watch, 8, now), first, "it has taken something");
+        assert_eq!(backoff(&mut tracker, 7, now), 2 * first);
+        assert_eq!(backoff(&mut tracker, 7, now), 4 * first);
+        assert_eq!(backoff(&mut tracker, 8, now), first, "it has taken something");
     }
 
     #[test]
     fn a_retry_request_ends_the_backoff() {
         let now = Instant::now();
-        let mut watch = Watch::new(now);
-        watch.close(Code::TopicAuthorizationFailed, 7, now);
-        assert!(watch.due(INTERVAL) > now);
-        watch.hurry(now);
-        assert_eq!(watch.due(INTERVAL), now);
+        let mut tracker = TopicTracker::new(now);
+        tracker.close(Code::TopicAuthorizationFailed, 7, now);
+        assert!(tracker.due(INTERVAL) > now);
+        tracker.end_backoff(now);
+        assert_eq!(tracker.due(INTERVAL), now);
     }
 
     /// Takes each sample at its time, and returns the final stall.
     fn stall(samples: &[(Duration, [PartitionCounters; 2])]) -> Option<Stall> {
         let start = Instant::now();
-        let mut watch = Watch::new(start);
+        let mut tracker = TopicTracker::new(start);
         for (after, partition_counters) in samples {
-            watch.observe(partition_counters, start + *after, drop);
+            tracker.observe(partition_counters, start + *after, drop);
         }
-        watch.stall
+        tracker.stall
     }
 
     #[test]
