@@ -57,6 +57,7 @@ mod tests {
                 create_topics: None,
                 min_producers: 1,
                 max_producers: 8,
+                producer_expiry: None,
             })
         });
         let fault = |sink, topic: &str, code: &str, message: &str| {

@@ -38,7 +38,7 @@ const POSTGRES_FOLDERS: [&str; 10] = [
 /// By folder, the files that must not be part of a cycle among the files under that folder.
 const ACYCLIC: [(&str, &[&str]); 6] = [
     ("routing", &["cloudevents", "json", "message", "route", "target", "template"]),
-    ("sink/kafka", &["admin", "inspector", "producer", "shared", "time", "topic", "watch"]),
+    ("sink/kafka", &["admin", "inspector", "producer", "shared", "time", "topic", "tracker"]),
     ("relay", &["report/board"]),
     ("postgres/source/poll", &["ledger", "round", "places"]),
     ("postgres/table", &["page"]),

@@ -20,7 +20,7 @@ use super::shared::Shared;
 use crate::primitives::backoff::Pauses;
 
 /// How often to check whether the sink still exists, and is connected to the cluster.
-const SINK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const SINK_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// How often to read the expiry, so that a lowered one or a new ACL needs no restart.
 const READ_INTERVAL: Duration = Duration::from_secs(5 * 60);
 const RETRY_BACKOFF: Pauses =
