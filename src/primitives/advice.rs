@@ -1,9 +1,11 @@
-//! Our own commands, as a fix names them. They include the configuration file, so that they work as printed.
+//! Advice for an operator, and our own commands as a fix names them. The commands include the configuration file, so that
+//! they work as printed.
 
 use std::fmt;
 use std::path::Path;
 use std::sync::OnceLock;
 
+use super::failure::Failure;
 use super::shell;
 
 pub const AUDIT: OwnCommand = OwnCommand("audit");
@@ -25,6 +27,20 @@ pub const WAIT: OwnCommand = OwnCommand("wait");
 
 /// A process has at most one configuration file, which a reload cannot change.
 static FILE_OPTION: OnceLock<String> = OnceLock::new();
+
+/// What is wrong, and what an operator can do about it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Advice {
+    pub cause: String,
+    pub fix: String,
+}
+
+impl Advice {
+    /// Converts the advice into a [fixable](Failure::fixable) failure.
+    pub fn into_failure(self) -> Failure {
+        Failure::fixable(self.cause).fix(self.fix)
+    }
+}
 
 /// Displayed as `pgoutbox SUBCOMMAND -c FILE`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

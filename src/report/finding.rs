@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::Serialize;
 
+use crate::primitives::advice::Advice;
 use crate::primitives::failure::{Class, Failure};
 use crate::primitives::terminal::{escape, escape_lines};
 
@@ -54,6 +55,11 @@ impl Finding {
 
     pub fn warning(subject: impl Into<String>, message: impl Into<String>) -> Self {
         Self::new(Level::Warning, subject, message)
+    }
+
+    /// A warning with its fix.
+    pub fn from_advice(subject: impl Into<String>, advice: Advice) -> Self {
+        Self::warning(subject, advice.cause).fix(advice.fix)
     }
 
     /// An error that an operator can fix.

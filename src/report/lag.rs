@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::primitives::advice::AUDIT;
+use crate::primitives::advice::{AUDIT, Advice};
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::counted;
 
@@ -32,11 +32,12 @@ pub struct UnreadStatus {
 
 impl UnreadStatus {
     /// The problem in words, and its fix.
-    pub fn problem(&self) -> Option<(String, String)> {
+    pub fn problem(&self) -> Option<Advice> {
         let (buckets, example) = (counted(self.buckets, "bucket"), self.example.as_ref()?);
         let fix = format!(
             "correct the writers or the configuration; `{AUDIT}` lists the rows, and `{AUDIT} --resend` delivers them"
         );
-        Some((format!("the relay does not read the rows in {buckets}, such as {example}"), fix))
+        let cause = format!("the relay does not read the rows in {buckets}, such as {example}");
+        Some(Advice { cause, fix })
     }
 }

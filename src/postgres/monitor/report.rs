@@ -15,6 +15,7 @@ use crate::postgres::replication::standbys::StandbySlot;
 use crate::postgres::store::gap::TableGap;
 use crate::postgres::store::members::SetStatus;
 use crate::postgres::store::receipts::ReceiptStatus;
+use crate::primitives::advice::Advice;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
 use crate::report::finding::Remedy;
@@ -115,13 +116,13 @@ impl SlotReport {
     }
 
     /// For each standby that a promotion would leave without the slot: the problem and its fix.
-    pub fn unsynchronized(&self) -> Vec<(String, String)> {
+    pub fn unsynchronized(&self) -> Vec<Advice> {
         let name = self.slot.as_ref().map_or("", |slot| &slot.name);
         self.standbys.iter().filter_map(|standby| standby.problem(name)).collect()
     }
 
     /// For each other host that is a primary too: the problem and its fix.
-    pub fn other_primaries(&self) -> Vec<(String, String)> {
+    pub fn other_primaries(&self) -> Vec<Advice> {
         self.standbys.iter().filter_map(StandbySlot::split_brain).collect()
     }
 

@@ -9,6 +9,7 @@ use crate::postgres::store::receipts::current_horizon;
 use crate::postgres::store::state::Source;
 use crate::postgres::store::{Edit, View};
 use crate::postgres::table::Table;
+use crate::primitives::advice::Advice;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 
@@ -21,7 +22,7 @@ pub fn is_invalidated(view: &View) -> bool {
 }
 
 /// Why a backfill of this table would be incomplete or unordered, or could not precede the new slot, and the fix.
-pub fn table_obstacle(table: &Table, role: &str) -> Option<(String, String)> {
+pub fn table_obstacle(table: &Table, role: &str) -> Option<Advice> {
     let (problem, fix) = if !table.may_select() {
         (format!("is not fully readable by role `{role}`"), table.select_fix(role))
     } else if table.transaction_columns().is_none() {
@@ -32,7 +33,8 @@ pub fn table_obstacle(table: &Table, role: &str) -> Option<(String, String)> {
         let fix = "use an ascending sequence with `CACHE 1`, or set `on_slot_lost: halt`";
         ("has a sequence that may not follow the insertion order".to_owned(), fix.to_owned())
     };
-    Some((format!("table `{}` {problem}", table.name), fix))
+    let cause = format!("table `{}` {problem}", table.name);
+    Some(Advice { cause, fix })
 }
 
 /// The first table that keeps the invalidated slot from being recovered automatically.
@@ -50,7 +52,7 @@ pub fn obstacle_of_tables(view: &View, role: &str) -> Option<String> {
                 table.name
             )
         });
-        table_obstacle(table, role).map(|(problem, _)| problem).or(changed)
+        table_obstacle(table, role).map(|advice| advice.cause).or(changed)
     })
 }
 
@@ -68,7 +70,7 @@ pub async fn obstacle(
         other_primaries(session, settings).await?.iter().find_map(StandbySlot::split_brain);
     Ok(primary
         .or(reshard)
-        .map(|(problem, _)| problem)
+        .map(|advice| advice.cause)
         .or_else(|| obstacle_of_tables(view, &settings.user)))
 }
 

@@ -10,6 +10,7 @@ use tracing::{info, warn};
 use crate::postgres::client::{Settings, SqlSession, connect};
 use crate::postgres::replication::quote::literal;
 use crate::postgres::replication::slot;
+use crate::primitives::advice::Advice;
 use crate::primitives::failure::Failure;
 
 /// For all questions to one host, so that a frozen one delays nothing else.
@@ -134,18 +135,18 @@ async fn describe(session: &SqlSession, name: &str) -> Result<ServerRow, Failure
 impl StandbySlot {
     /// The problem and its fix, if the host is a second primary. The relay does not choose: the newer timeline may be a
     /// standby that was promoted for a test.
-    pub fn split_brain(&self) -> Option<(String, String)> {
-        let problem = format!(
+    pub fn split_brain(&self) -> Option<Advice> {
+        let cause = format!(
             "`{}` is also a primary; events committed there are not delivered",
             self.server
         );
         let fix =
             "stop the primary that the application does not write to, or remove it from the URL";
-        (self.copy == SlotCopy::Primary).then(|| (problem, fix.to_owned()))
+        (self.copy == SlotCopy::Primary).then(|| Advice { cause, fix: fix.to_owned() })
     }
 
     /// Why a promotion would not keep the slot `name`, and the fix. `None` if it would, or that is unknown.
-    pub fn problem(&self, name: &str) -> Option<(String, String)> {
+    pub fn problem(&self, name: &str) -> Option<Advice> {
         let (problem, fix) = match self.copy {
             SlotCopy::Synchronized | SlotCopy::Primary | SlotCopy::Unknown => return None,
             SlotCopy::Missing => (
@@ -166,6 +167,7 @@ impl StandbySlot {
                 format!("on that standby: `SELECT pg_drop_replication_slot({})`", literal(name)),
             ),
         };
-        Some((format!("standby `{}` {problem}", self.server), fix))
+        let cause = format!("standby `{}` {problem}", self.server);
+        Some(Advice { cause, fix })
     }
 }

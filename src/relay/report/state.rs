@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::journal::Tone;
 use crate::outbox::Position;
-use crate::primitives::advice::RESEND;
+use crate::primitives::advice::{Advice, RESEND};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 
@@ -235,7 +235,7 @@ impl RelayStatus {
     }
 
     /// The cause and the fix, if topics have lost their records.
-    pub fn topic_loss(&self) -> Option<(String, String)> {
+    pub fn topic_loss(&self) -> Option<Advice> {
         let mut topics = self.recreated_topics();
         let subject = match (topics.next()?, topics.count()) {
             (first, 0) => format!("topic `{first}` was"),
@@ -245,7 +245,8 @@ impl RelayStatus {
             "if consumers need those events, resend them before retention deletes their rows: `{RESEND} --all`; to spare \
              other topics, replace `--all` with a filter such as `--aggregate-type`"
         );
-        Some((format!("{subject} recreated or truncated, which removed delivered events"), fix))
+        let cause = format!("{subject} recreated or truncated, which removed delivered events");
+        Some(Advice { cause, fix })
     }
 
     /// Removes what only a running session keeps current.

@@ -4,7 +4,7 @@ use super::readings::Readings;
 use crate::config::AlertMetric as M;
 use crate::postgres::monitor::{FORECAST_OMITS, SlotFigures};
 use crate::postgres::preflight::danger::{limit_wal, retain_more_wal};
-use crate::primitives::advice::{AUDIT, CHECK};
+use crate::primitives::advice::{AUDIT, Advice, CHECK};
 use crate::primitives::metrics::FailureCount;
 use crate::primitives::unit::{counted, show_bytes};
 use crate::relay::report::state::{BudgetState, HoldsBack, ParkedStatus};
@@ -40,11 +40,11 @@ impl Explanation {
         Self { fix: fix.into(), ..self }
     }
 
-    /// From pairs of a problem and its fix.
-    fn of_first(found: Vec<(String, String)>) -> Option<Self> {
+    /// Takes the headline and the fix from the first advice, and lists the other causes as details.
+    fn of_first(found: Vec<Advice>) -> Option<Self> {
         let mut found = found.into_iter();
-        let (headline, fix) = found.next()?;
-        Some(Self::new(headline).with_fix(fix).with_details(found.map(|it| it.0)))
+        let first = found.next()?;
+        Some(Self::new(first.cause).with_fix(first.fix).with_details(found.map(|it| it.cause)))
     }
 }
 

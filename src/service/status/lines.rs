@@ -6,6 +6,7 @@ mod slot;
 use super::{AlertStatus, GapSummary, Problem, RankedGaps, StatusAnswer, StatusLine, Tone};
 use crate::postgres::store::members::SetStatus;
 use crate::postgres::store::receipts::ReceiptStatus;
+use crate::primitives::advice::Advice;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::{counted, show_bytes, show_seconds};
@@ -91,10 +92,10 @@ fn problem(problem: &Problem) -> impl Iterator<Item = StatusLine> {
 /// What is wrong with a set of shards.
 pub fn set_lines(set: &SetStatus) -> Vec<StatusLine> {
     let problems = [(set.inactivity(), Tone::Bad), (set.unfinished_reshard(), Tone::Warning)];
-    let lines = |(problem, tone): (Option<(String, String)>, Tone)| {
-        let (text, fix) = problem?;
+    let lines = |(problem, tone): (Option<Advice>, Tone)| {
+        let Advice { cause, fix } = problem?;
         Some([
-            StatusLine::new("shards", text).tone(tone),
+            StatusLine::new("shards", cause).tone(tone),
             StatusLine::new("", format!("  fix: {fix}")),
         ])
     };

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 pub use self::alerts::causes_of;
 use super::{StatusAnswer, Tone};
 use crate::config::Severity;
-use crate::primitives::advice::CHECK;
+use crate::primitives::advice::{Advice, CHECK};
 use crate::primitives::timestamp::Timestamp;
 use crate::report::finding::Finding;
 
@@ -108,6 +108,10 @@ impl Problem {
             detail: None,
             alerts: Vec::new(),
         }
+    }
+
+    fn from_advice(kind: ProblemKind, severity: Severity, advice: Advice, effect: &str) -> Self {
+        Self::new(kind, severity, advice.cause, effect).with_fix(advice.fix)
     }
 
     /// Keeps the general fix for `None`.

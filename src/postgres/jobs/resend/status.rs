@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use serde::{Deserialize, Serialize};
 
 use crate::postgres::store::incomplete::{IncompleteCause, IncompleteEntry};
-use crate::primitives::advice::RESEND;
+use crate::primitives::advice::{Advice, RESEND};
 use crate::primitives::unit::counted;
 
 /// How many entries a message names.
@@ -47,7 +47,7 @@ impl IncompleteStatus {
     }
 
     /// The cause and the fix.
-    pub fn problem(&self) -> Option<(String, String)> {
+    pub fn problem(&self) -> Option<Advice> {
         let keys: HashSet<_> = self.0.iter().map(|it| (&it.table, &it.key)).collect();
         let subject = self
             .0
@@ -72,6 +72,7 @@ impl IncompleteStatus {
         } else {
             format!("write a new event for each key, or {dismiss}")
         };
-        Some((format!("{subject} may end with an old event after a resend: {examples}{rest}"), fix))
+        let cause = format!("{subject} may end with an old event after a resend: {examples}{rest}");
+        Some(Advice { cause, fix })
     }
 }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::MAX_UNACCOUNTED;
 use crate::postgres::store::state::{LossCause, ReceiptLoss, State};
-use crate::primitives::advice::{AUDIT, CHECK};
+use crate::primitives::advice::{AUDIT, Advice, CHECK};
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::counted;
 
@@ -72,15 +72,13 @@ impl ReceiptStatus {
     }
 
     /// A current or recent failure to store receipts in words, and the fix.
-    pub fn write_problem(&self) -> Option<(String, String)> {
+    pub fn write_problem(&self) -> Option<Advice> {
         let is_recent = |it: &&ReceiptLoss| {
             it.cause == LossCause::WriteFailure && Timestamp::now().seconds_since(it.until) < RECENT
         };
         let loss = self.exemptions.iter().rfind(is_recent)?;
-        Some((
-            describe(loss),
-            format!("the relay's log has the error; `{CHECK}` tests the privileges"),
-        ))
+        let fix = format!("the relay's log has the error; `{CHECK}` tests the privileges");
+        Some(Advice { cause: describe(loss), fix })
     }
 
     /// How far the audit has come.
@@ -97,11 +95,11 @@ impl ReceiptStatus {
     }
 
     /// The unaccounted rows in words, and the fix.
-    pub fn problem(&self) -> Option<(String, String)> {
+    pub fn problem(&self) -> Option<Advice> {
         let examples: Vec<_> =
             self.examples.iter().map(|(table, id)| format!("`{id}` in `{table}`")).collect();
         let (rows, more) = (self.unaccounted_rows, self.unaccounted_rows > examples.len() as u64);
-        let text = format!(
+        let cause = format!(
             "{}{} without a receipt may be undelivered: {}{}",
             if rows >= MAX_UNACCOUNTED as u64 { "at least " } else { "" },
             counted(rows, "published row"),
@@ -111,7 +109,7 @@ impl ReceiptStatus {
         let fix = format!(
             "list them with `{AUDIT}`; then `{AUDIT} --resend`, or `{AUDIT} --accept --reason WHY`"
         );
-        (rows > 0).then_some((text, fix))
+        (rows > 0).then_some(Advice { cause, fix })
     }
 }
 

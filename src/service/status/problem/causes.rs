@@ -36,7 +36,7 @@ pub(super) fn find(status: &StatusAnswer) -> Vec<Problem> {
     ];
     own.into_iter()
         .chain(sinks)
-        .chain(of_database(current))
+        .chain(of_database(current).into_iter().map(Some))
         .chain(current.schedules.iter().flat_map(of_schedule))
         .flatten()
         .collect()
@@ -250,9 +250,9 @@ fn backfill(relay: &RelayStatus, monitor: &SlotReport) -> Option<Problem> {
 }
 
 fn recreated_topic(relay: &RelayStatus) -> Option<Problem> {
-    let (cause, fix) = relay.topic_loss()?;
+    let advice = relay.topic_loss()?;
     let effect = "consumers miss the events that they had not read; new events are delivered";
-    Some(Problem::new(Kind::TopicRecreated, Warning, cause, effect).with_fix(fix))
+    Some(Problem::from_advice(Kind::TopicRecreated, Warning, advice, effect))
 }
 
 fn stale_schemas(relay: &RelayStatus) -> Option<Problem> {
@@ -305,48 +305,35 @@ fn of_schedule(status: &ScheduleStatus) -> [Option<Problem>; 2] {
     )
 }
 
-fn of_database(monitor: &SlotReport) -> [Option<Problem>; 6] {
-    let (shards, receipts, unread) =
-        (monitor.shards.as_ref(), monitor.receipts.as_ref(), monitor.lag.unread.as_ref());
-    [
-        (
-            Kind::ShardStopped,
-            Critical,
-            shards.and_then(SetStatus::inactivity),
-            "the events of a stopped shard wait in the database",
-        ),
-        (
-            Kind::Resharding,
-            Warning,
-            shards.and_then(SetStatus::unfinished_reshard),
-            "the current shards keep delivering",
-        ),
-        (
-            Kind::UnaccountedRows,
-            Critical,
-            receipts.and_then(ReceiptStatus::problem),
-            "these rows may not have been delivered; retention keeps them",
-        ),
-        (
-            Kind::IncompleteKeys,
-            Warning,
-            monitor.incomplete_keys.problem(),
-            "consumers may have outdated state for these keys until their next event",
-        ),
-        (
-            Kind::ReceiptsDiscarded,
-            Warning,
-            receipts.and_then(ReceiptStatus::write_problem),
-            "delivery is unaffected, but the audit cannot check the rows of that time",
-        ),
-        (
-            Kind::UnreadRows,
-            Critical,
-            unread.and_then(UnreadStatus::problem),
-            "these rows are not delivered until an operator acts",
-        ),
-    ]
-    .map(|(kind, severity, found, effect)| {
-        found.map(|(cause, fix)| Problem::new(kind, severity, cause, effect).with_fix(fix))
-    })
+fn of_database(monitor: &SlotReport) -> Vec<Problem> {
+    let shards = monitor.shards.as_ref();
+    let receipts = monitor.receipts.as_ref();
+    let unread = monitor.lag.unread.as_ref();
+
+    let mut problems = Vec::new();
+    if let Some(advice) = shards.and_then(SetStatus::inactivity) {
+        let effect = "the events of a stopped shard wait in the database";
+        problems.push(Problem::from_advice(Kind::ShardStopped, Critical, advice, effect));
+    }
+    if let Some(advice) = shards.and_then(SetStatus::unfinished_reshard) {
+        let effect = "the current shards keep delivering";
+        problems.push(Problem::from_advice(Kind::Resharding, Warning, advice, effect));
+    }
+    if let Some(advice) = receipts.and_then(ReceiptStatus::problem) {
+        let effect = "these rows may not have been delivered; retention keeps them";
+        problems.push(Problem::from_advice(Kind::UnaccountedRows, Critical, advice, effect));
+    }
+    if let Some(advice) = monitor.incomplete_keys.problem() {
+        let effect = "consumers may have outdated state for these keys until their next event";
+        problems.push(Problem::from_advice(Kind::IncompleteKeys, Warning, advice, effect));
+    }
+    if let Some(advice) = receipts.and_then(ReceiptStatus::write_problem) {
+        let effect = "delivery is unaffected, but the audit cannot check the rows of that time";
+        problems.push(Problem::from_advice(Kind::ReceiptsDiscarded, Warning, advice, effect));
+    }
+    if let Some(advice) = unread.and_then(UnreadStatus::problem) {
+        let effect = "these rows are not delivered until an operator acts";
+        problems.push(Problem::from_advice(Kind::UnreadRows, Critical, advice, effect));
+    }
+    problems
 }
