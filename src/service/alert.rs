@@ -9,9 +9,6 @@
 //! Everything before the receivers is pure: no clock, no I/O. A receiver that cannot be reached costs
 //! nothing except its own retries.
 
-mod readings;
-mod figures;
-mod explanation;
 mod rule;
 mod receiver;
 
@@ -24,13 +21,12 @@ use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
 use tracing::{error, info, warn};
 
-use super::status::{AlertStatus, Status};
+use super::status::{AlertStatus, History, Moment, Readings, Status};
 use crate::config::{AlertMetric, Config, ReceiverConfig, Severity};
 use crate::primitives::failure::Failure;
 use crate::primitives::metrics::Metrics;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::report::journal::{Journal, Tone};
-use readings::{History, Moment, Readings};
 use receiver::{Latest, has_new_fix};
 use rule::{Alert, RuleState};
 

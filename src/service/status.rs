@@ -5,6 +5,9 @@
 
 mod alert_status;
 mod gaps;
+mod readings;
+mod figures;
+mod explanation;
 mod gauges;
 mod headline;
 mod line;
@@ -30,11 +33,13 @@ use crate::relay::report::state::{RelayStatus, State};
 
 pub use crate::relay::report::journal::Tone;
 pub use alert_status::AlertStatus;
+pub use explanation::Explanation;
 pub use gaps::{GapSummary, RankedGaps};
 pub use headline::{Headline, WalRoom};
 pub use line::StatusLine;
 pub use lines::{lines, set_lines, slot_summary};
-pub use problem::{Problem, ProblemKind, ProblemTracker, causes_of};
+pub use problem::{Problem, ProblemKind, ProblemTracker};
+pub use readings::{History, Moment, Readings};
 pub use source::SourceIdentity;
 
 /// A consumer group's status omits these fields, and its `monitor` has only those.
@@ -91,7 +96,10 @@ impl Status {
     }
 
     fn metrics_at(&self, now: Timestamp) -> Result<String, prometheus::Error> {
-        self.metrics.render(gauges::gauges(&self.relay.borrow(), &self.slots.borrow(), now)?)
+        // No gauge needs the readings that come from a `History`.
+        let readings =
+            Readings { relay: self.relay(), slot: self.slots(), time: now, ..Readings::default() };
+        self.metrics.render(gauges::gauges(&readings)?)
     }
 
     fn pgoutput(&self) -> Option<PgoutputStatus> {

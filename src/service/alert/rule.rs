@@ -10,13 +10,11 @@ use std::net::SocketAddr;
 
 use serde::Serialize;
 
-use super::explanation::Explanation;
-use super::readings::{Moment, Readings};
 use crate::config::{AlertRule, Config, Severity};
 use crate::primitives::host;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::show_duration;
-use crate::service::status::AlertStatus;
+use crate::service::status::{AlertStatus, Explanation, Moment, Readings};
 
 pub(super) type Labels = BTreeMap<String, String>;
 
@@ -128,7 +126,7 @@ impl RuleState {
             None => (threshold, wait),
             Some(_) => (clear, clear_after),
         };
-        (self.value, self.condition) = (readings.value(metric), None);
+        (self.value, self.condition) = (readings.rule_value(metric), None);
         let past = self.value.filter(|value| bound.is_past(*value, limit));
         if let (Some(starts_at), Some(value)) = (fires_since, past) {
             // As long as it is not over, it says how things are now.

@@ -3,57 +3,90 @@
 
 use prometheus::{Error, GaugeVec, Opts};
 
-use super::{RankedGaps, confirmed_lag, oldest_age};
-use crate::config::WAL_STATUSES;
+use super::figures::{Figure, flag};
+use super::{RankedGaps, Readings};
+use crate::config::{AlertMetric as M, WAL_STATUSES};
 use crate::postgres::jobs::schedule::ScheduleStatus;
 use crate::postgres::monitor::{SlotFigures, SlotReport};
 use crate::postgres::store::state::LossCause;
 use crate::primitives::timestamp::Timestamp;
-use crate::relay::report::state::{ParkedStatus, RelayStatus, SinkStatus, State};
+use crate::relay::report::state::{RelayStatus, SinkStatus, State};
 
 type Gauges = Vec<Result<GaugeVec, Error>>;
 
-/// All of them, as they are at `now`.
-pub(super) fn gauges(
-    relay: &RelayStatus,
-    monitor: &SlotReport,
-    now: Timestamp,
-) -> Result<Vec<GaugeVec>, Error> {
-    let up = flag(monitor.lag.looked_at.is_some() && monitor.lag.failure.is_none());
-    let up = one("monitor_up", "1 while the monitor can query the server", up);
-    let lag = number(confirmed_lag(relay, monitor));
-    let lag = one("slot_confirmed_lag_bytes", "Bytes of WAL past the confirmed position", lag);
-    // What was seen before the server went away may be long out of date.
-    let unknown = SlotReport::default();
-    let monitor = if monitor.lag.failure.is_none() { monitor } else { &unknown };
-    let has_group = relay.group.is_some();
-    let group_lag = monitor.lag.lag_seconds.filter(|_| has_group);
-    let group_lag =
-        one("lag_seconds", "How far a Cassandra group is behind, without its delay", group_lag);
-    let unread = number(monitor.lag.unread.as_ref().map(|it| it.buckets));
-    let unread =
-        one("unread_buckets", "Cassandra buckets with rows that the relay does not read", unread);
-    let mut gauges = vec![vec![up, group_lag, unread], of_relay(relay, now)];
-    if !has_group {
+/// The alert metrics that are also gauges for every source, with their help texts.
+const COMMON_FIGURES: &[(M, &str)] = &[
+    (M::MonitorUp, "1 while the monitor can query the server"),
+    (M::LagSeconds, "How far a Cassandra group is behind, without its delay"),
+    (M::UnreadBuckets, "Cassandra buckets with rows that the relay does not read"),
+    (M::WindowEvents, "Events read but not settled"),
+    (M::WindowFull, "1 while the window is full of undeliverable events"),
+    (M::WaitingEvents, "Events in memory that were rejected or wait behind a rejected event"),
+    (M::ParkedEvents, "Parked events awaiting delivery"),
+    (M::ParkedBytes, "Bytes of parked and dead-lettered events"),
+    (M::ParkedKeys, "Ordering keys with parked events"),
+    (M::ParkedShare, "Used fraction of the closer parking limit (events or bytes)"),
+    (M::WindowBytes, "Memory held by unsettled events"),
+    (M::OldestUnacknowledgedSeconds, "Age of the oldest unsettled commit"),
+];
+
+/// The alert metrics that are also gauges for a PostgreSQL source, with their help texts.
+const POSTGRES_FIGURES: &[(M, &str)] = &[
+    (M::SlotConfirmedLagBytes, "Bytes of WAL past the confirmed position"),
+    (M::PublicationGap, "1 while the publication omits changes that the relay needs"),
+    (M::SlotRetainedWalBytes, "Bytes of WAL retained for the slot"),
+    (M::SlotUnreadWalBytes, "Bytes of WAL that the relay has not read yet"),
+    (M::SlotLagSeconds, "Age of the oldest unconfirmed WAL"),
+    (M::SlotSafeWalBytes, "Bytes of WAL that can be written before the slot may be lost"),
+    (M::SlotSecondsToExhaustion, "Estimated seconds until the slot may be lost"),
+    (M::SlotSecondsToFullDisk, "Estimated seconds until the WAL volume is full"),
+    (M::SlotCatalogXminAge, "Age of the slot's catalog_xmin"),
+    (M::SlotActive, "1 while the slot is active"),
+    (M::SlotUnsynchronizedStandbys, "Reachable standbys without a valid copy of the slot"),
+    (M::UnsentEvents, "Unpublished rows in polled tables"),
+    (M::HoldingTransactionSeconds, "Age of the oldest transaction that holds the slot back"),
+    (M::WalsenderSynchronous, "1 if the relay counts as a synchronous standby"),
+    (M::TableGaps, "Gaps that wait for a backfill or an operator"),
+    (M::ManualTableGaps, "Gaps that need an operator"),
+    (M::IncompleteKeys, "Keys and tables that a resend may have left on an old event"),
+    (M::ScheduleOverdueSeconds, "How long the oldest overdue event has been due"),
+    (M::ScheduleErrors, "Schedule tables that have failed rows or cannot be used"),
+    (M::UnaccountedRows, "Published rows without a receipt"),
+    (M::AuditLagSeconds, "How far the audit is behind the published rows"),
+    (M::InactiveShards, "Shards of the set without a running relay"),
+    (M::Resharding, "1 while a reshard is unfinished"),
+    (M::OtherPrimaries, "Other hosts of the URL that are primaries of the same cluster"),
+];
+
+/// All gauges, at the time of the readings.
+pub(super) fn gauges(readings: &Readings) -> Result<Vec<GaugeVec>, Error> {
+    let mut gauges = vec![of_figures(COMMON_FIGURES, readings), of_relay(&readings.relay)];
+    let is_postgres = readings.relay.group.is_none();
+    if is_postgres {
+        let unknown = SlotReport::default();
+        let monitor = readings.sample().unwrap_or(&unknown);
         gauges.extend([
-            vec![lag],
+            of_figures(POSTGRES_FIGURES, readings),
             of_slot(monitor),
             of_server(monitor),
             of_gaps(monitor),
-            of_receipts(monitor, now),
+            of_receipts(monitor, readings.time),
             of_schedules(&monitor.schedules),
-            of_shards(monitor),
-            of_cluster(monitor),
         ]);
     }
     gauges.into_iter().flatten().collect()
 }
 
-fn of_relay(relay: &RelayStatus, now: Timestamp) -> Gauges {
-    let age = oldest_age(relay, now).unwrap_or(0.0);
-    let waiting = number(Some(relay.parked.waiting));
-    let figure = |figure: fn(&ParkedStatus) -> u64| number(relay.parked.table().map(figure));
-    let gap = flag(relay.publication_gap.is_some()).filter(|_| relay.group.is_none());
+fn of_figures(figures: &[(M, &str)], readings: &Readings) -> Gauges {
+    let mut gauges = Vec::new();
+    for &(metric, help) in figures {
+        let value = (Figure::of(metric).value)(readings);
+        gauges.push(one(metric.name(), help, value));
+    }
+    gauges
+}
+
+fn of_relay(relay: &RelayStatus) -> Gauges {
     let state = |name| (name, flag(name == relay.state.name()));
     let by_sink = |name, help, is_set: &dyn Fn(&SinkStatus) -> bool| {
         each(name, help, "sink", relay.sinks.iter().map(|it| (&*it.name, flag(is_set(it)))))
@@ -66,33 +99,11 @@ fn of_relay(relay: &RelayStatus, now: Timestamp) -> Gauges {
             [(env!("CARGO_PKG_VERSION"), flag(true))],
         ),
         each("state", "1 for the current state", "state", State::NAMES.map(state)),
-        one("publication_gap", "1 while the publication omits changes that the relay needs", gap),
-        one("window_events", "Events read but not settled", number(Some(relay.window_events))),
-        one(
-            "window_full",
-            "1 while the window is full of undeliverable events",
-            flag(relay.window_full),
-        ),
-        one(
-            "waiting_events",
-            "Events in memory that were rejected or wait behind a rejected event",
-            waiting,
-        ),
-        one("parked_events", "Parked events awaiting delivery", figure(|it| it.events)),
-        one("parked_bytes", "Bytes of parked and dead-lettered events", figure(|it| it.bytes)),
-        one("parked_keys", "Ordering keys with parked events", figure(|it| it.keys)),
-        one(
-            "parked_share",
-            "Used fraction of the closer parking limit (events or bytes)",
-            relay.parked.share(),
-        ),
         one(
             "wal_pressure",
             "1 while an outage has exceeded the WAL budget",
             relay.wal_budget.and_then(|it| flag(it.state.is_pressure())),
         ),
-        one("window_bytes", "Memory held by unsettled events", number(Some(relay.window_bytes))),
-        one("oldest_unacknowledged_seconds", "Age of the oldest unsettled commit", Some(age)),
         by_sink("sink_connected", "1 while the broker is connected", &|sink: &SinkStatus| {
             sink.connected
         }),
@@ -132,37 +143,10 @@ fn of_slot(monitor: &SlotReport) -> Gauges {
     let statuses = monitor.lag.looked_at.iter().flat_map(|_| WAL_STATUSES.map(wal_status));
     let decoding = slot.decoding.iter().flatten();
     let decoding = decoding.map(|(counter, value)| (counter.as_str(), number(Some(*value))));
-    let (unread, xmin_age) = (number(monitor.unread_wal_bytes), number(slot.catalog_xmin_age));
     let seen = |is_set: bool| monitor.lag.looked_at.and(flag(is_set));
     let known = |is_set: Option<bool>| seen(is_set == Some(true));
-    let (to_exhaustion, to_full_disk) =
-        (monitor.seconds_to_exhaustion, monitor.seconds_to_full_disk);
     vec![
-        one(
-            "slot_retained_wal_bytes",
-            "Bytes of WAL retained for the slot",
-            number(slot.retained_wal_bytes),
-        ),
-        one("slot_unread_wal_bytes", "Bytes of WAL that the relay has not read yet", unread),
-        one("slot_lag_seconds", "Age of the oldest unconfirmed WAL", monitor.lag.lag_seconds),
-        one(
-            "slot_safe_wal_bytes",
-            "Bytes of WAL that can be written before the slot may be lost",
-            number(slot.safe_wal_size),
-        ),
-        one(
-            "slot_seconds_to_exhaustion",
-            "Estimated seconds until the slot may be lost",
-            to_exhaustion,
-        ),
-        one(
-            "slot_seconds_to_full_disk",
-            "Estimated seconds until the WAL volume is full",
-            to_full_disk,
-        ),
-        one("slot_catalog_xmin_age", "Age of the slot's catalog_xmin", xmin_age),
         one("slot_inactive_seconds", "Seconds since the slot became inactive", inactive),
-        one("slot_active", "1 while the slot is active", seen(slot.active)),
         one(
             "slot_invalidated",
             "1 if the slot is invalidated",
@@ -175,21 +159,13 @@ fn of_slot(monitor: &SlotReport) -> Gauges {
             known(slot.failover),
         ),
         one("slot_synced", "1 if the slot was synchronized from a primary", known(slot.synced)),
-        one(
-            "slot_unsynchronized_standbys",
-            "Reachable standbys without a valid copy of the slot",
-            monitor.lag.looked_at.map(|_| monitor.unsynchronized().len() as f64),
-        ),
         each("slot_wal_status", "1 for the slot's wal_status", "status", statuses),
         each("slot_decoding", "Counters of pg_stat_replication_slots", "counter", decoding),
     ]
 }
 
 fn of_server(monitor: &SlotReport) -> Gauges {
-    let oldest = monitor.holding.first().map_or(0.0, |holder| holder.age_seconds);
-    let oldest = monitor.sees_others.then_some(oldest);
     let walsender = monitor.walsender.clone().unwrap_or_default();
-    let is_synchronous = monitor.counts_as_synchronous().and_then(flag);
     let lags = [
         ("sent", number(walsender.sent_lag_bytes)),
         ("write", number(walsender.write_lag_bytes)),
@@ -199,7 +175,6 @@ fn of_server(monitor: &SlotReport) -> Gauges {
         each(name, help, "slot", monitor.other_slots.iter().map(|it| (&*it.name, figure(it))))
     };
     vec![
-        one("unsent_events", "Unpublished rows in polled tables", number(monitor.unsent_events)),
         one(
             "inbox_duplicates",
             "Duplicates detected by the consumer inbox",
@@ -209,16 +184,6 @@ fn of_server(monitor: &SlotReport) -> Gauges {
             "wal_bytes_per_second",
             "Rate at which the server writes WAL",
             monitor.wal_bytes_per_second,
-        ),
-        one(
-            "holding_transaction_seconds",
-            "Age of the oldest transaction that holds the slot back",
-            oldest,
-        ),
-        one(
-            "walsender_synchronous",
-            "1 if the relay counts as a synchronous standby",
-            is_synchronous,
         ),
         one(
             "slot_spill_file_bytes",
@@ -242,7 +207,7 @@ fn of_server(monitor: &SlotReport) -> Gauges {
 
 /// Without a label per table, since there may be thousands.
 fn of_gaps(monitor: &SlotReport) -> Gauges {
-    let (all, manual) = (RankedGaps::all(&monitor.gaps), RankedGaps::manual(&monitor.gaps));
+    let all = RankedGaps::all(&monitor.gaps);
     let seen = |figure: Option<u64>| monitor.lag.looked_at.and(number(figure));
     vec![
         one(
@@ -255,44 +220,27 @@ fn of_gaps(monitor: &SlotReport) -> Gauges {
             "Rows that the running backfill has yet to send",
             seen(monitor.backfill.and_then(|it| it.rows_left())),
         ),
-        one("table_gaps", "Gaps that wait for a backfill or an operator", seen(Some(all.count()))),
-        one("manual_table_gaps", "Gaps that need an operator", seen(Some(manual.count()))),
-        one(
-            "incomplete_keys",
-            "Keys and tables that a resend may have left on an old event",
-            seen(Some(monitor.incomplete_keys.0.len() as u64)),
-        ),
         one("table_gap_rows", "Lower bound of the unpublished rows in gaps", seen(all.rows())),
     ]
 }
 
 fn of_schedules(all: &[ScheduleStatus]) -> Gauges {
     let totals = ScheduleStatus::totals(all);
-    let [overdue, seconds, failed, errors] =
-        [totals.overdue_rows, totals.overdue_seconds, totals.failed_rows, totals.errors]
-            .map(|it| (!all.is_empty()).then_some(it));
+    let overdue = (!all.is_empty()).then_some(totals.overdue_rows);
+    let failed = (!all.is_empty()).then_some(totals.failed_rows);
     vec![
         one("schedule_overdue_rows", "Scheduled events that have been due for over 10 s", overdue),
-        one("schedule_overdue_seconds", "How long the oldest overdue event has been due", seconds),
         one("schedule_failed_rows", "Scheduled events that the outbox has rejected", failed),
-        one("schedule_errors", "Schedule tables that have failed rows or cannot be used", errors),
     ]
 }
 
 fn of_receipts(monitor: &SlotReport, now: Timestamp) -> Gauges {
     let receipts = monitor.receipts.as_ref();
-    let rows = number(receipts.map(|it| it.unaccounted_rows));
     let until = receipts.and_then(|it| it.accounted_until.max(it.horizon));
     let exemptions = |cause: LossCause| {
         Some(receipts?.exemptions.iter().filter(|it| it.cause == cause).count() as f64)
     };
     vec![
-        one("unaccounted_rows", "Published rows without a receipt", rows),
-        one(
-            "audit_lag_seconds",
-            "How far the audit is behind the published rows",
-            number(receipts.map(|it| it.audit_lag_seconds)),
-        ),
         each(
             "receipt_exemptions",
             "Losses of receipts whose rows are exempt from the audit",
@@ -308,32 +256,6 @@ fn of_receipts(monitor: &SlotReport, now: Timestamp) -> Gauges {
             until.map(|it| now.seconds_since(it)),
         ),
     ]
-}
-
-fn of_shards(monitor: &SlotReport) -> Gauges {
-    let set = monitor.shards.clone().unwrap_or_default();
-    let (inactive, resharding) =
-        (set.inactive.len() as f64, f64::from(set.resharding_to.is_some()));
-    vec![
-        one(
-            "inactive_shards",
-            "Shards of the set without a running relay",
-            monitor.lag.looked_at.map(|_| inactive),
-        ),
-        one(
-            "resharding",
-            "1 while a reshard is unfinished",
-            monitor.lag.looked_at.map(|_| resharding),
-        ),
-    ]
-}
-
-fn of_cluster(monitor: &SlotReport) -> Gauges {
-    vec![one(
-        "other_primaries",
-        "Other hosts of the URL that are primaries of the same cluster",
-        monitor.lag.looked_at.map(|_| monitor.other_primaries().len() as f64),
-    )]
 }
 
 /// A gauge without a label of its own.
@@ -359,10 +281,6 @@ fn each<'a>(
         }
     }
     Ok(gauge)
-}
-
-fn flag(is_set: bool) -> Option<f64> {
-    Some(f64::from(is_set))
 }
 
 fn number(figure: Option<impl Into<i128>>) -> Option<f64> {

@@ -2,7 +2,7 @@
 
 mod causes;
 mod latent;
-mod alerts;
+mod diagnosis;
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -11,7 +11,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-pub use self::alerts::causes_of;
+pub(super) use self::diagnosis::Diagnosis;
 use super::{StatusAnswer, Tone};
 use crate::config::Severity;
 use crate::primitives::advice::{Advice, CHECK};
@@ -80,9 +80,9 @@ pub struct ProblemTracker(Arc<Mutex<HashMap<ProblemKey, Timestamp>>>);
 impl ProblemTracker {
     /// The problems that `status` shows, the worst first.
     pub fn update(&self, status: &StatusAnswer) -> Vec<Problem> {
-        let mut problems = causes::find(status);
-        problems.sort_by_key(|it| it.kind);
-        alerts::group(status, &mut problems);
+        let diagnosis = Diagnosis::of(&status.relay, &status.monitor);
+        let mut problems = diagnosis.group_alerts(&status.alerts);
+        problems.extend(causes::retention(status));
         problems.sort_by_key(|it| (Reverse(it.severity), it.kind));
         let mut onsets = self.0.lock();
         let earlier = std::mem::take(&mut *onsets);

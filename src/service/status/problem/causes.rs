@@ -16,8 +16,7 @@ const STOPPED: &str = "no events are delivered; they wait in the database";
 const KEYS_WAIT: &str = "later events with the same ordering keys wait behind them";
 const NO_ACTION: &str = "no action is needed";
 
-pub(super) fn find(status: &StatusAnswer) -> Vec<Problem> {
-    let StatusAnswer { relay, monitor, .. } = status;
+pub(super) fn find(relay: &RelayStatus, monitor: &SlotReport) -> Vec<Problem> {
     // A failing monitor keeps its last sample.
     let unknown = SlotReport::default();
     let current = if monitor.lag.failure.is_none() { monitor } else { &unknown };
@@ -30,16 +29,13 @@ pub(super) fn find(status: &StatusAnswer) -> Vec<Problem> {
         backfill(relay, current),
         unreadable_parked_events(relay).or_else(|| parked(relay)),
         catch_up(relay),
-        retention(status),
         recreated_topic(relay),
         stale_schemas(relay),
     ];
-    own.into_iter()
-        .chain(sinks)
-        .chain(of_database(current).into_iter().map(Some))
-        .chain(current.schedules.iter().flat_map(of_schedule))
-        .flatten()
-        .collect()
+    let mut problems: Vec<Problem> = own.into_iter().chain(sinks).flatten().collect();
+    problems.extend(of_database(current));
+    problems.extend(current.schedules.iter().flat_map(of_schedule).flatten());
+    problems
 }
 
 fn lost_slot(relay: &RelayStatus, monitor: &SlotReport) -> Option<Problem> {
@@ -266,7 +262,7 @@ fn stale_schemas(relay: &RelayStatus) -> Option<Problem> {
     Some(Problem { detail: Some(stale.reason), ..problem })
 }
 
-fn retention(status: &StatusAnswer) -> Option<Problem> {
+pub(super) fn retention(status: &StatusAnswer) -> Option<Problem> {
     let cause = format!("{} kept by retention", counted(status.overdue_rows, "expired row"));
     let problem = Problem::new(
         Kind::Retention,

@@ -1,11 +1,10 @@
 //! What is read from a relay's status, and what is said of it.
 
-use super::super::explanation::Explanation;
 use super::super::readings::{History, Moment};
 use super::*;
 use crate::config::AlertRule;
 use crate::postgres::client::{Managed, Manager};
-use crate::postgres::monitor::{HoldingTransaction, SlotReport, WalHolder, Walsender};
+use crate::postgres::monitor::{HoldingTransaction, SlotFigures, SlotReport, WalHolder, Walsender};
 use crate::postgres::store::gap::TableGap;
 use crate::postgres::store::receipts::ReceiptStatus;
 use crate::primitives::advice::CHECK;
@@ -13,7 +12,7 @@ use crate::primitives::lsn::Lsn;
 use crate::primitives::metrics::FailureCount;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::report::state::{
-    BlockedDestination, HoldsBack, ObstacleStatus, ParkedStatus, PublicationGap, RelayStatus,
+    BlockedDestination, ObstacleStatus, ParkedStatus, PublicationGap, RelayStatus, SinkStatus,
 };
 use crate::report::lag::{LagReport, UnreadStatus};
 use crate::service::status::{ProblemTracker, StatusAnswer};
@@ -63,7 +62,7 @@ fn after(begin: Moment, seconds: f64) -> Moment {
 
 #[track_caller]
 fn known(readings: &Readings, metric: M) -> (f64, Explanation) {
-    (readings.value(metric).unwrap(), readings.explain(metric))
+    (readings.rule_value(metric).unwrap(), readings.explain(metric))
 }
 
 #[track_caller]
@@ -79,7 +78,7 @@ fn a_healthy_relay_gives_no_rule_a_reason() {
     slot.slot.as_mut().unwrap().confirmed_lag_bytes = Some(0);
     let readings = read(relay(), slot);
     for rule in AlertRule::defaults("docs/runbooks") {
-        if let Some(value) = readings.value(rule.metric) {
+        if let Some(value) = readings.rule_value(rule.metric) {
             assert!(!rule.bound.is_past(value, rule.threshold), "{} at {value}", rule.name);
         }
     }
@@ -271,8 +270,8 @@ fn a_relay_that_stays_a_standby_has_no_parked_events() {
         read(relay, report())
     };
     for metric in [M::ParkedEvents, M::ParkedBytes, M::ParkedKeys, M::ParkedShare] {
-        assert_eq!(standby_for(0).value(metric), None, "{metric:?}");
-        assert_eq!(standby_for(60).value(metric), Some(0.0), "{metric:?}");
+        assert_eq!(standby_for(0).rule_value(metric), None, "{metric:?}");
+        assert_eq!(standby_for(60).rule_value(metric), Some(0.0), "{metric:?}");
     }
 }
 
@@ -292,7 +291,10 @@ fn parked_events_are_told_with_what_refuses_them() {
     // The table has not been read, or there is none.
     let unknown = ParkedStatus { max_events: 0, ..parked(0) };
     let readings = read(RelayStatus { parked: unknown, ..relay() }, report());
-    assert_eq!((readings.value(M::ParkedEvents), readings.value(M::ParkedShare)), (None, None));
+    assert_eq!(
+        (readings.rule_value(M::ParkedEvents), readings.rule_value(M::ParkedShare)),
+        (None, None)
+    );
 }
 
 #[test]
@@ -432,17 +434,40 @@ fn a_monitor_that_fails_makes_its_figures_unknown() {
     check(&readings, M::MonitorUp, 0.0);
     assert_eq!(known(&readings, M::MonitorUp).1.details, ["connection refused"]);
     for metric in [M::SlotWalStatus, M::SlotActive, M::SlotSecondsToExhaustion] {
-        assert_eq!(readings.value(metric), None);
+        assert_eq!(readings.rule_value(metric), None);
     }
     // Before the first look there is nothing to say of it either.
     let readings = read(relay(), SlotReport::default());
-    assert_eq!(readings.value(M::MonitorUp), None);
+    assert_eq!(readings.rule_value(M::MonitorUp), None);
+}
+
+#[test]
+fn rules_have_a_value_where_a_gauge_has_nothing_to_measure() {
+    let readings = read(relay(), SlotReport { slot: None, ..report() });
+    for (metric, expected) in [
+        (M::SlotConfirmedLagBytes, 0.0),
+        (M::SlotRetainedWalBytes, 0.0),
+        (M::SlotUnreadWalBytes, 0.0),
+        (M::SlotCatalogXminAge, 0.0),
+        (M::WalsenderSynchronous, 0.0),
+        (M::HoldingTransactionSeconds, 0.0),
+        (M::UnaccountedRows, 0.0),
+        (M::AuditLagSeconds, 0.0),
+        (M::ScheduleOverdueSeconds, 0.0),
+        (M::ScheduleErrors, 0.0),
+        (M::SlotSafeWalBytes, f64::INFINITY),
+        (M::SlotSecondsToExhaustion, f64::INFINITY),
+        (M::SlotSecondsToFullDisk, f64::INFINITY),
+    ] {
+        assert_eq!((Figure::of(metric).value)(&readings), None, "{metric:?}");
+        assert_eq!(readings.rule_value(metric), Some(expected), "{metric:?}");
+    }
 }
 
 #[test]
 fn no_time_to_exhaustion_is_good_news() {
     let readings = read(relay(), report());
-    assert_eq!(readings.value(M::SlotSecondsToExhaustion), Some(f64::INFINITY));
+    assert_eq!(readings.rule_value(M::SlotSecondsToExhaustion), Some(f64::INFINITY));
 }
 
 #[test]
@@ -485,7 +510,7 @@ fn the_gap_alert_names_only_gaps_that_need_an_operator() {
     assert_eq!(fix.as_deref(), Some("`pgoutbox recover`"));
 
     slot.lag.failure = Some("timed out".to_owned());
-    assert_eq!(read(relay(), slot).value(M::ManualTableGaps), None);
+    assert_eq!(read(relay(), slot).rule_value(M::ManualTableGaps), None);
 }
 
 #[test]

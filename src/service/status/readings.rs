@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use tokio::time::Instant;
 
-use crate::postgres::monitor::SlotReport;
+use crate::postgres::monitor::{SlotFigures, SlotReport};
 use crate::primitives::lsn::Lsn;
 use crate::primitives::metrics::FailureCount;
 use crate::primitives::timestamp::Timestamp;
@@ -17,33 +17,33 @@ const WARM_UP: f64 = 30.0;
 /// One moment on both clocks: durations are measured on the one that never jumps, and the other is
 /// shown.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Moment {
-    pub(super) instant: Instant,
-    pub(super) time: Timestamp,
+pub struct Moment {
+    pub instant: Instant,
+    pub time: Timestamp,
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Readings {
-    pub(super) relay: RelayStatus,
-    pub(super) slot: SlotReport,
+pub struct Readings {
+    pub relay: RelayStatus,
+    pub slot: SlotReport,
     /// Whether this relay holds the slot.
-    pub(super) is_active: bool,
+    pub is_active: bool,
     /// This relay has not run for long enough to tell that its sinks work.
-    pub(super) is_warming_up: bool,
-    pub(super) time: Timestamp,
+    pub is_warming_up: bool,
+    pub time: Timestamp,
     /// Outbox tables in daily partitions that have none for tomorrow.
-    pub(super) missing_partitions: i64,
+    pub missing_partitions: i64,
     /// Seconds for which events have been waiting, in memory or parked, and none has been acknowledged.
-    pub(super) since_delivery: f64,
+    pub since_delivery: f64,
     /// Seconds for which the WAL has been past the confirmed position, and that has not moved.
-    pub(super) since_confirm: f64,
+    pub since_confirm: f64,
     /// Of the last minute, the most frequent first.
-    pub(super) failures: Vec<FailureCount>,
+    pub failures: Vec<FailureCount>,
 }
 
 /// What must be remembered for the next readings.
 #[derive(Debug, Default)]
-pub(super) struct History {
+pub struct History {
     first_session: Option<Moment>,
     delivered: Option<(u64, Moment)>,
     confirmed: Option<(Lsn, Moment)>,
@@ -51,19 +51,33 @@ pub(super) struct History {
     failures: VecDeque<(Moment, Vec<FailureCount>)>,
 }
 
+impl Readings {
+    /// The monitor's latest report. It is `None` before the first sample, and while the monitor fails, because its last
+    /// sample may be long out of date.
+    pub(super) fn sample(&self) -> Option<&SlotReport> {
+        let lag = &self.slot.lag;
+        (lag.looked_at.is_some() && lag.failure.is_none()).then_some(&self.slot)
+    }
+
+    /// The relay's replication slot in the current [sample](Self::sample).
+    pub(super) fn sampled_slot(&self) -> Option<&SlotFigures> {
+        self.sample()?.slot.as_ref()
+    }
+}
+
 impl Moment {
-    pub(super) fn now() -> Self {
+    pub fn now() -> Self {
         Self { instant: Instant::now(), time: Timestamp::now() }
     }
 
-    pub(super) fn seconds_since(self, earlier: Self) -> f64 {
+    pub fn seconds_since(self, earlier: Self) -> f64 {
         self.instant.saturating_duration_since(earlier.instant).as_secs_f64()
     }
 }
 
 impl History {
     /// `failures` are counted since the relay began.
-    pub(super) fn read(
+    pub fn read(
         &mut self,
         relay: RelayStatus,
         slot: SlotReport,

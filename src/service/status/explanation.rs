@@ -1,0 +1,81 @@
+//! The text of a firing alert: the symptom from its [`Figure`], with the cause and the fix from the [`Diagnosis`].
+
+use super::figures::Figure;
+use super::problem::{Diagnosis, ProblemKind};
+use super::readings::Readings;
+use crate::config::AlertMetric as M;
+use crate::primitives::advice::Advice;
+
+/// The most items of one list in a description.
+pub(super) const LISTED: usize = 5;
+
+/// What an alert says. It never contains a payload.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Explanation {
+    pub headline: String,
+    pub details: Vec<String>,
+    pub fix: Option<String>,
+}
+
+impl Explanation {
+    pub(super) fn new(headline: String) -> Self {
+        Self { headline, ..Self::default() }
+    }
+
+    pub(super) fn with_details(mut self, details: impl IntoIterator<Item = String>) -> Self {
+        self.details.extend(details.into_iter().take(LISTED));
+        self
+    }
+
+    pub(super) fn with_fix(self, fix: impl Into<Option<String>>) -> Self {
+        Self { fix: fix.into(), ..self }
+    }
+
+    /// Takes the headline and the fix from the first advice, and lists the other causes as details.
+    pub(super) fn of_first(found: Vec<Advice>) -> Option<Self> {
+        let mut found = found.into_iter();
+        let first = found.next()?;
+        Some(Self::new(first.cause).with_fix(first.fix).with_details(found.map(|it| it.cause)))
+    }
+}
+
+impl Readings {
+    /// Describes an alert on `metric`, beginning with its most likely cause.
+    pub fn explain(&self, metric: M) -> Explanation {
+        let shown = metric.show(self.rule_value(metric).unwrap_or_default());
+        let symptom = (Figure::of(metric).symptom)(self, &shown);
+        let mut problems = Diagnosis::of(&self.relay, &self.slot).causes_of(metric).into_iter();
+        let Some(problem) = problems.next() else {
+            return symptom
+                .unwrap_or_else(|| Explanation::new(format!("`{}` is {shown}", metric.name())));
+        };
+
+        let mut details = Vec::from_iter(problem.detail);
+        details.extend(problems.take(LISTED).map(|other| other.cause));
+        let mut headline = problem.cause;
+        let mut fix = problem.fix;
+        if let Some(symptom) = symptom {
+            // The reason of a halted or blocked relay can quote the symptom or its fix, which must not appear twice.
+            if !paraphrases_symptom(problem.kind, metric) && !headline.contains(&symptom.headline) {
+                headline = format!("{headline}: {}", symptom.headline);
+            }
+            if let Some(symptom_fix) = symptom.fix
+                && problem.kind != ProblemKind::SlotLost
+                && !fix.contains(&symptom_fix)
+            {
+                fix = format!("{fix}; {symptom_fix}");
+            }
+            details.extend(symptom.details);
+        }
+        Explanation { headline, details, fix: Some(fix) }
+    }
+}
+
+/// Whether a problem of this kind already states the symptom of `metric` in its own words.
+fn paraphrases_symptom(kind: ProblemKind, metric: M) -> bool {
+    matches!(
+        (kind, metric),
+        (ProblemKind::Parked | ProblemKind::CatchUp, M::ParkedEvents)
+            | (ProblemKind::SlotLost, M::SlotWalStatus)
+    )
+}

@@ -1,0 +1,140 @@
+//! The table of alert metrics. Each has one [`Figure`], which its gauge, its rules and the diagnosis all read.
+
+mod relation;
+mod relay;
+mod slot;
+mod tables;
+
+pub(super) use self::relation::{LatentCauses, Relation};
+use super::{Explanation, Readings};
+use crate::config::AlertMetric as M;
+use crate::relay::report::state::{HoldsBack, State};
+use crate::routing::Destination;
+
+/// How one alert metric is measured and explained.
+pub(super) struct Figure {
+    /// Measures the metric, as its gauge shows it. Returns `None` if it is unknown or does not apply.
+    pub(super) value: fn(&Readings) -> Option<f64>,
+    /// Converts the measured value into the one that rules check. They mostly differ where a gauge has no sample, because an
+    /// unknown value keeps an alert firing.
+    for_rules: fn(&Readings, Option<f64>) -> Option<f64>,
+    /// Describes an alert, given the formatted value. Returns `None` if the related problem says it all, or if the rule fires
+    /// on the good side of its metric.
+    pub(super) symptom: fn(&Readings, &str) -> Option<Explanation>,
+    pub(super) relation: Relation,
+}
+
+impl Figure {
+    pub(super) fn of(metric: M) -> Self {
+        match metric {
+            M::WindowEvents => relay::WINDOW_EVENTS,
+            M::WindowBytes => relay::WINDOW_BYTES,
+            M::WindowFull => relay::WINDOW_FULL,
+            M::ParkedEvents => relay::PARKED_EVENTS,
+            M::ParkedBytes => relay::PARKED_BYTES,
+            M::ParkedKeys => relay::PARKED_KEYS,
+            M::ParkedShare => relay::PARKED_SHARE,
+            M::WaitingEvents => relay::WAITING_EVENTS,
+            M::OldestUnacknowledgedSeconds => relay::OLDEST_UNACKNOWLEDGED_SECONDS,
+            M::SecondsSinceDelivery => relay::SECONDS_SINCE_DELIVERY,
+            M::SecondsSinceConfirm => relay::SECONDS_SINCE_CONFIRM,
+            M::FailuresPerMinute => relay::FAILURES_PER_MINUTE,
+            M::SinksDisconnected => relay::SINKS_DISCONNECTED,
+            M::SinksBlocked => relay::SINKS_BLOCKED,
+            M::PartitionsChanged => relay::PARTITIONS_CHANGED,
+            M::TopicsRecreated => relay::TOPICS_RECREATED,
+            M::RelayActive => relay::RELAY_ACTIVE,
+            M::Halted => relay::HALTED,
+            M::InactiveShards => relay::INACTIVE_SHARDS,
+            M::Resharding => relay::RESHARDING,
+            M::SlotConfirmedLagBytes => slot::SLOT_CONFIRMED_LAG_BYTES,
+            M::SlotUnreadWalBytes => slot::SLOT_UNREAD_WAL_BYTES,
+            M::SlotLagSeconds => slot::SLOT_LAG_SECONDS,
+            M::SlotRetainedWalBytes => slot::SLOT_RETAINED_WAL_BYTES,
+            M::SlotUnlimitedWalBytes => slot::SLOT_UNLIMITED_WAL_BYTES,
+            M::SlotSafeWalBytes => slot::SLOT_SAFE_WAL_BYTES,
+            M::SlotSecondsToExhaustion => slot::SLOT_SECONDS_TO_EXHAUSTION,
+            M::SlotSecondsToFullDisk => slot::SLOT_SECONDS_TO_FULL_DISK,
+            M::SlotCatalogXminAge => slot::SLOT_CATALOG_XMIN_AGE,
+            M::SlotWalStatus => slot::SLOT_WAL_STATUS,
+            M::SlotActive => slot::SLOT_ACTIVE,
+            M::WalsenderSynchronous => slot::WALSENDER_SYNCHRONOUS,
+            M::HoldingTransactionSeconds => slot::HOLDING_TRANSACTION_SECONDS,
+            M::SlotUnsynchronizedStandbys => slot::SLOT_UNSYNCHRONIZED_STANDBYS,
+            M::OtherPrimaries => slot::OTHER_PRIMARIES,
+            M::MonitorUp => slot::MONITOR_UP,
+            M::UnsentEvents => tables::UNSENT_EVENTS,
+            M::LagSeconds => tables::LAG_SECONDS,
+            M::UnreadBuckets => tables::UNREAD_BUCKETS,
+            M::MissingPartitions => tables::MISSING_PARTITIONS,
+            M::PublicationGap => tables::PUBLICATION_GAP,
+            M::TableGaps => tables::TABLE_GAPS,
+            M::ManualTableGaps => tables::MANUAL_TABLE_GAPS,
+            M::IncompleteKeys => tables::INCOMPLETE_KEYS,
+            M::UnaccountedRows => tables::UNACCOUNTED_ROWS,
+            M::AuditLagSeconds => tables::AUDIT_LAG_SECONDS,
+            M::ScheduleOverdueSeconds => tables::SCHEDULE_OVERDUE_SECONDS,
+            M::ScheduleErrors => tables::SCHEDULE_ERRORS,
+        }
+    }
+}
+
+impl Readings {
+    /// The value that rules compare with their threshold. It is `None` if unknown, and infinite if there is no limit to reach.
+    pub fn rule_value(&self, metric: M) -> Option<f64> {
+        let figure = Figure::of(metric);
+        let measured = (figure.value)(self);
+        (figure.for_rules)(self, measured)
+    }
+
+    /// Whether a good value may only mean that the relay has not met the fault again since a reload.
+    pub fn is_provisional(&self, metric: M, is_reloaded: bool) -> bool {
+        match metric {
+            M::SinksDisconnected => self.relay.sinks.is_empty(),
+            M::Halted => {
+                matches!(self.relay.state, State::Stopping { .. })
+                    || self.relay.state == State::default()
+            }
+            M::WindowEvents
+            | M::WindowBytes
+            | M::WindowFull
+            | M::WaitingEvents
+            | M::OldestUnacknowledgedSeconds
+            | M::SecondsSinceDelivery
+            | M::SecondsSinceConfirm
+            | M::FailuresPerMinute
+            | M::SinksBlocked => is_reloaded && self.is_warming_up,
+            _ => false,
+        }
+    }
+}
+
+fn unchanged(_: &Readings, value: Option<f64>) -> Option<f64> {
+    value
+}
+
+fn no_symptom(_: &Readings, _: &str) -> Option<Explanation> {
+    None
+}
+
+/// Describes a delay, with the event that holds back the confirmed position.
+fn delay(readings: &Readings, headline: String) -> Explanation {
+    Explanation::new(headline).with_details(readings.relay.blocked_by.as_ref().map(oldest_event))
+}
+
+fn oldest_event(HoldsBack { event, sink, destination, .. }: &HoldsBack) -> String {
+    let destination = Destination::label(destination);
+    match sink.as_str() {
+        "" => format!("event `{event}` holds back the confirmed position"),
+        sink => format!(
+            "event `{event}` to `{destination}` of sink `{sink}` holds back the confirmed position"
+        ),
+    }
+}
+
+pub(super) fn flag(is_set: bool) -> Option<f64> {
+    Some(f64::from(u8::from(is_set)))
+}
+
+#[cfg(test)]
+mod tests;

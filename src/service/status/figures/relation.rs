@@ -1,0 +1,98 @@
+//! How an alert relates to the problems that can cause it. The diagnosis matches this against the current problems.
+
+use crate::service::status::ProblemKind as Kind;
+
+pub(super) const DELAYED: &str = "events are delayed";
+
+/// The possible causes of an alert, and its effect.
+pub struct Relation {
+    /// The problems under which `status` lists the alert, the most likely first. A threat to the database is never hidden
+    /// under a delay.
+    pub causes: &'static [Kind],
+    pub latent: LatentCauses,
+    /// What the alert means for delivery, if it is listed as a problem of its own.
+    pub effect: &'static str,
+}
+
+/// Where an alert's text looks for a cause if none of [`Relation::causes`] is present. These conditions are common on a
+/// healthy system, so `status` does not list them.
+pub enum LatentCauses {
+    None,
+    /// Sinks that have begun to fail.
+    Sinks,
+    /// A standby that the walsender waits for, and then failing sinks.
+    StandbyAndSinks,
+    /// Every open transaction that holds the slot back.
+    Transactions,
+    /// Anything that holds the slot back, including the problems that delay events.
+    SlotHolders,
+    /// Another slot or the archiver, or else the same as `SlotHolders`.
+    WalHolders,
+}
+
+impl Relation {
+    /// Events are delivered late.
+    pub const DELAY: Self = Self {
+        causes: &[
+            Kind::SlotLost,
+            Kind::Halted,
+            Kind::SourceUnreachable,
+            Kind::SinkDown,
+            Kind::Blocked,
+            Kind::NotStreaming,
+            Kind::StateUnavailable,
+            Kind::Backfill,
+            Kind::Throttled,
+        ],
+        latent: LatentCauses::StandbyAndSinks,
+        effect: DELAYED,
+    };
+
+    /// Events are parked or waiting.
+    pub const REJECTION: Self = Self {
+        causes: &[Kind::Parked, Kind::SinkDown, Kind::Blocked, Kind::Halted, Kind::CatchUp],
+        latent: LatentCauses::Sinks,
+        effect: DELAYED,
+    };
+
+    /// Has the causes of `DELAY`, followed by those of `REJECTION`.
+    pub const DELAY_OR_REJECTION: Self = Self {
+        causes: &[
+            Kind::SlotLost,
+            Kind::Halted,
+            Kind::SourceUnreachable,
+            Kind::SinkDown,
+            Kind::Blocked,
+            Kind::NotStreaming,
+            Kind::StateUnavailable,
+            Kind::Backfill,
+            Kind::Throttled,
+            Kind::Parked,
+            Kind::SinkDown,
+            Kind::Blocked,
+            Kind::Halted,
+            Kind::CatchUp,
+        ],
+        latent: LatentCauses::StandbyAndSinks,
+        effect: DELAYED,
+    };
+
+    /// The slot is lost, or may be lost soon.
+    pub const SLOT_LOSS: Self = Self {
+        causes: &[Kind::SlotLost],
+        latent: LatentCauses::SlotHolders,
+        effect: "delivery stops if the slot is lost",
+    };
+
+    /// The server cannot recycle its WAL.
+    pub const WAL_GROWTH: Self = Self {
+        causes: &[],
+        latent: LatentCauses::SlotHolders,
+        effect: "WAL accumulates, and a full disk stops the database",
+    };
+
+    /// Creates a relation without latent causes.
+    pub const fn new(causes: &'static [Kind], effect: &'static str) -> Self {
+        Self { causes, latent: LatentCauses::None, effect }
+    }
+}

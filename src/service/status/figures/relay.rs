@@ -1,0 +1,268 @@
+//! The figures of the relay itself: its window, parked events, sinks and shards.
+
+use super::relation::{DELAYED, LatentCauses, Relation};
+use super::{Figure, delay, flag, no_symptom, unchanged};
+use crate::primitives::metrics::FailureCount;
+use crate::primitives::unit::{counted, show_bytes};
+use crate::relay::report::state::State;
+use crate::service::status::explanation::LISTED;
+use crate::service::status::{Explanation, ProblemKind as Kind, Readings, oldest_age};
+
+/// After a lost connection, a relay can stand by for 15 s behind its own previous walsender. Only after
+/// longer than that does it assume that another relay is active.
+const HANDOVER_SECONDS: f64 = 30.0;
+
+pub(super) const WINDOW_EVENTS: Figure = Figure {
+    value: |readings| Some(readings.relay.window_events as f64),
+    for_rules: unchanged,
+    symptom: |readings, shown| {
+        let headline = format!("{shown} events have been read but not settled");
+        Some(delay(readings, headline))
+    },
+    relation: Relation::DELAY,
+};
+
+pub(super) const WINDOW_BYTES: Figure = Figure {
+    value: |readings| Some(readings.relay.window_bytes as f64),
+    for_rules: unchanged,
+    symptom: |readings, shown| {
+        let headline = format!("{shown} of events have been read but not settled");
+        Some(delay(readings, headline))
+    },
+    relation: Relation::DELAY,
+};
+
+pub(super) const WINDOW_FULL: Figure = Figure {
+    value: |readings| flag(readings.relay.window_full),
+    for_rules: unchanged,
+    symptom: |readings, _| {
+        readings.relay.window_full.then(|| delay(readings, "the window is full".to_owned()))
+    },
+    relation: Relation::DELAY,
+};
+
+pub(super) const PARKED_EVENTS: Figure = Figure {
+    value: |readings| Some(readings.relay.parked.table()?.events as f64),
+    for_rules: zero_after_handover,
+    symptom: |readings, _| Some(parked_totals(readings)),
+    relation: Relation::REJECTION,
+};
+
+pub(super) const PARKED_BYTES: Figure = Figure {
+    value: |readings| Some(readings.relay.parked.table()?.bytes as f64),
+    for_rules: zero_after_handover,
+    symptom: |readings, _| Some(parked_totals(readings)),
+    relation: Relation::REJECTION,
+};
+
+pub(super) const PARKED_KEYS: Figure = Figure {
+    value: |readings| Some(readings.relay.parked.table()?.keys as f64),
+    for_rules: zero_after_handover,
+    symptom: |readings, _| Some(parked_totals(readings)),
+    relation: Relation::REJECTION,
+};
+
+pub(super) const PARKED_SHARE: Figure = Figure {
+    value: |readings| readings.relay.parked.share(),
+    for_rules: zero_after_handover,
+    symptom: |readings, _| Some(parking_limits(readings)),
+    relation: Relation::REJECTION,
+};
+
+pub(super) const WAITING_EVENTS: Figure = Figure {
+    value: |readings| Some(readings.relay.parked.waiting as f64),
+    for_rules: unchanged,
+    symptom: |readings, shown| {
+        let headline = format!("{shown} events are waiting in memory");
+        Some(rejection(readings, headline))
+    },
+    relation: Relation::REJECTION,
+};
+
+pub(super) const OLDEST_UNACKNOWLEDGED_SECONDS: Figure = Figure {
+    value: |readings| Some(oldest_age(&readings.relay, readings.time).unwrap_or(0.0)),
+    for_rules: unchanged,
+    symptom: |readings, shown| {
+        let headline = format!("the oldest unsettled event was committed {shown} ago");
+        Some(delay(readings, headline))
+    },
+    relation: Relation::DELAY,
+};
+
+pub(super) const SECONDS_SINCE_DELIVERY: Figure = Figure {
+    value: |readings| Some(readings.since_delivery),
+    for_rules: unchanged,
+    symptom: |readings, shown| {
+        let events = readings.relay.undelivered();
+        let headline =
+            format!("no event has been acknowledged for {shown} although {events} are waiting");
+        Some(delay(readings, headline))
+    },
+    relation: Relation::DELAY_OR_REJECTION,
+};
+
+pub(super) const SECONDS_SINCE_CONFIRM: Figure = Figure {
+    value: |readings| Some(readings.since_confirm),
+    for_rules: unchanged,
+    symptom: |readings, shown| {
+        let slot = readings.relay.stream_name();
+        let position = &readings.relay.confirmed;
+        let headline = format!(
+            "the confirmed position of {slot} has been {position} for {shown} although the WAL grew"
+        );
+        Some(delay(readings, headline))
+    },
+    relation: Relation::DELAY,
+};
+
+pub(super) const FAILURES_PER_MINUTE: Figure = Figure {
+    value: |readings| {
+        // The sum of an empty iterator would be -0.
+        Some(readings.failures.iter().fold(0.0, |sum, it| sum + it.total))
+    },
+    for_rules: unchanged,
+    symptom: |readings, shown| {
+        let headline = format!("{shown} deliveries failed within a minute");
+        Some(
+            Explanation::new(headline)
+                .with_details(readings.failures.iter().map(describe_failures)),
+        )
+    },
+    relation: Relation::REJECTION,
+};
+
+pub(super) const SINKS_DISCONNECTED: Figure = Figure {
+    value: |readings| {
+        Some(readings.relay.sinks.iter().filter(|sink| !sink.connected).count() as f64)
+    },
+    for_rules: unchanged,
+    symptom: no_symptom,
+    relation: Relation { causes: &[Kind::SinkDown], latent: LatentCauses::Sinks, effect: DELAYED },
+};
+
+pub(super) const SINKS_BLOCKED: Figure = Figure {
+    value: |readings| {
+        let connected = readings.relay.sinks.iter().filter(|sink| sink.connected);
+        Some(connected.filter(|sink| readings.relay.is_blocked(sink)).count() as f64)
+    },
+    for_rules: unchanged,
+    symptom: no_symptom,
+    relation: Relation {
+        causes: &[Kind::SinkDown, Kind::Parked, Kind::Blocked, Kind::Halted],
+        latent: LatentCauses::Sinks,
+        effect: DELAYED,
+    },
+};
+
+pub(super) const PARTITIONS_CHANGED: Figure = Figure {
+    value: |readings| Some(changed_topics(readings).count() as f64),
+    for_rules: unchanged,
+    symptom: |readings, _| {
+        let topics: Vec<_> =
+            changed_topics(readings).take(LISTED).map(|topic| format!("`{topic}`")).collect();
+        if topics.is_empty() {
+            return None;
+        }
+        let topics = topics.join(", ");
+        let headline = format!("the partition count of {topics} changed, which remaps keys");
+        Some(Explanation::new(headline))
+    },
+    relation: Relation::new(&[], "consumers may see the events of a key out of order"),
+};
+
+pub(super) const TOPICS_RECREATED: Figure = Figure {
+    value: |readings| Some(readings.relay.recreated_topics().count() as f64),
+    for_rules: unchanged,
+    symptom: no_symptom,
+    relation: Relation::new(&[Kind::TopicRecreated], "consumers may miss events"),
+};
+
+pub(super) const RELAY_ACTIVE: Figure = Figure {
+    value: |readings| flag(has_active_relay(readings)),
+    for_rules: unchanged,
+    symptom: |readings, _| {
+        if has_active_relay(readings) {
+            return None;
+        }
+        Some(Explanation::new(format!("no relay is reading {}", readings.relay.stream_name())))
+    },
+    relation: Relation::DELAY,
+};
+
+pub(super) const HALTED: Figure = Figure {
+    value: |readings| flag(matches!(readings.relay.state, State::Halted { .. })),
+    for_rules: unchanged,
+    symptom: no_symptom,
+    relation: Relation::new(&[Kind::SlotLost, Kind::Halted], DELAYED),
+};
+
+pub(super) const INACTIVE_SHARDS: Figure = Figure {
+    value: |readings| {
+        Some(readings.sample()?.shards.as_ref().map_or(0.0, |set| set.inactive.len() as f64))
+    },
+    for_rules: unchanged,
+    symptom: no_symptom,
+    relation: Relation::new(&[Kind::ShardStopped], DELAYED),
+};
+
+pub(super) const RESHARDING: Figure = Figure {
+    value: |readings| {
+        flag(readings.sample()?.shards.as_ref().is_some_and(|set| set.resharding_to.is_some()))
+    },
+    for_rules: unchanged,
+    symptom: no_symptom,
+    relation: Relation::new(&[Kind::Resharding], "unused slots may retain WAL"),
+};
+
+/// The active relay reports the parked events. An unknown value would keep their alerts firing after a relay becomes a standby.
+fn zero_after_handover(readings: &Readings, value: Option<f64>) -> Option<f64> {
+    let is_standby = matches!(readings.relay.state, State::Standby { .. });
+    let seconds_in_state = readings.time.seconds_since(readings.relay.state_since);
+    if is_standby && seconds_in_state >= HANDOVER_SECONDS { Some(0.0) } else { value }
+}
+
+/// Whether this relay is active, or stands by for one that is.
+fn has_active_relay(readings: &Readings) -> bool {
+    readings.is_active || matches!(readings.relay.state, State::Standby { .. })
+}
+
+fn changed_topics(readings: &Readings) -> impl Iterator<Item = &String> {
+    readings.relay.sinks.iter().flat_map(|sink| &sink.changed_topics)
+}
+
+fn parked_totals(readings: &Readings) -> Explanation {
+    let parked = &readings.relay.parked;
+    let events = counted(parked.events, "event");
+    let keys = counted(parked.keys, "key");
+    let bytes = show_bytes(parked.bytes as f64);
+    let are = if parked.events == 1 { "is" } else { "are" };
+    rejection(readings, format!("{events} with {keys} {are} parked ({bytes})"))
+}
+
+fn parking_limits(readings: &Readings) -> Explanation {
+    let parked = &readings.relay.parked;
+    let headline = format!(
+        "{} of at most {} events are parked, using {} of at most {}",
+        parked.stored(),
+        parked.max_events,
+        show_bytes(parked.bytes as f64),
+        show_bytes(parked.max_bytes as f64)
+    );
+    let fix = "to gain time, raise `parking.max_events` or `parking.max_bytes`, and reload";
+    rejection(readings, headline).with_fix(fix.to_owned())
+}
+
+/// Describes parked or waiting events, with what keeps them from being delivered or stored.
+fn rejection(readings: &Readings, headline: String) -> Explanation {
+    let parked = &readings.relay.parked;
+    let obstacles = parked.obstacles.iter().map(|obstacle| obstacle.sentence(readings.time));
+    let write_failure = parked.failure.as_ref().map(|it| format!("cannot park events: {it}"));
+    Explanation::new(headline).with_details(obstacles).with_details(write_failure)
+}
+
+fn describe_failures(FailureCount { sink, reason, total }: &FailureCount) -> String {
+    match sink.as_str() {
+        "" => format!("{total} without a route: {reason}"),
+        sink => format!("{total} in sink `{sink}`: {reason}"),
+    }
+}

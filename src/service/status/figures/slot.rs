@@ -1,0 +1,272 @@
+//! The figures of the replication slot, its server and its monitor.
+
+use super::relation::{LatentCauses, Relation};
+use super::{Figure, delay, flag, no_symptom, unchanged};
+use crate::config::WAL_STATUSES;
+use crate::postgres::monitor::{FORECAST_OMITS, SlotFigures, SlotReport};
+use crate::postgres::preflight::danger::{limit_wal, retain_more_wal};
+use crate::primitives::advice::CHECK;
+use crate::primitives::unit::show_bytes;
+use crate::relay::report::state::BudgetState;
+use crate::report::finding::Remedy;
+use crate::service::status::{Explanation, ProblemKind as Kind, Readings, confirmed_lag};
+
+pub(super) const SLOT_CONFIRMED_LAG_BYTES: Figure = Figure {
+    value: |readings| Some(confirmed_lag(&readings.relay, &readings.slot)? as f64),
+    for_rules: zero_without_slot,
+    symptom: |readings, shown| {
+        let slot = readings.relay.stream_name();
+        let headline = format!("{slot} is {shown} of WAL behind the server");
+        Some(delay(readings, headline))
+    },
+    relation: Relation::DELAY,
+};
+
+pub(super) const SLOT_UNREAD_WAL_BYTES: Figure = Figure {
+    value: |readings| Some(readings.sample()?.unread_wal_bytes? as f64),
+    for_rules: zero_without_slot,
+    symptom: |readings, shown| {
+        let slot = readings.relay.stream_name();
+        let headline = format!("{shown} of WAL for {slot} has not been read");
+        Some(delay(readings, headline))
+    },
+    relation: Relation::DELAY,
+};
+
+pub(super) const SLOT_LAG_SECONDS: Figure = Figure {
+    value: |readings| readings.sample()?.lag.lag_seconds,
+    for_rules: zero_without_slot,
+    symptom: |readings, shown| {
+        let is_polling = readings.slot.unsent_events.is_some();
+        let headline = if is_polling {
+            format!("the oldest unpublished row was written {shown} ago")
+        } else {
+            format!("{} is {shown} behind the server", readings.relay.stream_name())
+        };
+        Some(delay(readings, headline))
+    },
+    relation: Relation::DELAY,
+};
+
+pub(super) const SLOT_RETAINED_WAL_BYTES: Figure = Figure {
+    value: |readings| Some(readings.sampled_slot()?.retained_wal_bytes? as f64),
+    for_rules: zero_without_slot,
+    symptom: |readings, shown| {
+        let slot = readings.relay.stream_name();
+        let headline = format!("the server retains {shown} of WAL for {slot}");
+        Some(retention(readings, headline, None))
+    },
+    relation: Relation::WAL_GROWTH,
+};
+
+pub(super) const SLOT_UNLIMITED_WAL_BYTES: Figure = Figure {
+    value: |readings| match readings.sample()?.max_slot_wal_keep_size {
+        Some(_) => Some(0.0),
+        None => (SLOT_RETAINED_WAL_BYTES.value)(readings),
+    },
+    for_rules: zero_without_slot,
+    symptom: |readings, shown| {
+        let slot = readings.relay.stream_name();
+        let headline =
+            format!("the server retains {shown} of WAL for {slot}, with no retention limit");
+        Some(retention(readings, headline, Some(limit_wal())))
+    },
+    relation: Relation::WAL_GROWTH,
+};
+
+pub(super) const SLOT_SAFE_WAL_BYTES: Figure = Figure {
+    value: |readings| Some(readings.sampled_slot()?.safe_wal_size? as f64),
+    for_rules: |readings, value| {
+        if is_slot_missing_or_lost(readings) {
+            return Some(f64::INFINITY);
+        }
+        readings.sampled_slot().map(|_| value.unwrap_or(f64::INFINITY))
+    },
+    symptom: |readings, shown| {
+        let slot = readings.relay.stream_name();
+        let headline = format!("{slot} may be lost after another {shown} of WAL");
+        Some(retention(readings, headline, Some(retain_more_wal())))
+    },
+    relation: Relation::SLOT_LOSS,
+};
+
+pub(super) const SLOT_SECONDS_TO_EXHAUSTION: Figure = Figure {
+    value: |readings| readings.sample()?.seconds_to_exhaustion,
+    for_rules: |readings, value| {
+        if is_slot_missing_or_lost(readings) {
+            return Some(f64::INFINITY);
+        }
+        infinite_if_absent(readings, value)
+    },
+    symptom: |readings, shown| {
+        let slot = readings.relay.stream_name();
+        let headline = format!("{slot} may be lost in {shown}, when `safe_wal_size` reaches zero");
+        Some(retention(readings, headline, Some(retain_more_wal())))
+    },
+    relation: Relation::SLOT_LOSS,
+};
+
+pub(super) const SLOT_SECONDS_TO_FULL_DISK: Figure = Figure {
+    value: |readings| readings.sample()?.seconds_to_full_disk,
+    for_rules: infinite_if_absent,
+    symptom: |readings, shown| {
+        let remedy = Remedy::Text("to gain time, enlarge the volume");
+        let headline = format!("the server's WAL volume will be full in {shown}");
+        Some(retention(readings, headline, Some(remedy)))
+    },
+    relation: Relation { latent: LatentCauses::WalHolders, ..Relation::WAL_GROWTH },
+};
+
+pub(super) const SLOT_CATALOG_XMIN_AGE: Figure = Figure {
+    value: |readings| readings.sampled_slot()?.catalog_xmin_age.map(f64::from),
+    for_rules: zero_without_slot,
+    symptom: |readings, shown| {
+        let slot = readings.relay.stream_name();
+        let headline =
+            format!("{slot} has held back vacuum of the system catalogs for {shown} transactions");
+        Some(retention(readings, headline, None))
+    },
+    relation: Relation { effect: "the system catalogs bloat", ..Relation::WAL_GROWTH },
+};
+
+pub(super) const SLOT_WAL_STATUS: Figure = Figure {
+    value: |readings| {
+        let status = readings.sampled_slot()?.wal_status.as_deref()?;
+        WAL_STATUSES.iter().position(|word| *word == status).map(|index| index as f64)
+    },
+    for_rules: |readings, value| match readings.sampled_slot() {
+        Some(_) => value,
+        None => zero_without_slot(readings, value),
+    },
+    symptom: |readings, _| {
+        let danger = readings.slot.of_wal_status()?;
+        let headline = match readings.slot.slot.as_ref()?.safe_wal_size {
+            Some(left) => format!("{danger}; `safe_wal_size` is {}", show_bytes(left as f64)),
+            None => danger.to_string(),
+        };
+        Some(retention(readings, headline, Some(danger.remedy)))
+    },
+    relation: Relation::SLOT_LOSS,
+};
+
+pub(super) const SLOT_ACTIVE: Figure = Figure {
+    value: |readings| flag(readings.sample()?.slot.as_ref().is_some_and(|slot| slot.active)),
+    for_rules: |readings, _| flag(is_active_or_backfilling(readings)?),
+    symptom: |readings, _| {
+        if is_active_or_backfilling(readings) == Some(true) {
+            return None;
+        }
+        let slot = readings.relay.stream_name();
+        let headline = match &readings.slot.slot {
+            Some(SlotFigures { inactive_since: Some(since), .. }) => {
+                format!("{slot} has been inactive since {since}")
+            }
+            Some(_) => format!("{slot} is inactive"),
+            None => format!("{slot} does not exist"),
+        };
+        Some(Explanation::new(headline))
+    },
+    relation: Relation::DELAY,
+};
+
+pub(super) const WALSENDER_SYNCHRONOUS: Figure = Figure {
+    value: |readings| flag(readings.sample()?.counts_as_synchronous()?),
+    for_rules: |readings, value| match readings.sample()?.walsender {
+        Some(_) => value,
+        None => Some(value.unwrap_or(0.0)),
+    },
+    symptom: |readings, _| {
+        let danger = readings.slot.synchronous()?;
+        let explanation = Explanation::new(danger.to_string());
+        Some(explanation.with_fix(danger.remedy.render(readings.slot.managed.as_ref())))
+    },
+    relation: Relation::new(&[], "no events are delivered until the setting changes"),
+};
+
+pub(super) const HOLDING_TRANSACTION_SECONDS: Figure = Figure {
+    value: |readings| {
+        let sample = readings.sample()?;
+        sample.sees_others.then(|| oldest_transaction_seconds(sample))
+    },
+    for_rules: |readings, _| {
+        // A rule checks the visible transactions, even if the role cannot see all of them.
+        readings.sample().map(oldest_transaction_seconds)
+    },
+    symptom: no_symptom,
+    relation: Relation { latent: LatentCauses::Transactions, ..Relation::WAL_GROWTH },
+};
+
+pub(super) const SLOT_UNSYNCHRONIZED_STANDBYS: Figure = Figure {
+    value: |readings| Some(readings.sample()?.unsynchronized().len() as f64),
+    for_rules: unchanged,
+    symptom: |readings, _| {
+        let slot = readings.relay.stream_name();
+        let standby = Explanation::of_first(readings.slot.unsynchronized())?;
+        let headline = format!("{slot} would not survive a promotion: {}", standby.headline);
+        Some(Explanation { headline, ..standby })
+    },
+    relation: Relation::new(&[], "delivery stops after a failover"),
+};
+
+pub(super) const OTHER_PRIMARIES: Figure = Figure {
+    value: |readings| Some(readings.sample()?.other_primaries().len() as f64),
+    for_rules: unchanged,
+    symptom: |readings, _| Explanation::of_first(readings.slot.other_primaries()),
+    relation: Relation::new(&[], "rows written to another primary are not delivered"),
+};
+
+pub(super) const MONITOR_UP: Figure = Figure {
+    value: |readings| flag(readings.sample().is_some()),
+    for_rules: |readings, value| {
+        let lag = &readings.slot.lag;
+        let is_starting = lag.looked_at.is_none() && lag.failure.is_none();
+        if is_starting { None } else { value }
+    },
+    symptom: |readings, _| {
+        if readings.sample().is_some() {
+            return None;
+        }
+        let source = readings.relay.lock_name();
+        let failure = readings.slot.lag.failure.clone();
+        let headline = format!("{source} cannot be monitored");
+        Some(Explanation::new(headline).with_details(failure).with_fix(format!("`{CHECK}`")))
+    },
+    relation: Relation::new(&[Kind::SourceUnreachable], "lag and gaps are unknown"),
+};
+
+/// An unknown value would keep an alert firing for a slot that retains nothing.
+fn zero_without_slot(readings: &Readings, value: Option<f64>) -> Option<f64> {
+    if is_slot_missing_or_lost(readings) { Some(0.0) } else { value }
+}
+
+/// A sample without a forecast means that no limit is being approached.
+fn infinite_if_absent(readings: &Readings, value: Option<f64>) -> Option<f64> {
+    readings.sample().map(|_| value.unwrap_or(f64::INFINITY))
+}
+
+fn is_slot_missing_or_lost(readings: &Readings) -> bool {
+    let Some(sample) = readings.sample() else { return false };
+    readings.relay.slot.is_some() && sample.slot.as_ref().is_none_or(SlotFigures::is_lost)
+}
+
+/// A backfill leaves the slot inactive by design. Returns `None` without a sample, or if the relay uses no slot.
+fn is_active_or_backfilling(readings: &Readings) -> Option<bool> {
+    let sample = readings.sample()?;
+    let is_active = sample.slot.as_ref().is_some_and(|slot| slot.active);
+    readings.relay.slot.is_some().then_some(is_active || sample.backfill.is_some())
+}
+
+fn oldest_transaction_seconds(sample: &SlotReport) -> f64 {
+    sample.holding.first().map_or(0.0, |oldest| oldest.age_seconds)
+}
+
+/// Describes what the slot retains, with the state of the WAL budget and what the forecast omits.
+fn retention(readings: &Readings, headline: String, remedy: Option<Remedy>) -> Explanation {
+    let budget = readings.relay.wal_budget.filter(|budget| budget.state != BudgetState::Idle);
+    Explanation::new(headline)
+        .with_details(budget.map(|budget| budget.to_string()))
+        .with_details(
+            readings.slot.missing.iter().filter(|it| it.starts_with(FORECAST_OMITS)).cloned(),
+        )
+        .with_fix(remedy.map(|remedy| remedy.render(readings.slot.managed.as_ref())))
+}

@@ -1,0 +1,128 @@
+//! The figures of the outbox and schedule tables: their backlog, gaps and audit.
+
+use super::relation::{DELAYED, Relation};
+use super::{Figure, delay, flag, no_symptom, unchanged};
+use crate::postgres::jobs::schedule::ScheduleStatus;
+use crate::primitives::advice::{AUDIT, CHECK};
+use crate::service::status::{Explanation, ProblemKind as Kind, RankedGaps, Readings};
+
+pub(super) const UNSENT_EVENTS: Figure = Figure {
+    value: |readings| Some(readings.sample()?.unsent_events? as f64),
+    for_rules: unchanged,
+    symptom: |readings, shown| {
+        let headline = format!("the polled tables have {shown} unpublished rows");
+        Some(delay(readings, headline))
+    },
+    relation: Relation::DELAY,
+};
+
+pub(super) const LAG_SECONDS: Figure = Figure {
+    value: |readings| readings.relay.group.as_ref().and(readings.sample()?.lag.lag_seconds),
+    for_rules: unchanged,
+    symptom: |readings, shown| {
+        let group = readings.relay.stream_name();
+        let headline = format!("{group} is {shown} behind, not counting its delay");
+        Some(delay(readings, headline))
+    },
+    relation: Relation::DELAY,
+};
+
+pub(super) const UNREAD_BUCKETS: Figure = Figure {
+    value: |readings| Some(readings.sample()?.lag.unread.as_ref()?.buckets as f64),
+    for_rules: unchanged,
+    symptom: no_symptom,
+    relation: Relation::new(&[Kind::UnreadRows], DELAYED),
+};
+
+pub(super) const MISSING_PARTITIONS: Figure = Figure {
+    value: |readings| Some(readings.missing_partitions as f64),
+    for_rules: unchanged,
+    symptom: |_, shown| {
+        let detail = "their rows go to the default partition and must be deleted individually";
+        let headline = format!("outbox tables without a partition for tomorrow: {shown}");
+        Some(
+            Explanation::new(headline)
+                .with_details([detail.to_owned()])
+                .with_fix(format!("`{CHECK}`")),
+        )
+    },
+    relation: Relation::new(&[], "delivery is unaffected, but retention becomes slower"),
+};
+
+pub(super) const PUBLICATION_GAP: Figure = Figure {
+    value: |readings| flag(readings.relay.publication_gap.is_some()),
+    for_rules: unchanged,
+    symptom: |readings, _| {
+        let gap = readings.relay.publication_gap.as_ref()?;
+        Some(Explanation::new(gap.reason.clone()).with_fix(gap.fix.clone()))
+    },
+    relation: Relation::new(&[Kind::SlotLost, Kind::Halted], DELAYED),
+};
+
+pub(super) const TABLE_GAPS: Figure = Figure {
+    value: |readings| Some(readings.sample()?.gaps.len() as f64),
+    for_rules: unchanged,
+    symptom: no_symptom,
+    relation: Relation::new(&[Kind::Gap, Kind::Backfill], DELAYED),
+};
+
+pub(super) const MANUAL_TABLE_GAPS: Figure = Figure {
+    value: |readings| Some(RankedGaps::manual(&readings.sample()?.gaps).count() as f64),
+    for_rules: unchanged,
+    symptom: no_symptom,
+    relation: Relation::new(&[Kind::Gap], DELAYED),
+};
+
+pub(super) const INCOMPLETE_KEYS: Figure = Figure {
+    value: |readings| Some(readings.sample()?.incomplete_keys.0.len() as f64),
+    for_rules: unchanged,
+    symptom: no_symptom,
+    relation: Relation::new(&[Kind::IncompleteKeys], "consumers may have outdated state"),
+};
+
+pub(super) const UNACCOUNTED_ROWS: Figure = Figure {
+    value: |readings| Some(readings.sample()?.receipts.as_ref()?.unaccounted_rows as f64),
+    for_rules: zero_if_absent,
+    symptom: no_symptom,
+    relation: Relation::new(&[Kind::UnaccountedRows], DELAYED),
+};
+
+pub(super) const AUDIT_LAG_SECONDS: Figure = Figure {
+    value: |readings| Some(readings.sample()?.receipts.as_ref()?.audit_lag_seconds as f64),
+    for_rules: zero_if_absent,
+    symptom: |_, shown| {
+        let fix =
+            format!("`{AUDIT}` names a table that cannot be read; otherwise raise `audit_budget`");
+        let headline = format!("the audit is {shown} behind the published rows");
+        Some(Explanation::new(headline).with_fix(fix))
+    },
+    relation: Relation::new(&[], "delivery is unaffected, but receipts accumulate"),
+};
+
+pub(super) const SCHEDULE_OVERDUE_SECONDS: Figure = Figure {
+    value: |readings| Some(ScheduleStatus::totals(schedules(readings)?).overdue_seconds),
+    for_rules: zero_if_absent,
+    symptom: |_, shown| {
+        let headline = format!("scheduled events are {shown} overdue");
+        Some(Explanation::new(headline))
+    },
+    relation: Relation::new(&[Kind::ScheduleOverdue], DELAYED),
+};
+
+pub(super) const SCHEDULE_ERRORS: Figure = Figure {
+    value: |readings| Some(ScheduleStatus::totals(schedules(readings)?).errors),
+    for_rules: zero_if_absent,
+    symptom: no_symptom,
+    relation: Relation::new(&[Kind::ScheduleFailed], DELAYED),
+};
+
+/// An unused feature has no gauge, but an unknown value would keep its alerts firing.
+fn zero_if_absent(readings: &Readings, value: Option<f64>) -> Option<f64> {
+    readings.sample().map(|_| value.unwrap_or(0.0))
+}
+
+/// Returns `None` without a sample, or if there are no schedule tables.
+fn schedules(readings: &Readings) -> Option<&[ScheduleStatus]> {
+    let schedules = readings.sample()?.schedules.as_slice();
+    (!schedules.is_empty()).then_some(schedules)
+}

@@ -1,0 +1,148 @@
+//! Relates alerts to the problems that cause them, both for the list in `status` and for the text of an alert.
+
+use super::{Problem, ProblemKind as Kind, causes, latent};
+use crate::config::{AlertMetric as M, Severity};
+use crate::postgres::monitor::SlotReport;
+use crate::relay::report::state::{BudgetState, RelayStatus, SinkStatus};
+use crate::service::status::AlertStatus;
+use crate::service::status::figures::{Figure, LatentCauses, Relation};
+
+/// The problems that a relay and its monitor show at one moment.
+pub struct Diagnosis<'a> {
+    relay: &'a RelayStatus,
+    monitor: &'a SlotReport,
+    problems: Vec<Problem>,
+}
+
+impl<'a> Diagnosis<'a> {
+    pub fn of(relay: &'a RelayStatus, monitor: &'a SlotReport) -> Self {
+        Self { relay, monitor, problems: causes::find(relay, monitor) }
+    }
+
+    /// The problems that explain an alert on `metric`, the most likely first.
+    pub fn causes_of(&self, metric: M) -> Vec<Problem> {
+        let relation = Figure::of(metric).relation;
+        let problems = self.related_problems(metric, relation.causes);
+        if !problems.is_empty() {
+            return problems;
+        }
+        match relation.latent {
+            LatentCauses::None => Vec::new(),
+            LatentCauses::Sinks => self.failing_sinks(metric),
+            LatentCauses::StandbyAndSinks => {
+                let standby = latent::awaited_standby(self.monitor);
+                standby.into_iter().chain(self.failing_sinks(metric)).collect()
+            }
+            LatentCauses::Transactions => {
+                self.monitor.holding.iter().map(latent::open_transaction).collect()
+            }
+            LatentCauses::SlotHolders => self.slot_holders(metric),
+            LatentCauses::WalHolders => match latent::other_wal_holder(self.monitor) {
+                Some(holder) => vec![holder],
+                None => self.slot_holders(metric),
+            },
+        }
+    }
+
+    /// Returns all problems, with each alert listed under its most likely cause. An alert without one becomes a problem itself.
+    pub(super) fn group_alerts(mut self, alerts: &[AlertStatus]) -> Vec<Problem> {
+        for alert in alerts {
+            self.add_alert(alert);
+        }
+        self.problems
+    }
+
+    fn add_alert(&mut self, alert: &AlertStatus) {
+        // An alert without a condition is about to resolve.
+        let Some(condition) = &alert.condition else { return };
+        let Some(metric) = M::named(&alert.metric) else { return };
+        let relation = Figure::of(metric).relation;
+        let subject = Some(metric.name().to_owned());
+        let severity = [Severity::Critical, Severity::Info]
+            .into_iter()
+            .find(|severity| severity.name() == alert.severity)
+            .unwrap_or(Severity::Warning);
+
+        let cause = self.related_indexes(metric, relation.causes).first().copied();
+        let same_metric =
+            self.problems.iter().position(|it| it.kind == Kind::Alert && it.subject == subject);
+        if let Some(index) = cause.or(same_metric)
+            && let Some(problem) = self.problems.get_mut(index)
+        {
+            problem.severity = problem.severity.max(severity);
+            problem.alerts.push(alert.name.clone());
+            return;
+        }
+
+        let runbook = alert.runbook_url.as_ref().map(|url| format!("see {url}"));
+        let fix = alert.fix.clone().or(runbook);
+        let problem = Problem::new(Kind::Alert, severity, condition, relation.effect).with_fix(fix);
+        self.problems.push(Problem {
+            subject,
+            since: alert.since.unwrap_or(problem.since),
+            detail: alert.description.clone(),
+            alerts: vec![alert.name.clone()],
+            ..problem
+        });
+    }
+
+    /// Everything that keeps the slot from advancing, the most likely first.
+    fn slot_holders(&self, metric: M) -> Vec<Problem> {
+        let delays = self.related_problems(metric, Relation::DELAY.causes);
+        let mut on_server = Vec::from_iter(latent::awaited_standby(self.monitor));
+        if let Some(oldest) = self.monitor.holding.first()
+            && self.monitor.lag.lag_seconds.is_none_or(|lag| oldest.age_seconds >= lag)
+        {
+            on_server.push(latent::open_transaction(oldest));
+        }
+        let sinks = self.failing_sinks(metric);
+
+        // While parking confirms the position, the outage is not what retains WAL.
+        let is_parking = self.relay.wal_budget.is_some_and(|it| it.state == BudgetState::Parking);
+        if is_parking {
+            [on_server, delays, sinks].concat()
+        } else {
+            [delays, on_server, sinks].concat()
+        }
+    }
+
+    fn failing_sinks(&self, metric: M) -> Vec<Problem> {
+        let sinks = self.relay.sinks.iter().filter(|sink| concerns_sink(metric, sink));
+        sinks.filter_map(latent::failing_sink).collect()
+    }
+
+    fn related_problems(&self, metric: M, kinds: &[Kind]) -> Vec<Problem> {
+        let indexes = self.related_indexes(metric, kinds);
+        indexes.into_iter().filter_map(|index| self.problems.get(index).cloned()).collect()
+    }
+
+    /// The indexes of the problems of these kinds that concern `metric`, in the order of `kinds`.
+    fn related_indexes(&self, metric: M, kinds: &[Kind]) -> Vec<usize> {
+        let mut indexes = Vec::new();
+        for kind in kinds {
+            for (index, problem) in self.problems.iter().enumerate() {
+                if problem.kind == *kind && self.concerns_problem(metric, problem) {
+                    indexes.push(index);
+                }
+            }
+        }
+        indexes
+    }
+
+    fn concerns_problem(&self, metric: M, problem: &Problem) -> bool {
+        if problem.kind != Kind::SinkDown {
+            return true;
+        }
+        let name = problem.subject.as_ref();
+        self.relay.sinks.iter().any(|sink| Some(&sink.name) == name && concerns_sink(metric, sink))
+    }
+}
+
+/// A sink counts as disconnected or as blocked, but never as both.
+fn concerns_sink(metric: M, sink: &SinkStatus) -> bool {
+    match metric {
+        M::SinksDisconnected => !sink.connected,
+        M::SinksBlocked => sink.connected,
+        _ => true,
+    }
+}
