@@ -21,9 +21,6 @@ use crate::primitives::timestamp::Timestamp;
 use crate::report::finding::Remedy;
 use crate::report::lag::LagReport;
 
-/// Begins the lines of [`SlotReport::missing`] that qualify a forecast.
-pub const FORECAST_OMITS: &str = "the forecast omits";
-
 /// The relay's slot, and the server it is on.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
@@ -102,6 +99,9 @@ pub struct SlotReport {
     pub seconds_to_full_parking: Option<f64>,
     /// Figures that are not available, and what it takes to get them, a line each.
     pub missing: Vec<String>,
+    /// The lines of `missing` that qualify a forecast, for the relay's own alerts.
+    #[serde(skip)]
+    pub forecast_omissions: Vec<String>,
     /// What endangers the slot or the server, a line each, with what to type.
     pub warnings: Vec<String>,
     /// Who manages the server, if not its users.

@@ -110,6 +110,12 @@ impl ScheduleStatus {
         Some((self.obstacle.clone().or_else(failed)?, self.fix.clone()))
     }
 
+    /// The SQLSTATE of `retry_error`. The schedule table stores an error as `SQLSTATE: message`, and redaction keeps that form.
+    pub fn retry_sqlstate(&self) -> Option<&str> {
+        let (sqlstate, _) = self.retry_error.as_ref()?.split_once(": ")?;
+        Some(sqlstate)
+    }
+
     /// Why this relay moves no rows, although nothing is wrong.
     pub fn replication(&self) -> Option<String> {
         Some(replicated_by(&self.table, self.subscription.as_ref()?))

@@ -3,7 +3,7 @@
 use super::relation::{LatentCauses, Relation};
 use super::{Figure, delay, flag, no_symptom, unchanged};
 use crate::config::WAL_STATUSES;
-use crate::postgres::monitor::{FORECAST_OMITS, SlotFigures, SlotReport};
+use crate::postgres::monitor::{SlotFigures, SlotReport};
 use crate::postgres::preflight::danger::{limit_wal, retain_more_wal};
 use crate::primitives::advice::CHECK;
 use crate::primitives::unit::show_bytes;
@@ -265,8 +265,6 @@ fn retention(readings: &Readings, headline: String, remedy: Option<Remedy>) -> E
     let budget = readings.relay.wal_budget.filter(|budget| budget.state != BudgetState::Idle);
     Explanation::new(headline)
         .with_details(budget.map(|budget| budget.to_string()))
-        .with_details(
-            readings.slot.missing.iter().filter(|it| it.starts_with(FORECAST_OMITS)).cloned(),
-        )
+        .with_details(readings.slot.forecast_omissions.iter().cloned())
         .with_fix(remedy.map(|remedy| remedy.render(readings.slot.managed.as_ref())))
 }

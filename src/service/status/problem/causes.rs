@@ -16,6 +16,9 @@ const STOPPED: &str = "no events are delivered; they wait in the database";
 const KEYS_WAIT: &str = "later events with the same ordering keys wait behind them";
 const NO_ACTION: &str = "no action is needed";
 
+/// The SQLSTATE of "permission denied".
+const INSUFFICIENT_PRIVILEGE: &str = "42501";
+
 pub(super) fn find(relay: &RelayStatus, monitor: &SlotReport) -> Vec<Problem> {
     // A failing monitor keeps its last sample.
     let unknown = SlotReport::default();
@@ -279,7 +282,7 @@ fn of_schedule(status: &ScheduleStatus) -> [Option<Problem>; 2] {
         _ if status.subscription.is_some() => {
             "check the publisher's relay and the subscription; after a database move, drop the subscription"
         }
-        Some(error) if !error.starts_with("42501") => {
+        Some(_) if status.retry_sqlstate() != Some(INSUFFICIENT_PRIVILEGE) => {
             "remove the cause of that error; the rows are retried automatically"
         }
         Some(_) => {

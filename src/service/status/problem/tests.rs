@@ -71,3 +71,15 @@ fn a_stream_that_briefly_waits_for_a_connection_is_not_critical() {
         json!({"state": "blocked", "reason": "", "slot": "a", "monitor": {"failure": "full"}});
     assert_eq!(ranked(&status(document, &[])), ["Warning Blocked "]);
 }
+
+#[test]
+fn the_fix_for_overdue_events_depends_on_the_sqlstate() {
+    let fix = |error: &str| {
+        let schedule = json!({"overdue_rows": 1, "retry_error": error});
+        let document = json!({"state": "streaming", "monitor": {"schedules": [schedule]}});
+        ProblemTracker::default().update(&status(document, &[])).remove(0).fix
+    };
+    assert!(fix("42501: insufficient_privilege").ends_with("needs their privileges"));
+    assert!(fix("55P03: lock_not_available").ends_with("retried automatically"));
+    assert!(fix("see the column `error`").ends_with("retried automatically"));
+}
