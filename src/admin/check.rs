@@ -84,8 +84,8 @@ async fn database(
     let Preflight { mut findings, slot, members, is_outside_set, .. } = preflight;
     findings.extend(unverified(settings));
     let set = members.status().unwrap_or_default();
-    for (message, fix) in set.inactivity().into_iter().chain(set.unfinished_reshard()) {
-        findings.push(Finding::warning("shards", message).fix(fix));
+    for advice in set.inactivity().into_iter().chain(set.unfinished_reshard()) {
+        findings.push(Finding::from_advice("shards", advice));
     }
     // Where the ordinary connection fails, the replication connection only fails again.
     if let Some(session) = session.as_ref().filter(|_| !is_outside_set) {

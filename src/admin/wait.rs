@@ -211,9 +211,9 @@ impl Committed {
             if obstacle.is_none() && ReceiptAccess::read(session, None).await?.may_read() {
                 let status =
                     Findings { session, relay: view.stored.set() }.status(&view.state).await?;
-                status
-                    .problem()
-                    .map_or(Ok(()), |(problem, fix)| Err(Failure::fixable(problem).fix(fix)))?;
+                if let Some(advice) = status.problem() {
+                    return Err(advice.into_failure());
+                }
             }
         }
         Ok(obstacle)

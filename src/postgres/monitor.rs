@@ -29,9 +29,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, tim
 use tracing::{debug, error, warn};
 
 pub use backfill::BackfillProgress;
-pub use report::{
-    FORECAST_OMITS, HoldingTransaction, SlotFigures, SlotReport, WalHolder, Walsender,
-};
+pub use report::{HoldingTransaction, SlotFigures, SlotReport, WalHolder, Walsender};
 
 use crate::config::{Config, PostgresConfig, SourceMode, WalVolume};
 use crate::postgres::client::{Settings, SqlSession, connect, renew_after};

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::table::StatePartition;
 use crate::cassandra::outbox::Bucket;
+use crate::primitives::advice::Advice;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::report::lag::UnreadStatus;
@@ -51,7 +52,7 @@ impl UnreadBuckets {
     }
 
     pub fn failure(&self) -> Option<Failure> {
-        self.status().problem().map(|(problem, fix)| Failure::fixable(problem).fix(fix))
+        self.status().problem().map(Advice::into_failure)
     }
 }
 

@@ -10,7 +10,7 @@ use crate::admin::resend::ResendStore;
 use crate::cli::screen::{Screen, StatusLine, Tone};
 use crate::cli::unwritable;
 use crate::postgres::jobs::resend::IncompleteStatus;
-use crate::primitives::advice::{PARKED_LIST, RESEND};
+use crate::primitives::advice::{Advice, PARKED_LIST, RESEND};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::{counted, show_duration};
@@ -59,15 +59,13 @@ pub(super) async fn follow<F: Future<Output = Result<(), Failure>>>(
         }
         if is_over && job.progress.stopped > 0 {
             let keys = counted(job.progress.stopped, "key");
-            let (message, fix) =
-                IncompleteStatus::of(&jobs.incomplete().await?).problem().unwrap_or_else(|| {
-                    (
-                        format!("{keys} kept failing, and may end with an old event"),
-                        "fix the receiver or the schema, then resend the events that were not sent"
-                            .to_owned(),
-                    )
-                });
-            return Err(Failure::fixable(message).fix(fix));
+            let incomplete = IncompleteStatus::of(&jobs.incomplete().await?);
+            let advice = incomplete.problem().unwrap_or_else(|| Advice {
+                cause: format!("{keys} kept failing, and may end with an old event"),
+                fix: "fix the receiver or the schema, then resend the events that were not sent"
+                    .to_owned(),
+            });
+            return Err(advice.into_failure());
         } else if is_over {
             return requirement.check_result(&job);
         }

@@ -7,7 +7,7 @@ use postgres_protocol::escape::escape_identifier;
 use super::age::{Age, Ages};
 use super::exhaustion::{Exhaustion, VolumeUsage};
 use super::look::{Look, WalFiles};
-use super::report::{FORECAST_OMITS, SlotFigures, SlotReport, Walsender};
+use super::report::{SlotFigures, SlotReport, Walsender};
 use crate::config::{MonitorConfig, WalVolume};
 use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
@@ -45,6 +45,14 @@ pub(super) struct Disk {
     pub(super) files: Option<WalFiles>,
     /// Free bytes at `monitor.wal_volume_path`, or why they are not known.
     pub(super) free: Option<Result<u64, String>>,
+}
+
+/// What a report lacks, and why.
+struct ReportOmissions {
+    /// One line for each reason that figures are unavailable.
+    figures: Vec<String>,
+    /// One line for each factor that the forecast ignores.
+    forecast: Vec<String>,
 }
 
 impl Watcher {
@@ -100,7 +108,8 @@ impl Watcher {
             report.lag.lag_seconds = self.lag(now, slot, disk, relay);
         }
         self.note_work(now, report.walsender.as_mut(), relay.received.lsn());
-        report.missing = missing;
+        report.missing = [missing.figures, missing.forecast.clone()].concat();
+        report.forecast_omissions = missing.forecast;
         report.warnings =
             report.dangers().map(|danger| danger.with_fix(report.managed.as_ref())).collect();
         report
@@ -170,7 +179,7 @@ impl Watcher {
     }
 
     /// A line for the figures that are not available for one reason, with what to do about it.
-    fn missing(&self, look: &Look, disk: &Disk, relay: &RelayStatus) -> Vec<String> {
+    fn missing(&self, look: &Look, disk: &Disk, relay: &RelayStatus) -> ReportOmissions {
         let mut lines = Vec::new();
         let grant = format!("GRANT pg_monitor TO {}", escape_identifier(&self.role));
         if !look.report.sees_others {
@@ -195,6 +204,7 @@ impl Watcher {
                     .to_owned(),
             ),
         });
+        let mut forecast = Vec::new();
         let until_full = "the time until the disk is full is unknown";
         if let Some(Err(why)) = &disk.free {
             lines.push(format!("{until_full}: `monitor.wal_volume_path` {why}"));
@@ -205,16 +215,15 @@ impl Watcher {
                 "{until_full}: set `monitor.wal_volume_size` or `monitor.wal_volume_path`"
             ));
         } else if look.archiver.as_ref().is_some_and(|it| it.position().is_none()) {
-            lines.push(format!(
-                "{FORECAST_OMITS} the archiver until `pg_stat_archiver` names a WAL segment"
-            ));
+            forecast.push(
+                "the forecast omits the archiver until `pg_stat_archiver` names a WAL segment"
+                    .to_owned(),
+            );
         }
         if leaves_slot_to_others(relay) && look.wal_budget.is_some() && lacks_broker(relay) {
-            lines.push(format!(
-                "{FORECAST_OMITS} the limits of parking, because this relay does not read the slot"
-            ));
+            forecast.push("the forecast omits the limits of parking, because this relay does not read the slot".to_owned());
         }
-        lines
+        ReportOmissions { figures: lines, forecast }
     }
 }
 

@@ -6,7 +6,7 @@ use super::state::{Membership, ReplacedSet};
 use crate::config::Shard;
 use crate::postgres::client::SqlSession;
 use crate::postgres::store::schema::{TableState, table_state};
-use crate::primitives::advice::{RESHARD, RUN};
+use crate::primitives::advice::{Advice, RESHARD, RUN};
 use crate::primitives::failure::Failure;
 
 // By way of JSON, because the columns depend on the format.
@@ -92,25 +92,25 @@ impl Members {
 
 impl SetStatus {
     /// The inactive shards in words, with the fix.
-    pub fn inactivity(&self) -> Option<(String, String)> {
+    pub fn inactivity(&self) -> Option<Advice> {
         let (first, of) = (self.inactive.first()?, self.of);
         let indexes: Vec<_> = self.inactive.iter().map(u32::to_string).collect();
-        Some((
-            format!("no relay is running for shard {} of {of}", indexes.join(", ")),
-            format!("start each one, as in `{RUN} --shard {first}`"),
-        ))
+        Some(Advice {
+            cause: format!("no relay is running for shard {} of {of}", indexes.join(", ")),
+            fix: format!("start each one, as in `{RUN} --shard {first}`"),
+        })
     }
 
     /// The same for an unfinished reshard.
-    pub fn unfinished_reshard(&self) -> Option<(String, String)> {
+    pub fn unfinished_reshard(&self) -> Option<Advice> {
         let (to, of) = (self.resharding_to?, self.of);
         let cancel = format!(", or cancel it with `{RESHARD} --url ADMIN --to {of}`");
-        Some((
-            format!("the reshard to {to} is unfinished, so unused slots may retain WAL"),
-            format!(
+        Some(Advice {
+            cause: format!("the reshard to {to} is unfinished, so unused slots may retain WAL"),
+            fix: format!(
                 "unless it is still running: `{RESHARD} --url ADMIN --to {to}`{}",
                 if to == of { "" } else { &cancel }
             ),
-        ))
+        })
     }
 }

@@ -7,6 +7,7 @@ use crate::postgres::client::{Managed, Manager, Settings};
 use crate::postgres::preflight::Context;
 use crate::postgres::replication::slot::SlotInfo;
 use crate::postgres::replication::standbys::{self, SlotCopy, StandbySlot};
+use crate::primitives::advice::Advice;
 use crate::primitives::failure::Failure;
 use crate::primitives::shell;
 use crate::report::finding::Finding;
@@ -78,14 +79,14 @@ pub(super) async fn ask(
 }
 
 fn split_brain(server: &StandbySlot) -> Option<Finding> {
-    server.split_brain().map(|(problem, fix)| Finding::warning("server", problem).fix(fix))
+    server.split_brain().map(|advice| Finding::from_advice("server", advice))
 }
 
 fn of_copy(name: &str, standby: &StandbySlot) -> Finding {
     let (subject, server) = (format!("slot `{name}`"), &standby.server);
     match (standby.problem(name), standby.copy) {
-        (Some((problem, fix)), _) => {
-            Finding::warning(subject, format!("is not synchronized: {problem}")).fix(fix)
+        (Some(Advice { cause, fix }), _) => {
+            Finding::warning(subject, format!("is not synchronized: {cause}")).fix(fix)
         }
         (None, SlotCopy::Unknown) => {
             let message = format!(

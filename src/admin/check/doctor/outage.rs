@@ -4,6 +4,7 @@ use crate::config::WalBudget;
 use crate::postgres::preflight::Context;
 use crate::postgres::preflight::recovery::table_obstacle;
 use crate::postgres::store::View;
+use crate::primitives::advice::Advice;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::show_bytes;
 use crate::report::finding::Finding;
@@ -34,10 +35,10 @@ pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> 
         .values()
         .filter(|_| config.source.recovers_lost_slot && view.has_usable_slot());
     let recovery =
-        tables.find_map(|it| table_obstacle(it, &settings.user)).map(|(problem, fix)| {
+        tables.find_map(|it| table_obstacle(it, &settings.user)).map(|Advice { cause, fix }| {
             Finding::warning(
                 "`on_slot_lost`",
-                format!("an invalidated slot would halt the relay: {problem}"),
+                format!("an invalidated slot would halt the relay: {cause}"),
             )
             .fix(fix)
         });

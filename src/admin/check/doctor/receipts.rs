@@ -47,8 +47,8 @@ pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> 
         return Ok(Vec::new());
     };
     let status = Findings { session, relay: stored.set() }.status(state).await?;
-    if let Some((problem, fix)) = status.problem() {
-        return Ok(vec![Finding::warning(SUBJECT, problem).fix(fix)]);
+    if let Some(advice) = status.problem() {
+        return Ok(vec![Finding::from_advice(SUBJECT, advice)]);
     }
     let Some(summary) = status.summary() else {
         let why = match source.origin {
