@@ -33,7 +33,7 @@ pub enum Flush {
     ForRequest,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WriteMode {
     /// Moves the events to the store, which settles them.
     Park,
@@ -91,6 +91,18 @@ impl StoreWrites {
     }
 }
 
+/// The decision to write the held events of one queue.
+struct PlannedWrite {
+    /// The number of the queue's first held event. The oldest events are written first.
+    first_number: u64,
+    id: QueueId,
+    mode: WriteMode,
+    /// The events count against the allowance for unavailable destinations.
+    is_metered: bool,
+    /// The events must fit within the [`CatchUpLimit`].
+    is_catch_up_write: bool,
+}
+
 impl Queues {
     /// The events to write now, each with its fate in the store. Those of unavailable destinations may cost
     /// `allowance` bytes, unless their write is required.
@@ -120,19 +132,26 @@ impl Queues {
                 && self.only_awaits_catch_up(*id);
             let is_withheld =
                 is_metered && allowance == 0 || self.stays_for_schemas(*id, held, now);
-            let optional = || self.optional_write(held, flush, is_overdue, is_withheld);
-            Some((
-                first.number,
-                *id,
-                required.or_else(|| optional().filter(|_| !self.store.is_full()))?,
+            let mode = match required {
+                Some(mode) => mode,
+                None if self.store.is_full() => return None,
+                None => self.optional_write(held, flush, is_overdue, is_withheld)?,
+            };
+            Some(PlannedWrite {
+                first_number: first.number,
+                id: *id,
+                mode,
                 is_metered,
                 is_catch_up_write,
-            ))
+            })
         };
         let mut planned: Vec<_> = self.writable(now).filter_map(plan).collect();
-        planned.sort_unstable();
-        let (limit, mut events, mut bytes) = (self.store.write_limit(), 0, 0);
-        for (_, id, mode, is_metered, is_catch_up_write) in planned {
+        planned.sort_unstable_by_key(|write| (write.first_number, write.id));
+
+        let limit = self.store.write_limit();
+        let mut events = 0;
+        let mut bytes = 0;
+        for PlannedWrite { id, mode, is_metered, is_catch_up_write, .. } in planned {
             let Some(held) = self.held.get_mut(&id) else { continue };
             let mut count = held.events.len();
             if let WriteMode::ParkHalted(first) = mode {
