@@ -190,6 +190,11 @@ pub trait SinkClient: Debug + Send + Sync {
         None
     }
 
+    /// Whether the receiver may discard an event that it has already received.
+    fn deduplicates(&self) -> bool {
+        false
+    }
+
     /// The connections to each broker, which adaptive batching fills. It changes only with a [`Report::Reset`].
     fn connections(&self) -> usize {
         1

@@ -144,6 +144,10 @@ impl SinkClient for RequestSink {
         Some(self.inbox.capacity)
     }
 
+    fn deduplicates(&self) -> bool {
+        true
+    }
+
     fn enqueue(&mut self, id: DeliveryId, _: Lane, event: &RoutedEvent) -> bool {
         self.inbox.push(id, event)
     }

@@ -177,6 +177,10 @@ impl SinkClient for SharedClient {
         self.0.lock().is_webhook().then_some(CAPACITY - 1)
     }
 
+    fn deduplicates(&self) -> bool {
+        self.0.lock().is_webhook()
+    }
+
     fn withdraw_stalled(&mut self) {
         self.0.lock().replace_hanging_producer(TIMEOUT);
     }

@@ -96,7 +96,7 @@ pub(super) fn may_deduplicate(cx: &Context<'_>, sink: Option<SinkIndex>) -> bool
     cx.pipeline
         .dispatch
         .sinks()
-        .any(|it| sink.is_none_or(|sink| sink == it.index) && it.sink.concurrency().is_some())
+        .any(|it| sink.is_none_or(|sink| sink == it.index) && it.sink.deduplicates())
 }
 
 pub(super) fn report(
