@@ -1,7 +1,7 @@
-//! Events that are sent again because an operator wants it (`pgoutbox resend`).
+//! Replays delivered events at an operator's request (`pgoutbox resend`).
 //!
-//! What is asked for, and how far it is, stands in the relay's row in `pgoutbox.relay`: so it goes on after a restart, and can
-//! be asked for while no relay runs.
+//! The request and its progress are stored in the relay's row in `pgoutbox.relay`. A resend therefore resumes after a restart,
+//! and can be requested while no relay runs.
 
 pub mod machine;
 mod filter;

@@ -1,19 +1,30 @@
 //! The resender as a pure state machine. It completes each key that it begins, or records the key as incomplete.
 //!
+//! The worker calls [`ResendMachine::next_step`], performs that step, and passes its result back.
+//!
 //! ```text
-//!  for each batch of keys:  watch ─▶ list the rows ─▶ reserve, read and send pages ─▶ repeat the noted live events
+//!         woken             an open job is stored
+//!  idle ─────────▶ load ───────────────────────────▶ run the job
+//!   ▲              │  ▲                                   │
+//!   └── no job ────┘  └────────── its end is stored ──────┘
 //! ```
 //!
-//! | part | owns |
+//! A job resends each table in *batches* of keys, and each batch in *pages* of rows. Meanwhile the core *watches* the batch's
+//! keys: it notes their live events, which the job repeats after the old ones.
+//!
+//! | Module | Owns |
 //! |---|---|
 //! | [`run`] | the phases of a job, and when it is stored |
-//! | [`range`] | the table, the cursor and the started keys |
+//! | [`range`] | the table, the [`cursor`] and the started keys |
 //! | [`batch`] | the events in flight, and the choice of the next page within the limits of [`pacing`] |
 //! | [`key`] | one key's rows and retries |
 //! | [`completeness`] | which destinations lack a key's newest event |
 //! | [`list`] | the incomplete keys, which outlive the job |
 
 mod interface;
+#[cfg(test)]
+mod fixture;
+mod cursor;
 mod pacing;
 mod completeness;
 mod key;
@@ -25,13 +36,13 @@ mod run;
 use tokio::time::Instant;
 use tracing::warn;
 
-use self::batch::RETRY;
+use self::batch::RETRY_BACKOFF;
 pub use self::interface::{
     BATCH_KEYS, ReadRow, ResendKey, ResendLimits, ResendRow, ResendStep, SelectedTable,
 };
 use self::list::IncompleteList;
 pub use self::pacing::PAGE_BYTES;
-use self::range::JobRange;
+use self::range::{JobOrigin, JobRange};
 use self::run::JobRun;
 use crate::postgres::store::incomplete::IncompleteEntry;
 use crate::postgres::store::resend_job::{JobState, ResendJob};
@@ -39,20 +50,24 @@ use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
 use crate::relay::resend::{ResendPage, ResendReport, ResendTicket, WatchedKeys};
 
+/// Runs the resend jobs of one slot, one at a time.
 #[derive(Debug)]
 pub struct ResendMachine {
     slot: String,
     limits: ResendLimits,
     run: Option<JobRun>,
     list: IncompleteList,
-    tickets: ResendTicket,
+    /// The ticket of the last event that was handed to the core.
+    last_ticket: ResendTicket,
+    /// Whether a new job may have been stored since the last load.
     must_load: bool,
-    /// The core has keys or events of an ended job, or an outdated list.
+    /// Whether the core still has the keys or events of an ended job, or an outdated list of incomplete keys.
     must_unwatch: bool,
-    /// The current step reads or writes the stored state, not an outbox table.
-    uses_store: bool,
+    /// Whether the current step accesses the stored state, as opposed to an outbox table.
+    step_uses_store: bool,
+    /// How many loads or saves have failed in a row.
     store_errors: u32,
-    retry_at: Instant,
+    store_retry_at: Instant,
 }
 
 impl ResendMachine {
@@ -64,46 +79,64 @@ impl ResendMachine {
         entries: Vec<IncompleteEntry>,
         now: Instant,
     ) -> Self {
-        Self {
-            run: job
-                .filter(ResendJob::is_open)
-                .map(|job| JobRun::new(JobRange::new(job, slot.clone(), true), limits, now)),
+        let mut machine = Self {
             slot,
             limits,
-            list: IncompleteList { entries, edits: Vec::new() },
-            tickets: 0,
+            run: None,
+            list: IncompleteList::default(),
+            last_ticket: 0,
             must_load: false,
             must_unwatch: false,
-            uses_store: false,
+            step_uses_store: false,
             store_errors: 0,
-            retry_at: now,
-        }
+            store_retry_at: now,
+        };
+        machine.list.load(entries);
+        machine.run = machine.run_if_open(job, JobOrigin::Inherited, now);
+        machine
+    }
+
+    fn run_if_open(
+        &self,
+        job: Option<ResendJob>,
+        origin: JobOrigin,
+        now: Instant,
+    ) -> Option<JobRun> {
+        let job = job.filter(ResendJob::is_open)?;
+        let range = JobRange::new(job, self.slot.clone(), origin);
+        Some(JobRun::new(range, self.limits, now))
     }
 
     pub fn next_step(&mut self, now: Now) -> ResendStep {
-        let step = match &mut self.run {
-            _ if self.must_unwatch => ResendStep::Watch(Vec::new()),
-            _ if now.instant < self.retry_at => ResendStep::Wait(Some(self.retry_at)),
-            Some(run) => run.next_step(&mut self.list, now).unwrap_or_else(|| {
-                ResendStep::Save(Some(run.range.stored_form().into()), self.list.edits.clone())
-            }),
-            None if !self.list.edits.is_empty() => ResendStep::Save(None, self.list.edits.clone()),
-            None if self.must_load => ResendStep::Load,
-            None => ResendStep::Wait(None),
+        let step = if self.must_unwatch {
+            ResendStep::Watch(Vec::new())
+        } else if now.instant < self.store_retry_at {
+            ResendStep::Wait(Some(self.store_retry_at))
+        } else if let Some(run) = &mut self.run {
+            run.next_step(&mut self.list, now)
+        } else if !self.list.unsaved_edits().is_empty() {
+            ResendStep::Save(None, self.list.unsaved_edits().to_vec())
+        } else if self.must_load {
+            ResendStep::Load
+        } else {
+            ResendStep::Wait(None)
         };
-        self.uses_store = matches!(step, ResendStep::Load | ResendStep::Save(..));
+        self.step_uses_store = matches!(step, ResendStep::Load | ResendStep::Save(..));
         step
     }
 
-    /// For [`WatchRequest::incomplete`](crate::relay::resend::WatchRequest::incomplete).
+    /// The incomplete ordering keys, each with the destination at which a live event would complete it.
     pub fn incomplete_keys(&self) -> Vec<(u64, String)> {
-        self.list.awaited()
+        self.list.awaiting_live_events()
     }
 
-    /// An operator may have submitted or canceled a job.
+    /// Checks the stored state again, because an operator may have submitted or canceled a job.
     pub fn on_wake(&mut self) {
         self.must_load = true;
-        self.run.iter_mut().for_each(|it| it.range.must_save = true);
+        // A running job learns of its cancellation when it is saved.
+        if let Some(run) = &mut self.run {
+            run.request_save();
+        }
     }
 
     pub fn on_report(&mut self, report: ResendReport, now: Instant) {
@@ -122,10 +155,10 @@ impl ResendMachine {
         now: Instant,
     ) {
         self.list.load(entries);
-        self.run = job
-            .filter(ResendJob::is_open)
-            .map(|job| JobRun::new(JobRange::new(job, self.slot.clone(), false), self.limits, now));
-        (self.must_load, self.must_unwatch, self.store_errors) = (false, true, 0);
+        self.run = self.run_if_open(job, JobOrigin::Submitted, now);
+        self.must_load = false;
+        self.must_unwatch = true;
+        self.store_errors = 0;
     }
 
     pub fn on_tables(&mut self, database: String, tables: Vec<SelectedTable>) {
@@ -141,43 +174,50 @@ impl ResendMachine {
     }
 
     pub fn on_watched(&mut self, watched: WatchedKeys) {
-        if !std::mem::take(&mut self.must_unwatch)
-            && let Some(run) = &mut self.run
-        {
+        if self.must_unwatch {
+            self.must_unwatch = false;
+        } else if let Some(run) = &mut self.run {
             run.on_watched(watched);
         }
     }
 
-    pub fn on_rows(&mut self, rows: Vec<ResendRow>, is_all: bool) {
+    /// Takes the listed rows. Unless `has_all_rows` is set, the listing was cut off at its size limit.
+    pub fn on_rows(&mut self, rows: Vec<ResendRow>, has_all_rows: bool) {
         if let Some(run) = &mut self.run {
-            run.on_rows(rows, is_all, &self.list);
+            run.on_rows(rows, has_all_rows, &self.list);
         }
     }
 
-    /// Returns the page for the core.
+    /// Takes the rows that were read, with `None` for a deleted one, and returns the page for the core.
     pub fn on_read(&mut self, rows: Vec<Option<ReadRow>>, now: Instant) -> ResendPage {
-        self.run
-            .as_mut()
-            .and_then(|it| it.on_read(rows, &mut self.tickets, now))
-            .unwrap_or_default()
+        match &mut self.run {
+            Some(run) => run.on_read(rows, &mut self.last_ticket, now),
+            None => ResendPage::default(),
+        }
     }
 
     pub fn on_saved(&mut self, state: JobState, now: Instant) {
-        self.list.edits.clear();
+        self.list.on_saved();
         self.store_errors = 0;
-        if self.run.take_if(|it| !it.on_saved(state, now)).is_some() {
-            (self.must_load, self.must_unwatch) = (true, true);
+        let Some(run) = &mut self.run else { return };
+        if run.on_saved(state, now) == JobState::Ended {
+            self.run = None;
+            self.must_load = true;
+            self.must_unwatch = true;
         }
     }
 
     pub fn on_error(&mut self, failure: &Failure, now: Instant) {
-        if let Some(run) = self.run.as_mut().filter(|_| !self.uses_store) {
-            return run.on_error(failure, now);
+        if !self.step_uses_store
+            && let Some(run) = &mut self.run
+        {
+            run.on_error(failure, now);
+            return;
         }
         if self.store_errors == 0 {
             warn!(%failure, "cannot access the state of a resend; retrying");
         }
-        (self.retry_at, self.store_errors) =
-            (now + RETRY.whole(self.store_errors), self.store_errors + 1);
+        self.store_retry_at = now + RETRY_BACKOFF.whole(self.store_errors);
+        self.store_errors += 1;
     }
 }

@@ -1,239 +1,230 @@
-//! The keys whose rows were listed together. Earlier keys are served first, which keeps the open range short.
+//! The keys whose rows were listed together. A batch chooses the rows of each page, and passes the core's reports to their keys.
+//!
+//! Earlier keys are served first, so that a restart or a cancellation finds few unfinished keys.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+mod listing;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
 use tokio::time::Instant;
 use tracing::warn;
 
-use super::completeness::Completeness;
-use super::interface::{ReadRow, ResendKey, ResendRow};
-use super::key::{CatchUp, KeyReplay, RowState};
+use super::interface::{ReadRow, ResendRow};
+use super::key::{KeyReplay, ReplayEnd, RowRetry, RowState};
 use super::list::IncompleteList;
 use super::pacing::{Pacing, PageBudget};
 use super::range::JobRange;
 use crate::outbox::Transaction;
 use crate::postgres::store::incomplete::IncompleteCause;
-use crate::postgres::store::resend_job::RejectedRow;
+use crate::postgres::store::resend_job::{RejectedRow, ResendJob};
 use crate::primitives::backoff::Pauses;
-use crate::primitives::sabotage::{self, Fault};
 use crate::relay::resend::{
-    Attempts, FEW_FAILURES, NotedEvent, ResendOutcome, ResendPage, ResendRejection, ResendResult,
-    ResendTicket, ResentEvent, with_fix,
+    Attempts, FEW_FAILURES, FailedAttempt, NotedEvent, ResendOutcome, ResendPage, ResendRejection,
+    ResendResult, ResendTicket, ResentEvent,
 };
 
-pub(super) const RETRY: Pauses =
+/// The backoff after a failed delivery or query.
+pub(super) const RETRY_BACKOFF: Pauses =
     Pauses { first: Duration::from_secs(1), longest: Duration::from_secs(30) };
-/// A canceled job ends although its destination or table stays unavailable.
-pub(super) const CANCELED_ATTEMPTS: u32 = 4;
+/// After this many failures, a canceled job ends although its destination or table stays unavailable.
+pub(super) const MAX_ATTEMPTS_WHEN_CANCELED: u32 = 4;
 /// With this many stored rejections, no further key begins until the cursor has passed some.
-const MAX_REJECTED: usize = 2000;
+const MAX_STORED_REJECTIONS: usize = 2000;
 
+/// The replays of a batch's keys. A key has a number (`i64`) in its table, and an ordering key (`u64`) in the core.
 #[derive(Debug, Default)]
 pub(super) struct KeyBatch {
-    /// By number, from the cursor on.
-    keys: BTreeMap<i64, KeyReplay>,
+    /// The keys that the cursor has not passed, by number.
+    replays: BTreeMap<i64, KeyReplay>,
+    /// The keys that still have rows to settle or live events to repeat.
     unfinished: BTreeSet<i64>,
+    /// The keys that are retrying a row.
     failing: BTreeSet<i64>,
-    /// By ordering key.
-    numbers: HashMap<u64, i64>,
-    size: usize,
+    numbers_by_ordering_key: HashMap<u64, i64>,
+    /// How many keys the batch had at its start.
+    key_count: usize,
+    /// The key of each row that is being read.
+    keys_being_read: Vec<i64>,
     in_flight: HashMap<ResendTicket, SentRow>,
-    /// For the next page: the keys to unwatch, and the transactions that its read must see.
-    finished: Vec<u64>,
-    pub(super) xids: Vec<u32>,
-    /// Nothing more is sent, and the keys are listed again.
-    pub(super) is_draining: bool,
+    /// The next page tells the core to stop noting the live events of these keys.
+    keys_to_unwatch: Vec<u64>,
+    /// The transactions of the noted live events, which the next read must see.
+    noted_xids: Vec<u32>,
+    /// An aborted batch sends nothing more. Its keys are listed again once nothing is in flight.
+    is_aborted: bool,
 }
 
+/// A row whose outcome the core has yet to report.
 #[derive(Debug)]
 struct SentRow {
     key: i64,
+    /// The row's index among those of its key.
     index: usize,
     bytes: usize,
-    at: Instant,
+    sent_at: Instant,
+    /// The key is complete even without this row.
     is_optional: bool,
 }
 
 impl KeyBatch {
-    /// `rows` are sorted by key and place, and are cut off unless `is_all`.
-    pub(super) fn new(
-        mut keys: Vec<ResendKey>,
-        mut rows: Vec<ResendRow>,
-        is_all: bool,
-        parked: &HashSet<u64>,
-        range: &JobRange,
-        list: &IncompleteList,
-    ) -> Self {
-        let partial = rows.last().filter(|_| !is_all).map(|it| (it.key, it.place));
-        if let Some((key, place)) = partial {
-            // The next batch must find that key again, to end it.
-            let ends = [(key, i64::MIN), (key, place)]
-                .map(|end| rows.partition_point(|it| (it.key, it.place) < end));
-            rows.truncate(ends.into_iter().find(|end| *end > 0).unwrap_or(rows.len()));
-            keys.retain(|it| Some(it.key) <= rows.last().map(|row| row.key));
-        }
-        let (cursor, is_repair) =
-            (range.cursor(), list.entries.iter().any(|it| range.repairs_table(it)));
-        let (mut batch, mut rows) =
-            (Self { size: keys.len(), ..Self::default() }, rows.into_iter().peekable());
-        for key in keys {
-            let (number, is_rewound) = (key.key, key.key <= range.begun || is_repair);
-            let is_left_out =
-                !is_rewound && key.ordering_key.is_some_and(|it| parked.contains(&it));
-            batch.numbers.extend(key.ordering_key.map(|it| (it, number)));
-            let own = std::iter::from_fn(|| rows.next_if(|it| it.key == number))
-                .filter(|_| !is_left_out)
-                .collect();
-            let mut replay = KeyReplay::new(key, own);
-            replay.is_partial = partial.is_some_and(|(key, _)| key == number);
-            replay.is_continued = number == cursor.key;
-            replay.stopped = is_left_out.then_some(IncompleteCause::Parked);
-            if is_left_out || replay.is_partial || range.job.only {
-                replay.catch_up = None;
-            }
-            if is_rewound {
-                replay.completeness = Completeness::resumed(if replay.is_continued {
-                    &range.layout.missing
-                } else {
-                    &[]
-                });
-            }
-            batch
-                .finished
-                .extend(replay.key.ordering_key.filter(|_| is_left_out || range.job.only));
-            batch.unfinished.extend((!replay.is_finished()).then_some(number));
-            batch.keys.insert(number, replay);
-        }
-        batch
-    }
-
     pub(super) fn is_over(&self) -> bool {
-        self.in_flight.is_empty() && (self.is_draining || self.keys.is_empty())
+        self.in_flight.is_empty() && (self.is_aborted || self.replays.is_empty())
     }
 
-    pub(super) fn size(&self) -> usize {
-        self.size
+    pub(super) fn abort(&mut self) {
+        self.is_aborted = true;
+    }
+
+    pub(super) fn is_aborted(&self) -> bool {
+        self.is_aborted
+    }
+
+    pub(super) fn key_count(&self) -> usize {
+        self.key_count
     }
 
     pub(super) fn has_failures(&self) -> bool {
         !self.failing.is_empty()
     }
 
-    fn unfinished(&self) -> impl Iterator<Item = &KeyReplay> {
-        self.unfinished.iter().filter_map(|key| self.keys.get(key))
-    }
-
-    fn retries(&self) -> impl Iterator<Item = (Attempts, Instant)> {
-        self.failing.iter().filter_map(|key| self.keys.get(key)?.retry)
+    fn retries(&self) -> impl Iterator<Item = RowRetry> {
+        self.failing.iter().filter_map(|key| self.replays.get(key)?.retry())
     }
 
     pub(super) fn next_retry(&self, now: Instant) -> Option<Instant> {
-        self.retries().map(|(_, due)| due).filter(|due| *due > now).min()
+        self.retries().map(|retry| retry.due).filter(|due| *due > now).min()
     }
 
     /// Moves the cursor as far as the outcomes allow.
     pub(super) fn advance(&mut self, range: &mut JobRange, list: &mut IncompleteList) {
-        while range.job.is_canceled
-            && let Some(last) = self.keys.last_entry().filter(|it| *it.key() > range.begun)
+        // A canceled job completes only the keys that it has begun.
+        while range.job().is_canceled
+            && let Some(last) = self.replays.last_entry()
+            && !range.has_begun(*last.key())
         {
-            self.unfinished.remove(&last.remove_entry().0);
+            self.unfinished.remove(last.key());
+            last.remove();
         }
-        while let Some(first) = self.keys.first_entry().filter(|it| it.get().is_finished()) {
+
+        while let Some(first) = self.replays.first_entry()
+            && first.get().is_finished()
+        {
             let mut replay = first.remove();
-            match (replay.rows.last().filter(|_| replay.is_partial), replay.stopped) {
-                (Some(last), None) => range.checkpoint(&replay, last.place),
-                (Some(last), Some(cause)) => {
-                    replay.completeness.on_missing(None, last, cause);
-                    range.pass(&replay, list);
-                }
-                (None, _) => range.pass(&replay, list),
+            match replay.conclude() {
+                ReplayEnd::KeyContinues { place } => range.checkpoint(&replay, place),
+                ReplayEnd::KeyEnds => range.pass_key(&replay, list),
             }
         }
-        if let Some(replay) = self.keys.values().next()
+        if let Some(replay) = self.replays.values().next()
             && let Some(place) = replay.checkpoint()
         {
             range.checkpoint(replay, place);
         }
     }
 
-    /// The rows of the next page, if one is due. A page without rows only ends keys.
+    /// Returns the rows of the next page, if one is due. A page without rows only asks the core for live events.
     pub(super) fn select(
         &self,
         range: &JobRange,
         mut budget: PageBudget,
         now: Instant,
     ) -> Option<Vec<ResendRow>> {
+        if self.is_aborted {
+            return None;
+        }
         let is_outage =
-            self.retries().filter(|(attempts, _)| attempts.is_outage).count() > FEW_FAILURES;
-        let (is_full, mut rows, mut ends_key) =
-            (range.layout.rejected.len() >= MAX_REJECTED, Vec::new(), false);
-        for (index, replay) in self.unfinished().enumerate() {
-            if replay.key.key > range.begun
-                && (is_outage || is_full && index > 0 || budget.paced.min(budget.total) == 0)
-            {
+            self.retries().filter(|retry| retry.attempts.is_outage).count() > FEW_FAILURES;
+        let has_room_for_rejections = range.rejection_count() < MAX_STORED_REJECTIONS;
+
+        let mut rows = Vec::new();
+        let mut needs_catch_up = false;
+        let unfinished = self.unfinished.iter().filter_map(|key| self.replays.get(key));
+        for (index, replay) in unfinished.enumerate() {
+            // The first key needs no room for rejections, because the cursor could otherwise never move.
+            let may_begin =
+                !is_outage && budget.has_paced_rows() && (has_room_for_rejections || index == 0);
+            if !may_begin && !range.has_begun(replay.number()) {
                 break;
             }
             rows.extend_from_slice(replay.select(&mut budget, now));
-            ends_key |= replay.needs_catch_up();
+            if replay.needs_catch_up() {
+                needs_catch_up = true;
+            }
         }
-        (!self.is_draining && (ends_key || !rows.is_empty())).then_some(rows)
+        (needs_catch_up || !rows.is_empty()).then_some(rows)
     }
 
-    /// The key that is reached this many events after the start of `key`.
-    pub(super) fn key_after(&self, key: i64, events: usize) -> i64 {
+    /// The last key that ends within this many events of the start of `first_key`, or else `first_key` itself.
+    pub(super) fn last_key_within(&self, first_key: i64, events: usize) -> i64 {
+        let mut last_key = first_key;
         let mut total = 0;
-        let within = self.keys.range(key..).take_while(|(_, it)| {
-            total += it.rows.len();
-            total <= events
-        });
-        within.last().map_or(key, |(key, _)| *key)
+        for (&key, replay) in self.replays.range(first_key..) {
+            total += replay.rows().len();
+            if total > events {
+                break;
+            }
+            last_key = key;
+        }
+        last_key
     }
 
-    /// `wanted` has the key of each selected row.
+    /// Records that `rows` are being read, and returns the transactions that the read must see.
+    pub(super) fn begin_read(&mut self, rows: &[ResendRow]) -> Vec<u32> {
+        self.keys_being_read = rows.iter().map(|row| row.key).collect();
+        std::mem::take(&mut self.noted_xids)
+    }
+
+    /// Builds the page for the core. `rows` has as many of the requested rows as fit into a page, with `None` for a deleted one.
     pub(super) fn on_read(
         &mut self,
-        (wanted, rows): (&[i64], Vec<Option<ReadRow>>),
+        rows: Vec<Option<ReadRow>>,
         range: &mut JobRange,
         pacing: &mut Pacing,
-        tickets: &mut ResendTicket,
+        last_ticket: &mut ResendTicket,
         now: Instant,
     ) -> ResendPage {
         let mut page = ResendPage {
-            asked_at: range.job.asked_at.to_string(),
-            to: range.job.to.clone(),
+            asked_at: range.job().asked_at.to_string(),
+            to: range.job().to.clone(),
             ..ResendPage::default()
         };
-        let (count, mut paced) = (rows.len(), 0);
-        for (&key, read) in wanted.iter().zip(rows) {
-            let Some(replay) = self.keys.get_mut(&key) else { continue };
-            range.begun = range.begun.max(key);
-            page.resumed.extend(replay.key.ordering_key.filter(|_| replay.is_idle()));
-            paced += usize::from(replay.is_paced());
-            let index = replay.next();
-            let state = match read.zip(replay.rows.get_mut(index)) {
+        let requested_keys = std::mem::take(&mut self.keys_being_read);
+        let read_count = rows.len();
+        let mut paced_count = 0;
+
+        for (&key, read) in requested_keys.iter().zip(rows) {
+            let Some(replay) = self.replays.get_mut(&key) else { continue };
+            range.begin_key(key);
+            // The core may have paused the key after a failure.
+            if replay.is_idle() {
+                page.resumed.extend(replay.key().ordering_key);
+            }
+            if replay.is_paced() {
+                paced_count += 1;
+            }
+
+            let state = match read {
                 None => RowState::Deleted,
-                Some((read, _)) if read.place < replay.key.first => RowState::Unselected,
-                Some((ReadRow { event, xid, place, is_stored }, row)) => {
-                    row.place = place;
-                    let was_discarded = earlier_rejection(range, row);
-                    // The commit time is only in the WAL.
-                    let commit_time_micros =
-                        event.created_at_micros().unwrap_or(range.job.asked_at.as_micros());
-                    let transaction =
-                        Transaction { xid, commit_lsn: range.job.lsn, commit_time_micros };
-                    let (bytes, is_optional) =
-                        (event.tuple.size(), is_stored || was_discarded == Some(true));
-                    *tickets += 1;
-                    pacing.on_sent(bytes);
-                    self.in_flight
-                        .insert(*tickets, SentRow { key, index, bytes, at: now, is_optional });
-                    let is_omitted = was_discarded.is_some() || replay.stopped.is_some();
+                Some(read) if read.place < replay.key().first => RowState::Unselected,
+                Some(read) => {
+                    let row = replay.set_next_place(read.place);
+                    let rejection = row.and_then(|row| range.earlier_rejection(row));
+                    let sent = SentRow {
+                        key,
+                        index: replay.next_index(),
+                        bytes: read.event.tuple.size(),
+                        sent_at: now,
+                        is_optional: read.is_stored || rejection.is_some_and(|it| it.is_discarded),
+                    };
+                    *last_ticket += 1;
+                    pacing.on_sent(sent.bytes);
+                    self.in_flight.insert(*last_ticket, sent);
                     page.events.push(ResentEvent {
-                        ticket: *tickets,
-                        event,
-                        transaction,
-                        is_omitted,
+                        ticket: *last_ticket,
+                        transaction: substitute_transaction(&read, range.job()),
+                        event: read.event,
+                        is_omitted: rejection.is_some() || replay.stop_cause().is_some(),
                     });
                     RowState::InFlight
                 }
@@ -241,12 +232,15 @@ impl KeyBatch {
             replay.on_read(state);
             self.settle(key, range, now);
         }
-        pacing.on_read(count, wanted.len(), paced, now);
-        for replay in self.keys.values_mut().filter(|it| it.needs_catch_up()) {
-            replay.catch_up = Some(CatchUp::Requested);
-            page.ended.extend(replay.key.ordering_key);
+        pacing.on_read(read_count, requested_keys.len(), paced_count, now);
+
+        // The core answers each key in `ended` with the live events that it has noted.
+        for replay in self.replays.values_mut().filter(|replay| replay.needs_catch_up()) {
+            replay.on_catch_up_requested();
+            page.ended.extend(replay.key().ordering_key);
         }
-        ResendPage { finished: std::mem::take(&mut self.finished), ..page }
+        page.finished = std::mem::take(&mut self.keys_to_unwatch);
+        page
     }
 
     pub(super) fn on_outcome(
@@ -257,96 +251,116 @@ impl KeyBatch {
         pacing: &mut Pacing,
         now: Instant,
     ) {
-        let Some(SentRow { key, index, bytes, at, is_optional }) = self.in_flight.remove(&ticket)
-        else {
-            return;
-        };
-        pacing.on_outcome(bytes);
-        let Some(replay) = self.keys.get_mut(&key) else { return };
+        let Some(sent) = self.in_flight.remove(&ticket) else { return };
+        pacing.on_outcome(sent.bytes);
+        let Some(replay) = self.replays.get_mut(&sent.key) else { return };
+
         let is_discarded =
             matches!(outcome.result, ResendResult::Rejected(ResendRejection::Discarded, _));
-        match (&outcome.result, replay.rows.get(index)) {
-            (ResendResult::Acknowledged { concurrency }, _) => {
-                pacing.on_acknowledged(now - at, *concurrency);
+        match &outcome.result {
+            ResendResult::Acknowledged { concurrency } => {
+                pacing.on_acknowledged(now - sent.sent_at, *concurrency);
             }
-            (ResendResult::Rejected(..), Some(row))
-                if outcome.pauses_key && replay.key.ordering_key.is_some() =>
-            {
-                range.layout.rejected.insert(RejectedRow {
-                    key,
-                    place: row.place,
-                    id: row.id.clone(),
-                    is_discarded,
-                });
-                range.must_save = true;
+            // A rejection pauses its key if the receiver may deduplicate, and must then be stored.
+            ResendResult::Rejected(..) if outcome.pauses_key => {
+                if replay.key().ordering_key.is_some()
+                    && let Some(row) = replay.rows().get(sent.index)
+                {
+                    range.add_rejection(RejectedRow {
+                        key: sent.key,
+                        place: row.place,
+                        id: row.id.clone(),
+                        is_discarded,
+                    });
+                }
             }
             _ => {}
         }
-        replay.on_outcome(index, outcome, is_optional || is_discarded);
-        self.settle(key, range, now);
+        replay.on_outcome(sent.index, outcome, sent.is_optional || is_discarded);
+        self.settle(sent.key, range, now);
     }
 
+    /// Takes the live events that the core has noted for a key.
     pub(super) fn on_noted(
         &mut self,
-        key: u64,
+        ordering_key: u64,
         events: Vec<NotedEvent>,
         range: &mut JobRange,
         now: Instant,
     ) {
-        self.xids.extend(events.iter().filter_map(|it| it.xid));
-        if let Some(replay) = self.watched(key).filter(|it| it.catch_up == Some(CatchUp::Requested))
+        self.noted_xids.extend(events.iter().filter_map(|event| event.xid));
+        if let Some(replay) = self.replay_mut(ordering_key)
+            && replay.awaits_live_events()
         {
             replay.on_noted(events);
-            let number = replay.key.key;
+            let number = replay.number();
             self.settle(number, range, now);
         }
     }
 
-    pub(super) fn watched(&mut self, key: u64) -> Option<&mut KeyReplay> {
-        self.keys.get_mut(self.numbers.get(&key)?)
+    pub(super) fn on_live_ack(&mut self, ordering_key: u64, destination: &str) {
+        if let Some(replay) = self.replay_mut(ordering_key) {
+            replay.on_live_ack(destination);
+        }
     }
 
-    /// Settles a key's rows, and retries or stops it after a failure.
+    fn replay_mut(&mut self, ordering_key: u64) -> Option<&mut KeyReplay> {
+        let number = self.numbers_by_ordering_key.get(&ordering_key)?;
+        self.replays.get_mut(number)
+    }
+
+    /// Settles a key's rows, and updates the sets of failing and unfinished keys.
     fn settle(&mut self, key: i64, range: &mut JobRange, now: Instant) {
-        let Some(replay) = self.keys.get_mut(&key) else { return };
-        let (is_canceled, progress) = (range.job.is_canceled, &mut range.job.progress);
-        if let Some(attempt) = replay.settle(progress) {
-            if progress.waits.replace(with_fix(&attempt.failure)).is_none() {
+        let Some(replay) = self.replays.get_mut(&key) else { return };
+        if let Some(attempt) = range.settle_rows(replay) {
+            if !range.has_wait_reason() {
                 warn!(failure = %attempt.failure, "cannot resend events; retrying");
             }
+            range.set_wait_reason(&attempt.failure);
             self.failing.insert(key);
-            let (attempts, due) = replay.retry.get_or_insert((Attempts::new(now), now));
-            *due = now + RETRY.whole(attempts.total);
-            match attempts.record(&attempt, self.failing.len(), self.size, now) {
-                true if attempt.is_blocked => replay.stop(IncompleteCause::Parked, attempt.failure),
-                true => replay.stop(
-                    IncompleteCause::Failed,
-                    attempt.failure.fix("fix the receiver, and resend this event's key"),
-                ),
-                false if is_canceled && attempts.total >= CANCELED_ATTEMPTS => {
-                    range.gave_up = Some(attempt.failure.to_string());
-                    replay.stop(IncompleteCause::Canceled, attempt.failure);
-                }
-                false => {}
-            }
+            retry_or_stop(replay, attempt, self.failing.len(), self.key_count, range, now);
         }
-        if replay.retry.is_none() {
+
+        if replay.retry().is_none() {
             self.failing.remove(&key);
         }
-        if replay.is_finished() && self.unfinished.remove(&key) && !replay.is_partial {
-            self.finished.extend(replay.key.ordering_key);
+        if replay.is_finished() {
+            let was_unfinished = self.unfinished.remove(&key);
+            if was_unfinished && !replay.has_later_rows() {
+                self.keys_to_unwatch.extend(replay.key().ordering_key);
+            }
         }
     }
 }
 
-/// If this job has stored the row as rejected: whether it was discarded.
-fn earlier_rejection(range: &JobRange, ResendRow { key, place, id }: &ResendRow) -> Option<bool> {
-    let first = RejectedRow { key: *key, place: *place, id: id.clone(), is_discarded: false };
-    let found = range
-        .layout
-        .rejected
-        .range(first..)
-        .next()
-        .filter(|it| (it.key, it.place, &it.id) == (*key, *place, id));
-    found.filter(|_| !sabotage::active(Fault::RetryRejected)).map(|it| it.is_discarded)
+/// Handles a key's failed attempt. The share of failing keys helps to tell an outage, which does not use up a key's attempts.
+fn retry_or_stop(
+    replay: &mut KeyReplay,
+    attempt: FailedAttempt,
+    failing_keys: usize,
+    total_keys: usize,
+    range: &mut JobRange,
+    now: Instant,
+) {
+    let mut attempts = replay.retry().map_or(Attempts::new(now), |retry| retry.attempts);
+    let due = now + RETRY_BACKOFF.whole(attempts.total);
+    let is_exhausted = attempts.record(&attempt, failing_keys, total_keys, now);
+
+    if is_exhausted && attempt.is_blocked {
+        replay.stop(IncompleteCause::Parked, attempt.failure);
+    } else if is_exhausted {
+        let failure = attempt.failure.fix("fix the receiver, and resend this event's key");
+        replay.stop(IncompleteCause::Failed, failure);
+    } else if range.job().is_canceled && attempts.total >= MAX_ATTEMPTS_WHEN_CANCELED {
+        range.set_cancellation_failure(&attempt.failure);
+        replay.stop(IncompleteCause::Canceled, attempt.failure);
+    } else {
+        replay.schedule_retry(RowRetry { attempts, due });
+    }
+}
+
+/// Stands in for a row's original transaction, whose commit time and position are only in the WAL.
+fn substitute_transaction(row: &ReadRow, job: &ResendJob) -> Transaction {
+    let commit_time_micros = row.event.created_at_micros().unwrap_or(job.asked_at.as_micros());
+    Transaction { xid: row.xid, commit_lsn: job.lsn, commit_time_micros }
 }

@@ -1,4 +1,7 @@
 //! Decides at which destinations one key may end on an old event.
+//!
+//! A resend *rewinds* a key at a destination when an old event arrives there. The key is *incomplete* at that destination if
+//! its newest events then fail to follow. The key's replay reports here what becomes of each row.
 
 use super::interface::ResendRow;
 use crate::postgres::store::incomplete::{IncompleteCause, MissingEvents};
@@ -6,102 +9,135 @@ use crate::postgres::store::incomplete::{IncompleteCause, MissingEvents};
 /// Further destinations of a key count as one unknown destination.
 const MAX_DESTINATIONS: usize = 64;
 
+/// What each destination has received of one key, and what it lacks.
 #[derive(Debug, Default)]
 pub(super) struct Completeness {
     destinations: Vec<DestinationState>,
-    /// Any destination may have got an old event, as before a restart.
-    may_be_rewound: bool,
+    /// Whether a destination counts as rewound although nothing was seen to arrive there.
+    assumes_rewound: bool,
 }
 
 #[derive(Debug, Default)]
 struct DestinationState {
+    /// `None` stands for an unknown destination.
     name: Option<String>,
-    /// Whether its last record may be a resent event. `None` until something arrives.
-    is_rewound: Option<bool>,
-    /// The place of the last row that it acknowledged.
-    acknowledged: Option<i64>,
+    last_arrival: LastArrival,
+    /// The place of the last row that the destination acknowledged.
+    acknowledged_place: Option<i64>,
+    /// The events after that row that the destination will not receive.
     missing: Option<MissingEvents>,
 }
 
+/// The kind of the last event that may have reached a destination.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum LastArrival {
+    #[default]
+    Unknown,
+    Resent,
+    Live,
+}
+
 impl Completeness {
+    /// The state of a key that may already be rewound anywhere, such as after a restart. It is known to lack `missing`.
     pub(super) fn resumed(missing: &[MissingEvents]) -> Self {
-        let state = |it: &MissingEvents| DestinationState {
-            name: it.destination.clone(),
-            missing: Some(it.clone()),
+        let destinations = missing.iter().map(|events| DestinationState {
+            name: events.destination.clone(),
+            missing: Some(events.clone()),
             ..DestinationState::default()
-        };
-        Self { destinations: missing.iter().map(state).collect(), may_be_rewound: true }
+        });
+        Self { destinations: destinations.collect(), assumes_rewound: true }
     }
 
+    /// Records that a resent event has or may have reached the destination.
     pub(super) fn on_arrival(&mut self, destination: Option<&str>) {
-        self.update(destination, |it| it.is_rewound = Some(true));
+        self.update(destination, |state| state.last_arrival = LastArrival::Resent);
     }
 
+    /// Records that the destination has acknowledged a live event, so that the key is no longer rewound there.
     pub(super) fn on_live_ack(&mut self, destination: &str) {
-        self.update(Some(destination), |it| {
-            it.is_rewound = if it.name.is_some() { Some(false) } else { it.is_rewound }
+        self.update(Some(destination), |state| {
+            // The unknown destination may stand for several, of which only one has the event.
+            if state.name.is_some() {
+                state.last_arrival = LastArrival::Live;
+            }
         });
     }
 
-    /// One consumer often reads several destinations, so a key that stops halfway is rewound at all of them.
+    /// Records that the key stops halfway. One consumer often reads several destinations, so a key that is rewound at one of
+    /// them then counts as rewound at the others.
     pub(super) fn on_stop(&mut self) {
-        self.may_be_rewound |= self.destinations.iter().any(|it| it.is_rewound == Some(true));
-    }
-
-    pub(super) fn on_acknowledged(&mut self, destination: Option<&str>, row: &ResendRow) {
-        for unknown in self.destinations.iter_mut().filter(|it| it.name.is_none()) {
-            unknown.missing.take_if(|it| it.cause == IncompleteCause::Deleted);
+        if self.destinations.iter().any(|state| state.last_arrival == LastArrival::Resent) {
+            self.assumes_rewound = true;
         }
-        self.update(destination, |it| (it.acknowledged, it.missing) = (Some(row.place), None));
     }
 
-    /// A row without a destination may belong to any, including one whose route was removed.
+    /// Records that the destination has acknowledged `row`, which supersedes the earlier rows that it lacks.
+    pub(super) fn on_acknowledged(&mut self, destination: Option<&str>, row: &ResendRow) {
+        for unknown in self.destinations.iter_mut().filter(|state| state.name.is_none()) {
+            unknown.missing.take_if(|missing| missing.cause == IncompleteCause::Deleted);
+        }
+        self.update(destination, |state| {
+            state.acknowledged_place = Some(row.place);
+            state.missing = None;
+        });
+    }
+
+    /// Records that `row` will not be delivered.
     pub(super) fn on_missing(
         &mut self,
         destination: Option<&str>,
         row: &ResendRow,
         cause: IncompleteCause,
     ) {
-        // Only a newer row can replace a deleted one.
-        let place = row.place.saturating_add((cause == IncompleteCause::Deleted).into());
-        let record = |it: &mut DestinationState| {
-            let event = it
-                .missing
-                .take()
-                .filter(|it| it.cause != IncompleteCause::Deleted)
-                .map_or_else(|| row.id.clone(), |it| it.event);
-            it.missing = Some(MissingEvents { destination: it.name.clone(), event, place, cause });
-        };
+        // A row without a destination may belong to any, including one whose route was removed.
         if destination.is_none() {
-            self.destinations.iter_mut().for_each(record);
+            for state in &mut self.destinations {
+                state.add_missing(row, cause);
+            }
         }
+        // A deleted row is attributed only to the destinations seen so far, if there are any.
         if cause != IncompleteCause::Deleted || self.destinations.is_empty() {
-            self.update(destination, record);
+            self.update(destination, |state| state.add_missing(row, cause));
         }
     }
 
+    /// The missing events of each destination at which the key is rewound.
     pub(super) fn incomplete(&self) -> impl Iterator<Item = &MissingEvents> {
         self.destinations
             .iter()
-            .filter(|it| it.is_rewound.unwrap_or(self.may_be_rewound))
-            .filter_map(|it| it.missing.as_ref())
+            .filter(|state| self.is_rewound(state))
+            .filter_map(|state| state.missing.as_ref())
     }
 
     /// Whether the destination has acknowledged what an earlier resend left missing, and everything since.
     pub(super) fn covers(&self, earlier: &MissingEvents) -> bool {
-        let relevant = || {
-            self.destinations
-                .iter()
-                .filter(|it| earlier.destination.is_none() || it.name == earlier.destination)
-        };
-        relevant().all(|it| it.missing.is_none())
-            && relevant().any(|it| it.acknowledged >= Some(earlier.place))
+        let mut relevant = self
+            .destinations
+            .iter()
+            .filter(|state| earlier.destination.is_none() || state.name == earlier.destination);
+        let lacks_nothing = relevant.clone().all(|state| state.missing.is_none());
+        lacks_nothing && relevant.any(|state| state.has_reached(earlier.place))
     }
 
-    fn update(&mut self, name: Option<&str>, change: impl FnOnce(&mut DestinationState)) {
-        let is_known = |name| self.destinations.iter().any(|it| it.name.as_deref() == name);
-        let name = name.filter(|_| self.destinations.len() < MAX_DESTINATIONS || is_known(name));
-        if !is_known(name) {
+    fn is_rewound(&self, state: &DestinationState) -> bool {
+        match state.last_arrival {
+            LastArrival::Unknown => self.assumes_rewound,
+            LastArrival::Resent => true,
+            LastArrival::Live => false,
+        }
+    }
+
+    fn is_tracked(&self, name: Option<&str>) -> bool {
+        self.destinations.iter().any(|state| state.name.as_deref() == name)
+    }
+
+    /// Applies `change` to the state of a destination, which is added if it is new.
+    fn update(&mut self, mut name: Option<&str>, change: impl FnOnce(&mut DestinationState)) {
+        if self.destinations.len() >= MAX_DESTINATIONS && !self.is_tracked(name) {
+            name = None;
+        }
+        if !self.is_tracked(name) {
+            // A batch has thousands of keys, and most have only one destination.
             self.destinations.reserve_exact(1);
             self.destinations.push(DestinationState {
                 name: name.map(str::to_owned),
@@ -111,5 +147,70 @@ impl Completeness {
         if let Some(state) = self.destinations.iter_mut().find(|it| it.name.as_deref() == name) {
             change(state);
         }
+    }
+}
+
+impl DestinationState {
+    fn has_reached(&self, place: i64) -> bool {
+        self.acknowledged_place.is_some_and(|acknowledged| acknowledged >= place)
+    }
+
+    /// Extends the missing events to `row`. A repair must start at the first of them that still exists.
+    fn add_missing(&mut self, row: &ResendRow, cause: IncompleteCause) {
+        let event = match self.missing.take() {
+            Some(earlier) if earlier.cause != IncompleteCause::Deleted => earlier.event,
+            _ => row.id.clone(),
+        };
+        // Only a newer row can replace a deleted one.
+        let place =
+            if cause == IncompleteCause::Deleted { row.place.saturating_add(1) } else { row.place };
+        self.missing = Some(MissingEvents { destination: self.name.clone(), event, place, cause });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::fixture::row;
+    use super::*;
+
+    const ORDERS: Option<&str> = Some("orders");
+
+    fn acknowledged_up_to(place: i64) -> Completeness {
+        let mut key = Completeness::default();
+        key.on_arrival(ORDERS);
+        key.on_acknowledged(ORDERS, &row(place));
+        key
+    }
+
+    #[test]
+    fn a_rewound_key_is_incomplete_until_a_live_event_arrives() {
+        let mut key = acknowledged_up_to(1);
+        key.on_missing(ORDERS, &row(2), IncompleteCause::Rejected);
+        key.on_missing(ORDERS, &row(3), IncompleteCause::Rejected);
+        let missing = key.incomplete().next().unwrap();
+        assert_eq!(missing.event, row(2).id);
+        assert_eq!(missing.place, 3);
+
+        key.on_live_ack("orders");
+        assert_eq!(key.incomplete().count(), 0);
+    }
+
+    #[test]
+    fn an_untouched_destination_is_incomplete_only_if_the_key_stops() {
+        let mut key = acknowledged_up_to(1);
+        key.on_missing(Some("invoices"), &row(2), IncompleteCause::Rejected);
+        assert_eq!(key.incomplete().count(), 0);
+
+        key.on_stop();
+        assert_eq!(key.incomplete().count(), 1);
+    }
+
+    #[test]
+    fn only_a_newer_row_replaces_a_deleted_one() {
+        let mut key = acknowledged_up_to(1);
+        key.on_missing(None, &row(2), IncompleteCause::Deleted);
+        let missing = key.incomplete().next().unwrap();
+        assert!(!acknowledged_up_to(2).covers(missing));
+        assert!(acknowledged_up_to(3).covers(missing));
     }
 }

@@ -8,30 +8,30 @@ use crate::postgres::store::incomplete::{IncompleteEdit, IncompleteKey};
 use crate::postgres::store::resend_job::{ResendJob, TableLayout};
 use crate::report::resend::ResendCursor;
 
-/// The most keys that are watched at once.
+/// The most keys in one batch.
 pub const BATCH_KEYS: usize = 5000;
 
-/// Each step names the method that takes its result. That method, or `on_error`, must be the next call.
+/// What the worker must do next. Each step names the machine's method that takes its result. That method, or `on_error`, must be the next call.
 ///
 /// A query first waits until the transactions `xids` are visible. With `awaits_backlog`, it then waits until the rows that
 /// the table has by then are delivered. A wait that takes too long fails the step.
 #[derive(Debug)]
 pub enum ResendStep {
-    /// `on_loaded`
+    /// Read the stored job and the incomplete keys, and call `on_loaded`.
     Load,
-    /// `on_tables`
+    /// Look up the tables that the job selects, and call `on_tables`.
     Describe(Box<ResendJob>),
-    /// `on_keys`
+    /// Select the table's next keys after the cursor, and call `on_keys`.
     FindKeys { oid: u32, cursor: ResendCursor, awaits_backlog: bool },
-    /// `on_watched`
+    /// Have the core note the live events of only these ordering keys, and call `on_watched`.
     Watch(Vec<u64>),
-    /// `on_rows`
+    /// List the IDs of these keys' rows, and call `on_rows`.
     ListRows { oid: u32, keys: Vec<ResendKey>, xids: Vec<u32>, awaits_backlog: bool },
-    /// `on_read`
+    /// Read as many of these rows as fit into a page, and call `on_read`.
     Read { oid: u32, rows: Vec<ResendRow>, xids: Vec<u32> },
-    /// `on_saved`, after one transaction.
+    /// Store the job and the edits of the incomplete keys in one transaction, and call `on_saved`.
     Save(Option<Box<ResendJob>>, Vec<IncompleteEdit>),
-    /// Until then, or until `on_report` or `on_wake`.
+    /// Wait until this time, if any, or until there is a reason to call `on_report` or `on_wake`.
     Wait(Option<Instant>),
 }
 
@@ -42,6 +42,7 @@ pub struct ResendLimits {
     pub window_events: usize,
 }
 
+/// An outbox table from which a job resends events.
 #[derive(Clone, Debug)]
 pub struct SelectedTable {
     pub layout: TableLayout,
@@ -51,36 +52,42 @@ pub struct SelectedTable {
     pub has_all_rows: bool,
 }
 
+/// An ordering key with rows to resend, or an event that has no ordering key.
 #[derive(Clone, Debug)]
 pub struct ResendKey {
-    /// Its number in the table, which determines the order of keys.
+    /// The key's number: a hash that SQL computes, which determines the order of keys.
     pub key: i64,
     /// Its hash in the core; `None` for an event without an ordering key.
     pub ordering_key: Option<u64>,
+    /// The values that the ordering key consists of.
     pub parts: Vec<Option<String>>,
     /// The place of its first selected row.
     pub first: i64,
 }
 
 impl ResendKey {
+    /// The form in which the list of incomplete keys names this key.
     pub fn identity(&self) -> IncompleteKey {
         IncompleteKey { parts: self.parts.clone(), number: self.key }
     }
 }
 
+/// Identifies a row to resend, without its payload.
 #[derive(Clone, Debug, Deserialize)]
 pub struct ResendRow {
+    /// The number of the row's key.
     pub key: i64,
-    /// Its order within the key. Rows can share a place.
+    /// The row's position in the order of its key. Rows can share a place.
     pub place: i64,
     pub id: String,
 }
 
+/// A row that was read with its payload.
 #[derive(Clone, Debug)]
 pub struct ReadRow {
     pub event: OutboxEvent,
     pub xid: u32,
     pub place: i64,
-    /// It is parked, skipped or dead, so its key is complete without it.
+    /// The event is parked, skipped or dead, so its key is complete without it.
     pub is_stored: bool,
 }

@@ -1,4 +1,21 @@
-//! The replay of one key. Its rows settle in order, and after a failure it resumes at the first unsettled one.
+//! The replay of one key, which its batch drives. Rows settle in order, and after a failure the replay resumes at the first
+//! unsettled one.
+//!
+//! ```text
+//!            an outcome pauses the key              nothing is in flight, and a row has failed
+//!  Sending ────────────────────────────▶ Draining ─────────────────────────────────────────────▶ Retrying
+//!   ▲  ▲                                    │                                                       │
+//!   │  └─ nothing is in flight or failed ───┘                                                       │
+//!   └──────────────────────────── the row settles, or the key is stopped ───────────────────────────┘
+//! ```
+//!
+//! A *stopped* key still goes through these phases. Its remaining rows are routed but not sent, to learn which destinations
+//! lack them.
+//!
+//! Live events may overtake the resent ones. The core notes their IDs, and the replay repeats them last; see [`CatchUp`].
+
+#[cfg(test)]
+mod tests;
 
 use std::collections::{HashSet, VecDeque};
 
@@ -7,171 +24,303 @@ use tokio::time::Instant;
 use super::completeness::Completeness;
 use super::interface::{ResendKey, ResendRow};
 use super::pacing::PageBudget;
-use crate::postgres::store::incomplete::{IncompleteCause, IncompleteEntry};
+use crate::postgres::store::incomplete::{IncompleteCause, IncompleteEntry, MissingEvents};
 use crate::primitives::failure::Failure;
 use crate::relay::resend::{
     Attempts, FailedAttempt, NotedEvent, ResendOutcome, ResendRejection, ResendResult, log_not_sent,
 };
 use crate::report::resend::ResendProgress;
 
+/// The rows of one key, and how far they have been resent.
 #[derive(Debug)]
 pub(super) struct KeyReplay {
-    pub(super) key: ResendKey,
-    /// The listed rows, followed by the noted live events.
-    pub(super) rows: Vec<ResendRow>,
-    listed: usize,
-    /// The next batch lists the rest.
-    pub(super) is_partial: bool,
-    /// Earlier rows precede the cursor.
-    pub(super) is_continued: bool,
-    settled: usize,
-    /// The rows that were read after those.
+    key: ResendKey,
+    scope: ReplayScope,
+    /// The rows that were listed from the table, followed by the noted live events.
+    rows: Vec<ResendRow>,
+    listed_count: usize,
+    settled_count: usize,
+    /// The states of the rows that were read but are not settled. They follow the settled ones in `rows`.
     pending: VecDeque<RowState>,
-    /// Nothing more is sent until all pending rows have an outcome.
-    is_paused: bool,
-    /// `None` if live events are not repeated.
-    pub(super) catch_up: Option<CatchUp>,
-    /// The failures of the first unsettled row, and the time of its next attempt.
-    pub(super) retry: Option<(Attempts, Instant)>,
-    /// The remaining rows are only routed, to learn which destinations lack them.
-    pub(super) stopped: Option<IncompleteCause>,
-    stop_reason: Option<Failure>,
-    /// It is included in [`ResendProgress::stopped`].
-    pub(super) is_counted: bool,
-    pub(super) completeness: Completeness,
+    phase: KeyPhase,
+    catch_up: CatchUp,
+    stop: Option<KeyStop>,
+    /// Whether a schema violation has already added this key to [`ResendProgress::stopped`].
+    is_counted_as_stopped: bool,
+    completeness: Completeness,
 }
 
+/// Which of a key's events a replay covers. A key with many rows spans several batches, and has one replay in each.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct ReplayScope {
+    /// An earlier batch has settled the key's first rows.
+    pub(super) has_earlier_rows: bool,
+    /// The next batch lists more rows of the key.
+    pub(super) has_later_rows: bool,
+    /// The job was started with `--only`, so it repeats no live events.
+    pub(super) is_selection_only: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum KeyPhase {
+    Sending,
+    /// Nothing more is sent until all rows in flight have an outcome.
+    Draining,
+    /// Only the first unsettled row is sent, once its retry is due.
+    Retrying(RowRetry),
+}
+
+/// The failures of a key's first unsettled row, and the time of its next attempt.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RowRetry {
+    pub(super) attempts: Attempts,
+    pub(super) due: Instant,
+}
+
+/// Why a key's remaining rows are not sent.
+#[derive(Debug)]
+struct KeyStop {
+    cause: IncompleteCause,
+    /// The operator sees this failure once, as the reason for the first row that is not sent.
+    unreported_failure: Option<Failure>,
+}
+
+/// How far the replay has caught up with its key's live events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum CatchUp {
+enum CatchUp {
+    /// This replay repeats no live events.
+    Disabled,
+    /// The core must be asked for the live events once all known rows are sent.
     Needed,
+    /// The core has been asked. If it reports events, the state returns to `Needed`.
     Requested,
-    /// Every further live event follows the rows that were sent.
+    /// Every further live event follows the rows that were sent. If a row must be repeated, the state returns to `Needed`.
     Done,
 }
 
+/// The state of a row between its read and its settlement.
 #[derive(Debug)]
 pub(super) enum RowState {
     InFlight,
-    /// `is_optional` if the key is complete without the row.
     Reported {
         outcome: Box<ResendOutcome>,
+        /// The key is complete even without this row.
         is_optional: bool,
     },
     Deleted,
-    /// A redelivered live event that precedes the selection.
+    /// The row is a redelivered live event that precedes the job's selection.
     Unselected,
 }
 
+/// What follows a finished replay.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum ReplayEnd {
+    /// The next batch continues the key after this place.
+    KeyContinues {
+        place: i64,
+    },
+    KeyEnds,
+}
+
 impl KeyReplay {
-    pub(super) fn new(key: ResendKey, rows: Vec<ResendRow>) -> Self {
+    pub(super) fn new(
+        key: ResendKey,
+        rows: Vec<ResendRow>,
+        scope: ReplayScope,
+        completeness: Completeness,
+    ) -> Self {
+        let repeats_live_events =
+            key.ordering_key.is_some() && !scope.has_later_rows && !scope.is_selection_only;
         Self {
-            catch_up: key.ordering_key.map(|_| CatchUp::Needed),
             key,
-            listed: rows.len(),
+            scope,
+            listed_count: rows.len(),
             rows,
-            is_partial: false,
-            is_continued: false,
-            settled: 0,
+            settled_count: 0,
             pending: VecDeque::new(),
-            is_paused: false,
-            retry: None,
-            stopped: None,
-            stop_reason: None,
-            is_counted: false,
-            completeness: Completeness::default(),
+            phase: KeyPhase::Sending,
+            catch_up: if repeats_live_events { CatchUp::Needed } else { CatchUp::Disabled },
+            stop: None,
+            is_counted_as_stopped: false,
+            completeness,
         }
     }
 
-    /// The index of the next row to read.
-    pub(super) fn next(&self) -> usize {
-        self.settled + self.pending.len()
+    /// A replay that is finished from the start, because its key has parked events that it must not overtake.
+    pub(super) fn left_out(key: ResendKey, scope: ReplayScope) -> Self {
+        Self {
+            catch_up: CatchUp::Disabled,
+            stop: Some(KeyStop { cause: IncompleteCause::Parked, unreported_failure: None }),
+            ..Self::new(key, Vec::new(), scope, Completeness::default())
+        }
     }
 
+    pub(super) fn key(&self) -> &ResendKey {
+        &self.key
+    }
+
+    /// The key's number, by which a table's keys are ordered.
+    pub(super) fn number(&self) -> i64 {
+        self.key.key
+    }
+
+    pub(super) fn rows(&self) -> &[ResendRow] {
+        &self.rows
+    }
+
+    pub(super) fn has_later_rows(&self) -> bool {
+        self.scope.has_later_rows
+    }
+
+    pub(super) fn retry(&self) -> Option<RowRetry> {
+        match self.phase {
+            KeyPhase::Retrying(retry) => Some(retry),
+            KeyPhase::Sending | KeyPhase::Draining => None,
+        }
+    }
+
+    pub(super) fn stop_cause(&self) -> Option<IncompleteCause> {
+        self.stop.as_ref().map(|stop| stop.cause)
+    }
+
+    pub(super) fn is_counted_as_stopped(&self) -> bool {
+        self.is_counted_as_stopped
+    }
+
+    /// The missing events of each destination at which the key may end on an old event.
+    pub(super) fn missing_events(&self) -> impl Iterator<Item = &MissingEvents> {
+        self.completeness.incomplete()
+    }
+
+    /// The index of the next row to read.
+    pub(super) fn next_index(&self) -> usize {
+        self.settled_count + self.pending.len()
+    }
+
+    fn unread_rows(&self) -> &[ResendRow] {
+        self.rows.get(self.next_index()..).unwrap_or_default()
+    }
+
+    /// Whether every row that was read is settled.
     pub(super) fn is_idle(&self) -> bool {
         self.pending.is_empty()
     }
 
     pub(super) fn is_finished(&self) -> bool {
-        self.settled == self.rows.len() && self.catch_up.is_none_or(|it| it == CatchUp::Done)
+        self.settled_count == self.rows.len()
+            && matches!(self.catch_up, CatchUp::Disabled | CatchUp::Done)
     }
 
+    /// Whether the next row counts against the rate limit. Repeated live events and the rows of a stopped key do not.
     pub(super) fn is_paced(&self) -> bool {
-        self.next() < self.listed && self.stopped.is_none()
+        self.next_index() < self.listed_count && self.stop.is_none()
     }
 
+    /// Whether it is time to ask the core for the key's live events.
     pub(super) fn needs_catch_up(&self) -> bool {
-        self.catch_up == Some(CatchUp::Needed) && self.next() == self.rows.len()
+        self.catch_up == CatchUp::Needed && self.unread_rows().is_empty()
     }
 
-    /// The rows to send now, which are deducted from `budget`.
+    pub(super) fn awaits_live_events(&self) -> bool {
+        self.catch_up == CatchUp::Requested
+    }
+
+    /// Returns the rows to send now, and deducts them from `budget`.
     pub(super) fn select(&self, budget: &mut PageBudget, now: Instant) -> &[ResendRow] {
-        let limit = match self.retry {
-            _ if self.is_paused || self.catch_up == Some(CatchUp::Requested) => 0,
-            Some((_, due)) => usize::from(due <= now && self.is_idle()),
-            None if self.is_paced() => {
-                budget.depth.saturating_sub(self.pending.len()).min(budget.paced)
-            }
-            None => usize::MAX,
+        if self.awaits_live_events() {
+            return &[];
+        }
+        let unread = self.unread_rows();
+        let limit = match self.phase {
+            KeyPhase::Sending if self.is_paced() => budget.paced_rows_for_key(self.pending.len()),
+            KeyPhase::Sending => unread.len(),
+            KeyPhase::Retrying(retry) if retry.due <= now && self.is_idle() => 1,
+            KeyPhase::Retrying(_) | KeyPhase::Draining => 0,
         };
-        let count = limit.min(budget.total).min(self.rows.len() - self.next());
-        budget.total -= count;
-        budget.paced = budget.paced.saturating_sub(count);
-        self.rows.get(self.next()..self.next() + count).unwrap_or_default()
+        let count = budget.take(limit.min(unread.len()));
+        unread.get(..count).unwrap_or_default()
     }
 
+    /// Sets the place of the next row to read, and returns that row. A live event's place is unknown until it is read.
+    pub(super) fn set_next_place(&mut self, place: i64) -> Option<&ResendRow> {
+        let index = self.next_index();
+        let row = self.rows.get_mut(index)?;
+        row.place = place;
+        Some(row)
+    }
+
+    /// Records that the next row was read.
     pub(super) fn on_read(&mut self, state: RowState) {
         self.pending.push_back(state);
     }
 
+    /// Records the outcome of the row at `index`. The caller must then call [`Self::settle`].
     pub(super) fn on_outcome(&mut self, index: usize, outcome: ResendOutcome, is_optional: bool) {
-        self.is_paused |= outcome.pauses_key;
+        // A retried row is the only one in flight, so it leaves nothing to drain.
+        if outcome.pauses_key && matches!(self.phase, KeyPhase::Sending) {
+            self.phase = KeyPhase::Draining;
+        }
         if outcome.may_have_arrived {
             self.completeness.on_arrival(outcome.destination.as_deref());
         }
-        if let Some(state) = self.pending.get_mut(index - self.settled) {
+        if let Some(state) = self.pending.get_mut(index - self.settled_count) {
             *state = RowState::Reported { outcome: outcome.into(), is_optional };
         }
     }
 
-    /// Appends the live events that follow the known rows.
+    pub(super) fn on_live_ack(&mut self, destination: &str) {
+        self.completeness.on_live_ack(destination);
+    }
+
+    pub(super) fn on_catch_up_requested(&mut self) {
+        self.catch_up = CatchUp::Requested;
+    }
+
+    /// Appends those of the noted live events that follow the known rows.
     pub(super) fn on_noted(&mut self, events: Vec<NotedEvent>) {
-        let is_done = events.is_empty() && self.next() == self.rows.len();
-        self.catch_up = Some(if is_done { CatchUp::Done } else { CatchUp::Needed });
+        let is_done = events.is_empty() && self.unread_rows().is_empty();
+        self.catch_up = if is_done { CatchUp::Done } else { CatchUp::Needed };
         if events.is_empty() {
             return;
         }
-        let known: HashSet<_> = self.rows.iter().map(|row| &row.id).collect();
-        let (key, place) = (self.key.key, self.rows.last().map_or(self.key.first, |row| row.place));
-        let first = events.iter().rposition(|it| known.contains(&it.id)).map_or(0, |it| it + 1);
-        self.rows.extend(events.into_iter().skip(first).map(|it| ResendRow {
-            key,
-            place,
-            id: it.id,
-        }));
+
+        let known_ids: HashSet<_> = self.rows.iter().map(|row| &row.id).collect();
+        let last_known = events.iter().rposition(|event| known_ids.contains(&event.id));
+        let first_new = last_known.map_or(0, |index| index + 1);
+        let provisional_place = self.rows.last().map_or(self.key.first, |row| row.place);
+        for event in events.into_iter().skip(first_new) {
+            self.rows.push(ResendRow { key: self.key.key, place: provisional_place, id: event.id });
+        }
     }
 
-    /// Settles the leading rows. If one must be repeated and none is in flight, rewinds to it and returns its failure.
+    /// Settles the leading rows, and counts them in `progress`. Once nothing is in flight, all other rows become unread again.
+    ///
+    /// If the first of those has failed, returns its failure. The caller must then schedule a retry or stop the key.
     pub(super) fn settle(&mut self, progress: &mut ResendProgress) -> Option<FailedAttempt> {
-        while self.settle_first(progress) {
-            self.pending.pop_front();
-            (self.settled, self.retry) = (self.settled + 1, None);
+        while self.try_settle_first(progress) {
+            if matches!(self.phase, KeyPhase::Retrying(_)) {
+                self.phase = KeyPhase::Sending;
+            }
         }
-        if self.pending.iter().rev().any(|it| matches!(it, RowState::InFlight)) {
+        if self.pending.iter().rev().any(|state| matches!(state, RowState::InFlight)) {
             return None;
         }
-        self.is_paused = false;
-        let first = std::mem::take(&mut self.pending).pop_front();
-        let RowState::Reported { outcome, .. } = first? else { return None };
-        if self.catch_up == Some(CatchUp::Done) {
-            self.catch_up = Some(CatchUp::Needed);
+        if matches!(self.phase, KeyPhase::Draining) {
+            self.phase = KeyPhase::Sending;
+        }
+
+        let mut to_repeat = std::mem::take(&mut self.pending);
+        let Some(RowState::Reported { outcome, .. }) = to_repeat.pop_front() else { return None };
+        if self.catch_up == CatchUp::Done {
+            self.catch_up = CatchUp::Needed;
         }
         if let ResendResult::Failed(attempt) = outcome.result { Some(attempt) } else { None }
     }
 
-    fn settle_first(&mut self, progress: &mut ResendProgress) -> bool {
-        let Some((state, row)) = self.pending.front().zip(self.rows.get(self.settled)) else {
-            return false;
-        };
+    /// Settles the first pending row if its state is final, and returns whether it did.
+    fn try_settle_first(&mut self, progress: &mut ResendProgress) -> bool {
+        let Some(state) = self.pending.front() else { return false };
+        let Some(row) = self.rows.get(self.settled_count) else { return false };
         match state {
             RowState::InFlight => return false,
             RowState::Unselected => {}
@@ -183,48 +332,82 @@ impl KeyReplay {
                     self.completeness.on_acknowledged(outcome.destination.as_deref(), row);
                 }
                 ResendResult::Rejected(rejection, reason) => {
-                    progress.add_not_sent(log_not_sent(
-                        &row.id,
-                        self.stop_reason.take().as_ref().unwrap_or(reason),
-                    ));
+                    let stop_failure =
+                        self.stop.as_mut().and_then(|stop| stop.unreported_failure.take());
+                    let reason = stop_failure.as_ref().unwrap_or(reason);
+                    progress.add_not_sent(log_not_sent(&row.id, reason));
+
                     if *rejection == ResendRejection::SchemaViolation
                         && self.key.ordering_key.is_some()
+                        && !self.is_counted_as_stopped
                     {
-                        progress.stopped +=
-                            u64::from(!std::mem::replace(&mut self.is_counted, true));
+                        self.is_counted_as_stopped = true;
+                        progress.stopped += 1;
                     }
                     if !is_optional {
-                        let cause = self.stopped.unwrap_or(IncompleteCause::Rejected);
+                        let cause = self.stop_cause().unwrap_or(IncompleteCause::Rejected);
                         self.completeness.on_missing(outcome.destination.as_deref(), row, cause);
                     }
                 }
             },
         }
+        self.pending.pop_front();
+        self.settled_count += 1;
         true
     }
 
-    pub(super) fn stop(&mut self, cause: IncompleteCause, reason: Failure) {
-        (self.stopped, self.stop_reason, self.retry) = (Some(cause), Some(reason), None);
+    pub(super) fn schedule_retry(&mut self, retry: RowRetry) {
+        self.phase = KeyPhase::Retrying(retry);
+    }
+
+    /// Ends the retries. The remaining rows are routed but not sent.
+    pub(super) fn stop(&mut self, cause: IncompleteCause, failure: Failure) {
+        self.stop = Some(KeyStop { cause, unreported_failure: Some(failure) });
+        self.phase = KeyPhase::Sending;
         self.completeness.on_stop();
     }
 
-    /// The place up to which a restart need not repeat the key. One row remains, so that the key is found again.
-    pub(super) fn checkpoint(&self) -> Option<i64> {
-        let next = self.rows.get(self.settled.min(self.listed.checked_sub(1)?))?;
-        (next.place > self.key.first && self.stopped.is_none()).then(|| next.place - 1)
+    /// Decides whether the key continues after this finished replay. A stopped key does not, so its later rows are missing.
+    pub(super) fn conclude(&mut self) -> ReplayEnd {
+        if self.scope.has_later_rows
+            && let Some(last) = self.rows.last()
+        {
+            match self.stop_cause() {
+                None => return ReplayEnd::KeyContinues { place: last.place },
+                Some(cause) => self.completeness.on_missing(None, last, cause),
+            }
+        }
+        ReplayEnd::KeyEnds
     }
 
-    /// Whether this finished replay has completed the key of `entry`, which may have been defined by other columns.
+    /// The place up to which a restart need not repeat the key. One listed row always remains, so that the key is found again.
+    pub(super) fn checkpoint(&self) -> Option<i64> {
+        let last_listed = self.listed_count.checked_sub(1)?;
+        let first_repeated = self.rows.get(self.settled_count.min(last_listed))?;
+        if self.stop.is_some() || first_repeated.place <= self.key.first {
+            return None;
+        }
+        Some(first_repeated.place - 1)
+    }
+
+    /// Whether this finished replay has delivered what `entry` records as missing.
     pub(super) fn repairs(&self, entry: &IncompleteEntry) -> bool {
         let Some(key) = &entry.key else { return false };
-        let has_first = || self.rows.iter().any(|row| row.id == entry.missing.event);
-        let is_selected = match key.number == self.key.key {
-            true => entry.missing.destination.is_some() || self.is_continued || has_first(),
-            false => {
-                self.rows.binary_search_by_key(&entry.missing.place, |row| row.place).is_ok()
-                    && has_first()
-            }
+        let missing = &entry.missing;
+        let includes_missing_rows = if key.number == self.number() {
+            missing.destination.is_some()
+                || self.scope.has_earlier_rows
+                || self.has_event(&missing.event)
+        } else {
+            // The ordering key may have had other columns when the entry was recorded, so its rows identify it.
+            let has_last_place =
+                self.rows.binary_search_by_key(&missing.place, |row| row.place).is_ok();
+            has_last_place && self.has_event(&missing.event)
         };
-        is_selected && self.completeness.covers(&entry.missing)
+        includes_missing_rows && self.completeness.covers(missing)
+    }
+
+    fn has_event(&self, id: &str) -> bool {
+        self.rows.iter().any(|row| row.id == id)
     }
 }

@@ -1,4 +1,6 @@
 //! The resender's copy of the incomplete keys, with the edits that are not stored yet.
+//!
+//! A key is incomplete if a resend may have left it on an old event. Edits are stored in the same transaction as the cursor.
 
 use bytes::Bytes;
 use tracing::{info, warn};
@@ -9,14 +11,30 @@ use crate::routing::ordering_hash;
 
 #[derive(Debug, Default)]
 pub(super) struct IncompleteList {
-    pub(super) entries: Vec<IncompleteEntry>,
-    pub(super) edits: Vec<IncompleteEdit>,
+    /// The stored entries, with the unsaved edits applied.
+    entries: Vec<IncompleteEntry>,
+    unsaved_edits: Vec<IncompleteEdit>,
 }
 
 impl IncompleteList {
+    pub(super) fn entries(&self) -> &[IncompleteEntry] {
+        &self.entries
+    }
+
+    pub(super) fn unsaved_edits(&self) -> &[IncompleteEdit] {
+        &self.unsaved_edits
+    }
+
+    pub(super) fn on_saved(&mut self) {
+        self.unsaved_edits.clear();
+    }
+
+    /// Replaces the entries with the stored ones, and applies the unsaved edits again.
     pub(super) fn load(&mut self, stored: Vec<IncompleteEntry>) {
         self.entries = stored;
-        self.edits.iter().for_each(|edit| edit.apply(&mut self.entries));
+        for edit in &self.unsaved_edits {
+            edit.apply(&mut self.entries);
+        }
     }
 
     pub(super) fn add(&mut self, mut entry: IncompleteEntry) {
@@ -31,32 +49,35 @@ impl IncompleteList {
         if !sabotage::active(Fault::ForgetIncomplete) {
             let edit = IncompleteEdit::Add(entry);
             edit.apply(&mut self.entries);
-            self.edits.push(edit);
+            self.unsaved_edits.push(edit);
         }
     }
 
     pub(super) fn remove(&mut self, is_complete: impl Fn(&IncompleteEntry) -> bool) {
-        for entry in self.entries.extract_if(.., |it| is_complete(it)) {
+        for entry in self.entries.extract_if(.., |entry| is_complete(entry)) {
             info!(key = entry.describe(), "an incomplete key has received its newest event");
-            self.edits.push(IncompleteEdit::Remove(entry));
+            self.unsaved_edits.push(IncompleteEdit::Remove(entry));
         }
     }
 
+    /// Removes a key whose destination has acknowledged a live event, which is newer than any resent one.
     pub(super) fn on_live_ack(&mut self, key: u64, destination: &str) {
-        self.remove(|it| {
-            it.missing.destination.as_deref() == Some(destination) && ordering_key(it) == Some(key)
+        self.remove(|entry| {
+            entry.missing.destination.as_deref() == Some(destination)
+                && ordering_key(entry) == Some(key)
         });
     }
 
     /// The keys that a live event can complete, with their destinations.
-    pub(super) fn awaited(&self) -> Vec<(u64, String)> {
+    pub(super) fn awaiting_live_events(&self) -> Vec<(u64, String)> {
         self.entries
             .iter()
-            .filter_map(|it| ordering_key(it).zip(it.missing.destination.clone()))
+            .filter_map(|entry| ordering_key(entry).zip(entry.missing.destination.clone()))
             .collect()
     }
 }
 
+/// The hash by which the core knows the entry's key. An entry for a whole table has none.
 fn ordering_key(entry: &IncompleteEntry) -> Option<u64> {
     let parts = entry.key.as_ref()?.parts.iter().map(|part| part.clone().map(Bytes::from));
     Some(ordering_hash(&entry.table.schema, &entry.table.table, &Vec::from_iter(parts)))

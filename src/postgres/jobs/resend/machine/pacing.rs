@@ -1,4 +1,7 @@
 //! Limits the resent events in flight, so that live events wait only briefly behind them.
+//!
+//! The rows that a job has listed are *paced*: they obey the rate limit, and a window that adapts to the destination's latency.
+//! Repeated live events are not, because their key's new events wait for them.
 
 use std::time::Duration;
 
@@ -6,61 +9,84 @@ use tokio::time::Instant;
 
 use super::interface::ResendLimits;
 
-/// At most two pages are in flight.
+/// The size limit of a page. At most two pages are in flight.
 pub const PAGE_BYTES: usize = 1 << 20;
 const PAGE_EVENTS: usize = 500;
 /// A slower acknowledgement reduces the depth, and a faster one increases it.
 const TARGET_LATENCY: Duration = Duration::from_millis(200);
-/// One event of a key is in flight, and the next one is ready.
+/// At this depth, one event of a key is in flight, and the next one is ready.
 const MIN_DEPTH: usize = 2;
 const INITIAL_DEPTH: usize = 16;
-/// For a sink that reports none.
+/// The number of parallel requests that is assumed if the sink reports none.
 const DEFAULT_CONCURRENCY: usize = 32;
-/// Pages per second under a rate limit.
+/// Under a rate limit, each second's events are spread over this many pages.
 const PAGES_PER_SECOND: usize = 4;
 /// A nearly full window is refilled at this interval, instead of by one query per event.
 const REFILL_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Debug)]
 pub(super) struct Pacing {
+    /// The limit in events per second.
     rate: Option<usize>,
+    /// The most events in flight, whether paced or not.
     max_events: usize,
+    /// The most paced events of one key in flight.
     depth: usize,
+    /// How many requests the destination takes in parallel.
     concurrency: usize,
     /// How many rows are expected to fit into a page.
-    page: usize,
-    events: usize,
-    bytes: usize,
+    page_rows: usize,
+    events_in_flight: usize,
+    bytes_in_flight: usize,
+    /// When the rate limit allows the next page.
     rate_due: Instant,
-    read_at: Instant,
+    last_read_at: Instant,
 }
 
 /// How many events the next page may have.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PageBudget {
-    pub(super) total: usize,
-    /// Of those, the rows that are paced. Noted live events are not, because their key's new events wait for them.
-    pub(super) paced: usize,
+    total: usize,
+    /// How many of the total may be paced rows.
+    paced: usize,
     /// The most paced events of one key in flight.
-    pub(super) depth: usize,
+    depth: usize,
+}
+
+impl PageBudget {
+    pub(super) fn has_paced_rows(&self) -> bool {
+        self.paced > 0 && self.total > 0
+    }
+
+    /// How many paced rows a key may add to its `pending` ones.
+    pub(super) fn paced_rows_for_key(&self, pending: usize) -> usize {
+        self.depth.saturating_sub(pending).min(self.paced)
+    }
+
+    /// Deducts up to `wanted` rows, and returns how many were available.
+    pub(super) fn take(&mut self, wanted: usize) -> usize {
+        let count = wanted.min(self.total);
+        self.total -= count;
+        self.paced = self.paced.saturating_sub(count);
+        count
+    }
 }
 
 impl Pacing {
     pub(super) fn new(rate: Option<usize>, limits: ResendLimits, now: Instant) -> Self {
+        // Half of the relay's rate and window is left to live events.
+        let relay_share = limits.max_rate.map(|max_rate| max_rate / 2);
+        let lowest_rate = rate.into_iter().chain(relay_share).min();
         Self {
-            rate: rate
-                .into_iter()
-                .chain(limits.max_rate.map(|it| it / 2))
-                .min()
-                .map(|it| it.max(1)),
+            rate: lowest_rate.map(|rate| rate.max(1)),
             max_events: (limits.window_events / 2).clamp(1, 2 * PAGE_EVENTS),
             depth: INITIAL_DEPTH,
             concurrency: DEFAULT_CONCURRENCY,
-            page: PAGE_EVENTS,
-            events: 0,
-            bytes: 0,
+            page_rows: PAGE_EVENTS,
+            events_in_flight: 0,
+            bytes_in_flight: 0,
             rate_due: now,
-            read_at: now,
+            last_read_at: now,
         }
     }
 
@@ -69,46 +95,53 @@ impl Pacing {
     }
 
     pub(super) fn remove_rate(&mut self) {
-        (self.rate, self.rate_due) = (None, self.read_at);
+        self.rate = None;
+        self.rate_due = self.last_read_at;
     }
 
     /// When paced rows may be read.
     pub(super) fn due(&self) -> Instant {
-        let is_nearly_full = self.events > self.window() / 2;
-        self.rate_due.max(self.read_at + REFILL_INTERVAL * u32::from(is_nearly_full))
+        let is_nearly_full = self.events_in_flight > self.window() / 2;
+        let delay = if is_nearly_full { REFILL_INTERVAL } else { Duration::ZERO };
+        self.rate_due.max(self.last_read_at + delay)
     }
 
     pub(super) fn budget(&self, now: Instant) -> PageBudget {
-        let room = self.max_events.saturating_sub(self.events).min(self.page);
-        let paced =
-            self.window().saturating_sub(self.events).min((self.rate() / PAGES_PER_SECOND).max(1));
+        let room = self.max_events.saturating_sub(self.events_in_flight).min(self.page_rows);
+        let rate_per_page = (self.rate() / PAGES_PER_SECOND).max(1);
+        let paced = self.window().saturating_sub(self.events_in_flight).min(rate_per_page);
         PageBudget {
-            total: if self.bytes > PAGE_BYTES { 0 } else { room },
+            total: if self.bytes_in_flight > PAGE_BYTES { 0 } else { room },
             paced: if now < self.due() { 0 } else { paced },
             depth: self.depth,
         }
     }
 
-    /// However slow a destination is, each of its parallel requests can be used.
+    /// The most paced events in flight. However slow a destination is, each of its parallel requests can be used.
     fn window(&self) -> usize {
         (self.depth + MIN_DEPTH * self.concurrency).min(self.max_events)
     }
 
+    /// Records that `read` of the `wanted` rows fit into a page, and that `paced` of them count against the rate limit.
     pub(super) fn on_read(&mut self, read: usize, wanted: usize, paced: usize, now: Instant) {
-        self.page = if read < wanted { read.max(1) } else { (self.page * 2).min(PAGE_EVENTS) };
-        self.read_at = now;
+        self.page_rows =
+            if read < wanted { read.max(1) } else { (self.page_rows * 2).min(PAGE_EVENTS) };
+        self.last_read_at = now;
         if let Some(rate) = self.rate {
-            self.rate_due = self.rate_due.max(now)
-                + Duration::from_secs(paced as u64) / u32::try_from(rate).unwrap_or(u32::MAX);
+            let rate = u32::try_from(rate).unwrap_or(u32::MAX);
+            let page_duration = Duration::from_secs(paced as u64) / rate;
+            self.rate_due = self.rate_due.max(now) + page_duration;
         }
     }
 
     pub(super) fn on_sent(&mut self, bytes: usize) {
-        (self.events, self.bytes) = (self.events + 1, self.bytes + bytes);
+        self.events_in_flight += 1;
+        self.bytes_in_flight += bytes;
     }
 
     pub(super) fn on_outcome(&mut self, bytes: usize) {
-        (self.events, self.bytes) = (self.events - 1, self.bytes - bytes);
+        self.events_in_flight -= 1;
+        self.bytes_in_flight -= bytes;
     }
 
     pub(super) fn on_acknowledged(&mut self, latency: Duration, concurrency: Option<usize>) {

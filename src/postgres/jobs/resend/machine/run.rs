@@ -1,4 +1,14 @@
-//! The phases of one job, and when its progress is stored.
+//! The phases of one job, and when its progress is stored. The machine passes the result of each step to this module.
+//!
+//! ```text
+//!  Describe ──▶ FindKeys ──▶ Watch ──▶ ListRows ──▶ Send
+//!     ▲            ▲                                 │
+//!     │            └───── the batch is finished ─────┤
+//!     └────────────────── the batch was aborted ─────┘
+//! ```
+//!
+//! A failed query aborts the batch, or returns directly to `Describe` if there is none. The job ends when `FindKeys` has no
+//! table left, or when it is canceled and has dealt with its unfinished keys.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -6,92 +16,112 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use super::batch::{CANCELED_ATTEMPTS, KeyBatch, RETRY};
+use super::batch::{KeyBatch, MAX_ATTEMPTS_WHEN_CANCELED, RETRY_BACKOFF};
 use super::interface::{
     BATCH_KEYS, ReadRow, ResendKey, ResendLimits, ResendRow, ResendStep, SelectedTable,
 };
 use super::list::IncompleteList;
 use super::pacing::Pacing;
 use super::range::JobRange;
-use crate::postgres::store::incomplete::IncompleteCause;
 use crate::postgres::store::resend_job::JobState;
 use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
 use crate::primitives::sabotage::{self, Fault};
-use crate::relay::resend::{ResendPage, ResendReport, ResendTicket, WatchedKeys, with_fix};
+use crate::relay::resend::{ResendPage, ResendReport, ResendTicket, WatchedKeys};
 use crate::report::resend::ResendProgress;
 
-/// A write also learns of a cancellation.
+/// How often the progress is stored. Each write also finds out whether the job was canceled.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
+/// A job while this relay works on it.
 #[derive(Debug)]
 pub(super) struct JobRun {
-    pub(super) range: JobRange,
+    range: JobRange,
     phase: JobPhase,
     pacing: Pacing,
-    max_keys: usize,
-    /// The key of each row that is being read.
-    reading: Vec<i64>,
+    max_batch_keys: usize,
     save_at: Instant,
-    /// The events read so far, halved after each save interval.
+    /// An estimate of the events per second: the events read so far, halved after each save interval.
     recent_events: usize,
-    /// Failed queries since the last page.
-    errors: u32,
+    /// How many queries have failed since the last page was read.
+    failed_queries: u32,
     retry_at: Instant,
 }
 
 #[derive(Debug)]
 enum JobPhase {
+    /// The job looks up its tables in the catalog.
     Describe,
+    /// The job selects the next keys after the cursor.
     FindKeys,
+    /// The job asks the core to note the live events of these keys.
     Watch(Vec<ResendKey>),
+    /// The job lists the IDs of the keys' rows.
     ListRows(Vec<ResendKey>, WatchedKeys),
+    /// The job reads and sends those rows in pages.
     Send(Box<KeyBatch>),
 }
 
 impl JobRun {
     pub(super) fn new(range: JobRange, limits: ResendLimits, now: Instant) -> Self {
+        let job = range.job();
         info!(
-            events = range.job.events,
-            sent = range.job.progress.sent,
+            events = job.events,
+            sent = job.progress.sent,
             "resending events at an operator's request"
         );
+        let rate = if job.is_canceled { None } else { job.rate };
         Self {
-            pacing: Pacing::new(range.job.rate.filter(|_| !range.job.is_canceled), limits, now),
             range,
             phase: JobPhase::Describe,
-            max_keys: BATCH_KEYS,
-            reading: Vec::new(),
+            pacing: Pacing::new(rate, limits, now),
+            max_batch_keys: BATCH_KEYS,
             save_at: now + SAVE_INTERVAL,
             recent_events: 0,
-            errors: 0,
+            failed_queries: 0,
             retry_at: now,
         }
     }
 
-    /// `None` if the job must be stored.
-    pub(super) fn next_step(&mut self, list: &mut IncompleteList, now: Now) -> Option<ResendStep> {
-        self.advance(list, now);
-        let (now, job) = (now.instant, &self.range.job);
-        if self.range.must_save || !job.is_open() || now >= self.save_at {
-            return None;
+    pub(super) fn request_save(&mut self) {
+        self.range.request_save();
+    }
+
+    pub(super) fn next_step(&mut self, list: &mut IncompleteList, now: Now) -> ResendStep {
+        self.advance_batch(list);
+        self.end_job_if_done(list, now);
+
+        let now = now.instant;
+        if self.range.must_save() || !self.range.job().is_open() || now >= self.save_at {
+            self.save_step(list)
         } else if now < self.retry_at {
-            return Some(ResendStep::Wait(Some(self.retry_at.min(self.save_at))));
+            ResendStep::Wait(Some(self.retry_at.min(self.save_at)))
+        } else {
+            self.phase_step(list, now)
         }
-        let oid = self.range.oid().unwrap_or_default();
+    }
+
+    fn save_step(&self, list: &IncompleteList) -> ResendStep {
+        ResendStep::Save(Some(self.range.stored_form().into()), list.unsaved_edits().to_vec())
+    }
+
+    fn phase_step(&mut self, list: &IncompleteList, now: Instant) -> ResendStep {
+        let job = self.range.job();
+        let oid = self.range.table_oid().unwrap_or_default();
+        // A resend must not overtake rows that still await their first delivery.
         let awaits_backlog = !job.is_canceled && !sabotage::active(Fault::IgnoreBacklog);
-        Some(match &mut self.phase {
+        match &mut self.phase {
             JobPhase::Describe => ResendStep::Describe(self.range.stored_form().into()),
             JobPhase::FindKeys => ResendStep::FindKeys {
                 oid,
-                cursor: self.range.cursor(),
+                cursor: self.range.stored_cursor(),
                 awaits_backlog: awaits_backlog && !job.only,
             },
             JobPhase::Watch(keys) => {
-                ResendStep::Watch(keys.iter().filter_map(|it| it.ordering_key).collect())
+                ResendStep::Watch(keys.iter().filter_map(|key| key.ordering_key).collect())
             }
-            // The events that were sent before the watch must be among the rows.
             JobPhase::ListRows(keys, watched) => {
+                // The events that were sent before the watch must be among the rows.
                 let mut xids = watched.recent.clone();
                 if sabotage::active(Fault::ListBeforeVisible) {
                     xids.clear();
@@ -102,62 +132,57 @@ impl JobRun {
             JobPhase::Send(batch) => {
                 let Some(rows) = batch.select(&self.range, self.pacing.budget(now), now) else {
                     let timers =
-                        [self.save_at, self.pacing.due()].into_iter().filter(|it| *it > now);
-                    return Some(ResendStep::Wait(timers.chain(batch.next_retry(now)).min()));
+                        [self.save_at, self.pacing.due()].into_iter().filter(|due| *due > now);
+                    return ResendStep::Wait(timers.chain(batch.next_retry(now)).min());
                 };
-                if let Some(last) = rows.last().filter(|it| {
-                    !self.range.is_reserved(it.key) && !sabotage::active(Fault::SendUnreserved)
-                }) {
-                    // About one second of work.
-                    self.range.reserve(batch.key_after(
-                        last.key,
-                        (self.recent_events + rows.len()).min(self.pacing.rate()),
-                    ));
-                    return None;
+
+                // A key must be stored as started before it is sent. One write reserves about one second of work.
+                if let Some(last) = rows.last()
+                    && !self.range.is_reserved(last.key)
+                    && !sabotage::active(Fault::SendUnreserved)
+                {
+                    let events = (self.recent_events + rows.len()).min(self.pacing.rate());
+                    self.range.reserve(batch.last_key_within(last.key, events));
+                    return self.save_step(list);
                 }
-                self.reading = rows.iter().map(|row| row.key).collect();
-                let mut xids = std::mem::take(&mut batch.xids);
+
+                let mut xids = batch.begin_read(&rows);
                 if sabotage::active(Fault::ReadBeforeVisible) {
                     xids.clear();
                 }
                 ResendStep::Read { oid, rows, xids }
             }
-        })
+        }
     }
 
-    /// Moves the cursor, and ends the batch or the job.
-    fn advance(&mut self, list: &mut IncompleteList, now: Now) {
-        let range = &mut self.range;
-        if let JobPhase::Send(batch) = &mut self.phase {
-            batch.advance(range, list);
-            if !batch.has_failures() && self.errors == 0 {
-                range.job.progress.waits = None;
-            }
-            if !batch.is_over() {
-                return;
-            }
-            self.phase = if batch.is_draining { JobPhase::Describe } else { JobPhase::FindKeys };
+    /// Moves the cursor, and leaves the `Send` phase once its batch is over.
+    fn advance_batch(&mut self, list: &mut IncompleteList) {
+        let JobPhase::Send(batch) = &mut self.phase else { return };
+        batch.advance(&mut self.range, list);
+        if !batch.has_failures() && self.failed_queries == 0 {
+            self.range.clear_wait_reason();
         }
-        let is_stuck = self.errors >= CANCELED_ATTEMPTS && range.layout.table.is_some();
-        let is_complete = matches!(self.phase, JobPhase::FindKeys) && range.oid().is_none();
-        if !range.job.is_open()
-            || !(is_complete || range.job.is_canceled && (is_stuck || !range.has_begun_keys()))
-        {
+        if batch.is_over() {
+            self.phase = if batch.is_aborted() { JobPhase::Describe } else { JobPhase::FindKeys };
+        }
+    }
+
+    fn end_job_if_done(&mut self, list: &mut IncompleteList, now: Now) {
+        let range = &mut self.range;
+        if matches!(self.phase, JobPhase::Send(_)) || !range.job().is_open() {
             return;
         }
-        if !is_complete && range.has_begun_keys() {
-            range.abandon(IncompleteCause::Canceled, list);
-            range.gave_up = range.job.progress.waits.take();
+        let is_canceled = range.job().is_canceled;
+        let is_complete = matches!(self.phase, JobPhase::FindKeys) && range.table_oid().is_none();
+        let is_table_unreadable =
+            self.failed_queries >= MAX_ATTEMPTS_WHEN_CANCELED && range.has_stored_table();
+
+        if is_complete || (is_canceled && !range.has_unfinished_keys()) {
+            range.end_job(list, now.wall);
+        } else if is_canceled && is_table_unreadable {
+            range.abandon_unfinished_keys(list);
+            range.end_job(list, now.wall);
         }
-        if let Some(failure) = &range.gave_up {
-            warn!(
-                failure,
-                "cannot complete the keys of a canceled resend; they may end with old events"
-            );
-        }
-        let (has_entries, progress) = (range.has_entries(list), &mut range.job.progress);
-        progress.stopped = progress.stopped.max(has_entries.into());
-        (progress.waits, progress.ended_at) = (range.gave_up.take(), Some(now.wall));
     }
 
     pub(super) fn on_tables(
@@ -170,22 +195,39 @@ impl JobRun {
         self.phase = JobPhase::FindKeys;
     }
 
-    pub(super) fn on_keys(&mut self, mut keys: Vec<ResendKey>, list: &mut IncompleteList) {
-        let range = &mut self.range;
-        range.require_continuation(keys.first().map(|it| it.key), list);
-        let Some(last) = keys.last() else { return range.finish_table(list) };
-        range.on_keys(last);
-        // Keys that differ only in SQL go into different batches.
-        let mut seen = HashSet::new();
-        let fits = |it: &&ResendKey| {
-            (it.key <= range.begun || !range.job.is_canceled)
-                && it.ordering_key.is_none_or(|it| seen.insert(it))
+    pub(super) fn on_keys(&mut self, keys: Vec<ResendKey>, list: &mut IncompleteList) {
+        self.range.pass_key_if_deleted(keys.first().map(|first| first.key), list);
+        let Some(last) = keys.last() else {
+            self.range.finish_table(list);
+            return;
         };
-        keys.truncate(keys.iter().take(self.max_keys).take_while(fits).count());
-        match keys.is_empty() {
-            true => range.set_cursor(range.begun, i64::MAX),
-            false => self.phase = JobPhase::Watch(keys),
+        self.range.extend_inherited_range(last.key);
+
+        let batch_keys = self.leading_keys_for_batch(keys);
+        if batch_keys.is_empty() {
+            // The job is canceled, and none of the remaining keys has begun.
+            self.range.pass_begun_keys();
+        } else {
+            self.phase = JobPhase::Watch(batch_keys);
         }
+    }
+
+    fn leading_keys_for_batch(&self, keys: Vec<ResendKey>) -> Vec<ResendKey> {
+        let mut batch_keys = Vec::new();
+        let mut ordering_keys = HashSet::new();
+        for key in keys.into_iter().take(self.max_batch_keys) {
+            if self.range.job().is_canceled && !self.range.has_begun(key.key) {
+                break;
+            }
+            // Two keys can differ in SQL but be one ordering key to the core. They go into different batches.
+            if let Some(ordering_key) = key.ordering_key
+                && !ordering_keys.insert(ordering_key)
+            {
+                break;
+            }
+            batch_keys.push(key);
+        }
+        batch_keys
     }
 
     pub(super) fn on_watched(&mut self, watched: WatchedKeys) {
@@ -194,31 +236,29 @@ impl JobRun {
         }
     }
 
-    pub(super) fn on_rows(&mut self, rows: Vec<ResendRow>, is_all: bool, list: &IncompleteList) {
+    pub(super) fn on_rows(
+        &mut self,
+        rows: Vec<ResendRow>,
+        has_all_rows: bool,
+        list: &IncompleteList,
+    ) {
         if let JobPhase::ListRows(keys, watched) = &mut self.phase {
-            self.phase = JobPhase::Send(
-                KeyBatch::new(
-                    std::mem::take(keys),
-                    rows,
-                    is_all,
-                    &watched.parked,
-                    &self.range,
-                    list,
-                )
-                .into(),
-            );
+            let keys = std::mem::take(keys);
+            let batch = KeyBatch::new(keys, rows, has_all_rows, &watched.parked, &self.range, list);
+            self.phase = JobPhase::Send(Box::new(batch));
         }
     }
 
     pub(super) fn on_read(
         &mut self,
         rows: Vec<Option<ReadRow>>,
-        tickets: &mut ResendTicket,
+        last_ticket: &mut ResendTicket,
         now: Instant,
-    ) -> Option<ResendPage> {
-        let JobPhase::Send(batch) = &mut self.phase else { return None };
-        (self.errors, self.recent_events) = (0, self.recent_events + rows.len());
-        Some(batch.on_read((&self.reading, rows), &mut self.range, &mut self.pacing, tickets, now))
+    ) -> ResendPage {
+        let JobPhase::Send(batch) = &mut self.phase else { return ResendPage::default() };
+        self.failed_queries = 0;
+        self.recent_events += rows.len();
+        batch.on_read(rows, &mut self.range, &mut self.pacing, last_ticket, now)
     }
 
     pub(super) fn on_report(&mut self, report: ResendReport, now: Instant) {
@@ -230,45 +270,50 @@ impl JobRun {
             ResendReport::Noted(key, Some(events)) => {
                 batch.on_noted(key, events, &mut self.range, now);
             }
+            // The core had too many live events to note, so the job tries again with fewer keys.
             ResendReport::Noted(_, None) => {
-                (batch.is_draining, self.max_keys) = (true, (batch.size() / 2).max(1));
+                batch.abort();
+                self.max_batch_keys = (batch.key_count() / 2).max(1);
             }
-            ResendReport::LiveAck(key, destination) => batch
-                .watched(key)
-                .into_iter()
-                .for_each(|it| it.completeness.on_live_ack(&destination)),
+            ResendReport::LiveAck(key, destination) => batch.on_live_ack(key, &destination),
         }
     }
 
-    /// The table may have changed, so it is described again.
+    /// Handles a failed query. The table may have changed, so it is described again after a backoff.
     pub(super) fn on_error(&mut self, failure: &Failure, now: Instant) {
-        if self.errors == 0 {
+        if self.failed_queries == 0 {
             warn!(%failure, "cannot resend events; retrying");
         }
-        (self.retry_at, self.errors) = (now + RETRY.whole(self.errors), self.errors + 1);
-        self.range.job.progress.waits = Some(with_fix(failure));
+        self.retry_at = now + RETRY_BACKOFF.whole(self.failed_queries);
+        self.failed_queries += 1;
+        self.range.set_wait_reason(failure);
         match &mut self.phase {
-            JobPhase::Send(batch) => batch.is_draining = true,
+            JobPhase::Send(batch) => batch.abort(),
             phase => *phase = JobPhase::Describe,
         }
     }
 
-    /// Returns whether the job continues.
-    pub(super) fn on_saved(&mut self, state: JobState, now: Instant) -> bool {
-        self.range.must_save = false;
+    /// Takes the state that the write found in the database, and returns the job's state after the write.
+    pub(super) fn on_saved(&mut self, found: JobState, now: Instant) -> JobState {
+        self.range.on_saved();
         if now >= self.save_at {
-            (self.save_at, self.recent_events) = (now + SAVE_INTERVAL, self.recent_events / 2);
+            self.save_at = now + SAVE_INTERVAL;
+            self.recent_events /= 2;
         }
-        if state == JobState::Canceled && !std::mem::replace(&mut self.range.job.is_canceled, true)
-        {
+
+        // A canceled job completes its unfinished keys as fast as it can.
+        if found == JobState::Canceled && !self.range.job().is_canceled {
+            self.range.cancel();
             self.pacing.remove_rate();
-            (self.errors, self.retry_at) = (0, now);
+            self.failed_queries = 0;
+            self.retry_at = now;
         }
-        let continues = self.range.job.is_open() && state != JobState::Ended;
-        if !continues {
-            let ResendProgress { sent, not_sent, left_out, .. } = self.range.job.progress;
+
+        let state = if self.range.job().is_open() { found } else { JobState::Ended };
+        if state == JobState::Ended {
+            let ResendProgress { sent, not_sent, left_out, .. } = self.range.job().progress;
             info!(sent, not_sent, keys_left_out = left_out, "resend finished");
         }
-        continues
+        state
     }
 }

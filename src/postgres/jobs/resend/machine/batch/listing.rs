@@ -1,0 +1,84 @@
+//! Builds a batch from the rows that were listed for its keys.
+
+use std::collections::HashSet;
+
+use super::super::completeness::Completeness;
+use super::super::interface::{ResendKey, ResendRow};
+use super::super::key::{KeyReplay, ReplayScope};
+use super::super::list::IncompleteList;
+use super::super::range::JobRange;
+use super::KeyBatch;
+
+impl KeyBatch {
+    /// `rows` are sorted by key and place. Unless `has_all_rows` is set, the listing was cut off at its size limit.
+    /// `parked` has the ordering keys with parked events.
+    pub fn new(
+        mut keys: Vec<ResendKey>,
+        mut rows: Vec<ResendRow>,
+        has_all_rows: bool,
+        parked: &HashSet<u64>,
+        range: &JobRange,
+        list: &IncompleteList,
+    ) -> Self {
+        let mut cut_off_key = None;
+        if !has_all_rows && let Some(last) = rows.last() {
+            cut_off_key = Some(last.key);
+            let count = usable_row_count(&rows, last);
+            rows.truncate(count);
+            keys.retain(|key| rows.last().is_some_and(|row| key.key <= row.key));
+        }
+
+        let repairs_table = list.entries().iter().any(|entry| range.repairs_table(entry));
+        let mut batch = Self { key_count: keys.len(), ..Self::default() };
+        let mut rows = rows.into_iter().peekable();
+        for key in keys {
+            let number = key.key;
+            let key_rows: Vec<_> =
+                std::iter::from_fn(|| rows.next_if(|row| row.key == number)).collect();
+            let scope = ReplayScope {
+                has_earlier_rows: range.is_cursor_within(number),
+                has_later_rows: cut_off_key == Some(number),
+                is_selection_only: range.job().only,
+            };
+
+            // A key that may already end on an old event must be completed, even if it has parked events.
+            let may_be_rewound = range.has_begun(number) || repairs_table;
+            let is_left_out =
+                !may_be_rewound && key.ordering_key.is_some_and(|hash| parked.contains(&hash));
+            if let Some(ordering_key) = key.ordering_key {
+                batch.numbers_by_ordering_key.insert(ordering_key, number);
+                if is_left_out || scope.is_selection_only {
+                    batch.keys_to_unwatch.push(ordering_key);
+                }
+            }
+
+            let replay = if is_left_out {
+                KeyReplay::left_out(key, scope)
+            } else if may_be_rewound {
+                let missing =
+                    if scope.has_earlier_rows { range.missing_before_cursor() } else { &[] };
+                KeyReplay::new(key, key_rows, scope, Completeness::resumed(missing))
+            } else {
+                KeyReplay::new(key, key_rows, scope, Completeness::default())
+            };
+            if !replay.is_finished() {
+                batch.unfinished.insert(number);
+            }
+            batch.replays.insert(number, replay);
+        }
+        batch
+    }
+}
+
+/// How many rows to use of a listing that was cut off after `last`.
+///
+/// The next batch must find the last key again in order to finish it. This batch therefore omits that whole key or, if the listing
+/// has no other, the rows at the last place.
+fn usable_row_count(rows: &[ResendRow], last: &ResendRow) -> usize {
+    let before_last_key = rows.partition_point(|row| row.key < last.key);
+    if before_last_key > 0 {
+        return before_last_key;
+    }
+    let before_last_place = rows.partition_point(|row| row.place < last.place);
+    if before_last_place > 0 { before_last_place } else { rows.len() }
+}

@@ -1,0 +1,129 @@
+//! Updates the list of incomplete keys as a job's cursor moves. It adds the keys that may end on an old event, and removes
+//! those that the job has repaired.
+//!
+//! A job with `--only` does neither, because it does not promise that a key ends on its newest event.
+
+use super::super::cursor::JobCursor;
+use super::super::key::KeyReplay;
+use super::super::list::IncompleteList;
+use super::JobRange;
+use crate::postgres::store::incomplete::{
+    IncompleteCause, IncompleteEntry, IncompleteKey, MissingEvents,
+};
+use crate::postgres::store::resend_job::TableLayout;
+use crate::primitives::sabotage::{self, Fault};
+
+impl JobRange {
+    /// Moves the cursor past a finished key, and records what became of it.
+    pub fn pass_key(&mut self, replay: &KeyReplay, list: &mut IncompleteList) {
+        list.remove(|entry| replay.repairs(entry) && self.can_repair(entry));
+
+        let mut counts_as_stopped = replay.stop_cause() == Some(IncompleteCause::Failed);
+        // A row without an ordering key has no order to restore.
+        let must_be_complete = !self.job.only && replay.key().ordering_key.is_some();
+        if must_be_complete && let Some(table) = self.tables.front() {
+            let rerouted = self.missing_at_former_destination(replay);
+            for missing in replay.missing_events().cloned().chain(rerouted) {
+                list.add(self.key_entry(&table.layout, replay.key().identity(), missing));
+                counts_as_stopped = true;
+            }
+            if sabotage::active(Fault::InventIncompleteKey) {
+                let missing = MissingEvents::unknown(IncompleteCause::Failed);
+                list.add(self.key_entry(&table.layout, replay.key().identity(), missing));
+            }
+        }
+
+        if counts_as_stopped && !replay.is_counted_as_stopped() {
+            self.job.progress.stopped += 1;
+        }
+        if replay.stop_cause() == Some(IncompleteCause::Parked) {
+            self.job.progress.left_out += 1;
+        }
+        self.set_cursor(JobCursor::After { key: replay.number() });
+    }
+
+    /// Records and passes the cursor's unfinished key if its remaining rows were deleted. That is the case unless it is
+    /// `next_key`, the first key that the table has after the cursor.
+    pub fn pass_key_if_deleted(&mut self, next_key: Option<i64>, list: &mut IncompleteList) {
+        if self.job.only {
+            return;
+        }
+        let Some(key) = self.layout.key.take_if(|key| Some(key.number) != next_key) else { return };
+        let Some(table) = self.tables.front() else { return };
+
+        let after_key = JobCursor::After { key: key.number };
+        let missing = MissingEvents {
+            place: self.stored_cursor().place.saturating_add(1),
+            ..MissingEvents::unknown(IncompleteCause::Deleted)
+        };
+        list.add(self.key_entry(&table.layout, key, missing));
+        self.job.progress.stopped += 1;
+        self.set_cursor(after_key);
+    }
+
+    /// Whether `entry` stands for the whole current table, and this job repairs it by resending all of its rows.
+    pub fn repairs_table(&self, entry: &IncompleteEntry) -> bool {
+        // A job repairs its own entry only when it starts a changed table again.
+        let is_own_failure = entry.asked_at == self.job.asked_at
+            && entry.missing.cause != IncompleteCause::TableChanged;
+        entry.key.is_none()
+            && !is_own_failure
+            && self.can_repair(entry)
+            && self.tables.front().is_some_and(|table| table.has_all_rows)
+    }
+
+    /// Records the whole table, for when its begun keys can be neither completed nor named.
+    pub(super) fn record_incomplete_table(
+        &self,
+        cause: IncompleteCause,
+        list: &mut IncompleteList,
+    ) {
+        if !self.job.only
+            && let Some(table) = &self.layout.table
+        {
+            if self.layout.rerouted.is_some() {
+                list.add(self.table_entry(table, IncompleteCause::Rerouted));
+            }
+            list.add(self.table_entry(table, cause));
+        }
+    }
+
+    /// Whether this job has left anything incomplete.
+    pub(super) fn has_own_entries(&self, list: &IncompleteList) -> bool {
+        list.entries()
+            .iter()
+            .any(|entry| entry.asked_at == self.job.asked_at && entry.slot == self.slot)
+    }
+
+    /// Whether this job is sending the entry's table to the entry's target.
+    fn can_repair(&self, entry: &IncompleteEntry) -> bool {
+        let Some(table) = self.tables.front() else { return false };
+        let has_same_oid = table.layout.oid == entry.oid && self.layout.database == entry.database;
+        let is_same_table = has_same_oid || table.layout.name == entry.table;
+        is_same_table && !self.job.only && !entry.is_rerouted() && entry.to == self.job.to
+    }
+
+    /// The events that a former destination may lack, if the key began under other routes.
+    fn missing_at_former_destination(&self, replay: &KeyReplay) -> Option<MissingEvents> {
+        let last_rerouted_key = self.layout.rerouted?;
+        if replay.number() > last_rerouted_key {
+            return None;
+        }
+        let event = replay.rows().first()?.id.clone();
+        Some(MissingEvents { event, ..MissingEvents::unknown(IncompleteCause::Rerouted) })
+    }
+
+    fn table_entry(&self, table: &TableLayout, cause: IncompleteCause) -> IncompleteEntry {
+        self.job.table_entry(table, &self.layout.database, &self.slot, cause)
+    }
+
+    fn key_entry(
+        &self,
+        table: &TableLayout,
+        key: IncompleteKey,
+        missing: MissingEvents,
+    ) -> IncompleteEntry {
+        let entry = self.table_entry(table, missing.cause);
+        IncompleteEntry { key: Some(key), missing, ..entry }
+    }
+}

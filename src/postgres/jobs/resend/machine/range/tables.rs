@@ -1,0 +1,155 @@
+//! Moves a job from table to table, and finds its position again after a table or its routes have changed.
+//!
+//! A cursor is valid only while its table's *signature*, the SQL expressions for a row's key and place, stays the same.
+//! Otherwise the job starts that table again.
+
+use super::super::cursor::{JobCursor, encode_last_key};
+use super::super::interface::SelectedTable;
+use super::super::list::IncompleteList;
+use super::JobRange;
+use crate::postgres::store::incomplete::IncompleteCause;
+use crate::postgres::store::resend_job::TableLayout;
+use crate::primitives::sabotage::{self, Fault};
+
+impl JobRange {
+    /// The current table's OID. Returns `None` before the tables are described, and after the last one.
+    pub fn table_oid(&self) -> Option<u32> {
+        self.tables.front().map(|table| table.layout.oid)
+    }
+
+    /// Whether the job knows which table its cursor is in, even if that table cannot be described now.
+    pub fn has_stored_table(&self) -> bool {
+        self.layout.table.is_some()
+    }
+
+    /// Finds the job's position among `tables`, which are sorted by name. Their OIDs are valid in `database`.
+    pub fn on_tables(
+        &mut self,
+        database: String,
+        mut tables: Vec<SelectedTable>,
+        list: &mut IncompleteList,
+    ) {
+        let current = self.find_cursor_table(&database, &tables).map(|index| tables.remove(index));
+        if let Some(table) = &current {
+            self.set_routes(&table.routes);
+        }
+
+        let has_changed = match (&self.layout.table, &current) {
+            (Some(stored), Some(table)) => stored.signature != table.layout.signature,
+            (Some(_), None) => true,
+            (None, _) => false,
+        };
+        if has_changed {
+            // A deduplicating receiver could accept a rejected row in the second pass, and discard its successors.
+            let has_rejections = self.job.progress.not_sent > 0 || !self.layout.rejected.is_empty();
+            if current.is_some() && has_rejections {
+                self.record_incomplete_table(IncompleteCause::Rejected, list);
+            } else if self.has_unfinished_keys() {
+                self.record_incomplete_table(IncompleteCause::TableChanged, list);
+            }
+        }
+
+        // Without valid OIDs, the order of the names tells which tables are complete.
+        if self.layout.database != database {
+            let cursor_table = self.stored_cursor().table;
+            let earlier = tables.iter().filter(|table| table.layout.name.sql() < cursor_table);
+            self.layout.completed_tables = earlier.map(|table| table.layout.oid).collect();
+            self.layout.database = database;
+        }
+        tables.retain(|table| !self.layout.completed_tables.contains(&table.layout.oid));
+        self.tables = current.iter().cloned().chain(tables).collect();
+
+        match current {
+            Some(table) if !has_changed => self.resume_table(table.layout),
+            _ => self.start_table(),
+        }
+    }
+
+    /// Completes the current table, which has no further keys, and starts the next one.
+    pub fn finish_table(&mut self, list: &mut IncompleteList) {
+        list.remove(|entry| self.repairs_table(entry) && entry.slot == self.slot);
+        if sabotage::active(Fault::InventIncomplete) {
+            self.record_incomplete_table(IncompleteCause::Canceled, list);
+        }
+        self.set_cursor(JobCursor::TableEnd);
+        if let Some(table) = self.tables.pop_front() {
+            self.layout.completed_tables.insert(table.layout.oid);
+        }
+        self.start_table();
+    }
+
+    /// Returns the index of the cursor's table. Its OID survives a rename, and its name survives a restore.
+    fn find_cursor_table(&self, database: &str, tables: &[SelectedTable]) -> Option<usize> {
+        if self.layout.database == database
+            && let Some(stored) = &self.layout.table
+            && let Some(index) = tables.iter().position(|table| table.layout.oid == stored.oid)
+        {
+            return Some(index);
+        }
+        let name = self.stored_cursor().table;
+        tables.iter().position(|table| table.layout.name.sql() == name)
+    }
+
+    /// Stores the hashes of the table's routes, and notes which keys began under different ones.
+    fn set_routes(&mut self, routes: &[u32]) {
+        // An appended route takes no event from the others.
+        if !routes.starts_with(&self.layout.routes) && self.has_unfinished_keys() {
+            self.layout.rerouted = Some(encode_last_key(self.last_begun_key));
+        }
+        if self.layout.routes != routes {
+            self.layout.routes = routes.to_vec();
+            self.must_save = true;
+        }
+    }
+
+    /// Keeps the position in the cursor's table, whose name or OID may have changed.
+    fn resume_table(&mut self, table: TableLayout) {
+        let old_name = self.stored_cursor().table;
+        if let Some(cursor) = &mut self.job.progress.cursor {
+            cursor.table = table.name.sql();
+        }
+        if let Some((started_table, _)) = &mut self.job.progress.started
+            && *started_table == old_name
+        {
+            *started_table = table.name.sql();
+        }
+        match &mut self.layout.table {
+            Some(stored) => stored.oid = table.oid,
+            None => self.layout.table = Some(table),
+        }
+    }
+
+    /// Moves the cursor to the start of the first remaining table, if there is one.
+    fn start_table(&mut self) {
+        let previous = self.layout.table.take();
+        self.layout.routes.clear();
+        self.layout.rejected.clear();
+        self.layout.rerouted = None;
+        self.layout.key = None;
+        self.layout.missing.clear();
+        self.last_begun_key = None;
+        let Some(SelectedTable { layout: mut table, routes, .. }) = self.tables.front().cloned()
+        else {
+            self.layout.is_lagging = false;
+            return;
+        };
+
+        let progress = &mut self.job.progress;
+        let nothing_started = (table.name.sql(), encode_last_key(None));
+        progress.started = match progress.started.take() {
+            // The open range of an earlier release can span several tables.
+            Some(started) if self.layout.is_lagging => Some(started.max(nothing_started)),
+            _ => Some(nothing_started),
+        };
+        progress.cursor = Some(JobCursor::TableStart.encode(table.name.sql()));
+
+        // A table that starts again keeps its original name, which the job's filter may use.
+        if let Some(previous) = previous
+            && previous.oid == table.oid
+        {
+            table.name = previous.name;
+        }
+        self.layout.table = Some(table);
+        self.layout.routes = routes;
+    }
+}

@@ -1,0 +1,83 @@
+//! Examples of how a job's position survives restarts and changes to its table.
+
+use super::super::completeness::Completeness;
+use super::super::fixture::{KEY, key, row};
+use super::super::key::ReplayScope;
+use super::*;
+use crate::postgres::replication::quote::TableName;
+use crate::postgres::store::resend_job::TableLayout;
+
+fn table(name: &str) -> SelectedTable {
+    let name = TableName { schema: "public".to_owned(), table: name.to_owned() };
+    let layout = TableLayout { oid: 1, name, signature: "key, place".to_owned() };
+    SelectedTable { layout, routes: vec![1], has_all_rows: true }
+}
+
+fn replay() -> KeyReplay {
+    KeyReplay::new(key(), vec![row(1), row(2)], ReplayScope::default(), Completeness::default())
+}
+
+/// A job that has settled the first row of `KEY` in `outbox`, and finds `found` after a restart.
+fn restarted(found: SelectedTable, list: &mut IncompleteList) -> JobRange {
+    let mut before = JobRange::new(ResendJob::default(), "slot".to_owned(), JobOrigin::Submitted);
+    before.on_tables("database".to_owned(), vec![table("outbox")], list);
+    before.reserve(KEY);
+    before.checkpoint(&replay(), 1);
+
+    let mut after = JobRange::new(before.stored_form(), "slot".to_owned(), JobOrigin::Inherited);
+    after.on_tables("database".to_owned(), vec![found], list);
+    after
+}
+
+fn causes(list: &IncompleteList) -> Vec<IncompleteCause> {
+    list.entries().iter().map(|entry| entry.missing.cause).collect()
+}
+
+#[test]
+fn the_open_range_survives_a_restart_and_a_rename() {
+    let mut list = IncompleteList::default();
+    let mut range = restarted(table("renamed"), &mut list);
+    assert!(range.is_cursor_within(KEY));
+    assert!(range.is_reserved(KEY));
+    assert!(range.has_begun(KEY));
+    assert!(!range.has_begun(KEY + 1));
+
+    range.pass_key(&replay(), &mut list);
+    assert!(!range.has_unfinished_keys());
+    assert!(list.entries().is_empty());
+}
+
+#[test]
+fn a_changed_table_is_incomplete_until_it_is_resent_from_the_start() {
+    let mut list = IncompleteList::default();
+    let mut changed = table("outbox");
+    changed.layout.signature = "other key, place".to_owned();
+    let mut range = restarted(changed, &mut list);
+    assert_eq!(range.cursor(), Some(JobCursor::TableStart));
+    assert_eq!(causes(&list), [IncompleteCause::TableChanged]);
+
+    range.finish_table(&mut list);
+    assert!(list.entries().is_empty());
+}
+
+#[test]
+fn a_replaced_route_leaves_a_begun_key_incomplete_but_an_appended_one_does_not() {
+    for (routes, expected) in [(vec![2], vec![IncompleteCause::Rerouted]), (vec![1, 2], vec![])] {
+        let mut list = IncompleteList::default();
+        let mut range = restarted(SelectedTable { routes, ..table("outbox") }, &mut list);
+        range.pass_key(&replay(), &mut list);
+        assert_eq!(causes(&list), expected);
+    }
+}
+
+#[test]
+fn an_unfinished_key_without_further_rows_is_incomplete() {
+    let mut list = IncompleteList::default();
+    let mut range = restarted(table("outbox"), &mut list);
+    range.pass_key_if_deleted(Some(KEY), &mut list);
+    assert!(list.entries().is_empty());
+
+    range.pass_key_if_deleted(Some(KEY + 1), &mut list);
+    assert_eq!(causes(&list), [IncompleteCause::Deleted]);
+    assert_eq!(range.cursor(), Some(JobCursor::After { key: KEY }));
+}
