@@ -2,9 +2,8 @@
 
 use super::connection;
 use crate::config::{Config, PostgresConfig};
-use crate::postgres::client::{Settings, renew_after};
+use crate::postgres::client::{RenewedSession, Settings, renew_after};
 use crate::postgres::jobs::audit::Audit;
-use crate::postgres::store::RenewedSession;
 use crate::postgres::store::receipts::schema::ReceiptAccess;
 use crate::postgres::store::receipts::{self, UnaccountedRow};
 use crate::primitives::advice::INIT;

@@ -27,17 +27,20 @@ mod connect;
 mod listener;
 mod manager;
 mod remedy;
-mod renewal;
+mod renewed;
 pub mod functions;
 #[cfg(feature = "internals")]
 pub mod fuzz;
 
 pub use connect::connect;
 pub use dial::dial;
-pub use error::{CANCELED, INTERNAL, LIMIT_EXCEEDED, LOCKED, failure, from_server, is_lasting};
+pub use error::{
+    CANCELED, CANNOT_CONNECT_NOW, INTERNAL, LIMIT_EXCEEDED, LOCKED, failure, from_server,
+    is_lasting,
+};
 pub use listener::listen;
 pub use manager::{Managed, Manager};
-pub use renewal::renew_after;
+pub use renewed::{Connector, RenewedSession, renew_after};
 pub use server_error::{ServerError, condition_name};
 pub use servers::Servers;
 pub use session::SqlSession;

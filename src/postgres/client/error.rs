@@ -18,6 +18,8 @@ pub const LOCKED: &str = "55P03";
 pub const LIMIT_EXCEEDED: &str = "53400";
 /// The SQLSTATE of `statement_timeout` and of a cancel request.
 pub const CANCELED: &str = "57014";
+/// The SQLSTATE of a server that is starting up or shutting down.
+pub const CANNOT_CONNECT_NOW: &str = "57P03";
 
 /// Sorts a SQLSTATE (PostgreSQL manual, "PostgreSQL Error Codes").
 ///

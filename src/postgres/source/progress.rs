@@ -42,7 +42,7 @@ pub use self::protocol::SlotSample;
 use self::schedule::Schedule;
 pub use self::stream::StreamState;
 pub use self::survey::{Goal, Outcome, Survey, SurveyRequest, SurveyStep, Writer};
-pub use crate::postgres::store::CANNOT_CONNECT_NOW;
+use crate::postgres::client::CANNOT_CONNECT_NOW;
 use crate::postgres::store::state::State;
 use crate::postgres::store::{OwnTransactions, Owner, state_failure};
 use crate::postgres::table::{Catalog, PgSnapshot};

@@ -17,11 +17,10 @@ use super::Subscription;
 use super::link::Link;
 use super::queries::Queries;
 use crate::outbox::Position;
-use crate::postgres::client::{SqlSession, renew_after};
+use crate::postgres::client::{CANNOT_CONNECT_NOW, SqlSession, renew_after};
 use crate::postgres::replication::walsender::WalsenderProbe;
 use crate::postgres::source::progress::{
-    BackfillOverlap, CANNOT_CONNECT_NOW, Effects, Input, OwnedState, Tracker, TrackerConfig,
-    Urgency,
+    BackfillOverlap, Effects, Input, OwnedState, Tracker, TrackerConfig, Urgency,
 };
 use crate::postgres::source::survey::Surveys;
 use crate::postgres::store::Owner;

@@ -1,0 +1,186 @@
+//! The lifetime of a long-lived SQL connection.
+//!
+//! A server in smart shutdown waits for its clients without telling them, and only refuses new connections. A
+//! [`RenewedSession`] therefore opens a new connection at regular intervals, before it closes the old one:
+//!
+//! | The new connection | The old connection |
+//! |---|---|
+//! | Is accepted | Is closed |
+//! | Is refused with [`CANNOT_CONNECT_NOW`] | Is closed, so that the shutdown can proceed |
+//! | Fails otherwise, as on a full server or after a password change | Is kept for another interval |
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use super::connect::connect;
+use super::error::CANNOT_CONNECT_NOW;
+use super::listener::connect_and_listen;
+use super::session::SqlSession;
+use super::settings::Settings;
+use crate::config::{Config, PostgresConfig};
+use crate::primitives::failure::Failure;
+
+/// A smart shutdown is noticed after this long at the latest.
+const MAX_CONNECTION_AGE: Duration = Duration::from_secs(60);
+
+/// Returns the age at which a connection is renewed. A shorter `wal_sender_timeout` lowers it, because a user who wants
+/// a dead peer to be noticed sooner wants the same for a shutdown.
+pub fn renew_after(wal_sender_timeout: Option<Duration>) -> Duration {
+    wal_sender_timeout.unwrap_or(MAX_CONNECTION_AGE).min(MAX_CONNECTION_AGE)
+}
+
+/// Names a relay's long-lived connections, and knows their maximum age.
+#[derive(Clone, Debug)]
+pub struct Connector {
+    settings: Settings,
+    relay: String,
+    max_age: Duration,
+}
+
+impl Connector {
+    pub fn new(config: &Config<PostgresConfig>, settings: &Settings) -> Self {
+        Self {
+            settings: settings.clone(),
+            relay: config.name.clone(),
+            max_age: renew_after(config.source.wal_sender_timeout),
+        }
+    }
+
+    /// `purpose` completes the application name, as in `pgoutbox:orders monitor`.
+    pub fn session(&self, purpose: &str) -> RenewedSession {
+        let application_name = format!("pgoutbox:{} {purpose}", self.relay);
+        RenewedSession::new(self.settings.clone(), application_name, self.max_age)
+    }
+}
+
+/// A connection that is opened on demand and renewed regularly.
+///
+/// Only [`get`](Self::get) renews it, so an idle owner must call that at [`renew_at`](Self::renew_at), or close the
+/// connection. Transactions, advisory locks and prepared statements do not survive a renewal.
+#[derive(Debug)]
+pub struct RenewedSession {
+    settings: Settings,
+    application_name: String,
+    max_age: Duration,
+    setup_sql: Option<&'static str>,
+    channel: Option<NotifyChannel>,
+    open: Option<OpenConnection>,
+    generation: u64,
+}
+
+#[derive(Debug)]
+struct OpenConnection {
+    session: SqlSession,
+    renew_at: Instant,
+}
+
+/// The channel that each connection listens on, and the task to wake for each notification.
+#[derive(Debug)]
+struct NotifyChannel {
+    name: String,
+    notified: Arc<Notify>,
+}
+
+impl RenewedSession {
+    pub fn new(settings: Settings, application_name: String, max_age: Duration) -> Self {
+        Self {
+            settings,
+            application_name,
+            max_age,
+            setup_sql: None,
+            channel: None,
+            open: None,
+            generation: 0,
+        }
+    }
+
+    /// Runs these statements on each new connection.
+    pub fn with_setup(self, sql: &'static str) -> Self {
+        Self { setup_sql: Some(sql), ..self }
+    }
+
+    /// Makes each connection listen on `channel` before the previous one closes, and signal `notified` for each
+    /// notification. Behind a pooler, `get` returns a failure that [`is_behind`](super::pooler::is_behind) recognizes.
+    pub fn listening(self, channel: &str, notified: Arc<Notify>) -> Self {
+        let channel = NotifyChannel { name: channel.to_owned(), notified };
+        Self { channel: Some(channel), ..self }
+    }
+
+    /// Uses `session`, which was opened recently, as the first connection.
+    pub fn starting_with(self, session: SqlSession) -> Self {
+        let open = OpenConnection { session, renew_at: Instant::now() + self.max_age };
+        Self { open: Some(open), ..self }
+    }
+
+    /// Returns the connection, after opening or renewing it if necessary. If this call fails or is canceled, no
+    /// connection remains open.
+    pub async fn get(&mut self) -> Result<&SqlSession, Failure> {
+        let (session, _) = self.get_with_generation().await?;
+        Ok(session)
+    }
+
+    /// Like [`get`](Self::get), but also returns a number that grows with each new connection. It tells the caller when
+    /// to discard what belongs to one connection, such as prepared statements.
+    pub async fn get_with_generation(&mut self) -> Result<(&SqlSession, u64), Failure> {
+        let usable = self.open.take().filter(|open| !open.session.is_closed());
+        let open = match usable {
+            Some(open) if Instant::now() < open.renew_at => open,
+            // The future of a login is large, and would otherwise be part of every caller's future.
+            old => Box::pin(self.renew(old)).await?,
+        };
+        let open = self.open.insert(open);
+        Ok((&open.session, self.generation))
+    }
+
+    /// Returns a number that grows with each new connection.
+    pub fn generation(&self) -> u64 {
+        self.generation
+    }
+
+    /// Returns the time at which the open connection is due for renewal.
+    pub fn renew_at(&self) -> Option<Instant> {
+        self.open.as_ref().map(|open| open.renew_at)
+    }
+
+    /// Makes the next call try a new connection. After a failure inside a transaction, close the session instead.
+    pub fn renew_soon(&mut self) {
+        if let Some(open) = &mut self.open {
+            open.renew_at = Instant::now();
+        }
+    }
+
+    pub fn close(&mut self) {
+        self.open = None;
+    }
+
+    async fn renew(&mut self, old: Option<OpenConnection>) -> Result<OpenConnection, Failure> {
+        let session = match self.connect().await {
+            Ok(session) => {
+                self.generation += 1;
+                session
+            }
+            Err(failure) => match old {
+                Some(old) if failure.peer_code() != Some(CANNOT_CONNECT_NOW) => old.session,
+                _ => return Err(failure),
+            },
+        };
+        Ok(OpenConnection { session, renew_at: Instant::now() + self.max_age })
+    }
+
+    async fn connect(&self) -> Result<SqlSession, Failure> {
+        let Self { settings, application_name, .. } = self;
+        let session = match &self.channel {
+            Some(NotifyChannel { name, notified }) => {
+                connect_and_listen(settings, application_name, name, Arc::clone(notified)).await?
+            }
+            None => connect(settings, application_name).await?,
+        };
+        if let Some(sql) = self.setup_sql {
+            session.batch("setting up the connection", sql).await?;
+        }
+        Ok(session)
+    }
+}
