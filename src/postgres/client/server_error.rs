@@ -185,6 +185,40 @@ mod tests {
     }
 
     #[test]
+    fn a_context_line_with_data_is_not_shown() {
+        for context in [
+            r#"JSON data, line 1: "alice FV/PL/2026"#,
+            r#"JSON-Daten, Zeile 1: "PL/pgSQL function alice() line 3"#,
+            r#"SQL statement "SELECT 'PL/pgSQL for alice'""#,
+            "SQL statement \"SELECT 'invoice\nPL/2026 for alice'\"",
+        ] {
+            let error = ServerError { context: Some(context), ..error("22P02", "alice") };
+            let (text, _) = error.redacted("");
+            assert!(text.starts_with("invalid text representation;"), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_function_is_named_in_translated_errors_too() {
+        for frame in [
+            "PL/pgSQL-Funktion audit() Zeile 3 bei RAISE",
+            "fonction PL/pgSQL audit(), ligne 3 à RAISE",
+            r#"PL/Python function "audit""#,
+        ] {
+            let error = ServerError { context: Some(frame), ..error("P0001", "alice") };
+            let (text, _) = error.redacted("");
+            assert!(text.starts_with(&format!("raised exception in {frame};")), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_function_in_an_unknown_language_may_not_raise_a_message() {
+        let context = Some("In PL/R function audit");
+        let raised = ServerError { context, ..error("55000", "alice") };
+        assert_eq!(raised.disclosure(""), Nothing);
+    }
+
+    #[test]
     fn only_the_relays_own_code_may_raise_a_message() {
         let nested = format!("{TRIGGER}\nSQL statement \"SELECT 'alice'\"\n{BLOCK}");
         let raised = ServerError {

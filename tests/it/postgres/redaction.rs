@@ -7,6 +7,7 @@ use crate::support::{Database, Relay, Server, Settings};
 on_postgres!(
     a_rejected_scheduled_row_is_not_quoted,
     a_failed_mark_is_not_quoted,
+    malformed_json_is_not_quoted,
     a_failed_deletion_is_not_quoted,
     a_failed_row_filter_is_not_quoted
 );
@@ -74,6 +75,21 @@ async fn a_failed_mark_is_not_quoted(server: Server) {
     ))
         .await;
     expect_redacted(&settings, &["55000", "quote_row()"]).await;
+}
+
+/// The context of a JSON syntax error has an excerpt of the value, which can resemble the frame of a PL/pgSQL function.
+async fn malformed_json_is_not_quoted(server: Server) {
+    let (database, settings) = outbox(server, |it| {
+        it.with("source.postgres.mode", "table").with("source.postgres.tables.0.mark", "sent_at")
+    })
+    .await;
+    let sql = database.sql();
+    let check = "CHECK (sent_at IS NULL OR (payload ->> 'invoice')::jsonb IS NOT NULL)";
+    sql.run(&format!("ALTER TABLE outbox ADD {check}")).await;
+    let unterminated_string = format!("\"FV/PL/2026 {SECRET}");
+    let payload = json!({"invoice": unterminated_string});
+    sql.run(&format!("INSERT INTO outbox {ROW}) VALUES ('order', '1', 'a', '{payload}')")).await;
+    expect_redacted(&settings, &["22P02"]).await;
 }
 
 async fn a_failed_deletion_is_not_quoted(server: Server) {
