@@ -7,6 +7,9 @@ use tokio_postgres::error::{DbError, Severity};
 /// How the context of an error names the relay's own PL/pgSQL code.
 const OWN_FUNCTIONS: [&str; 2] = ["inline_code_block", " pgoutbox."];
 
+/// The procedural languages that come with PostgreSQL, as the context of an error names them.
+const LANGUAGES: [&str; 4] = ["PL/pgSQL", "PL/Perl", "PL/Python", "PL/Tcl"];
+
 /// The server routines that report denied privileges, timeouts and deadlocks, whatever code was running.
 const ROUTINES_WITHOUT_DATA: [&str; 3] = ["aclcheck_error", "ProcessInterrupts", "DeadLockReport"];
 
@@ -112,15 +115,22 @@ impl<'a> ServerError<'a> {
 
     /// The outermost frame of a trigger or another function of the application.
     fn application_function(&self) -> Option<&'a str> {
-        let is_own = |line: &str| OWN_FUNCTIONS.iter().any(|name| line.contains(name));
-        self.context?.lines().rfind(|line| line.contains("PL/") && !is_own(line))
+        self.possible_application_frames().rfind(|line| is_function_frame(line))
+    }
+
+    /// The context lines that may name a function of the application, in any procedural language. They can also be data,
+    /// so they are a reason to withhold a message, but are not safe to show.
+    fn possible_application_frames(&self) -> impl DoubleEndedIterator<Item = &'a str> {
+        let lines = self.context.unwrap_or_default().lines();
+        lines.filter(|line| line.contains("PL/") && !is_own_frame(line))
     }
 
     fn disclosure(&self, doing: &str) -> Disclosure {
         let routine = self.routine.unwrap_or_default();
+        let may_be_from_application = self.possible_application_frames().next().is_some();
         let is_safe = match (self.sqlstate.get(..2).unwrap_or_default(), self.sqlstate) {
             // Such a function can raise any SQLSTATE with any text.
-            _ if self.application_function().is_some() => ROUTINES_WITHOUT_DATA.contains(&routine),
+            _ if may_be_from_application => ROUTINES_WITHOUT_DATA.contains(&routine),
             _ if self.is_fatal || routine == "exec_stmt_raise" => true,
             // The message names the constraint, and the detail has the values.
             ("21" | "23" | "27" | "44", _) => return Disclosure::MessageOnly,
@@ -147,6 +157,20 @@ impl<'a> ServerError<'a> {
             doing.contains(part) || self.statement.is_some_and(|sql| sql.contains(part))
         })
     }
+}
+
+fn is_own_frame(line: &str) -> bool {
+    OWN_FUNCTIONS.iter().any(|name| line.contains(name))
+}
+
+/// Whether a context line describes a function, and does not merely quote data that mentions a language.
+///
+/// Translations put words before the language's name. Data follows a line number or a quotation mark, as in
+/// `JSON data, line 1: …` and `SQL statement "…"`.
+fn is_function_frame(line: &str) -> bool {
+    let introduces_data = |c: char| c.is_ascii_digit() || QUOTES.contains(&c);
+    let before_data = line.split(introduces_data).next().unwrap_or_default();
+    LANGUAGES.iter().any(|language| before_data.contains(language))
 }
 
 #[cfg(test)]
