@@ -1,11 +1,14 @@
-//! A server that is away for a while.
+//! A server that is away for a while, or refuses new connections.
 
 use serde_json::json;
 
 use super::{INTERVAL, Stuck, wait_report};
-use crate::support::{Server, wait_until};
+use crate::support::{Database, Relay, Server, Settings, wait_until};
 
-on_postgres!(a_server_that_is_away_is_told_and_looked_at_again);
+on_postgres!(
+    a_server_that_is_away_is_told_and_looked_at_again,
+    the_slot_is_sampled_while_logins_are_refused
+);
 
 /// The last figures stay, with their time and why there are no newer ones; nothing is tried without a
 /// pause.
@@ -37,4 +40,48 @@ async fn a_server_that_is_away_is_told_and_looked_at_again(server: Server) {
     assert_eq!(scene.relay.metric("pgoutbox_monitor_up", &[]).await, Some(1.0));
     let told = scene.relay.log().matches("slot monitoring").count();
     assert_eq!(told, 1, "once for one outage");
+}
+
+/// The monitor keeps its connection if it cannot get a new one, and renews it once it can.
+async fn the_slot_is_sampled_while_logins_are_refused(server: Server) {
+    let database = Database::create(server, "refused").await;
+    database.create_outbox().await;
+    // Connections are renewed after `wal_sender_timeout`.
+    let settings = Settings::stdout(&database)
+        .with("monitor.interval", INTERVAL)
+        .with("source.postgres.wal_sender_timeout", "3s");
+    Relay::init(&settings, &database.admin_url());
+    let relay = Relay::streaming(&settings).await;
+    wait_report(&relay, "the first sample", |_| true).await;
+
+    let sql = database.sql();
+    let role = database.name();
+    sql.run(&format!("ALTER ROLE {role} CONNECTION LIMIT 0")).await;
+    let overdue_connection = "SELECT max(pid) FROM pg_stat_activity
+        WHERE datname = current_database() AND application_name LIKE '% monitor'
+          AND query_start > backend_start + interval '4 s'";
+    let kept_pid = wait_until("a sample after a refused renewal", async || {
+        let status = relay.status().await?;
+        assert_eq!(status["monitor"]["failure"], json!(null));
+        sql.value(overdue_connection).await
+    })
+    .await;
+
+    let before = wait_report(&relay, "a sample", |_| true).await;
+    database.insert("order", "1", 1).await;
+    wait_report(&relay, "a new WAL position", |report| {
+        report["wal_position"] != before["wal_position"]
+    })
+    .await;
+
+    sql.run(&format!("ALTER ROLE {role} CONNECTION LIMIT -1")).await;
+    let kept_connection = format!("SELECT max(pid) FROM pg_stat_activity WHERE pid = {kept_pid}");
+    wait_until("the renewal", async || sql.value(&kept_connection).await.is_none().then_some(()))
+        .await;
+    let before = wait_report(&relay, "a sample", |_| true).await;
+    wait_report(&relay, "a sample on the new connection", |report| {
+        report["looked_at"] != before["looked_at"]
+    })
+    .await;
+    assert!(!relay.log().contains("slot monitoring failed"));
 }
