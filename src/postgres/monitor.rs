@@ -22,6 +22,7 @@ mod exhaustion;
 mod watcher;
 mod tables;
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use tokio::sync::watch::{self, Receiver, Sender};
@@ -32,7 +33,7 @@ pub use backfill::BackfillProgress;
 pub use report::{HoldingTransaction, SlotFigures, SlotReport, WalHolder, Walsender};
 
 use crate::config::{Config, PostgresConfig, SourceMode, WalVolume};
-use crate::postgres::client::{Settings, SqlSession, connect, renew_after};
+use crate::postgres::client::{Connector, RenewedSession, Settings, SqlSession, connect};
 use crate::postgres::preflight::danger::Danger;
 use crate::postgres::replication::standbys::{self, StandbySlot};
 use crate::postgres::replication::walsender::matching_standby_name;
@@ -43,7 +44,7 @@ use crate::primitives::log_limit::LogLimit;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::report::state::{RelayStatus, State};
 use crate::report::lag::LagReport;
-use look::{Looker, free_bytes, inbox_duplicates};
+use look::{Looker, free_bytes, inbox_duplicates, wal_files};
 use spill::SpillFiles;
 use tables::TableMonitor;
 use watcher::{Disk, Watcher};
@@ -181,17 +182,24 @@ impl Monitor {
         }
     }
 
-    /// Connects, looks, and connects again, for ever.
+    /// Takes samples forever, and pauses after each failure.
     async fn work(&mut self, job: &Job) {
+        if job.config.source.is_preview() {
+            return self.report_no_backlog(job).await;
+        }
+
+        // The name differs from that of the replication connection, by which relays recognize each other.
+        let mut connection = Connector::new(&job.config, &job.settings).session("monitor");
         let mut failures = 0;
         loop {
-            // Its connection is closed by now: a server in smart shutdown waits for it.
-            let looked = match job.config.source.mode {
-                _ if job.config.source.is_preview() => self.report_no_backlog(job).await,
-                SourceMode::Wal => self.look_on(job, &mut failures).await,
-                SourceMode::Table => self.count_on(job, &mut failures).await,
-            };
-            let Err(failure) = looked else { continue };
+            let Err(failure) = self.sample_until_failure(job, &mut connection, &mut failures).await;
+            if failure.peer_code().is_some() {
+                // The server still answers on this connection, and may refuse another one.
+                connection.renew_soon();
+            } else {
+                connection.close();
+            }
+
             if failures == 0 {
                 warn!(%failure, "slot monitoring failed");
             } else {
@@ -204,81 +212,113 @@ impl Monitor {
         }
     }
 
-    /// Looks every interval, until the connection is old; a look that succeeds ends the row of `failures`.
-    async fn look_on(&mut self, job: &Job, failures: &mut u32) -> Result<(), Failure> {
-        // Not the replication connection's name, by which a relay recognizes another one of its name.
-        let name = format!("pgoutbox:{} monitor", job.config.name);
-        let looker = Looker::connect(&job.settings, &name).await?;
-        // The primary may be another server now.
-        self.standbys_asked = None;
-        let renew_at = Instant::now() + renew_after(job.config.source.wal_sender_timeout);
+    /// Takes a sample at every interval and at every renewal of the connection. Each success resets `failures`.
+    async fn sample_until_failure(
+        &mut self,
+        job: &Job,
+        connection: &mut RenewedSession,
+        failures: &mut u32,
+    ) -> Result<Infallible, Failure> {
+        let has_slot = job.config.source.mode == SourceMode::Wal;
         let mut relay = job.relay.clone();
         let mut ticks = interval(job.config.monitor.interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut state = relay.borrow().state.name();
+        let mut known_generation = None;
+        let mut slot_looker = None;
         loop {
+            let (session, generation) = connection.get_with_generation().await?;
+            if known_generation != Some(generation) {
+                known_generation = Some(generation);
+                // The primary may be another server now.
+                self.standbys_asked = None;
+                if has_slot {
+                    slot_looker = Some(Looker::prepare(session).await?);
+                }
+                ticks.reset();
+            }
+
+            // The state is read first, because it may change while the server answers.
+            let state = relay.borrow().state.name();
+            match &slot_looker {
+                Some(looker) => self.sample_slot(job, session, looker).await?,
+                None => self.sample_polled_tables(job, session).await?,
+            }
+            *failures = 0;
+
+            let renew_at = connection.renew_at().unwrap_or_else(Instant::now);
             tokio::select! {
                 _ = ticks.tick() => {}
-                () = changed(&mut relay, state) => ticks.reset(),
-                () = sleep_until(renew_at) => return Ok(()),
+                () = changed(&mut relay, state), if has_slot => ticks.reset(),
+                () = sleep_until(renew_at) => ticks.reset(),
             }
-            // It may change while the server answers.
-            state = relay.borrow().state.name();
-            let report = timeout(PATIENCE, self.look(job, &looker)).await;
-            let silent = |_| Failure::transient("querying slot status: timed out");
-            self.publish(report.map_err(silent)??);
-            *failures = 0;
         }
     }
 
-    /// A preview has neither a slot nor a position, so there is nothing to ask the server.
-    async fn report_no_backlog(&self, job: &Job) -> Result<(), Failure> {
-        let lag = LagReport { looked_at: Some(Timestamp::now()), ..LagReport::default() };
-        self.reports.send_replace(SlotReport { lag, is_preview: true, ..SlotReport::default() });
-        sleep(job.config.monitor.interval).await;
-        Ok(())
-    }
-
-    /// The same as [`Self::look_on`] for tables that are polled.
-    async fn count_on(&mut self, job: &Job, failures: &mut u32) -> Result<(), Failure> {
-        let (config, source) = (&job.config, &job.config.source);
-        let session = connect(&job.settings, &format!("pgoutbox:{} monitor", config.name)).await?;
-        self.standbys_asked = None;
-        let renew_at = Instant::now() + renew_after(source.wal_sender_timeout);
-        let mut ticks = interval(config.monitor.interval);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        while Instant::now() < renew_at {
-            ticks.tick().await;
-            let looked_at = Some(Timestamp::now());
-            let counted =
-                timeout(PATIENCE, self.tables.look(&session, config, &job.settings.user)).await;
-            let silent = |_| Failure::transient("counting unpublished rows: timed out");
-            let (gaps, backlog) = counted.map_err(silent)??;
-            let standbys = self.standbys(job, &session, None).await;
-            let lag_seconds = backlog.and_then(|it| it.oldest_seconds);
+    /// Reports forever that a preview has no backlog. It has neither a slot nor a position to ask the server about.
+    async fn report_no_backlog(&self, job: &Job) {
+        loop {
+            let lag = LagReport { looked_at: Some(Timestamp::now()), ..LagReport::default() };
             self.reports.send_replace(SlotReport {
-                lag: LagReport { looked_at, lag_seconds, ..LagReport::default() },
-                standbys,
-                unsent_events: backlog.map(|it| it.rows),
-                gaps,
-                backfill: self.tables.backfill,
-                receipts: self.tables.receipts.clone(),
-                incomplete_keys: self.tables.incomplete_keys.clone(),
-                schedules: self.tables.schedules.clone(),
-                shards: set_status(&session, config).await?,
-                inbox_duplicates: inbox_duplicates(&session).await?,
+                lag,
+                is_preview: true,
                 ..SlotReport::default()
             });
-            *failures = 0;
+            sleep(job.config.monitor.interval).await;
         }
+    }
+
+    async fn sample_polled_tables(
+        &mut self,
+        job: &Job,
+        session: &SqlSession,
+    ) -> Result<(), Failure> {
+        let config = &job.config;
+        let looked_at = Some(Timestamp::now());
+        let counted =
+            timeout(PATIENCE, self.tables.look(session, config, &job.settings.user)).await;
+        let silent = |_| Failure::transient("counting unpublished rows: timed out");
+        let (gaps, backlog) = counted.map_err(silent)??;
+        let standbys = self.standbys(job, session, None).await;
+        let lag_seconds = backlog.and_then(|it| it.oldest_seconds);
+        self.reports.send_replace(SlotReport {
+            lag: LagReport { looked_at, lag_seconds, ..LagReport::default() },
+            standbys,
+            unsent_events: backlog.map(|it| it.rows),
+            gaps,
+            backfill: self.tables.backfill,
+            receipts: self.tables.receipts.clone(),
+            incomplete_keys: self.tables.incomplete_keys.clone(),
+            schedules: self.tables.schedules.clone(),
+            shards: set_status(session, config).await?,
+            inbox_duplicates: inbox_duplicates(session).await?,
+            ..SlotReport::default()
+        });
         Ok(())
     }
 
-    async fn look(&mut self, job: &Job, looker: &Looker) -> Result<SlotReport, Failure> {
+    async fn sample_slot(
+        &mut self,
+        job: &Job,
+        session: &SqlSession,
+        looker: &Looker,
+    ) -> Result<(), Failure> {
+        let report = timeout(PATIENCE, self.look(job, session, looker)).await;
+        let silent = |_| Failure::transient("querying slot status: timed out");
+        self.publish(report.map_err(silent)??);
+        Ok(())
+    }
+
+    async fn look(
+        &mut self,
+        job: &Job,
+        session: &SqlSession,
+        looker: &Looker,
+    ) -> Result<SlotReport, Failure> {
         let relay = job.relay.borrow().clone();
         // Before the slot, which a backfill creates when it ends.
-        let tables = self.tables.look(&looker.session, &job.config, &job.settings.user).await;
-        let mut look = looker.look(relay.slot.as_deref(), job.config.monitor.all_slots).await?;
+        let tables = self.tables.look(session, &job.config, &job.settings.user).await;
+        let mut look =
+            looker.look(session, relay.slot.as_deref(), job.config.monitor.all_slots).await?;
         look.report.backfill = self.tables.backfill;
         look.wal_budget =
             self.tables.budget.and_then(|it| it.bytes(look.report.max_slot_wal_keep_size));
@@ -291,12 +331,12 @@ impl Monitor {
         look.report.recovers_lost_slot = job.config.source.recovers_lost_slot;
         look.report.streams_large_transactions = job.config.source.streams_large_transactions;
         if let Some(slot) = look.report.slot.as_ref().filter(|_| look.lists_spill) {
-            look.report.spill_file_bytes = self.spill.bytes(&looker.session, slot).await;
+            look.report.spill_file_bytes = self.spill.bytes(session, slot).await;
         }
         let now = self.began.elapsed();
         let mut disk = Disk::default();
         if let Some(position) = self.watcher.remember(now, &look) {
-            disk.files = Some(looker.wal_files(position).await?);
+            disk.files = Some(wal_files(session, position).await?);
         }
         if let Some(WalVolume::Path(path)) = &job.config.monitor.wal_volume {
             disk.free = Some(free_bytes(path.clone()).await);
@@ -313,8 +353,8 @@ impl Monitor {
         report.incomplete_keys.clone_from(&self.tables.incomplete_keys);
         report.receipts.clone_from(&self.tables.receipts);
         report.schedules.clone_from(&self.tables.schedules);
-        report.standbys = self.standbys(job, &looker.session, report.slot.as_ref()).await;
-        report.shards = match set_status(&looker.session, &job.config).await {
+        report.standbys = self.standbys(job, session, report.slot.as_ref()).await;
+        report.shards = match set_status(session, &job.config).await {
             Ok(status) => status,
             Err(_) => self.reports.borrow().shards.clone(),
         };
@@ -362,8 +402,9 @@ impl Monitor {
 
 /// Every slot of the server, for a command that cannot ask a relay.
 pub async fn read_slots(settings: &Settings) -> Result<Vec<SlotFigures>, Failure> {
-    let looker = Looker::connect(settings, "pgoutbox status").await?;
-    Ok(looker.look(None, true).await?.report.other_slots)
+    let session = connect(settings, "pgoutbox status").await?;
+    let looker = Looker::prepare(&session).await?;
+    Ok(looker.look(&session, None, true).await?.report.other_slots)
 }
 
 async fn set_status(

@@ -13,7 +13,7 @@ use tokio_postgres::{Statement, ToStatement};
 
 use super::archiver::Archiver;
 use super::report::SlotReport;
-use crate::postgres::client::{self, Managed, Settings, SqlSession};
+use crate::postgres::client::{self, Managed, SqlSession};
 use crate::postgres::replication::walsender::IS_BUSY;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
@@ -183,48 +183,51 @@ pub(super) struct WalFiles {
     pub(super) segment_age_seconds: Option<f64>,
 }
 
-/// A connection with the statement of a look, prepared once.
+/// The prepared statement of a look. It is valid only on the connection that prepared it.
 #[derive(Debug)]
 pub(super) struct Looker {
-    pub(super) session: SqlSession,
     look: Statement,
     managed: Option<Managed>,
 }
 
 impl Looker {
-    pub(super) async fn connect(settings: &Settings, name: &str) -> Result<Self, Failure> {
-        let session = client::connect(settings, name).await?;
+    pub(super) async fn prepare(session: &SqlSession) -> Result<Self, Failure> {
         session.batch(DOING, PIN).await?;
         let look =
             LOOK.replace("$inbox_duplicates$", INBOX_DUPLICATES).replace("$is_busy$", IS_BUSY);
         let look = session.prepare(DOING, &look).await?;
-        let managed = Managed::find(&session).await?;
-        Ok(Self { session, look, managed })
+        let managed = Managed::find(session).await?;
+        Ok(Self { look, managed })
     }
 
     /// Looks at the slot, if its name is known, and with `all` at the others.
-    pub(super) async fn look(&self, slot: Option<&str>, all: bool) -> Result<Look, Failure> {
-        let mut look: Look = self.ask(DOING, &self.look, &[&slot, &all]).await?;
+    pub(super) async fn look(
+        &self,
+        session: &SqlSession,
+        slot: Option<&str>,
+        all: bool,
+    ) -> Result<Look, Failure> {
+        let mut look: Look = ask(session, DOING, &self.look, &[&slot, &all]).await?;
         look.report.managed.clone_from(&self.managed);
         Ok(look)
     }
+}
 
-    /// What `pg_wal` holds, if [`Look::lists_wal`]; it costs a look at every file there.
-    pub(super) async fn wal_files(&self, position: Lsn) -> Result<WalFiles, Failure> {
-        self.ask("listing WAL files", WAL_FILES, &[&position.to_string()]).await
-    }
+/// What `pg_wal` holds, if [`Look::lists_wal`]; it costs a look at every file there.
+pub(super) async fn wal_files(session: &SqlSession, position: Lsn) -> Result<WalFiles, Failure> {
+    ask(session, "listing WAL files", WAL_FILES, &[&position.to_string()]).await
+}
 
-    /// Reads the one document that `statement` gives.
-    async fn ask<T: DeserializeOwned>(
-        &self,
-        doing: &str,
-        statement: &(impl ToStatement + ?Sized),
-        parameters: &[&(dyn ToSql + Sync)],
-    ) -> Result<T, Failure> {
-        let row = self.session.query_prepared(doing, statement, parameters).await?;
-        let text = row.try_get(0).map_err(|error| client::failure(doing, &error))?;
-        serde_json::from_str(text).map_err(|error| Failure::transient(doing).cause(error))
-    }
+/// Reads the one document that `statement` gives.
+async fn ask<T: DeserializeOwned>(
+    session: &SqlSession,
+    doing: &str,
+    statement: &(impl ToStatement + ?Sized),
+    parameters: &[&(dyn ToSql + Sync)],
+) -> Result<T, Failure> {
+    let row = session.query_prepared(doing, statement, parameters).await?;
+    let text = row.try_get(0).map_err(|error| client::failure(doing, &error))?;
+    serde_json::from_str(text).map_err(|error| Failure::transient(doing).cause(error))
 }
 
 /// How many copies the consumers' inbox has known, for a relay that has no slot to look at.
