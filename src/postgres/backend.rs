@@ -20,7 +20,7 @@ use self::standby::Standby;
 use self::take::Overlap;
 use crate::config::{Config, PostgresConfig, PreviewStart, SourceMode, TrialSource};
 use crate::outbox::Position;
-use crate::postgres::client::{self, Settings, SqlSession, functions};
+use crate::postgres::client::{self, Connector, Settings, SqlSession, functions};
 use crate::postgres::jobs::resend;
 use crate::postgres::preflight::recovery;
 use crate::postgres::preflight::{Preflight, Reading, preflight};
@@ -291,11 +291,10 @@ impl Postgres {
         let content = store::worker::content(session, &holder, position).await?;
         let content =
             StoreContent { takes_receipts: receipts.is_some(), start: start.into(), ..content };
-        let resender =
-            resend::worker::start(session, self.settings.clone(), config, holder.clone()).await?;
+        let connector = Connector::new(config, &self.settings);
+        let resender = resend::worker::start(session, &connector, config, holder.clone()).await?;
         let store = store::worker::start(
-            self.settings.clone(),
-            &config.name,
+            &connector,
             config.source.clone(),
             holder,
             position,

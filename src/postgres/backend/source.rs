@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::comparison::UncomparedTables;
 use crate::outbox::Position;
+use crate::postgres::client::CANNOT_CONNECT_NOW;
 use crate::postgres::source::poll::TableSource;
 use crate::postgres::source::preview::Preview;
 use crate::postgres::source::wal::{Remains, Wal};
@@ -47,10 +48,11 @@ impl Source for PostgresSource {
     async fn server_stops(&self, grace: Duration) -> Failure {
         match self {
             Self::Wal(wal, _) => wal.server_stops(grace).await,
-            // It ends ordinary connections by itself.
+            // These have only SQL connections. A fast shutdown ends them, and in a smart shutdown each one closes
+            // when its renewal is refused.
             Self::Table(..) | Self::Preview(_) => std::future::pending().await,
         }
-        Failure::transient("the server is shutting down").code("57P03")
+        Failure::transient("the server is shutting down").code(CANNOT_CONNECT_NOW)
     }
 
     async fn ended(&mut self) -> Failure {

@@ -9,9 +9,8 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 
-use crate::config::PostgresConfig;
-use crate::postgres::client;
-use crate::postgres::client::{Settings, renew_after};
+use crate::config::{Config, PostgresConfig};
+use crate::postgres::client::{self, Settings, SqlSession, renew_after};
 use crate::postgres::replication::slot::{self, Holder};
 use crate::postgres::store::lease;
 use crate::postgres::store::members::{Member, Members};
@@ -32,6 +31,27 @@ pub const SLOT_ACTIVE: &str = "55006";
 const TIMEOUT: &str = "\
 SELECT (1000 * extract(epoch FROM current_setting('wal_sender_timeout')::interval))::bigint";
 
+/// The connection for one wait. It is not renewed: the wait ends when a renewal would be due, so that the preflight is
+/// repeated and a smart shutdown can proceed.
+struct StandbyWait {
+    session: SqlSession,
+    ends_at: Instant,
+}
+
+impl StandbyWait {
+    async fn begin(config: &Config<PostgresConfig>, settings: &Settings) -> Result<Self, Failure> {
+        let application_name = format!("pgoutbox:{} standby", config.name);
+        let session = client::connect(settings, &application_name).await?;
+        let ends_at = Instant::now() + renew_after(config.source.wal_sender_timeout);
+        Ok(Self { session, ends_at })
+    }
+
+    /// Returns the connection, or `None` once the wait has ended.
+    fn session(&self) -> Option<&SqlSession> {
+        (Instant::now() < self.ends_at).then_some(&self.session)
+    }
+}
+
 /// What a relay that waits for its slot knows.
 #[derive(Debug, Default)]
 pub struct Standby {
@@ -50,15 +70,12 @@ impl Standby {
         slot: &str,
     ) -> Result<(), Failure> {
         let config = context.config;
-        let session =
-            client::connect(settings, &format!("pgoutbox:{} standby", config.name)).await?;
-        let timeout = session.query_one("reading `wal_sender_timeout`", TIMEOUT, &[]).await?;
+        let wait = StandbyWait::begin(config, settings).await?;
+        let timeout = wait.session.query_one("reading `wal_sender_timeout`", TIMEOUT, &[]).await?;
         let timeout = Duration::from_millis(timeout.get::<_, i64>(0).unsigned_abs());
         self.timeout = Some(config.source.wal_sender_timeout.unwrap_or(timeout));
-        // A server in smart shutdown waits for this session.
-        let renew_at = Instant::now() + renew_after(config.source.wal_sender_timeout);
-        while Instant::now() < renew_at {
-            let found = slot::describe(&session, slot).await?;
+        while let Some(session) = wait.session() {
+            let found = slot::describe(session, slot).await?;
             let Some(holder) = found.and_then(|slot| slot.holder) else { break };
             context.waiting.send_replace(self.state(&config.name, slot, Some(holder)));
             sleep(LOOK).await;
@@ -121,11 +138,9 @@ pub async fn wait_for_lease(
     settings: &Settings,
     slot: &str,
 ) -> Result<(), Failure> {
-    let session =
-        client::connect(settings, &format!("pgoutbox:{} standby", context.config.name)).await?;
-    let renew_at = Instant::now() + renew_after(context.config.source.wal_sender_timeout);
-    while Instant::now() < renew_at
-        && let Some(holder) = lease::other_holder(&session, slot).await?
+    let wait = StandbyWait::begin(context.config, settings).await?;
+    while let Some(session) = wait.session()
+        && let Some(holder) = lease::other_holder(session, slot).await?
     {
         context.waiting.send_replace(State::Standby { holder });
         sleep(LOOK).await;
@@ -138,12 +153,11 @@ pub async fn wait_for_handover(
     context: OpenContext<'_, PostgresConfig>,
     settings: &Settings,
 ) -> Result<(), Failure> {
-    let (name, source) = (&context.config.name, &context.config.source);
-    let session = client::connect(settings, &format!("pgoutbox:{name} standby")).await?;
+    let source = &context.config.source;
     let set = source.sharding.set.as_deref().unwrap_or_default();
-    let renew_at = Instant::now() + renew_after(source.wal_sender_timeout);
-    while Instant::now() < renew_at
-        && Members::read(&session, set)
+    let wait = StandbyWait::begin(context.config, settings).await?;
+    while let Some(session) = wait.session()
+        && Members::read(session, set)
             .await?
             .get(source.sharding.own)
             .is_some_and(Member::is_pending)

@@ -15,7 +15,7 @@ use super::parked::{self, ParkedWrite, ParkingHolder};
 use super::receipts::ReceiptWriter;
 use crate::config::PostgresConfig;
 use crate::outbox::{Place, Position};
-use crate::postgres::client::{RenewedSession, Settings, SqlSession, renew_after};
+use crate::postgres::client::{Connector, RenewedSession, SqlSession};
 use crate::primitives::backoff::Pauses;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
@@ -51,18 +51,16 @@ pub async fn content(
     })
 }
 
-/// Starts the worker for the relay named `relay`, which begins its session with `content`.
+/// Starts the worker for a relay that begins its session with `content`.
 pub fn start(
-    settings: Settings,
-    relay: &str,
+    connector: &Connector,
     source: PostgresConfig,
     holder: ParkingHolder,
     position: Lsn,
     content: &StoreContent,
     receipts: Option<ReceiptWriter>,
 ) -> Store {
-    let name = format!("pgoutbox:{relay} parking");
-    let session = RenewedSession::new(settings, name, renew_after(source.wal_sender_timeout));
+    let session = connector.session("parking");
     let mut durability = DurabilityChecks::new();
     if let Some(barrier) = awaited_barrier(content) {
         durability.on_barrier(barrier);

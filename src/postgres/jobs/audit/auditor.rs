@@ -9,7 +9,7 @@ use tracing::debug;
 use super::Audit;
 use super::round::{AuditRounds, INTERVAL};
 use crate::config::{Config, PostgresConfig};
-use crate::postgres::client::{RenewedSession, Settings, SqlSession, renew_after};
+use crate::postgres::client::{Connector, Settings, SqlSession};
 use crate::postgres::store::receipts::current_horizon;
 use crate::postgres::store::receipts::schema::ReceiptAccess;
 use crate::postgres::store::{Stored, amend};
@@ -32,11 +32,10 @@ impl Auditor {
         settings: &Settings,
         stands_by: impl Fn() -> bool + Send + 'static,
     ) -> Self {
-        let (source, mut task) = (config.source.clone(), JoinSet::new());
-        let (name, max_age) =
-            (format!("pgoutbox:{} audit", config.name), renew_after(source.wal_sender_timeout));
-        let session = RenewedSession::new(settings.clone(), name, max_age);
+        let source = config.source.clone();
+        let session = Connector::new(config, settings).session("audit");
         let mut rounds = AuditRounds::new(Audit::new(session, &source));
+        let mut task = JoinSet::new();
         task.spawn(async move {
             let Some(slot) = &source.slot else { return };
             let mut pause = FIRST_PAUSE;

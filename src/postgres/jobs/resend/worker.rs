@@ -10,7 +10,7 @@ use super::delivered::until_delivered;
 use super::machine::{ResendLimits, ResendMachine, ResendStep};
 use super::visible::{possibly_waiting_writers, until_visible};
 use crate::config::{Config, PostgresConfig};
-use crate::postgres::client::{RenewedSession, Settings, SqlSession, renew_after};
+use crate::postgres::client::{Connector, RenewedSession, SqlSession};
 use crate::postgres::store::incomplete;
 use crate::postgres::store::parked::{OTHER_HOLDER, ParkingHolder};
 use crate::postgres::store::resend_job::{self, JobState, ResendJob};
@@ -24,7 +24,7 @@ use crate::routing::Router;
 /// Starts the resender, which resumes an open job.
 pub async fn start(
     session: &SqlSession,
-    settings: Settings,
+    connector: &Connector,
     config: &Config<PostgresConfig>,
     holder: ParkingHolder,
 ) -> Result<Resender, Failure> {
@@ -35,11 +35,7 @@ pub async fn start(
     let (job, list) =
         (resend_job::read(session, slot).await?, incomplete::read(session, &set).await?);
     let machine = ResendMachine::new(slot.clone(), limits, job, list, Instant::now());
-    let session = RenewedSession::new(
-        settings,
-        format!("pgoutbox:{} resend", config.name),
-        renew_after(source.wal_sender_timeout),
-    );
+    let session = connector.session("resend");
     let (router, config, (sender, reports)) =
         (Router::new(config), config.clone(), mpsc::channel(MAX_REPORTS));
     Ok(Resender::spawn(|orders, wake| {

@@ -14,7 +14,7 @@ use super::round::{MoveRound, MovedBatch, RoundOutcome, SCAN_TIMEOUT};
 use super::status::replicated_by;
 use super::table::ScheduleTable;
 use crate::config::{Config, PostgresConfig};
-use crate::postgres::client::{LOCKED, RenewedSession, Settings, SqlSession, renew_after};
+use crate::postgres::client::{Connector, LOCKED, RenewedSession, Settings, SqlSession};
 use crate::primitives::failure::Failure;
 use crate::primitives::log_limit::LogLimit;
 use crate::primitives::metrics::Metrics;
@@ -39,12 +39,7 @@ pub fn start_mover(
         Vec::from_iter(ScheduleTable::all(&config.source).into_iter().map(TableMover::new)),
     );
     if !tables.is_empty() {
-        let name = format!("pgoutbox:{} schedule", config.name);
-        let session = RenewedSession::new(
-            settings.clone(),
-            name,
-            renew_after(config.source.wal_sender_timeout),
-        );
+        let session = Connector::new(config, settings).session("schedule");
         task.spawn(run(tables, session, metrics, relay));
     }
     task
