@@ -12,7 +12,7 @@ use super::partitions::Days;
 use super::table::{CleanedTable, CleaningWay};
 use super::work::{Cleaning, CleaningStep};
 use crate::config::{Config, PostgresConfig, TableConfig};
-use crate::postgres::client::{LOCKED, Settings, SqlSession, connect};
+use crate::postgres::client::{Connector, LOCKED, RenewedSession, Settings};
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::store::StateFormat;
@@ -35,9 +35,6 @@ const AGAIN: Duration = Duration::from_secs(30);
 /// After a round that failed as a whole.
 const RETRY: Pauses = Pauses { first: Duration::from_secs(5), longest: Duration::from_secs(600) };
 
-/// A server in smart shutdown waits for a connection.
-const RENEW: Duration = Duration::from_secs(60);
-
 /// Ends the task when it is dropped.
 #[derive(Debug)]
 pub struct Cleaner {
@@ -55,13 +52,12 @@ impl Cleaner {
         let mut task = JoinSet::new();
         // Nothing else knows what is published.
         if let Some(slot) = config.source.slot.clone() {
-            let (config, settings) = (config.clone(), settings.clone());
             let work = CleaningWork {
-                config,
-                settings,
+                config: config.clone(),
+                settings: settings.clone(),
                 slot,
                 metrics,
-                session: None,
+                session: Connector::new(config, settings).session("cleaning"),
                 told: HashMap::new(),
                 behind: HashSet::new(),
                 looks_again: false,
@@ -83,7 +79,7 @@ struct CleaningWork {
     settings: Settings,
     slot: String,
     metrics: Arc<Metrics>,
-    session: Option<(Arc<SqlSession>, Instant)>,
+    session: RenewedSession,
     /// What was last said about each table's rows and partitions, so that it is said once.
     told: HashMap<(TableName, Subject), String>,
     /// Tables of which a relay has not published all old rows, as of the last look.
@@ -101,7 +97,7 @@ impl CleaningWork {
                 continue;
             }
             let done = self.round().await;
-            self.session = None;
+            self.session.close();
             let pause = match done {
                 Ok(pause) => {
                     failures = 0;
@@ -119,10 +115,9 @@ impl CleaningWork {
 
     /// Cleans every table, and gives the pause until the next time.
     async fn round(&mut self) -> Result<Duration, Failure> {
-        let session = self.session().await?;
-        StateFormat::require_current(&session, &self.slot).await?;
-        let tables = publication::tables(&session, &self.config.source).await?;
-        drop(session);
+        let session = self.session.get().await?;
+        StateFormat::require_current(session, &self.slot).await?;
+        let tables = publication::tables(session, &self.config.source).await?;
         let (mut overdue, mut missing) = (0, 0);
         for table in &tables {
             let name = TableName::from(table);
@@ -150,12 +145,12 @@ impl CleaningWork {
 
     /// Sees to it that the next days have their partitions. Gives whether tomorrow has none.
     async fn tend(&mut self, table: &TableName) -> Result<bool, Failure> {
-        let session = self.session().await?;
-        let Some(lacking) = Days::lacking(&session, table).await? else { return Ok(false) };
+        let session = self.session.get().await?;
+        let Some(lacking) = Days::lacking(session, table).await? else { return Ok(false) };
         if lacking.days == 0 {
             return Ok(false);
         }
-        match Days::make(&session, table).await {
+        match Days::make(session, table).await {
             Ok(made) => made.iter().for_each(|name| info!(partition = name, "created a partition")),
             // Another relay makes them, or they are made the next time.
             Err(failure) if failure.class() == Class::Transient => {
@@ -163,30 +158,30 @@ impl CleaningWork {
             }
             Err(failure) => self.warn(table, Subject::Partitions, &failure),
         }
-        Ok(Days::lacking(&session, table).await?.is_some_and(|lacking| lacking.tomorrow))
+        let session = self.session.get().await?;
+        Ok(Days::lacking(session, table).await?.is_some_and(|lacking| lacking.tomorrow))
     }
 
     /// `None` if there is nothing to do for this relay.
     async fn clean(&mut self, config: &TableConfig) -> Result<Option<CleaningReport>, Failure> {
         let Some(retention) = &config.retention else { return Ok(None) };
-        let session = self.session().await?;
+        let session = self.session.get().await?;
         let source = &self.config.source;
-        let table = CleanedTable::describe(&session, source, config, retention).await?;
+        let table = CleanedTable::describe(session, source, config, retention).await?;
         let Some(table) = table.filter(|table| table.way != CleaningWay::Partman) else {
             return Ok(None);
         };
         table.denied(&self.settings)?;
-        let mut cleaning = Cleaning::begin(&session, source, table, false).await?;
-        drop(session);
+        let mut cleaning = Cleaning::begin(session, source, table, false).await?;
         let step = loop {
-            let (session, began) = (self.session().await?, Instant::now());
+            let session = self.session.get().await?;
+            let began = Instant::now();
             let before = cleaning.report.rows;
-            let step = cleaning.step(&session).await?;
+            let step = cleaning.step(session).await?;
             self.metrics.cleaning.rows.inc_by(cleaning.report.rows - before);
             if step != CleaningStep::On {
                 break step;
             }
-            drop(session);
             // Half of the time is for others.
             sleep(began.elapsed()).await;
         };
@@ -194,19 +189,6 @@ impl CleaningWork {
         self.metrics.cleaning.partitions.inc_by(report.partitions.len() as u64);
         // Another relay that cleans the table goes on with it.
         Ok((step == CleaningStep::Done).then_some(report))
-    }
-
-    async fn session(&mut self) -> Result<Arc<SqlSession>, Failure> {
-        if let Some((session, since)) = &self.session
-            && since.elapsed() < RENEW
-        {
-            return Ok(Arc::clone(session));
-        }
-        self.session = None;
-        let name = format!("pgoutbox:{} cleaning", self.config.name);
-        let session = Arc::new(connect(&self.settings, &name).await?);
-        self.session = Some((Arc::clone(&session), Instant::now()));
-        Ok(session)
     }
 
     /// One table that cannot be cleaned keeps no other from it. What goes away by itself is the end of the round.
