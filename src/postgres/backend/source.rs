@@ -48,8 +48,8 @@ impl Source for PostgresSource {
     async fn server_stops(&self, grace: Duration) -> Failure {
         match self {
             Self::Wal(wal, _) => wal.server_stops(grace).await,
-            // These have only SQL connections. A fast shutdown ends them, and in a smart shutdown each one closes
-            // when its renewal is refused.
+            // These have only SQL connections, which a fast shutdown ends. They notice a smart shutdown themselves when a
+            // regular login is refused: the poller then ends, and the preview disconnects.
             Self::Table(..) | Self::Preview(_) => std::future::pending().await,
         }
         Failure::transient("the server is shutting down").code(CANNOT_CONNECT_NOW)
