@@ -25,27 +25,12 @@ pub async fn listen(
     channel: &str,
     heard: Arc<Notify>,
 ) -> Result<Option<SqlSession>, Failure> {
-    match connect_and_listen(settings, application_name, channel, heard).await {
-        Ok(session) => Ok(Some(session)),
-        Err(failure) if pooler::is_behind(&failure) => Ok(None),
-        Err(failure) => Err(failure),
-    }
-}
-
-/// Like [`listen`], but a pooler is a failure.
-pub(super) async fn connect_and_listen(
-    settings: &Settings,
-    application_name: &str,
-    channel: &str,
-    heard: Arc<Notify>,
-) -> Result<SqlSession, Failure> {
     let settings = &password::renewed(settings).await?;
     let mut servers = Servers::of(settings);
     loop {
         let server = servers.try_next()?;
         match listen_on(&server, application_name, channel, Arc::clone(&heard)).await {
-            Ok(session) => return Ok(session.following(settings, &server)),
-            Err(failure) if pooler::is_behind(&failure) => return Err(failure),
+            Ok(session) => return Ok(session.map(|it| it.following(settings, &server))),
             Err(failure) => servers.pass_over(&server, failure)?,
         }
     }
@@ -56,7 +41,7 @@ async fn listen_on(
     application_name: &str,
     channel: &str,
     heard: Arc<Notify>,
-) -> Result<SqlSession, Failure> {
+) -> Result<Option<SqlSession>, Failure> {
     let doing = format!("listening on `{settings}`");
     let listening = async {
         let (client, mut connection) = log_in(settings, application_name, MARK, &doing).await?;
@@ -72,8 +57,11 @@ async fn listen_on(
         let channel = escape_identifier(channel);
         let listen = format!("{NEED_MARK}; SET idle_session_timeout = 0; LISTEN {channel}");
         session.batch(&doing, &listen).await?;
-        Ok(session)
+        Ok(Some(session))
     };
     let done = timeout(settings.connect_timeout, listening).await;
-    done.unwrap_or_else(|_| Err(late(settings, &doing)))
+    match done.unwrap_or_else(|_| Err(late(settings, &doing))) {
+        Err(failure) if pooler::is_behind(&failure) => Ok(None),
+        done => done,
+    }
 }

@@ -9,15 +9,12 @@
 //! | Is refused with [`CANNOT_CONNECT_NOW`] | Is closed, so that the shutdown can proceed |
 //! | Fails otherwise, as on a full server or after a password change | Is kept for another interval |
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::connect::connect;
 use super::error::CANNOT_CONNECT_NOW;
-use super::listener::connect_and_listen;
 use super::session::SqlSession;
 use super::settings::Settings;
 use crate::config::{Config, PostgresConfig};
@@ -65,8 +62,6 @@ pub struct RenewedSession {
     settings: Settings,
     application_name: String,
     max_age: Duration,
-    setup_sql: Option<&'static str>,
-    channel: Option<NotifyChannel>,
     open: Option<OpenConnection>,
     generation: u64,
 }
@@ -77,42 +72,9 @@ struct OpenConnection {
     renew_at: Instant,
 }
 
-/// The channel that each connection listens on, and the task to wake for each notification.
-#[derive(Debug)]
-struct NotifyChannel {
-    name: String,
-    notified: Arc<Notify>,
-}
-
 impl RenewedSession {
     pub fn new(settings: Settings, application_name: String, max_age: Duration) -> Self {
-        Self {
-            settings,
-            application_name,
-            max_age,
-            setup_sql: None,
-            channel: None,
-            open: None,
-            generation: 0,
-        }
-    }
-
-    /// Runs these statements on each new connection.
-    pub fn with_setup(self, sql: &'static str) -> Self {
-        Self { setup_sql: Some(sql), ..self }
-    }
-
-    /// Makes each connection listen on `channel` before the previous one closes, and signal `notified` for each
-    /// notification. Behind a pooler, `get` returns a failure that [`is_behind`](super::pooler::is_behind) recognizes.
-    pub fn listening(self, channel: &str, notified: Arc<Notify>) -> Self {
-        let channel = NotifyChannel { name: channel.to_owned(), notified };
-        Self { channel: Some(channel), ..self }
-    }
-
-    /// Uses `session`, which was opened recently, as the first connection.
-    pub fn starting_with(self, session: SqlSession) -> Self {
-        let open = OpenConnection { session, renew_at: Instant::now() + self.max_age };
-        Self { open: Some(open), ..self }
+        Self { settings, application_name, max_age, open: None, generation: 0 }
     }
 
     /// Returns the connection, after opening or renewing it if necessary. If this call fails or is canceled, no
@@ -135,11 +97,6 @@ impl RenewedSession {
         Ok((&open.session, self.generation))
     }
 
-    /// Returns a number that grows with each new connection.
-    pub fn generation(&self) -> u64 {
-        self.generation
-    }
-
     /// Returns the time at which the open connection is due for renewal.
     pub fn renew_at(&self) -> Option<Instant> {
         self.open.as_ref().map(|open| open.renew_at)
@@ -157,7 +114,7 @@ impl RenewedSession {
     }
 
     async fn renew(&mut self, old: Option<OpenConnection>) -> Result<OpenConnection, Failure> {
-        let session = match self.connect().await {
+        let session = match connect(&self.settings, &self.application_name).await {
             Ok(session) => {
                 self.generation += 1;
                 session
@@ -168,19 +125,5 @@ impl RenewedSession {
             },
         };
         Ok(OpenConnection { session, renew_at: Instant::now() + self.max_age })
-    }
-
-    async fn connect(&self) -> Result<SqlSession, Failure> {
-        let Self { settings, application_name, .. } = self;
-        let session = match &self.channel {
-            Some(NotifyChannel { name, notified }) => {
-                connect_and_listen(settings, application_name, name, Arc::clone(notified)).await?
-            }
-            None => connect(settings, application_name).await?,
-        };
-        if let Some(sql) = self.setup_sql {
-            session.batch("setting up the connection", sql).await?;
-        }
-        Ok(session)
     }
 }
