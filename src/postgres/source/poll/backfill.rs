@@ -103,7 +103,7 @@ impl Poller {
         let (state, incarnation) =
             (&self.feed.ledger.state, &self.feed.ledger.owner.holder.incarnation);
         let scan = Scan { session, incarnation, table, target: &target, limits, state };
-        let cursor = match self.cursors.get(&oid) {
+        let cursor = match self.tables.cursor(oid) {
             Some(ReadCursor::Backfill(cursor)) => Some(cursor.clone()),
             _ => None,
         };
@@ -117,19 +117,19 @@ impl Poller {
         };
         let next =
             next.map(|it| BackfillCursor { rows: Some(sent + page.rows.len() as u64), ..it });
-        self.feed.dispatch(session, table, page.rows, self.stored.entry(oid).or_default()).await?;
-        self.cursors.remove(&oid);
+        let copies = self.tables.entry(oid).copies_to_omit();
+        self.feed.dispatch(session, table, page.rows, copies).await?;
         if next.is_none() {
             info!(table = %table.name, "the backfill has read all rows");
             (self.pause, self.locations) = (SHORTEST, RowLocations::default());
             self.audit_at = Some(Instant::now());
         }
         if let Some(rest) = self.after_unordered(table, &target, next.as_ref()) {
-            self.stored.remove(&oid);
+            self.tables.entry(oid).on_backfill_narrowed();
             self.feed.ledger.record(move |state| state.narrow(oid, &rest));
             return Ok(());
         }
-        self.cursors.extend(next.clone().map(|it| (oid, ReadCursor::Backfill(it))));
+        self.tables.entry(oid).on_page_sent(next.clone().map(ReadCursor::Backfill));
         self.feed.ledger.record(move |state| match &next {
             Some(_) => state.checkpoint.backfill.clone_from(&next),
             None => state.backfilled(oid, &target.progress),

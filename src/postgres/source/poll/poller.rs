@@ -2,7 +2,7 @@
 //!
 //! A lost connection costs nothing while the lease lasts: the page is read again on the next one.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,9 +13,9 @@ use super::Polling;
 use super::feed::{Feed, TURN};
 use super::locations::RowLocations;
 use super::new_slot::NewSlot;
+use super::polled_table::{PolledTables, StoredCopies};
 use super::prefilter::Prefilter;
-use super::round::{ReadCursor, Round};
-use super::tables::Suspension;
+use super::round::Round;
 use super::wakeup::Wakeup;
 use crate::postgres::client::{LOCKED, SqlSession, connect};
 use crate::postgres::replication::quote::TableName;
@@ -23,7 +23,7 @@ use crate::postgres::source::survey::Surveys;
 use crate::postgres::store::Owner;
 use crate::postgres::store::state::{Action, Source};
 use crate::postgres::table::page::PageLimits;
-use crate::postgres::table::{Catalog, Digests, Table};
+use crate::postgres::table::{Catalog, Table};
 use crate::primitives::failure::{Class, Failure};
 
 /// The first pause after something was found; each one is longer than the last.
@@ -44,9 +44,7 @@ pub(super) struct Poller {
     pub(super) catalog: Arc<Catalog>,
     /// The catalog must be read and checked before the next page.
     pub(super) must_refresh: bool,
-    pub(super) suspended: HashMap<u32, Suspension>,
-    /// The reads that have begun and not ended. The stored state has only the latest cursor, and none for a suspended round.
-    pub(super) cursors: HashMap<u32, ReadCursor>,
+    pub(super) tables: PolledTables,
     /// A table must be read again, and only a new session can release the parked copies of its rows.
     pub(super) must_reopen: bool,
     pub(super) surveys: Surveys,
@@ -63,11 +61,6 @@ pub(super) struct Poller {
     pub(super) first_xmax: Option<u64>,
     /// The tables that had stored events when the session began; `None` before that is known.
     with_stored: Option<HashSet<TableName>>,
-    /// Per table, the stored events that the current read must omit.
-    pub(super) stored: HashMap<u32, Digests>,
-    /// The tables that were pinned for a backfill during this session, until their next page is prepared. Only the start of
-    /// a session removes parked copies, so none were removed for these backfills.
-    pub(super) late_backfills: HashSet<u32>,
     pub(super) locations: RowLocations,
     pub(super) new_slot: NewSlot,
     pub(super) prefilter: Prefilter,
@@ -76,10 +69,12 @@ pub(super) struct Poller {
 }
 
 impl Poller {
-    pub(super) fn new(polling: Polling, feed: Feed, catalog: Catalog) -> Self {
-        let (wakeup, incarnation) = (Wakeup::default(), &feed.ledger.owner.holder.incarnation);
+    pub(super) fn new(mut polling: Polling, feed: Feed, catalog: Catalog) -> Self {
+        let wakeup = Wakeup::default();
+        let incarnation = &feed.ledger.owner.holder.incarnation;
+        let kept_copies = std::mem::take(&mut polling.kept_copies);
         Self {
-            cursors: ReadCursor::resume(&feed.ledger.state),
+            tables: PolledTables::resume(&feed.ledger.state, kept_copies),
             must_reopen: false,
             surveys: Surveys::new(
                 &polling.settings,
@@ -92,15 +87,12 @@ impl Poller {
             feed,
             catalog: Arc::new(catalog),
             must_refresh: true,
-            suspended: HashMap::new(),
             backfill_until: Instant::now(),
             has_polled: false,
             repeats_read: 0,
             audit_at: Some(Instant::now()),
             first_xmax: None,
             with_stored: None,
-            stored: HashMap::new(),
-            late_backfills: HashSet::new(),
             locations: RowLocations::default(),
             new_slot: NewSlot::default(),
             prefilter: Prefilter::default(),
@@ -203,38 +195,55 @@ impl Poller {
         session: &SqlSession,
         table: &Table,
     ) -> Result<PageLimits, Failure> {
-        self.polling.uncompared.get(&table.name).cloned().map_or(Ok(()), Err)?;
-        let (source, window) = (&self.polling.source, self.feed.window.clone());
-        let bytes = BYTES.min(source.limits.window_bytes / 4);
-        self.feed.until(session, window.has_room(bytes)).await?;
-        let (state, holder) = (&self.feed.ledger.state, &self.feed.ledger.owner.holder);
+        if let Some(failure) = self.polling.uncompared.get(&table.name) {
+            return Err(failure.clone());
+        }
+        let configured = &self.polling.source.limits;
+        let limits = PageLimits {
+            rows: ROWS.min(configured.window_events),
+            bytes: BYTES.min(configured.window_bytes / 4),
+            event: configured.max_event_size,
+        };
+        let window = self.feed.window.clone();
+        self.feed.until(session, window.has_room(limits.bytes)).await?;
+        self.list_copies(session, table).await?;
+        Ok(limits)
+    }
+
+    /// Lists the stored events that a read of `table` would repeat, unless they are known.
+    async fn list_copies(&mut self, session: &SqlSession, table: &Table) -> Result<(), Failure> {
+        let source = &self.polling.source;
+        let state = &self.feed.ledger.state;
+        let holder = &self.feed.ledger.owner.holder;
         if self.with_stored.is_none() {
             self.with_stored = Some(holder.tables(session).await?);
         }
         // A pinned table may be read again from before the events that this session has parked.
-        let may_have = state.pin_of(table.oid).is_some()
+        let may_have_copies = state.pin_of(table.oid).is_some()
             || self.with_stored.as_ref().is_some_and(|it| it.contains(&table.name));
-        if may_have && !self.stored.contains_key(&table.oid) {
-            let mut copies = match self.polling.kept_copies.remove(&table.oid) {
-                Some(copies) => copies,
-                None => holder.copies(session, source, table, &state.pending(table)).await?,
-            };
-            // If one of these events is parked, the backfill may repeat an earlier one of its key, which would queue behind it.
-            if self.late_backfills.remove(&table.oid) && !copies.is_empty() {
-                self.must_reopen = true;
-            }
-            if state.target(source, table).is_some_and(|it| it.repeats_keys) {
-                let pending: HashSet<_> = copies.iter().copied().collect();
-                let discarded = holder.discarded(session, source, &table.name).await?;
-                copies.extend(discarded.into_iter().filter(|it| !pending.contains(it)));
-            }
-            self.stored.insert(table.oid, copies.into_iter().collect());
+        if !may_have_copies {
+            return Ok(());
         }
-        Ok(PageLimits {
-            rows: ROWS.min(source.limits.window_events),
-            bytes,
-            event: source.limits.max_event_size,
-        })
+
+        let polled = self.tables.entry(table.oid);
+        let mut copies = match polled.copies() {
+            StoredCopies::Listed(_) => return Ok(()),
+            StoredCopies::FoundAtStart(copies) => copies.clone(),
+            StoredCopies::Unlisted | StoredCopies::Outdated => {
+                holder.copies(session, source, table, &state.pending(table)).await?
+            }
+        };
+        // If one of these events is parked, the backfill may repeat an earlier one of its key, which would queue behind it.
+        if matches!(polled.copies(), StoredCopies::Outdated) && !copies.is_empty() {
+            self.must_reopen = true;
+        }
+        if state.target(source, table).is_some_and(|it| it.repeats_keys) {
+            let pending: HashSet<_> = copies.iter().copied().collect();
+            let discarded = holder.discarded(session, source, &table.name).await?;
+            copies.extend(discarded.into_iter().filter(|it| !pending.contains(it)));
+        }
+        polled.on_copies_listed(copies);
+        Ok(())
     }
 
     /// Pauses, for longer each time that nothing is found, or until new rows are announced.

@@ -11,7 +11,7 @@ use super::places::{NewRows, RowPlaces};
 use super::poller::{Poller, SHORTEST};
 use super::probe::probe;
 use super::round::{ReadCursor, Round};
-use crate::postgres::client::SqlSession;
+use crate::postgres::client::{LOCKED, SqlSession};
 use crate::postgres::replication::quote::text_array;
 use crate::postgres::store::state::{Repair, RoundCursor, State};
 use crate::postgres::table::page::{CHANGED, PageLimits, PageQuery, RowPage, select};
@@ -162,7 +162,7 @@ impl Poller {
         }
         let limits = self.prepare_page(session, table).await?;
         let ledger = &self.feed.ledger;
-        let (to, after) = match self.cursors.get(&oid).filter(|_| mark.is_none()) {
+        let (to, after) = match self.tables.cursor(oid).filter(|_| mark.is_none()) {
             Some(ReadCursor::Round(to, after)) => (to.clone(), Some(*after)),
             _ => (round.to.clone(), None),
         };
@@ -191,10 +191,11 @@ impl Poller {
             }
         };
         let has_rows = !page.rows.is_empty();
-        self.feed.dispatch(session, table, page.rows, self.stored.entry(oid).or_default()).await?;
+        let copies = self.tables.entry(oid).copies_to_omit();
+        self.feed.dispatch(session, table, page.rows, copies).await?;
         round.has_events |= has_rows;
-        self.cursors.remove(&oid);
-        self.cursors.extend(after.map(|after| (oid, ReadCursor::Round(to.clone(), after))));
+        let next = after.map(|after| ReadCursor::Round(to.clone(), after));
+        self.tables.entry(oid).on_page_sent(next);
         // A suspended table finishes its earlier round before it joins this one.
         if to != round.to {
             if after.is_none() {
@@ -241,7 +242,7 @@ impl Poller {
                 "too many delivered rows of `{}` cannot be marked",
                 table.name
             ))
-            .code("55P03"));
+            .code(LOCKED));
         }
         let rows = format!(
             "{} WHERE {} AND {identity} <> ALL ({}) LIMIT {}",

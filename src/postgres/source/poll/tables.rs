@@ -1,31 +1,20 @@
 //! Follows changes of the tables. One that cannot be read is pinned and retried, and delays no other.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::time::Instant;
 use tracing::{info, warn};
 
+use super::is_of_table;
+use super::polled_table::AfterFailedRead;
 use super::poller::Poller;
-use super::{is_of_table, is_unsendable};
 use crate::config::SourceMode;
 use crate::postgres::client::{LIMIT_EXCEEDED, SqlSession};
 use crate::postgres::store::shards;
 use crate::postgres::store::state::{Repair, Source, State};
 use crate::postgres::table::page::CHANGED;
 use crate::postgres::table::{Catalog, Mark, Table};
-use crate::primitives::backoff::Pauses;
 use crate::primitives::failure::{Class, Failure};
-use crate::primitives::sabotage::{self, Fault};
-
-const RETRY: Pauses = Pauses { first: Duration::from_millis(500), longest: Duration::from_secs(4) };
-
-#[derive(Debug)]
-pub(super) struct Suspension {
-    failure: Failure,
-    retries: u32,
-    until: Instant,
-}
 
 impl Poller {
     /// Reads the catalog and registers what has changed.
@@ -45,7 +34,7 @@ impl Poller {
         });
         let mut observed = ledger.state.clone();
         observed.observe(&source, &catalog);
-        self.cursors.retain(|oid, _| observed.entry(*oid).is_some());
+        self.tables.forget_removed(&observed, &catalog);
 
         // Another order column, `xid` column or pin changes which rows a read returns, and invalidates its cursor.
         let has_changed = |oid: u32| {
@@ -54,7 +43,9 @@ impl Poller {
             };
             read(&observed) != read(&ledger.state)
         };
-        self.must_reopen |= self.cursors.keys().any(|oid| has_changed(*oid));
+        if self.tables.unfinished_reads().any(has_changed) {
+            self.must_reopen = true;
+        }
         let new_backfills: Vec<u32> = catalog
             .tables
             .values()
@@ -62,14 +53,14 @@ impl Poller {
             .map(|table| table.oid)
             .collect();
 
-        (self.catalog, self.must_refresh) = (Arc::clone(&catalog), false);
+        self.catalog = Arc::clone(&catalog);
+        self.must_refresh = false;
         if observed != ledger.state {
             ledger.record(move |state| state.observe(&source, &catalog));
         }
         for oid in new_backfills {
-            self.expect_backfill(oid);
+            self.tables.entry(oid).expect_backfill();
         }
-        self.suspended.retain(|oid, _| self.catalog.tables.contains_key(oid));
         Ok(())
     }
 
@@ -82,7 +73,7 @@ impl Poller {
     }
 
     pub(super) fn is_suspended(&self, table: &Table) -> bool {
-        self.suspended.get(&table.oid).is_some_and(|it| Instant::now() < it.until)
+        !self.tables.is_readable(table.oid, Instant::now())
     }
 
     /// The status column by which rounds read the table. On the way to a slot, it stays as it was.
@@ -103,66 +94,66 @@ impl Poller {
         table: &Table,
         read: Result<(), Failure>,
     ) -> Result<(), Failure> {
-        let (oid, earlier) = (table.oid, self.suspended.remove(&table.oid));
-        let failure = match read {
+        let oid = table.oid;
+        match read {
             Ok(()) => {
-                if earlier.is_some_and(|it| it.retries > 0) {
+                let polled = self.tables.entry(oid);
+                if polled.was_suspended() {
                     info!(table = %table.name, "polling of a suspended table has resumed");
                     self.feed
                         .ledger
                         .record(move |state| state.edit_pin(oid, |pin| pin.error = None));
                 }
-                return Ok(());
+                polled.forget_failures();
+                Ok(())
             }
-            Err(failure) if !is_of_table(&failure) => return Err(failure),
-            Err(failure) if failure.peer_code() == Some(LIMIT_EXCEEDED) => {
- failure.fix("raise `work_mem` or `temp_file_limit` for the relay's role, then restart the relay") }
- Err(failure) if table.may_select() => {
-                self.feed.ledger.state.with_condition_fix(oid, failure)
+            Err(failure) if is_of_table(&failure) => self.on_table_failure(table, failure),
+            Err(failure) => {
+                // The table gets a fresh start on the next connection.
+                self.tables.entry(oid).forget_failures();
+                Err(failure)
             }
-            Err(failure) => failure.fix(table.select_fix(&self.polling.settings.user)),
-        };
-        let is_lasting = failure.class() != Class::Transient;
-        self.must_refresh |= is_lasting || failure.peer_code() == Some(CHANGED);
-        let Some(Suspension { retries, .. }) = earlier else {
-            self.suspended.insert(oid, Suspension { failure, retries: 0, until: Instant::now() });
-            return Ok(());
-        };
-        if is_lasting && (table.is_named || is_unsendable(&failure)) {
-            return Err(failure);
         }
-        if retries == 0 {
-            warn!(table = %table.name, %failure, fix = failure.known_fix(), "polling of a table is suspended; its rows stay unpublished");
+    }
+
+    fn on_table_failure(&mut self, table: &Table, failure: Failure) -> Result<(), Failure> {
+        let failure = self.with_fix(table, failure);
+        if failure.class() != Class::Transient || failure.peer_code() == Some(CHANGED) {
+            self.must_refresh = true;
         }
-        if self.feed.ledger.state.pin_of(oid).is_none() {
-            self.pin(oid, Repair::Poll, "polling is suspended");
+
+        let polled = self.tables.entry(table.oid);
+        match polled.on_failed_read(&failure, table.is_named, Instant::now()) {
+            AfterFailedRead::Retry => return Ok(()),
+            AfterFailedRead::Halt => return Err(failure),
+            AfterFailedRead::Suspend => {
+                warn!(table = %table.name, %failure, fix = failure.known_fix(), "polling of a table is suspended; its rows stay unpublished");
+            }
+            AfterFailedRead::StaySuspended => {}
         }
-        self.note_error(oid, &failure);
-        self.suspended.insert(
-            oid,
-            Suspension {
-                failure,
-                retries: retries + 1,
-                until: Instant::now() + RETRY.after(retries),
-            },
-        );
+
+        if self.feed.ledger.state.pin_of(table.oid).is_none() {
+            self.pin(table.oid, Repair::Poll, "polling is suspended");
+        }
+        self.note_error(table.oid, &failure);
         Ok(())
     }
 
-    pub(super) fn pin(&mut self, oid: u32, repair: Repair, reason: &'static str) {
-        if repair > Repair::Poll || sabotage::active(Fault::DropCursor) {
-            self.expect_backfill(oid);
-            self.cursors.remove(&oid);
+    fn with_fix(&self, table: &Table, failure: Failure) -> Failure {
+        if failure.peer_code() == Some(LIMIT_EXCEEDED) {
+            failure.fix(
+                "raise `work_mem` or `temp_file_limit` for the relay's role, then restart the relay",
+            )
+        } else if table.may_select() {
+            self.feed.ledger.state.with_condition_fix(table.oid, failure)
+        } else {
+            failure.fix(table.select_fix(&self.polling.settings.user))
         }
-        self.feed.ledger.record(move |state| state.pin(oid, repair, reason));
     }
 
-    /// Makes [`Poller::prepare_page`] list the table's stored events again, and end the session if the backfill would read
-    /// any of their rows. An earlier list lacks the events that were parked or skipped after it was made.
-    fn expect_backfill(&mut self, oid: u32) {
-        self.stored.remove(&oid);
-        self.polling.kept_copies.remove(&oid);
-        self.late_backfills.insert(oid);
+    pub(super) fn pin(&mut self, oid: u32, repair: Repair, reason: &'static str) {
+        self.tables.entry(oid).on_pinned(repair);
+        self.feed.ledger.record(move |state| state.pin(oid, repair, reason));
     }
 
     pub(super) fn note_error(&mut self, oid: u32, failure: &Failure) {
@@ -174,13 +165,11 @@ impl Poller {
 
     /// A recurring error that stops all delivery, or the marking of delivered rows.
     pub(super) fn stall(&self) -> Option<Failure> {
-        let recurring = || self.suspended.values().filter(|it| it.retries > 2);
         let stops_all = self.feed.ledger.state.checkpoint.source == Source::Slot
-            || recurring().count() == self.catalog.tables.len();
-        recurring()
-            .next()
-            .filter(|_| stops_all)
-            .map(|it| it.failure.clone())
-            .or_else(|| self.feed.ledger.marks.failure())
+            || self.tables.recurring_failures().count() == self.catalog.tables.len();
+        if stops_all && let Some(failure) = self.tables.recurring_failures().next() {
+            return Some(failure.clone());
+        }
+        self.feed.ledger.marks.failure()
     }
 }

@@ -1,0 +1,296 @@
+//! What the poller remembers about each table during one session: its cursor, its stored events and its failures.
+//!
+//! The module does no I/O. Each read changes the table's health as follows:
+//!
+//! | Health | After a success | After a failure of the table |
+//! |---|---|---|
+//! | `Readable` | `Readable` | `FailedOnce`, and the read is retried immediately |
+//! | `FailedOnce` | `Readable` | `Suspended`, or the relay halts |
+//! | `Suspended` | `Readable` | `Suspended` for longer, or the relay halts |
+
+use std::collections::{BTreeMap, HashMap};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::is_unsendable;
+use super::round::ReadCursor;
+use crate::postgres::store::state::{Repair, State};
+use crate::postgres::table::{Catalog, Digests};
+use crate::primitives::backoff::Pauses;
+use crate::primitives::failure::{Class, Failure};
+use crate::primitives::sabotage::{self, Fault};
+
+const RETRY_BACKOFF: Pauses =
+    Pauses { first: Duration::from_millis(500), longest: Duration::from_secs(4) };
+/// A failure counts as recurring once this many retries have failed.
+const RETRIES_UNTIL_RECURRING: u32 = 3;
+
+/// The state of each table, by OID. A table without an entry has the default state.
+#[derive(Debug, Default)]
+pub(super) struct PolledTables(BTreeMap<u32, PolledTable>);
+
+#[derive(Debug, Default)]
+pub(super) struct PolledTable {
+    /// Where an unfinished read continues. The stored state has only the latest cursor, and none for a suspended round.
+    cursor: Option<ReadCursor>,
+    copies: StoredCopies,
+    health: TableHealth,
+}
+
+/// The table's events that are stored as parked, dead or skipped. A read must omit their rows.
+#[derive(Debug, Default)]
+pub(super) enum StoredCopies {
+    #[default]
+    Unlisted,
+    /// The start of the session found these digests. Discarded events may still have to be added.
+    FoundAtStart(Vec<u64>),
+    /// The table was pinned for a backfill during this session, so the events must be listed again. Only the start of a
+    /// session removes parked copies, so none were removed for this backfill.
+    Outdated,
+    /// The events whose rows the read has not reached yet.
+    Listed(Digests),
+}
+
+#[derive(Debug, Default)]
+enum TableHealth {
+    #[default]
+    Readable,
+    FailedOnce,
+    Suspended {
+        failure: Failure,
+        retries: u32,
+        until: Instant,
+    },
+}
+
+/// What the poller does after a read has failed because of its table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum AfterFailedRead {
+    Retry,
+    Suspend,
+    StaySuspended,
+    Halt,
+}
+
+impl PolledTables {
+    /// Continues the reads of an earlier session. `kept_copies` has the digests of each table's parked events.
+    pub(super) fn resume(state: &State, kept_copies: HashMap<u32, Vec<u64>>) -> Self {
+        let mut tables = Self::default();
+        for (oid, cursor) in ReadCursor::resume(state) {
+            tables.entry(oid).cursor = Some(cursor);
+        }
+        for (oid, digests) in kept_copies {
+            tables.entry(oid).copies = StoredCopies::FoundAtStart(digests);
+        }
+        tables
+    }
+
+    pub(super) fn entry(&mut self, oid: u32) -> &mut PolledTable {
+        self.0.entry(oid).or_default()
+    }
+
+    pub(super) fn cursor(&self, oid: u32) -> Option<&ReadCursor> {
+        self.0.get(&oid)?.cursor.as_ref()
+    }
+
+    /// The OIDs of the tables that have a cursor.
+    pub(super) fn unfinished_reads(&self) -> impl Iterator<Item = u32> {
+        self.0.iter().filter(|(_, table)| table.cursor.is_some()).map(|(oid, _)| *oid)
+    }
+
+    pub(super) fn is_readable(&self, oid: u32, now: Instant) -> bool {
+        self.0.get(&oid).is_none_or(|table| table.is_readable(now))
+    }
+
+    pub(super) fn recurring_failures(&self) -> impl Iterator<Item = &Failure> {
+        self.0.values().filter_map(PolledTable::recurring_failure)
+    }
+
+    /// Forgets the cursors of the tables that have left `state`, and the failures of those that have left `catalog`.
+    pub(super) fn forget_removed(&mut self, state: &State, catalog: &Catalog) {
+        for (oid, table) in &mut self.0 {
+            if state.entry(*oid).is_none() {
+                table.cursor = None;
+            }
+            if !catalog.tables.contains_key(oid) {
+                table.forget_failures();
+            }
+        }
+    }
+}
+
+impl PolledTable {
+    /// `next` is `None` after the last page of a read.
+    pub(super) fn on_page_sent(&mut self, next: Option<ReadCursor>) {
+        self.cursor = next;
+    }
+
+    /// A suspended table keeps its cursor, whereas a backfill reads the table from its start.
+    pub(super) fn on_pinned(&mut self, repair: Repair) {
+        if repair > Repair::Poll || sabotage::active(Fault::DropCursor) {
+            self.expect_backfill();
+            self.cursor = None;
+        }
+    }
+
+    /// Discards the list of stored events, which lacks those that were parked or skipped after it was made.
+    pub(super) fn expect_backfill(&mut self) {
+        self.copies = StoredCopies::Outdated;
+    }
+
+    /// The backfill starts over with the rows that it has not read yet.
+    pub(super) fn on_backfill_narrowed(&mut self) {
+        self.cursor = None;
+        self.copies = StoredCopies::Unlisted;
+    }
+
+    pub(super) fn copies(&self) -> &StoredCopies {
+        &self.copies
+    }
+
+    pub(super) fn on_copies_listed(&mut self, digests: Vec<u64>) {
+        self.copies = StoredCopies::Listed(digests.into_iter().collect());
+    }
+
+    /// The events that the next page must omit. If none were listed before that page, there are none.
+    pub(super) fn copies_to_omit(&mut self) -> &mut Digests {
+        if !matches!(self.copies, StoredCopies::Listed(_)) {
+            self.on_copies_listed(Vec::new());
+        }
+        match &mut self.copies {
+            StoredCopies::Listed(digests) => digests,
+            _ => unreachable!("the copies have just been listed"),
+        }
+    }
+
+    /// Whether the table was suspended and has not been read since, even if its retry is due.
+    pub(super) fn was_suspended(&self) -> bool {
+        matches!(self.health, TableHealth::Suspended { .. })
+    }
+
+    pub(super) fn forget_failures(&mut self) {
+        self.health = TableHealth::Readable;
+    }
+
+    /// `is_named` says whether the table is configured by its name rather than by a pattern.
+    pub(super) fn on_failed_read(
+        &mut self,
+        failure: &Failure,
+        is_named: bool,
+        now: Instant,
+    ) -> AfterFailedRead {
+        let retries = match self.health {
+            TableHealth::Readable => {
+                self.health = TableHealth::FailedOnce;
+                return AfterFailedRead::Retry;
+            }
+            TableHealth::FailedOnce => 0,
+            TableHealth::Suspended { retries, .. } => retries,
+        };
+
+        let is_lasting = failure.class() != Class::Transient;
+        if is_lasting && (is_named || is_unsendable(failure)) {
+            return AfterFailedRead::Halt;
+        }
+
+        self.health = TableHealth::Suspended {
+            failure: failure.clone(),
+            retries: retries + 1,
+            until: now + RETRY_BACKOFF.after(retries),
+        };
+        if retries == 0 { AfterFailedRead::Suspend } else { AfterFailedRead::StaySuspended }
+    }
+
+    fn is_readable(&self, now: Instant) -> bool {
+        match self.health {
+            TableHealth::Readable | TableHealth::FailedOnce => true,
+            TableHealth::Suspended { until, .. } => until <= now,
+        }
+    }
+
+    fn recurring_failure(&self) -> Option<&Failure> {
+        let TableHealth::Suspended { failure, retries, .. } = &self.health else { return None };
+        (*retries >= RETRIES_UNTIL_RECURRING).then_some(failure)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::AfterFailedRead::{Halt, Retry, StaySuspended, Suspend};
+    use super::*;
+    use crate::postgres::table::PgSnapshot;
+
+    const DIGEST: u64 = 7;
+
+    fn locked() -> Failure {
+        Failure::transient("lock timeout").code("55P03")
+    }
+
+    fn partly_read() -> PolledTable {
+        let mut table = PolledTable::default();
+        table.on_copies_listed(vec![DIGEST]);
+        table.on_page_sent(Some(ReadCursor::Round(PgSnapshot::default(), 10)));
+        table
+    }
+
+    #[test]
+    fn only_a_second_failure_suspends_or_halts() {
+        let denied = Failure::fixable("permission denied").code("42501");
+        let unsendable = Failure::fixable("invalid encoding").code("22021");
+        let now = Instant::now();
+        for (failure, is_named, expected) in [
+            (locked(), false, Suspend),
+            (locked(), true, Suspend),
+            (denied.clone(), false, Suspend),
+            (denied, true, Halt),
+            (unsendable, false, Halt),
+        ] {
+            let mut table = PolledTable::default();
+            assert_eq!(table.on_failed_read(&failure, is_named, now), Retry);
+            assert!(table.is_readable(now));
+            assert_eq!(table.on_failed_read(&failure, is_named, now), expected, "{failure}");
+        }
+    }
+
+    #[test]
+    fn a_suspended_table_is_retried_and_reported_until_it_recovers() {
+        let mut table = PolledTable::default();
+        let now = Instant::now();
+        for expected in [Retry, Suspend, StaySuspended, StaySuspended] {
+            assert!(table.recurring_failure().is_none());
+            assert_eq!(table.on_failed_read(&locked(), true, now), expected);
+        }
+        assert!(table.recurring_failure().is_some());
+        assert!(!table.is_readable(now));
+        assert!(table.is_readable(now + RETRY_BACKOFF.longest));
+
+        table.forget_failures();
+        assert!(!table.was_suspended());
+        assert_eq!(table.on_failed_read(&locked(), true, now), Retry);
+    }
+
+    #[test]
+    fn a_suspension_keeps_the_cursor_and_the_copies() {
+        let mut table = partly_read();
+        table.on_pinned(Repair::Poll);
+        assert!(table.cursor.is_some());
+        assert!(table.copies_to_omit().remove(DIGEST));
+    }
+
+    #[test]
+    fn a_backfill_discards_the_cursor_and_the_copies() {
+        let mut table = partly_read();
+        table.on_pinned(Repair::Backfill);
+        assert!(table.cursor.is_none());
+        assert!(matches!(table.copies(), StoredCopies::Outdated));
+    }
+
+    #[test]
+    fn a_narrowed_backfill_lists_its_copies_again() {
+        let mut table = partly_read();
+        table.on_backfill_narrowed();
+        assert!(table.cursor.is_none());
+        assert!(matches!(table.copies(), StoredCopies::Unlisted));
+    }
+}
