@@ -16,6 +16,24 @@ use crate::primitives::failure::Failure;
 /// Between two searches, plus 20 ms per table.
 const INTERVAL: Duration = Duration::from_secs(10);
 
+/// Decides when to search, and from when on baselines may be updated.
+pub(super) struct RowAuditSchedule {
+    /// The time of the next search, or `None` until some transaction has ended.
+    due_at: Option<Instant>,
+    /// The server's next transaction ID at the session's first search.
+    first_xmax: Option<u64>,
+}
+
+impl RowAuditSchedule {
+    pub(super) fn new() -> Self {
+        Self { due_at: Some(Instant::now()), first_xmax: None }
+    }
+
+    pub(super) fn search_in_next_round(&mut self) {
+        self.due_at = Some(Instant::now());
+    }
+}
+
 impl Poller {
     /// Schedules a backfill for those that are unpublished, and adds the others to their table's baseline.
     pub(super) async fn audit(
@@ -25,8 +43,8 @@ impl Poller {
     ) -> Result<(), Failure> {
         let began = Instant::now();
         let next = began + INTERVAL + Duration::from_millis(20 * self.catalog.tables.len() as u64);
-        self.audit_at = self.audit_at.or(is_active.then_some(next));
-        if self.audit_at.is_none_or(|at| began < at) {
+        self.audit_schedule.due_at = self.audit_schedule.due_at.or(is_active.then_some(next));
+        if self.audit_schedule.due_at.is_none_or(|at| began < at) {
             return Ok(());
         }
         let now = Progress::now(session).await?;
@@ -45,11 +63,12 @@ impl Poller {
             self.pin(oid, Repair::Backfill, "it has rows with a NULL or foreign transaction ID");
         }
         // While polling, only a backfill advances a horizon, and it waits for the table's writers.
-        if now.horizon >= *self.first_xmax.get_or_insert(now.snapshot.xmax) {
+        let first_xmax = *self.audit_schedule.first_xmax.get_or_insert(now.snapshot.xmax);
+        if now.horizon >= first_xmax {
             self.update_baselines(session, now.snapshot.xmax).await?;
         }
         // A slow search is repeated less often.
-        self.audit_at = is_active.then(|| next + began.elapsed() * 100);
+        self.audit_schedule.due_at = is_active.then(|| next + began.elapsed() * 100);
         Ok(())
     }
 

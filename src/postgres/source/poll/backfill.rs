@@ -1,6 +1,7 @@
 //! Sends a pinned table's unpublished rows up to its target. Rows without an order value come first.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::time::Instant;
 use tracing::info;
@@ -11,6 +12,7 @@ use super::round::ReadCursor;
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::rows::block_count;
 use crate::postgres::source::progress::{Goal, Outcome};
+use crate::postgres::source::survey::Surveys;
 use crate::postgres::store::state::{BackfillCursor, Phase, Selection, Source, State, Target};
 use crate::postgres::table::page::{PageLimits, RowPage};
 use crate::postgres::table::{Incarnation, Table};
@@ -18,6 +20,28 @@ use crate::primitives::failure::Failure;
 
 /// Blocks that one statement of a physical scan reads: 4 MiB.
 const BLOCKS: i128 = 512;
+
+/// What the backfills of one session keep between their pages.
+pub(super) struct Backfills {
+    surveys: Surveys,
+    locations: RowLocations,
+    /// Until this time, backfill pages take precedence over the next round.
+    time_slice_end: Instant,
+}
+
+impl Backfills {
+    pub(super) fn new(surveys: Surveys) -> Self {
+        Self { surveys, locations: RowLocations::default(), time_slice_end: Instant::now() }
+    }
+
+    pub(super) fn start_time_slice(&mut self, length: Duration) {
+        self.time_slice_end = Instant::now() + length;
+    }
+
+    pub(super) fn is_time_slice_over(&self) -> bool {
+        self.time_slice_end <= Instant::now()
+    }
+}
 
 impl Poller {
     /// Reads one page, if a backfill is ready. Returns whether one was.
@@ -63,7 +87,7 @@ impl Poller {
         });
         let wanted = wanted.map(|table| (Arc::clone(table), Goal::Target)).collect();
         let mut targets = Vec::new();
-        for (table, outcome) in self.surveys.sync(state, wanted) {
+        for (table, outcome) in self.backfills.surveys.sync(state, wanted) {
             match outcome {
                 Outcome::Target(target) => targets.push((table.oid, target)),
                 other => other
@@ -109,10 +133,10 @@ impl Poller {
         };
         let sent = cursor.as_ref().and_then(|it| it.rows).unwrap_or(0);
         let (page, next) = match cursor {
-            Some(cursor) => scan.page(cursor, &mut self.locations).await?,
+            Some(cursor) => scan.page(cursor, &mut self.backfills.locations).await?,
             None => {
                 info!(table = %table.name, reason = state.pin_of(oid).map(|pin| &*pin.reason), "backfill started");
-                scan.first_page(&mut self.locations).await?
+                scan.first_page(&mut self.backfills.locations).await?
             }
         };
         let next =
@@ -121,8 +145,9 @@ impl Poller {
         self.feed.dispatch(session, table, page.rows, copies).await?;
         if next.is_none() {
             info!(table = %table.name, "the backfill has read all rows");
-            (self.pause, self.locations) = (SHORTEST, RowLocations::default());
-            self.audit_at = Some(Instant::now());
+            self.pause = SHORTEST;
+            self.backfills.locations = RowLocations::default();
+            self.audit_schedule.search_in_next_round();
         }
         if let Some(rest) = self.after_unordered(table, &target, next.as_ref()) {
             self.tables.entry(oid).on_backfill_narrowed();

@@ -6,12 +6,13 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 
 use super::Polling;
+use super::audit::RowAuditSchedule;
+use super::backfill::Backfills;
 use super::feed::{Feed, TURN};
-use super::locations::RowLocations;
 use super::new_slot::NewSlot;
 use super::polled_table::{PolledTables, StoredCopies};
 use super::prefilter::Prefilter;
@@ -47,21 +48,15 @@ pub(super) struct Poller {
     pub(super) tables: PolledTables,
     /// A table must be read again, and only a new session can release the parked copies of its rows.
     pub(super) must_reopen: bool,
-    pub(super) surveys: Surveys,
+    pub(super) backfills: Backfills,
     pub(super) round: Option<Round>,
-    /// Backfills get as much time as the last round took, or each of many small tables would wait for a round of all.
-    pub(super) backfill_until: Instant,
     /// Whether a round was completed in this session.
     pub(super) has_polled: bool,
     /// The value of [`Ledger::repeats`](super::ledger::Ledger::repeats) when the last round began.
     pub(super) repeats_read: u64,
-    /// When to look for rows that polling cannot find; `None` until some transaction has ended.
-    pub(super) audit_at: Option<Instant>,
-    /// The server's next transaction at the session's first audit.
-    pub(super) first_xmax: Option<u64>,
+    pub(super) audit_schedule: RowAuditSchedule,
     /// The tables that had stored events when the session began; `None` before that is known.
     with_stored: Option<HashSet<TableName>>,
-    pub(super) locations: RowLocations,
     pub(super) new_slot: NewSlot,
     pub(super) prefilter: Prefilter,
     pub(super) pause: Duration,
@@ -72,28 +67,26 @@ impl Poller {
     pub(super) fn new(mut polling: Polling, feed: Feed, catalog: Catalog) -> Self {
         let wakeup = Wakeup::default();
         let incarnation = &feed.ledger.owner.holder.incarnation;
+        let surveys = Surveys::new(
+            &polling.settings,
+            &polling.application_name,
+            incarnation,
+            Arc::clone(&wakeup.heard),
+        );
         let kept_copies = std::mem::take(&mut polling.kept_copies);
         Self {
             tables: PolledTables::resume(&feed.ledger.state, kept_copies),
             must_reopen: false,
-            surveys: Surveys::new(
-                &polling.settings,
-                &polling.application_name,
-                incarnation,
-                Arc::clone(&wakeup.heard),
-            ),
+            backfills: Backfills::new(surveys),
             round: Round::resume(&feed.ledger.state, &catalog),
             polling,
             feed,
             catalog: Arc::new(catalog),
             must_refresh: true,
-            backfill_until: Instant::now(),
             has_polled: false,
             repeats_read: 0,
-            audit_at: Some(Instant::now()),
-            first_xmax: None,
+            audit_schedule: RowAuditSchedule::new(),
             with_stored: None,
-            locations: RowLocations::default(),
             new_slot: NewSlot::default(),
             prefilter: Prefilter::default(),
             pause: SHORTEST,
@@ -162,7 +155,7 @@ impl Poller {
         let mut is_busy = false;
         if self.tend_slot(session).await? {
             is_busy = self.backfill(session).await?;
-            let is_round_due = !is_busy || self.backfill_until <= Instant::now();
+            let is_round_due = !is_busy || self.backfills.is_time_slice_over();
             if is_round_due && self.feed.ledger.state.checkpoint.source == Source::Tables {
                 is_busy |= self.poll(session).await? || self.is_backfilling();
             }

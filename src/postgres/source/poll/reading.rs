@@ -119,8 +119,9 @@ impl Poller {
     }
 
     fn end(&mut self, Round { to, at, has_events, began, .. }: Round) {
-        self.backfill_until =
-            Instant::now() + began.map_or(Duration::ZERO, |it| it.elapsed().min(TURN));
+        // Backfills get as much time as this round took, or each of many small tables would wait for a round of all.
+        let time_slice = began.map_or(Duration::ZERO, |it| it.elapsed().min(TURN));
+        self.backfills.start_time_slice(time_slice);
         let progress = Progress::polled(to);
         // A resumed round has skipped tables.
         let is_whole = at.is_some();
