@@ -40,7 +40,10 @@ const ACYCLIC: [(&str, &[&str]); 6] = [
     ("routing", &["cloudevents", "json", "message", "route", "target", "template"]),
     ("sink/kafka", &["admin", "inspector", "producer", "shared", "time", "topic", "tracker"]),
     ("relay", &["report/board"]),
-    ("postgres/source/poll", &["ledger", "round", "places", "polled_table"]),
+    (
+        "postgres/source/poll",
+        &["ledger", "round", "key_list", "locations", "places", "polled_table"],
+    ),
     ("postgres/table", &["page"]),
     ("admin/check", &["sinks"]),
 ];

@@ -12,8 +12,9 @@
 mod marks;
 mod ledger;
 mod feed;
-mod places;
+mod key_list;
 mod locations;
+mod places;
 mod round;
 mod polled_table;
 mod probe;

@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 
+use super::key_list::KeyList;
 use crate::postgres::client::SqlSession;
 use crate::postgres::table::page::{CHANGED, LONG_READ, PageLimits, PageQuery, RowPage, select};
 use crate::postgres::table::{Incarnation, Table};
@@ -38,14 +39,11 @@ pub(super) struct SortedRows<'a> {
 pub(super) struct RowLocations {
     /// The table, key and condition that they belong to.
     query: (u32, String, String),
-    rows: VecDeque<Location>,
-    /// The scan found no others.
-    is_all: bool,
+    rows: KeyList<Location>,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 struct Location {
-    key: i128,
     block: u32,
     offset: u16,
 }
@@ -106,10 +104,13 @@ impl SortedRows<'_> {
             *known = RowLocations::default();
             *known = self.locate(after).await?;
         }
-        let last = known.rows.iter().take(self.limits.rows).next_back().map(|row| row.key);
-        let expected = known.rows.range(..known.rows.partition_point(|row| Some(row.key) <= last));
-        let tids: Vec<_> =
-            expected.clone().map(|row| format!("\"({},{})\"", row.block, row.offset)).collect();
+        let listed = known.rows.next_page(self.limits.rows);
+        let last = listed.keys.last().copied();
+        let tids: Vec<_> = listed
+            .locators
+            .iter()
+            .map(|row| format!("\"({},{})\"", row.block, row.offset))
+            .collect();
         // `IS TRUE` keeps the planner from using an index in place of the locations.
         let page = self
             .read(self.page_query(&format!(
@@ -120,16 +121,13 @@ impl SortedRows<'_> {
                 last.unwrap_or_default()
             )))
             .await?;
-        let is_intact = page.found == tids.len()
-            && expected.zip(&page.rows).all(|(known, read)| known.key == read.place);
-        if !is_intact {
+        if !has_keys(&page, &listed.keys) {
             if page.found <= tids.len() / 2 {
                 *known = RowLocations::default();
             }
             return self.by_scan(after).await;
         }
-        let is_last = known.is_all && tids.len() == known.rows.len();
-        let rest = page.cut_at().or(last.filter(|_| !is_last));
+        let rest = page.cut_at().or(last.filter(|_| !listed.is_last));
         Ok((page, rest))
     }
 
@@ -147,8 +145,8 @@ impl SortedRows<'_> {
         let doing = format!("finding the rows to backfill in `{}`", table.name);
         session
             .each_text(&doing, &sql, |row| {
-                match Location::parse(row.get(0), row.get(1)) {
-                    Some(location) => rows.push_back(location),
+                match parse_listed_row(row.get(0), row.get(1)) {
+                    Some(listed) => rows.push_back(listed),
                     None => checks.push([0, 1].map(|column| row.get(column) == Some("t"))),
                 }
                 Ok(())
@@ -158,7 +156,7 @@ impl SortedRows<'_> {
         if checks != [[true, true]] {
             return Err(Failure::transient(format!("{doing}: the table has changed")).code(CHANGED));
         }
-        Ok(RowLocations { query: self.query(), is_all: rows.len() < MOST, rows })
+        Ok(RowLocations { query: self.query(), rows: KeyList::new(rows, MOST) })
     }
 
     fn page_query(&self, condition: &str) -> PageQuery {
@@ -188,18 +186,19 @@ impl SortedRows<'_> {
 impl RowLocations {
     /// Drops the rows up to `after`, and returns whether the list has the next ones.
     fn continues(&mut self, rows: &SortedRows<'_>, after: Option<i128>) -> bool {
-        self.rows.drain(..self.rows.partition_point(|row| Some(row.key) <= after));
-        after.is_some() && !self.rows.is_empty() && self.query == rows.query()
+        let Some(after) = after else { return false };
+        self.rows.remove_through(after);
+        !self.rows.is_empty() && self.query == rows.query()
     }
 }
 
-impl Location {
-    fn parse(key: Option<&str>, ctid: Option<&str>) -> Option<Self> {
-        let (block, offset) = ctid?.trim_matches(['(', ')']).split_once(',')?;
-        Some(Self {
-            key: key?.parse().ok()?,
-            block: block.parse().ok()?,
-            offset: offset.parse().ok()?,
-        })
-    }
+/// Whether the page found one row for each of `keys`. Rows that were left out for their size are only counted.
+fn has_keys(page: &RowPage, keys: &[i128]) -> bool {
+    page.found == keys.len() && page.rows.iter().zip(keys).all(|(row, key)| row.place == *key)
+}
+
+fn parse_listed_row(key: Option<&str>, ctid: Option<&str>) -> Option<(i128, Location)> {
+    let (block, offset) = ctid?.trim_matches(['(', ')']).split_once(',')?;
+    let location = Location { block: block.parse().ok()?, offset: offset.parse().ok()? };
+    Some((key?.parse().ok()?, location))
 }

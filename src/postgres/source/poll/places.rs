@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use super::key_list::KeyList;
 use crate::postgres::client::SqlSession;
 use crate::postgres::store::state::State;
 use crate::postgres::table::page::{PINNED, PageLimits, PageQuery, RowPage, select};
@@ -25,12 +26,7 @@ pub(super) struct NewRows<'a> {
 }
 
 /// Rows that come next, by their transaction and their place in the table's order.
-#[derive(Debug, Default)]
-pub(super) struct RowPlaces {
-    rows: VecDeque<(u64, i64)>,
-    /// There are no others.
-    is_all: bool,
-}
+pub(super) type RowPlaces = KeyList<u64>;
 
 impl<'a> NewRows<'a> {
     /// `None` if the table lacks the columns.
@@ -76,25 +72,19 @@ impl<'a> NewRows<'a> {
             let rest = narrow(page.continues_after(limits));
             return Ok((page, rest));
         };
-        places.rows.retain(|(_, place)| *place > after);
-        if places.rows.is_empty() && !places.is_all {
+        places.remove_through(after.into());
+        if places.is_empty() && !places.is_complete() {
             *places = self.find(session, incarnation, after).await?;
         }
-        let last =
-            places.rows.iter().take(limits.rows).next_back().map_or(after, |(_, place)| *place);
-        let xids: BTreeSet<u64> = places
-            .rows
-            .iter()
-            .take_while(|(_, place)| *place <= last)
-            .map(|(xid, _)| *xid)
-            .collect();
+        let listed = places.next_page(limits.rows);
+        let last = listed.keys.last().copied().unwrap_or(after.into());
+        let xids = BTreeSet::from_iter(listed.locators);
         let rows = format!(
             "{rows} WHERE {} AND {order} > {after} AND {order} <= {last} AND {filter}",
             any_of(xid, xids)
         );
         let page = PageQuery::new(rows).read(session, table, Some(incarnation), limits).await?;
-        let is_last = places.is_all && places.rows.back().is_none_or(|(_, place)| *place == last);
-        let rest = narrow(page.cut_at()).or((!is_last).then_some(last));
+        let rest = narrow(page.cut_at().or((!listed.is_last).then_some(last)));
         Ok((page, rest))
     }
 
@@ -104,7 +94,7 @@ impl<'a> NewRows<'a> {
         session: &SqlSession,
         incarnation: &Incarnation,
         after: i64,
-    ) -> Result<RowPlaces, Failure> {
+    ) -> Result<KeyList<u64>, Failure> {
         let (Self { xid, order, .. }, name) = (self, self.table.name.sql());
         let next = self.union(
             |range| format!("SELECT {order}::bigint + 0 AS place, {xid} AS writer FROM {name} WHERE {range} AND {order} > {after}"),
@@ -122,10 +112,10 @@ impl<'a> NewRows<'a> {
         Incarnation::check(text(0) == "t")?;
         let row = |text: &str| {
             let (xid, place) = text.split_once(' ')?;
-            Some((xid.parse().ok()?, place.parse().ok()?))
+            Some((place.parse().ok()?, xid.parse().ok()?))
         };
-        let rows: VecDeque<_> = text(1).split(',').filter_map(row).collect();
-        Ok(RowPlaces { is_all: rows.len() < MOST, rows })
+        let rows: VecDeque<(i128, u64)> = text(1).split(',').filter_map(row).collect();
+        Ok(KeyList::new(rows, MOST))
     }
 
     fn union(&self, query: impl Fn(&str) -> String, first: &str) -> String {
