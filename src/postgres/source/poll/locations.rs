@@ -1,4 +1,4 @@
-//! Reads a backfill's rows in order without scanning the table for every page.
+//! Reads the rows of a backfill or a long round in order, without scanning the table for every page.
 //!
 //! One scan finds the sort keys and locations (`ctid`) of many rows, and pages are then read by location. An update, a delete
 //! or a rewrite invalidates locations, so a page that differs from the list is read again by a scan.
@@ -122,10 +122,13 @@ impl SortedRows<'_> {
             )))
             .await?;
         if !has_keys(&page, &listed.keys) {
-            if page.found <= tids.len() / 2 {
+            let have_most_moved = page.found <= tids.len() / 2;
+            let (scanned, rest) = self.by_scan(after).await?;
+            // A row that the scan misses too may have a later key now, under which the list does not have it.
+            if have_most_moved || !has_keys(&scanned, &listed.keys) {
                 *known = RowLocations::default();
             }
-            return self.by_scan(after).await;
+            return Ok((scanned, rest));
         }
         let rest = page.cut_at().or(last.filter(|_| !listed.is_last));
         Ok((page, rest))

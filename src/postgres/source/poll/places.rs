@@ -2,10 +2,14 @@
 //!
 //! The index groups rows by transaction, so each page would sort all that is left of a long round. Instead, one query
 //! sorts the places of many rows, and the pages are read by them.
+//!
+//! A table in WAL mode has no such index, but is polled until a new slot exists. Finding each page by its transactions
+//! would then scan the table every time, so those pages are read like a backfill's.
 
 use std::collections::{BTreeSet, VecDeque};
 
 use super::key_list::KeyList;
+use super::locations::{RowLocations, SortedPage, SortedRows};
 use crate::postgres::client::SqlSession;
 use crate::postgres::store::state::State;
 use crate::postgres::table::page::{PINNED, PageLimits, PageQuery, RowPage, select};
@@ -25,8 +29,14 @@ pub(super) struct NewRows<'a> {
     filter: String,
 }
 
-/// Rows that come next, by their transaction and their place in the table's order.
-pub(super) type RowPlaces = KeyList<u64>;
+/// The rows that come next in a table's round. At most one of the lists is in use.
+#[derive(Debug, Default)]
+pub(super) struct RowPlaces {
+    /// `None` until the second page, which most rounds do not have.
+    has_xid_index: Option<bool>,
+    transactions: KeyList<u64>,
+    locations: RowLocations,
+}
 
 impl<'a> NewRows<'a> {
     /// `None` if the table lacks the columns.
@@ -61,31 +71,89 @@ impl<'a> NewRows<'a> {
         places: &mut RowPlaces,
         limits: PageLimits,
     ) -> Result<(RowPage, Option<i64>), Failure> {
-        let Self { table, xid, order, filter, .. } = self;
-        // NULL comes first. As an expression, it also keeps the planner from scanning an index on the order column.
-        let rows = select(table, &format!("coalesce({order}::bigint + 0, '{}')", i64::MIN), None);
-        let narrow = |place: Option<i128>| place.and_then(|place| i64::try_from(place).ok());
-        let Some(after) = after else {
-            let first = format!("ORDER BY 1 FETCH FIRST {} ROWS WITH TIES", limits.rows);
-            let rows = self.union(|range| format!("{rows} WHERE {range} AND {filter}"), &first);
-            let page = PageQuery::new(rows).read(session, table, Some(incarnation), limits).await?;
-            let rest = narrow(page.continues_after(limits));
-            return Ok((page, rest));
+        let (page, rest) = match after {
+            None => self.first_page(session, incarnation, limits).await?,
+            Some(after) => {
+                if places.has_xid_index.is_none() {
+                    let column = self.table.xid.as_deref().unwrap_or_default();
+                    places.has_xid_index = Some(self.table.has_index(session, column).await?);
+                }
+                if places.has_xid_index == Some(true) {
+                    let list = &mut places.transactions;
+                    self.page_by_transaction(session, incarnation, after, list, limits).await?
+                } else {
+                    let rows = self.sorted(session, incarnation, limits);
+                    rows.by_order_column(Some(after.into()), &mut places.locations).await?
+                }
+            }
         };
-        places.remove_through(after.into());
-        if places.is_empty() && !places.is_complete() {
-            *places = self.find(session, incarnation, after).await?;
+        Ok((page, rest.and_then(|place| i64::try_from(place).ok())))
+    }
+
+    async fn first_page(
+        &self,
+        session: &SqlSession,
+        incarnation: &Incarnation,
+        limits: PageLimits,
+    ) -> Result<SortedPage, Failure> {
+        let Self { table, filter, .. } = self;
+        let select = self.select_sql();
+        let first = format!("ORDER BY 1 FETCH FIRST {} ROWS WITH TIES", limits.rows);
+        let rows = self.union(|range| format!("{select} WHERE {range} AND {filter}"), &first);
+        let page = PageQuery::new(rows).read(session, table, Some(incarnation), limits).await?;
+        let rest = page.continues_after(limits);
+        Ok((page, rest))
+    }
+
+    async fn page_by_transaction(
+        &self,
+        session: &SqlSession,
+        incarnation: &Incarnation,
+        after: i64,
+        list: &mut KeyList<u64>,
+        limits: PageLimits,
+    ) -> Result<SortedPage, Failure> {
+        let Self { table, xid, order, filter, .. } = self;
+        list.remove_through(after.into());
+        if list.is_empty() && !list.is_complete() {
+            *list = self.find(session, incarnation, after).await?;
         }
-        let listed = places.next_page(limits.rows);
+
+        let listed = list.next_page(limits.rows);
         let last = listed.keys.last().copied().unwrap_or(after.into());
-        let xids = BTreeSet::from_iter(listed.locators);
         let rows = format!(
-            "{rows} WHERE {} AND {order} > {after} AND {order} <= {last} AND {filter}",
-            any_of(xid, xids)
+            "{} WHERE {} AND {order} > {after} AND {order} <= {last} AND {filter}",
+            self.select_sql(),
+            any_of(xid, BTreeSet::from_iter(listed.locators))
         );
         let page = PageQuery::new(rows).read(session, table, Some(incarnation), limits).await?;
-        let rest = narrow(page.cut_at().or((!listed.is_last).then_some(last)));
+        let rest = page.cut_at().or((!listed.is_last).then_some(last));
         Ok((page, rest))
+    }
+
+    /// The same rows, for a read that needs no index on `xid`.
+    fn sorted(
+        &self,
+        session: &'a SqlSession,
+        incarnation: &'a Incarnation,
+        limits: PageLimits,
+    ) -> SortedRows<'a> {
+        SortedRows {
+            session,
+            incarnation,
+            table: self.table,
+            limits,
+            key: self.order.clone(),
+            condition: format!("({}) AND {}", self.candidates(), self.filter),
+            identity: None,
+            extra: "NULL".to_owned(),
+        }
+    }
+
+    fn select_sql(&self) -> String {
+        // NULL comes first. As an expression, it also keeps the planner from scanning an index on the order column.
+        let place = format!("coalesce({}::bigint + 0, '{}')", self.order, i64::MIN);
+        select(self.table, &place, None)
     }
 
     /// Ignores the filter, so that the index suffices.
