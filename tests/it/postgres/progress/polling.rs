@@ -9,6 +9,7 @@ scenarios!(
     a_commit_is_flushed_before_its_event_is_sent unless "skip_flush",
     a_status_column_has_one_owner unless "share_mark",
     polling_needs_no_wal_function,
+    polling_does_not_block_a_smart_shutdown,
     a_locked_row_delays_no_event,
     a_locked_row_holds_back_a_bounded_number_of_marks,
     an_excluded_row_stays_excluded,
@@ -195,4 +196,29 @@ async fn waiting_rows_go_first_after_the_xid_column_is_replaced(mut scene: Scene
     let replace = "ALTER TABLE outbox DROP xid, ADD xid xid8; ALTER TABLE outbox ALTER xid SET DEFAULT pg_current_xact_id()";
     scene.run(&[&event("outbox", 2), replace, &event("outbox", 3)].join(";")).await;
     delivers(&relay, &[1, 2, 3]).await
+}
+
+/// The relay is in the middle of a long pause, and has a second connection that listens.
+async fn polling_does_not_block_a_smart_shutdown(mut scene: Scene) -> Verdict {
+    scene.set("mode", "table");
+    scene.set("poll_interval", "1h");
+    scene.set("wal_sender_timeout", "2s");
+    scene.admin(&["init", "--notify"]);
+    let mut relay = Relay::streaming(&scene.settings.clone().with_short_waits()).await;
+    relay.wait_for_log(&["listening for new rows"]).await;
+    scene.insert(1).await;
+    delivers(&relay, &[1]).await?;
+
+    scene.sql.end().await;
+    scene.database.disconnect().await;
+    let stop = tokio::task::block_in_place(|| scene.postgres.stop("smart"));
+    if !stop.done {
+        return Err(format!("the server still runs after {:?}", stop.took));
+    }
+
+    scene.postgres.start_again().await;
+    scene.database.reconnect().await;
+    scene.sql = scene.database.connect().await;
+    scene.insert(2).await;
+    delivers(&relay, &[1, 2]).await
 }
