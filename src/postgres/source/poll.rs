@@ -20,6 +20,7 @@ mod polled_table;
 mod probe;
 mod prefilter;
 mod wakeup;
+mod shutdown;
 mod poller;
 mod tables;
 mod adoption;

@@ -17,8 +17,9 @@ use super::new_slot::NewSlot;
 use super::polled_table::{PolledTables, StoredCopies};
 use super::prefilter::Prefilter;
 use super::round::Round;
+use super::shutdown::wait_for_shutdown;
 use super::wakeup::Wakeup;
-use crate::postgres::client::{LOCKED, SqlSession, connect};
+use crate::postgres::client::{LOCKED, SqlSession, connect, renew_after};
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::source::survey::Surveys;
 use crate::postgres::store::Owner;
@@ -104,10 +105,16 @@ impl Poller {
                 sleep(TURN).await;
             }
         };
+        let shutdown = wait_for_shutdown(
+            self.polling.settings.clone(),
+            self.polling.application_name.clone(),
+            renew_after(self.polling.source.wal_sender_timeout),
+        );
         let worked = tokio::select! {
             biased;
             _ = async { confirmed.wait_for(|_| false).await.map(drop) } => Ok(()),
             failure = self.work(&mut session) => Err(failure),
+            failure = shutdown => Err(failure),
             () = heartbeat => Ok(()),
         };
         // A failing poller also stores what is settled, so that the next attempt does not send it again.

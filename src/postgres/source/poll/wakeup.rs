@@ -1,6 +1,7 @@
 //! Wakes the poller as soon as a row is committed, where a trigger of `init --notify` tells of it.
 //!
 //! It only ends a pause: what is new is still found by looking, so a notification that is lost costs time and no event.
+//! The listening connection closes when the poller ends, which it does in a [smart shutdown](super::shutdown).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,0 +1,30 @@
+//! Notices a smart shutdown, in which the server waits for its clients without telling them, and only refuses new ones.
+//!
+//! Other tasks notice it when they renew their connection. The poller cannot, because one of its steps can last for hours:
+//! it may wait for room in the window, or for a long `poll_interval`. Keeping its connection also lets it store its
+//! progress and release its lease before it disconnects.
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use crate::postgres::client::{CANNOT_CONNECT_NOW, Settings, connect};
+use crate::primitives::failure::Failure;
+
+/// Logs in once per `interval`, until the server refuses that because it is shutting down. Other failures, as on a full
+/// server or after a password change, do not affect the open connections.
+pub(super) async fn wait_for_shutdown(
+    settings: Settings,
+    application_name: String,
+    interval: Duration,
+) -> Failure {
+    loop {
+        sleep(interval).await;
+        let login = Box::pin(connect(&settings, &application_name)).await;
+        if let Err(failure) = login
+            && failure.peer_code() == Some(CANNOT_CONNECT_NOW)
+        {
+            return failure;
+        }
+    }
+}
