@@ -14,7 +14,7 @@ use tracing::{debug, warn};
 
 use super::marks::mark_where;
 use crate::config::{Config, PostgresConfig};
-use crate::postgres::client::{Settings, SqlSession, connect, renew_after};
+use crate::postgres::client::{Connector, RenewedSession, Settings, SqlSession};
 use crate::postgres::store::parked::{ParkingHolder, parked_ids};
 use crate::postgres::store::state::State;
 use crate::postgres::store::{Stored, amend, relays};
@@ -37,8 +37,9 @@ const DENIED: &str = "42501";
 /// A task of a session that reads a slot.
 #[derive(Debug)]
 pub struct RowMarker {
-    settings: Settings,
-    application_name: String,
+    connector: Connector,
+    /// The relay's database role.
+    user: String,
     source: PostgresConfig,
     holder: ParkingHolder,
     /// Tables that could not be marked the last time.
@@ -54,8 +55,8 @@ impl RowMarker {
     ) -> Option<Self> {
         let source = &config.source;
         source.kinds().any(|table| table.mark.is_some()).then(|| Self {
-            settings: settings.clone(),
-            application_name: format!("pgoutbox:{} marks", config.name),
+            connector: Connector::new(config, settings),
+            user: settings.user.clone(),
             source: source.clone(),
             holder,
             failed: BTreeSet::new(),
@@ -64,35 +65,43 @@ impl RowMarker {
 
     /// Works until it is dropped; `published` tells when there may be something to do.
     pub async fn run(mut self, published: Arc<Notify>) {
+        let mut connection = self.connector.session("marks");
         loop {
-            if let Err(failure) = self.work(&published).await {
+            if let Err(failure) = self.work(&mut connection, &published).await {
                 debug!(%failure, "status column updates postponed");
             }
-            // Without a connection: a server in smart shutdown waits for each.
+            // A server in smart shutdown would wait for an idle connection.
+            connection.close();
             drop(timeout(LOOK.min(sabotage::max_wait()), published.notified()).await);
         }
     }
 
     /// Marks rows for as long as more of them are published.
-    async fn work(&mut self, published: &Notify) -> Result<(), Failure> {
-        let session = connect(&self.settings, &self.application_name).await?;
-        let renew_at = Instant::now() + renew_after(self.source.wal_sender_timeout);
-        let mut catalog = Catalog::read(&session, &self.source, Vec::new()).await?;
+    async fn work(
+        &mut self,
+        connection: &mut RenewedSession,
+        published: &Notify,
+    ) -> Result<(), Failure> {
+        let (session, mut catalog_generation) = connection.get_with_generation().await?;
+        let mut catalog = Catalog::read(session, &self.source, Vec::new()).await?;
         loop {
-            if catalog.is_stale(&session, &self.source).await? {
-                catalog = Catalog::read(&session, &self.source, Vec::new()).await?;
+            let (session, generation) = connection.get_with_generation().await?;
+            // A new connection may have reached another server.
+            if generation != catalog_generation || catalog.is_stale(session, &self.source).await? {
+                catalog = Catalog::read(session, &self.source, Vec::new()).await?;
+                catalog_generation = generation;
             }
-            let mut relays = Stored::all(&session).await?;
-            if self.record_leftovers(&session, &catalog, &relays).await? {
-                relays = Stored::all(&session).await?;
+            let mut relays = Stored::all(session).await?;
+            if self.record_leftovers(session, &catalog, &relays).await? {
+                relays = Stored::all(session).await?;
             }
             for table in catalog.tables.values().filter(|table| table.config.mark.is_some()) {
                 if let Some(state) = self.own(&relays).filter(|it| !it.lacks_leftovers(table)) {
-                    let marked = self.mark_table(&session, table, state, &relays).await;
+                    let marked = self.mark_table(session, table, state, &relays).await;
                     self.report(table, marked);
                 }
             }
-            if Instant::now() >= renew_at || timeout(IDLE, published.notified()).await.is_err() {
+            if timeout(IDLE, published.notified()).await.is_err() {
                 return Ok(());
             }
         }
@@ -173,7 +182,7 @@ impl RowMarker {
                 Err(failure) if failure.peer_code() == Some(DENIED) => {
                     return Err(failure.fix(format!(
                         "`{}`",
-                        mark_grant_sql(&table.name, &mark.column, &self.settings.user)
+                        mark_grant_sql(&table.name, &mark.column, &self.user)
                     )));
                 }
                 // Others get at least half of the server's time, however many rows there are at first.
