@@ -95,7 +95,8 @@ impl SortedRows<'_> {
         Ok((page, rest))
     }
 
-    async fn by_location(
+    /// The next page by the listed locations. A scan makes a new list if necessary.
+    pub(super) async fn by_location(
         &self,
         after: Option<i128>,
         known: &mut RowLocations,

@@ -4,7 +4,7 @@
 //! sorts the places of many rows, and the pages are read by them.
 //!
 //! A table in WAL mode has no such index, but is polled until a new slot exists. Finding each page by its transactions
-//! would then scan the table every time, so those pages are read like a backfill's.
+//! would then scan the table every time, so those pages are read by location, like a backfill's.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -83,7 +83,7 @@ impl<'a> NewRows<'a> {
                     self.page_by_transaction(session, incarnation, after, list, limits).await?
                 } else {
                     let rows = self.sorted(session, incarnation, limits);
-                    rows.by_order_column(Some(after.into()), &mut places.locations).await?
+                    rows.by_location(Some(after.into()), &mut places.locations).await?
                 }
             }
         };
@@ -143,7 +143,7 @@ impl<'a> NewRows<'a> {
             incarnation,
             table: self.table,
             limits,
-            key: self.order.clone(),
+            key: format!("{}::bigint", self.order),
             condition: format!("({}) AND {}", self.candidates(), self.filter),
             identity: None,
             extra: "NULL".to_owned(),
