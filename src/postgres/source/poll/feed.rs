@@ -65,7 +65,7 @@ impl Feed {
         session: &SqlSession,
         table: &Arc<Table>,
         mut rows: Vec<PolledRow>,
-        stored: &mut Digests,
+        stored: Option<&mut Digests>,
     ) -> Result<(), Failure> {
         if rows.is_empty() {
             return Ok(());
@@ -84,7 +84,9 @@ impl Feed {
         };
         self.ledger.owner.flush(session).await?;
         let marked = self.marked(table, &mut rows);
-        rows.retain(|row| !stored.take(&row.event));
+        if let Some(stored) = stored {
+            rows.retain(|row| !stored.take(&row.event));
+        }
         let digested = rows.iter().filter(|_| self.ledger.wants_digests());
         let digests = digested.map(|row| digest(&row.event)).collect();
         let (changes, end) = changes_of_page(rows, self.next_place());

@@ -124,6 +124,10 @@ impl PolledTable {
     /// `next` is `None` after the last page of a read.
     pub(super) fn on_page_sent(&mut self, next: Option<ReadCursor>) {
         self.cursor = next;
+        // If the first page needed no list, the table had no stored events that a later page could repeat.
+        if !matches!(self.copies, StoredCopies::Listed(_)) {
+            self.on_copies_listed(Vec::new());
+        }
     }
 
     /// A suspended table keeps its cursor, whereas a backfill reads the table from its start.
@@ -153,15 +157,10 @@ impl PolledTable {
         self.copies = StoredCopies::Listed(digests.into_iter().collect());
     }
 
-    /// The events that the next page must omit. If none were listed before that page, there are none.
-    pub(super) fn copies_to_omit(&mut self) -> &mut Digests {
-        if !matches!(self.copies, StoredCopies::Listed(_)) {
-            self.on_copies_listed(Vec::new());
-        }
-        match &mut self.copies {
-            StoredCopies::Listed(digests) => digests,
-            _ => unreachable!("the copies have just been listed"),
-        }
+    /// The events that the next page must omit, if they were listed.
+    pub(super) fn copies_to_omit(&mut self) -> Option<&mut Digests> {
+        let StoredCopies::Listed(digests) = &mut self.copies else { return None };
+        Some(digests)
     }
 
     /// Whether the table was suspended and has not been read since, even if its retry is due.
@@ -275,7 +274,7 @@ mod tests {
         let mut table = partly_read();
         table.on_pinned(Repair::Poll);
         assert!(table.cursor.is_some());
-        assert!(table.copies_to_omit().remove(DIGEST));
+        assert!(table.copies_to_omit().unwrap().remove(DIGEST));
     }
 
     #[test]
