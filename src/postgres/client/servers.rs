@@ -129,10 +129,11 @@ impl Servers {
         let texts = self.failures.iter().map(|(name, failure)| format!("`{name}`: {failure}"));
         let texts = texts.collect::<Vec<_>>().join("; ");
         let failure = Failure::transient(format!("no suitable server in the host list: {texts}"));
-        // A standby is passed over without a code, so the primary's says what is the matter.
+        // A standby is passed over without a code, so the primary's says what is the matter. Servers that shut down
+        // together all give the same code.
         let mut codes = self.failures.iter().filter_map(|(_, failure)| failure.peer_code());
-        match (codes.next(), codes.next()) {
-            (Some(code), None) => failure.code(code),
+        match codes.next() {
+            Some(code) if codes.all(|other| other == code) => failure.code(code),
             _ => failure,
         }
     }
@@ -159,6 +160,18 @@ mod tests {
         }
         let failure = servers.try_next().unwrap_err().to_string();
         assert_eq!(failure, "no suitable server in the host list: `a:1/d`: away; `b:2/d`: away");
+    }
+
+    #[test]
+    fn a_code_is_kept_only_if_the_servers_agree_on_it() {
+        for (codes, kept) in [(["57P03", "57P03"], Some("57P03")), (["53300", "57P03"], None)] {
+            let mut servers = servers("postgres://u@a,b/d");
+            for code in codes {
+                let server = servers.try_next().unwrap();
+                servers.pass_over(&server, Failure::transient("refused").code(code)).unwrap();
+            }
+            assert_eq!(servers.try_next().unwrap_err().peer_code(), kept);
+        }
     }
 
     #[test]
