@@ -10,7 +10,6 @@ use super::{RowSample, within};
 use crate::config::{Config, PostgresConfig, RouteConfig};
 use crate::outbox::{Column, OutboxEvent, Role, RoleSource, Shape, Transaction, Tuple, Value};
 use crate::postgres::client::SqlSession;
-use crate::postgres::preflight::table::columns;
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::table::Catalog;
@@ -91,8 +90,10 @@ async fn shapes(
     session: &SqlSession,
 ) -> Result<Vec<Shape>, Failure> {
     let mut shapes = Vec::new();
-    for table in &publication::tables(session, &config.source).await? {
-        shapes.push(Shape::of(table, columns(session, table).await?));
+    let tables = publication::tables(session, &config.source).await?;
+    let catalog = Catalog::read(session, &config.source, Vec::new()).await?;
+    for table in &tables {
+        shapes.push(Shape::of(table, catalog.declared_columns(table)));
     }
     Ok(shapes)
 }
@@ -104,8 +105,10 @@ async fn destinations(
 ) -> Result<Vec<(RouteIndex, Destination)>, Failure> {
     let mut router = Router::new(config);
     let mut destinations = Vec::new();
-    for table in &publication::tables(session, &config.source).await? {
-        let columns = columns(session, table).await?;
+    let tables = publication::tables(session, &config.source).await?;
+    let catalog = Catalog::read(session, &config.source, Vec::new()).await?;
+    for table in &tables {
+        let columns = catalog.declared_columns(table);
         let shape = Arc::new(Shape::resolve(table, columns)?);
         let rest = format!("LIMIT {MAX_ROWS}");
         let name = TableName::from(table);

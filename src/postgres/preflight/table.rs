@@ -15,17 +15,6 @@ use crate::primitives::failure::Failure;
 use crate::report::finding::{Finding, Level};
 use crate::routing::Router;
 
-const COLUMNS: &str = "\
-SELECT attribute.attname::text, attribute.atttypid
-FROM pg_attribute AS attribute
-JOIN pg_class AS class ON class.oid = attribute.attrelid
-JOIN pg_namespace AS schema ON schema.oid = class.relnamespace
-WHERE schema.nspname = $1::text::name
-  AND class.relname = $2::text::name
-  AND attribute.attnum > 0
-  AND NOT attribute.attisdropped
-ORDER BY attribute.attnum";
-
 const INSUFFICIENT_PRIVILEGE: &str = "42501";
 const UNDEFINED_TABLE: &str = "42P01";
 const INVALID_SCHEMA: &str = "3F000";
@@ -50,9 +39,11 @@ pub async fn ask(
 ) -> Result<(), Failure> {
     let Context { config, session, .. } = context;
     let (source, findings) = (&config.source, &mut preflight.findings);
-    let (tables, mut columns_needed) = (publication::tables(session, source).await?, Vec::new());
+    let tables = publication::tables(session, source).await?;
+    let catalog = Catalog::read(session, source, Vec::new()).await?;
+    let mut columns_needed = Vec::new();
     for (index, table) in tables.iter().enumerate() {
-        match needed(router, table, columns(session, table).await?, reading) {
+        match needed(router, table, catalog.declared_columns(table), reading) {
             Ok(columns) => columns_needed.push(columns),
             Err(failure) => findings.push(Finding::from_failure(subject(table), &failure)),
         }
@@ -68,7 +59,7 @@ pub async fn ask(
         }
     }
     if columns_needed.len() == tables.len() {
-        let filters = Catalog::shard_filters(session, source).await?;
+        let filters = catalog.shard_predicates();
         let mut coverage =
             publication::coverage(session, source, &tables, &columns_needed, &filters).await?;
         relays::explain_missing(session, &mut coverage).await?;
@@ -89,19 +80,13 @@ pub async fn coverage(
 ) -> Result<Coverage, Failure> {
     let (router, mut published) = (Router::new(config), Vec::new());
     let tables = publication::tables(session, &config.source).await?;
+    let catalog = Catalog::read(session, &config.source, Vec::new()).await?;
     for table in &tables {
-        let columns = columns(session, table).await?;
+        let columns = catalog.declared_columns(table);
         published.push(needed(&router, table, columns, Reading::New)?);
     }
-    let filters = Catalog::shard_filters(session, &config.source).await?;
+    let filters = catalog.shard_predicates();
     publication::coverage(session, &config.source, &tables, &published, &filters).await
-}
-
-/// The table's columns; none where it does not exist.
-pub async fn columns(session: &SqlSession, table: &TableConfig) -> Result<Vec<Column>, Failure> {
-    let doing = format!("reading the columns of `{}`", TableName::from(table));
-    let rows = session.query(&doing, COLUMNS, &[&table.schema, &table.table]).await?;
-    Ok(rows.iter().map(|row| Column { name: row.get(0), type_oid: row.get(1) }).collect())
 }
 
 /// The `existing` columns that events are made from, and so must be published. None of a table that

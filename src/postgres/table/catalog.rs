@@ -144,8 +144,27 @@ impl Catalog {
         if !source.sharding.is_split() {
             return Ok(publication::RowFilters::new());
         }
-        let tables = Self::read(session, source, Vec::new()).await?.tables.into_values();
-        Ok(tables.filter_map(|table| Some((table.name.clone(), table.filter.clone()?))).collect())
+        Ok(Self::read(session, source, Vec::new()).await?.shard_predicates())
+    }
+
+    /// Like [`Self::shard_filters`], for a catalog that has already been read.
+    pub fn shard_predicates(&self) -> publication::RowFilters {
+        let sharded = self.tables.values().filter(|table| table.shard_key.is_some());
+        sharded.filter_map(|table| Some((table.name.clone(), table.filter.clone()?))).collect()
+    }
+
+    /// The columns of a configured table, or none if it does not exist. Unlike in
+    /// [`Table::shape`], a domain is not resolved to its base type.
+    pub fn declared_columns(&self, config: &TableConfig) -> Vec<Column> {
+        let name = TableName::from(config);
+        let Some(table) = self.tables.values().find(|table| table.name == name) else {
+            return Vec::new();
+        };
+        let declared = |column: &TableColumn| Column {
+            name: column.name.clone(),
+            type_oid: column.own_type.parse().unwrap_or(column.type_oid),
+        };
+        table.columns.iter().map(declared).collect()
     }
 
     pub fn get(&self, oid: u32) -> Option<&Arc<Table>> {
