@@ -4,11 +4,14 @@
 //! idle keepalives invite the relay to confirm past what was left out. So nothing is confirmed before
 //! the catalogue has been asked (docs/internals/guarantees.md, 2).
 
-mod coverage;
+pub mod comparison;
+mod family;
 mod fitting;
+mod coverage;
 mod stranger;
 
 pub use coverage::{Coverage, coverage, no_table};
+pub use family::Family;
 pub use fitting::{children, matching, tables};
 pub use stranger::{Stranger, StreamedTable, stranger};
 
@@ -40,6 +43,14 @@ const EXISTS: &str = "SELECT EXISTS (SELECT FROM pg_publication WHERE pubname = 
 
 /// An SQL expression for the row filter in a row of `pg_publication_rel`.
 pub const ROW_FILTER: &str = include_str!("publication/row_filter.sql");
+
+/// An SQL subquery for the OIDs of the table `class` and of its descendants.
+pub const TREE_SQL: &str = include_str!("publication/tree.sql");
+
+/// An SQL subquery for the [`Family`] of the table `class`.
+pub fn family_sql() -> String {
+    include_str!("publication/family.sql").replace("$row_filter$", ROW_FILTER)
+}
 
 /// The row filter that each table of a shard must have.
 pub type RowFilters = HashMap<TableName, String>;

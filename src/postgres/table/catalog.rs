@@ -12,7 +12,7 @@ use super::{ShardKey, Table, UnorderedSequence};
 use crate::config::{ColumnConfig, PostgresConfig, TableConfig};
 use crate::outbox::{Column, Role, Shape};
 use crate::postgres::client::SqlSession;
-use crate::postgres::replication::publication;
+use crate::postgres::replication::publication::{self, Family, comparison};
 use crate::postgres::replication::quote::{TableName, literal, text_array};
 use crate::primitives::failure::Failure;
 
@@ -52,6 +52,8 @@ struct Described {
     filter: Option<String>,
     fingerprint: Option<String>,
     covered_by: Vec<u32>,
+    /// `None` if the publication does not exist.
+    family: Option<Family>,
 }
 
 impl Catalog {
@@ -75,6 +77,9 @@ impl Catalog {
     pub fn add(&mut self, source: &PostgresConfig, description: &str) -> Result<(), Failure> {
         let found: Described = serde_json::from_str(description)
             .map_err(|error| Failure::definite(DOING).cause(error))?;
+        if comparison::is_enabled() {
+            found.compare();
+        }
         let list = if found.is_configured { &mut self.tables } else { &mut self.others };
         list.insert(found.oid, Arc::new(found.table(source)));
         Ok(())
@@ -198,6 +203,23 @@ impl Catalog {
 }
 
 impl Described {
+    /// Records whether the family leads to the same verdicts as `describe.sql`.
+    fn compare(&self) {
+        let family = self.family.as_ref();
+        // In SQL, the order of the transactions depends on the server's version.
+        let sorted = |mut writers: Vec<u32>| {
+            writers.sort_unstable();
+            writers
+        };
+        let sql = (self.fingerprint.clone(), sorted(self.covered_by.clone()), self.filter.clone());
+        let rust = (
+            family.and_then(Family::fingerprint),
+            sorted(family.map(Family::covered_by).unwrap_or_default()),
+            family.and_then(|family| family.row_filter.clone()),
+        );
+        comparison::record("fingerprint", &sql, &rust, &family);
+    }
+
     fn table(self, source: &PostgresConfig) -> Table {
         let Self {
             oid,
@@ -292,6 +314,8 @@ fn describe_sql(source: &PostgresConfig, known: &[u32]) -> String {
         format!("ARRAY{known:?}"),
         literal(&source.publication),
         publication::ROW_FILTER.to_owned(),
+        publication::TREE_SQL.to_owned(),
+        if comparison::is_enabled() { publication::family_sql() } else { "NULL".to_owned() },
     ];
     let value = |word: &str| values.get(word.parse::<usize>().ok()?.checked_sub(1)?);
     // A single pass, so that no inserted name is taken for a placeholder.

@@ -1,5 +1,6 @@
 -- Describes the tables named by parameters 1 and 2, those that match the patterns 3 and 4, and those with the OIDs in 5.
--- Parameter 6 is the publication, and 7 deparses a row filter. No table is locked, so a migration of one does not block this.
+-- Parameter 6 is the publication, 7 deparses a row filter, 8 is tree.sql, and 9 is family.sql.
+-- No table is locked, so a migration of one does not block this.
 WITH wanted AS MATERIALIZED (
     SELECT oid, bool_or(is_configured) AS is_configured FROM (
         SELECT class.oid, true AS is_configured
@@ -80,17 +81,13 @@ SELECT class.oid::bigint, wanted.is_configured,
        CASE WHEN publication.pubinsert AND cover.is_complete
                  AND NOT EXISTS (SELECT FROM pg_class WHERE oid = ANY (tree.members) AND relkind = 'r' AND relpersistence = 'u')
             THEN concat_ws('#', concat_ws('/', class.oid, publication.oid, publication.xmin, cover.own), cover.others) END AS fingerprint,
-       array_remove(cover.writers || publication.xmin::text::bigint, NULL) AS covered_by
+       array_remove(cover.writers || publication.xmin::text::bigint, NULL) AS covered_by,
+       CASE WHEN publication.oid IS NOT NULL THEN (@9@) END AS family
 FROM wanted
 JOIN pg_class AS class ON class.oid = wanted.oid
 JOIN pg_namespace AS schema ON schema.oid = class.relnamespace
 LEFT JOIN pg_publication AS publication ON publication.pubname = @6@::text::name
-CROSS JOIN LATERAL (
-    WITH RECURSIVE member (oid) AS (
-        SELECT class.oid
-        UNION SELECT inhrelid FROM pg_inherits JOIN member ON inhparent = member.oid
-              WHERE class.relhassubclass AND (SELECT relpersistence <> 't' FROM pg_class WHERE oid = inhrelid))
-    SELECT array_agg(oid ORDER BY oid) AS members FROM member) AS tree
+CROSS JOIN LATERAL (@8@) AS tree
 -- A partition is covered through itself or any ancestor, whereas each inheritance child needs its own entry.
 CROSS JOIN LATERAL (
     SELECT bool_or(is_covered) FILTER (WHERE NOT is_child) AND bool_and(is_covered OR NOT is_child) AS is_complete,

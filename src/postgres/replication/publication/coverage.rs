@@ -1,13 +1,15 @@
 //! Asks the catalogue what a publication publishes of the configured tables.
 
-mod found;
+mod table;
+mod facts;
+mod compare;
 
 use std::collections::HashMap;
 
 use postgres_protocol::escape::escape_identifier;
 
-use self::found::Found;
-use super::{RowFilters, children, operations, waiting};
+use self::table::TableCoverage;
+use super::{ROW_FILTER, RowFilters, children, comparison, operations, waiting};
 use crate::config::{PostgresConfig, TableConfig};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::TableName;
@@ -89,8 +91,8 @@ pub async fn coverage(
         coverage.publish = Some(operations(source).join(", "));
     }
     let names: Vec<_> = tables.iter().map(TableName::from).collect();
-    let mut known: HashMap<usize, Found> =
-        Found::read(session, &names, publication).await?.into_iter().map(by_index).collect();
+    let mut known: HashMap<usize, TableCoverage> =
+        read(session, &names, publication).await?.into_iter().map(by_index).collect();
     for (index, (config, columns)) in tables.iter().zip(needed).enumerate() {
         let name = TableName::from(config);
         let Some(found) = known.remove(&index) else {
@@ -125,7 +127,7 @@ impl Coverage {
     /// What the publication leaves out of one table, with the fix. Records what `init` can repair.
     fn gap(
         &mut self,
-        found: &Found,
+        found: &TableCoverage,
         name: &TableName,
         source: &PostgresConfig,
         columns: &[String],
@@ -167,7 +169,7 @@ impl Coverage {
             return Ok(());
         }
         let names: Vec<_> = children.iter().map(|child| child.name.clone()).collect();
-        for found in Found::read(session, &names, publication).await? {
+        for found in read(session, &names, publication).await? {
             let Some(child) = children.get(found.index) else { continue };
             let Some((root, columns)) = tables.get(child.root).zip(needed.get(child.root)) else {
                 continue;
@@ -183,13 +185,29 @@ impl Coverage {
     }
 }
 
+/// Reads all `tables` with one statement. A table that does not exist is left out.
+async fn read(
+    session: &SqlSession,
+    tables: &[TableName],
+    publication: &str,
+) -> Result<Vec<TableCoverage>, Failure> {
+    let doing = format!("reading publication `{publication}`");
+    let schemas: Vec<&str> = tables.iter().map(|table| &*table.schema).collect();
+    let names: Vec<&str> = tables.iter().map(|table| &*table.table).collect();
+    let sql = include_str!("coverage/found.sql").replace("$row_filter$", ROW_FILTER);
+    if comparison::is_enabled() {
+        return Box::pin(compare::read(session, &sql, schemas, names, publication)).await;
+    }
+    session.read(&doing, &sql, &[&schemas, &names, &publication]).await
+}
+
 /// Whether the publication has rows arrive under this name.
 pub(super) async fn is_published(
     session: &SqlSession,
     publication: &str,
     table: &TableName,
 ) -> Result<bool, Failure> {
-    let found = Found::read(session, std::slice::from_ref(table), publication).await?;
+    let found = read(session, std::slice::from_ref(table), publication).await?;
     Ok(found.iter().any(|it| it.is_published))
 }
 
@@ -206,7 +224,7 @@ pub fn no_table(table: &TableName, now: Option<TableName>) -> Failure {
     }
 }
 
-fn by_index(found: Found) -> (usize, Found) {
+fn by_index(found: TableCoverage) -> (usize, TableCoverage) {
     (found.index, found)
 }
 

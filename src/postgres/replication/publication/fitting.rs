@@ -46,7 +46,7 @@ pub async fn tables(
     Ok(tables)
 }
 
-const CHILDREN: &str = "\
+pub(super) const CHILDREN: &str = "\
 WITH RECURSIVE tree (root, relid) AS (
     SELECT wanted.index - 1, inhrelid
     FROM unnest($1::text[], $2::text[]) WITH ORDINALITY AS wanted (schema, name, index)

@@ -1,56 +1,40 @@
-//! One table as the catalogue has it, and what a publication leaves out of it.
+//! What a publication leaves out of one table, and how to fix that.
 
 use postgres_protocol::escape::escape_identifier;
 use serde::Deserialize;
 
 use super::alter;
-use crate::postgres::client::SqlSession;
+use crate::postgres::replication::publication::family::{Persistence, RelationKind};
 use crate::postgres::replication::quote::TableName;
-use crate::primitives::failure::Failure;
 
-const TABLES: &str = include_str!("found.sql");
-
-/// What the catalogue has of one table.
-#[derive(Deserialize)]
-pub(super) struct Found {
+/// What a publication publishes of one table.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+pub(super) struct TableCoverage {
     /// Which of the tables it is.
     pub(super) index: usize,
-    kind: String,
-    persistence: String,
+    pub(super) kind: RelationKind,
+    pub(super) persistence: Persistence,
     pub(super) is_published: bool,
     /// The condition for rows that are published, in SQL.
-    row_filter: Option<String>,
-    published_columns: Vec<String>,
+    pub(super) row_filter: Option<String>,
+    pub(super) published_columns: Vec<String>,
     /// Generated ones that are not published.
-    generated_columns: Vec<String>,
+    pub(super) generated_columns: Vec<String>,
     /// Those that are in no row.
-    virtual_columns: Vec<String>,
+    pub(super) virtual_columns: Vec<String>,
     /// Others that a column list leaves out.
-    unpublished_columns: Vec<String>,
-    publishes_partitions: bool,
-    unlogged_partition: Option<TableName>,
+    pub(super) unpublished_columns: Vec<String>,
+    pub(super) publishes_partitions: bool,
+    pub(super) unlogged_partition: Option<TableName>,
     /// The table or partitions of it that have no replica identity.
     pub(super) keyless: Vec<TableName>,
     pub(super) partitions: Vec<TableName>,
     /// For a publication of all tables: the change that includes this one too, and still leaves out the
     /// others.
-    include: Option<String>,
+    pub(super) include: Option<String>,
 }
 
-impl Found {
-    /// Reads them all with one statement; a table that does not exist is left out.
-    pub(super) async fn read(
-        session: &SqlSession,
-        tables: &[TableName],
-        publication: &str,
-    ) -> Result<Vec<Self>, Failure> {
-        let doing = format!("reading publication `{publication}`");
-        let schemas: Vec<&str> = tables.iter().map(|table| &*table.schema).collect();
-        let names: Vec<&str> = tables.iter().map(|table| &*table.table).collect();
-        let sql = TABLES.replace("$row_filter$", super::super::ROW_FILTER);
-        session.read(&doing, &sql, &[&schemas, &names, &publication]).await
-    }
-
+impl TableCoverage {
     /// The first thing that is missing, if anything is, and how to fix it.
     pub(super) fn gap(
         &self,
@@ -140,13 +124,15 @@ impl Found {
     }
 
     fn why_unpublishable(&self) -> Option<&'static str> {
-        match (&*self.kind, &*self.persistence) {
-            ("r" | "p", "p") => None,
-            ("r" | "p", "u") => Some("an unlogged table"),
-            ("r" | "p", _) => Some("a temporary table"),
-            ("v" | "m", _) => Some("a view"),
-            ("f", _) => Some("a foreign table"),
-            _ => Some("a non-table relation"),
+        match self.kind {
+            RelationKind::Ordinary | RelationKind::Partitioned => match self.persistence {
+                Persistence::Permanent => None,
+                Persistence::Unlogged => Some("an unlogged table"),
+                Persistence::Temporary => Some("a temporary table"),
+            },
+            RelationKind::View => Some("a view"),
+            RelationKind::Foreign => Some("a foreign table"),
+            RelationKind::Other => Some("a non-table relation"),
         }
     }
 }

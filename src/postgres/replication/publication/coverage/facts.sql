@@ -1,0 +1,41 @@
+-- The `RelationFacts` of the tables with the schemas $1 and the names $2, and then of their inheritance children, for
+-- publication $3. `pg_publication_tables` would lock every table, so this reads the catalogs behind it.
+SELECT wanted.index - 1 AS index,
+       CASE WHEN class.oid <> wanted.root THEN json_build_object(
+           'schema', (SELECT nspname FROM pg_namespace WHERE oid = class.relnamespace), 'table', class.relname) END AS child,
+       ($family$) AS family,
+       ARRAY(
+           SELECT facts FROM unnest(CASE WHEN class.relkind = 'p' THEN tree.members ELSE ARRAY[class.oid] END) AS member
+           CROSS JOIN LATERAL (
+               SELECT part.oid <> class.oid AS is_partition, relkind AS kind,
+                      json_build_object('schema', (SELECT nspname FROM pg_namespace WHERE oid = part.relnamespace), 'table', relname) AS name,
+                      coalesce((SELECT true FROM pg_publication_rel WHERE prpubid = publication.oid AND prrelid = part.oid),
+                               (SELECT true FROM pg_publication_namespace WHERE pnpubid = publication.oid AND pnnspid = part.relnamespace),
+                               false) AS is_listed,
+                      relreplident = 'f' OR (
+                          SELECT count(*) > 0 FROM pg_index
+                          WHERE indrelid = part.oid AND CASE relreplident WHEN 'd' THEN indisprimary WHEN 'i' THEN indisreplident END)
+                          AS has_replica_identity
+               FROM pg_class AS part WHERE part.oid = member OFFSET 0) AS facts) AS partition_tree,
+       ARRAY(
+           SELECT facts FROM (
+               SELECT attname AS name, attnum AS number, nullif(attgenerated, '') AS generated
+               FROM pg_attribute WHERE attrelid = class.oid AND attnum > 0 AND NOT attisdropped) AS facts
+           ORDER BY number) AS columns,
+       -- The column `pubgencols` exists from PostgreSQL 18 on.
+       (SELECT to_jsonb(own) ->> 'pubgencols' = 's' FROM pg_publication AS own WHERE pubname = $3::text::name) IS TRUE
+           AS publishes_generated,
+       ARRAY(
+           SELECT json_build_object('oid', prrelid::bigint, 'sql_name', prrelid::regclass::text)
+           FROM pg_publication_rel WHERE publication.puballtables AND prpubid = publication.oid ORDER BY oid) AS exceptions
+FROM (
+    SELECT named.index, class.oid AS root, member AS oid
+    FROM unnest($1::text[], $2::text[]) WITH ORDINALITY AS named (schema, name, index)
+    JOIN pg_namespace AS schema ON schema.nspname = named.schema::name
+    JOIN pg_class AS class ON class.relnamespace = schema.oid AND class.relname = named.name::name
+    CROSS JOIN unnest(CASE WHEN class.relkind = 'r' AND class.relhassubclass THEN ($tree$) ELSE ARRAY[class.oid] END) AS member
+    ) AS wanted
+CROSS JOIN LATERAL (SELECT * FROM pg_class WHERE oid = wanted.oid OFFSET 0) AS class
+LEFT JOIN pg_publication AS publication ON publication.pubname = $3::text::name
+CROSS JOIN LATERAL ($tree$) AS tree
+ORDER BY class.oid <> wanted.root, wanted.index, class.oid
