@@ -12,7 +12,7 @@ mod stranger;
 
 pub use coverage::{Coverage, coverage, no_table};
 pub use family::Family;
-pub use fitting::{children, matching, tables};
+pub use fitting::{matching, tables};
 pub use stranger::{Stranger, StreamedTable, stranger};
 
 use std::collections::HashMap;

@@ -2,14 +2,14 @@
 
 mod table;
 mod facts;
-mod compare;
 
 use std::collections::HashMap;
 
 use postgres_protocol::escape::escape_identifier;
 
+use self::facts::RelationFacts;
 use self::table::TableCoverage;
-use super::{ROW_FILTER, RowFilters, children, comparison, operations, waiting};
+use super::{RowFilters, operations, waiting};
 use crate::config::{PostgresConfig, TableConfig};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::TableName;
@@ -91,8 +91,10 @@ pub async fn coverage(
         coverage.publish = Some(operations(source).join(", "));
     }
     let names: Vec<_> = tables.iter().map(TableName::from).collect();
+    let relations = read(session, &names, publication).await?;
+    let configured = relations.iter().filter(|facts| facts.child.is_none());
     let mut known: HashMap<usize, TableCoverage> =
-        read(session, &names, publication).await?.into_iter().map(by_index).collect();
+        configured.map(|facts| (facts.index, facts.coverage())).collect();
     for (index, (config, columns)) in tables.iter().zip(needed).enumerate() {
         let name = TableName::from(config);
         let Some(found) = known.remove(&index) else {
@@ -118,7 +120,7 @@ pub async fn coverage(
         coverage.partitions.extend(partitions);
     }
     if exists {
-        coverage.add_children(session, source, tables, needed, filters).await?;
+        coverage.add_children(&relations, source, tables, needed, filters);
     }
     Ok(coverage)
 }
@@ -155,49 +157,44 @@ impl Coverage {
     }
 
     /// An inheritance child is part of its table, so one that the publication leaves out is a gap.
-    async fn add_children(
+    fn add_children(
         &mut self,
-        session: &SqlSession,
+        relations: &[RelationFacts],
         source: &PostgresConfig,
         tables: &[TableConfig],
         needed: &[Vec<String>],
         filters: &RowFilters,
-    ) -> Result<(), Failure> {
-        let (publication, children) =
-            (&source.publication, children(session, source, tables).await?);
-        if children.is_empty() {
-            return Ok(());
-        }
-        let names: Vec<_> = children.iter().map(|child| child.name.clone()).collect();
-        for found in read(session, &names, publication).await? {
-            let Some(child) = children.get(found.index) else { continue };
-            let Some((root, columns)) = tables.get(child.root).zip(needed.get(child.root)) else {
+    ) {
+        for facts in relations {
+            let Some(name) = &facts.child else { continue };
+            // A child that is configured itself is checked as a table of its own.
+            if source.table(&name.schema, &name.table).is_some() {
+                continue;
+            }
+            let Some((root, columns)) = tables.get(facts.index).zip(needed.get(facts.index)) else {
                 continue;
             };
-            let (name, root) = (&child.name, TableName::from(root));
+            let root = TableName::from(root);
+            let found = facts.coverage();
             if let Some((what, fix)) = self.gap(&found, name, source, columns, filters.get(&root)) {
                 let message = format!("table `{name}` inherits from `{root}` but {what}");
                 self.gaps.push(Failure::fixable(message).fix(fix));
             }
             self.partitions.insert(name.clone(), root);
         }
-        Ok(())
     }
 }
 
-/// Reads all `tables` with one statement. A table that does not exist is left out.
+/// Reads `tables` and their inheritance children with one statement. A table that does not exist is left out.
 async fn read(
     session: &SqlSession,
     tables: &[TableName],
     publication: &str,
-) -> Result<Vec<TableCoverage>, Failure> {
+) -> Result<Vec<RelationFacts>, Failure> {
     let doing = format!("reading publication `{publication}`");
     let schemas: Vec<&str> = tables.iter().map(|table| &*table.schema).collect();
     let names: Vec<&str> = tables.iter().map(|table| &*table.table).collect();
-    let sql = include_str!("coverage/found.sql").replace("$row_filter$", ROW_FILTER);
-    if comparison::is_enabled() {
-        return Box::pin(compare::read(session, &sql, schemas, names, publication)).await;
-    }
+    let sql = RelationFacts::sql();
     session.read(&doing, &sql, &[&schemas, &names, &publication]).await
 }
 
@@ -208,7 +205,7 @@ pub(super) async fn is_published(
     table: &TableName,
 ) -> Result<bool, Failure> {
     let found = read(session, std::slice::from_ref(table), publication).await?;
-    Ok(found.iter().any(|it| it.is_published))
+    Ok(found.iter().any(|facts| facts.child.is_none() && facts.coverage().is_published))
 }
 
 /// The failure of a configured table that does not exist; `now` is the name that it has today, if it was
@@ -222,10 +219,6 @@ pub fn no_table(table: &TableName, now: Option<TableName>) -> Failure {
         None => Failure::fixable(format!("table `{table}` does not exist"))
             .fix(format!("`{INIT} --create-table`, or correct the name in `tables`")),
     }
-}
-
-fn by_index(found: TableCoverage) -> (usize, TableCoverage) {
-    (found.index, found)
 }
 
 fn alter(publication: &str, what: &str) -> String {

@@ -75,7 +75,6 @@ impl RelationFacts {
         let leaves = self.partition_tree.iter().filter(|node| node.kind == RelationKind::Ordinary);
         let keyless = leaves.filter(|node| !node.has_replica_identity);
         TableCoverage {
-            index: self.index,
             kind: family.table.kind,
             persistence: family.table.persistence,
             is_published,

@@ -1,17 +1,13 @@
 //! What a publication leaves out of one table, and how to fix that.
 
 use postgres_protocol::escape::escape_identifier;
-use serde::Deserialize;
 
 use super::alter;
 use crate::postgres::replication::publication::family::{Persistence, RelationKind};
 use crate::postgres::replication::quote::TableName;
 
 /// What a publication publishes of one table.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub(super) struct TableCoverage {
-    /// Which of the tables it is.
-    pub(super) index: usize,
     pub(super) kind: RelationKind,
     pub(super) persistence: Persistence,
     pub(super) is_published: bool,
