@@ -4,7 +4,6 @@
 //! idle keepalives invite the relay to confirm past what was left out. So nothing is confirmed before
 //! the catalogue has been asked (docs/internals/guarantees.md, 2).
 
-pub mod comparison;
 mod family;
 mod fitting;
 mod coverage;
@@ -42,7 +41,7 @@ const TEMPLATE: &str = include_str!("../../../migrations/0003_publication.sql");
 const EXISTS: &str = "SELECT EXISTS (SELECT FROM pg_publication WHERE pubname = $1::text::name)";
 
 /// An SQL expression for the row filter in a row of `pg_publication_rel`.
-pub const ROW_FILTER: &str = include_str!("publication/row_filter.sql");
+const ROW_FILTER: &str = include_str!("publication/row_filter.sql");
 
 /// An SQL subquery for the OIDs of the table `class` and of its descendants.
 pub const TREE_SQL: &str = include_str!("publication/tree.sql");

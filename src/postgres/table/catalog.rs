@@ -12,7 +12,7 @@ use super::{ShardKey, Table, UnorderedSequence};
 use crate::config::{ColumnConfig, PostgresConfig, TableConfig};
 use crate::outbox::{Column, Role, Shape};
 use crate::postgres::client::SqlSession;
-use crate::postgres::replication::publication::{self, Family, comparison};
+use crate::postgres::replication::publication::{self, Family};
 use crate::postgres::replication::quote::{TableName, literal, text_array};
 use crate::primitives::failure::Failure;
 
@@ -49,9 +49,6 @@ struct Described {
     columns: Vec<TableColumn>,
     unordered_sequences: Vec<UnorderedSequence>,
     key: Option<Vec<String>>,
-    filter: Option<String>,
-    fingerprint: Option<String>,
-    covered_by: Vec<u32>,
     /// `None` if the publication does not exist.
     family: Option<Family>,
 }
@@ -77,9 +74,6 @@ impl Catalog {
     pub fn add(&mut self, source: &PostgresConfig, description: &str) -> Result<(), Failure> {
         let found: Described = serde_json::from_str(description)
             .map_err(|error| Failure::definite(DOING).cause(error))?;
-        if comparison::is_enabled() {
-            found.compare();
-        }
         let list = if found.is_configured { &mut self.tables } else { &mut self.others };
         list.insert(found.oid, Arc::new(found.table(source)));
         Ok(())
@@ -203,23 +197,6 @@ impl Catalog {
 }
 
 impl Described {
-    /// Records whether the family leads to the same verdicts as `describe.sql`.
-    fn compare(&self) {
-        let family = self.family.as_ref();
-        // In SQL, the order of the transactions depends on the server's version.
-        let sorted = |mut writers: Vec<u32>| {
-            writers.sort_unstable();
-            writers
-        };
-        let sql = (self.fingerprint.clone(), sorted(self.covered_by.clone()), self.filter.clone());
-        let rust = (
-            family.and_then(Family::fingerprint),
-            sorted(family.map(Family::covered_by).unwrap_or_default()),
-            family.and_then(|family| family.row_filter.clone()),
-        );
-        comparison::record("fingerprint", &sql, &rust, &family);
-    }
-
     fn table(self, source: &PostgresConfig) -> Table {
         let Self {
             oid,
@@ -232,11 +209,13 @@ impl Described {
             columns,
             unordered_sequences,
             key,
-            mut filter,
-            mut fingerprint,
-            covered_by,
+            family,
             ..
         } = self;
+        let mut fingerprint = family.as_ref().and_then(Family::fingerprint);
+        let covered_by = family.as_ref().map(Family::covered_by).unwrap_or_default();
+        let mut filter = family.and_then(|family| family.row_filter);
+
         let config = source.table(&name.schema, &name.table).unwrap_or_default();
         let column = |it: &TableColumn| Column { name: it.name.clone(), type_oid: it.type_oid };
         let unordered =
@@ -313,9 +292,8 @@ fn describe_sql(source: &PostgresConfig, known: &[u32]) -> String {
         text_array(source.patterns.iter().map(|it| it.expressions().1)),
         format!("ARRAY{known:?}"),
         literal(&source.publication),
-        publication::ROW_FILTER.to_owned(),
         publication::TREE_SQL.to_owned(),
-        if comparison::is_enabled() { publication::family_sql() } else { "NULL".to_owned() },
+        publication::family_sql(),
     ];
     let value = |word: &str| values.get(word.parse::<usize>().ok()?.checked_sub(1)?);
     // A single pass, so that no inserted name is taken for a placeholder.

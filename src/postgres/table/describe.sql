@@ -1,5 +1,5 @@
 -- Describes the tables named by parameters 1 and 2, those that match the patterns 3 and 4, and those with the OIDs in 5.
--- Parameter 6 is the publication, 7 deparses a row filter, 8 is tree.sql, and 9 is family.sql.
+-- Parameter 6 is the publication, 7 is tree.sql, and 8 is family.sql.
 -- No table is locked, so a migration of one does not block this.
 WITH wanted AS MATERIALIZED (
     SELECT oid, bool_or(is_configured) AS is_configured FROM (
@@ -73,43 +73,10 @@ SELECT class.oid::bigint, wanted.is_configured,
         WHERE indrelid = class.oid AND indisunique AND indisvalid AND indpred IS NULL AND indexprs IS NULL
           AND (class.relkind = 'p' OR cardinality(tree.members) = 1)
         ORDER BY indisprimary DESC, indexrelid LIMIT 1) AS key,
-       -- A row filter has no effect if the publication also has the table's schema.
-       (SELECT @7@ FROM pg_publication_rel
-        WHERE prpubid = publication.oid AND prrelid = class.oid AND prqual IS NOT NULL
-          AND NOT EXISTS (SELECT FROM pg_publication_namespace WHERE pnpubid = publication.oid AND pnnspid = schema.oid)) AS filter,
-       -- The part before `#` is the fingerprint of format 1.
-       CASE WHEN publication.pubinsert AND cover.is_complete
-                 AND NOT EXISTS (SELECT FROM pg_class WHERE oid = ANY (tree.members) AND relkind = 'r' AND relpersistence = 'u')
-            THEN concat_ws('#', concat_ws('/', class.oid, publication.oid, publication.xmin, cover.own), cover.others) END AS fingerprint,
-       array_remove(cover.writers || publication.xmin::text::bigint, NULL) AS covered_by,
-       CASE WHEN publication.oid IS NOT NULL THEN (@9@) END AS family
+       CASE WHEN publication.oid IS NOT NULL THEN (@8@) END AS family
 FROM wanted
 JOIN pg_class AS class ON class.oid = wanted.oid
 JOIN pg_namespace AS schema ON schema.oid = class.relnamespace
 LEFT JOIN pg_publication AS publication ON publication.pubname = @6@::text::name
-CROSS JOIN LATERAL (@8@) AS tree
--- A partition is covered through itself or any ancestor, whereas each inheritance child needs its own entry.
-CROSS JOIN LATERAL (
-    SELECT bool_or(is_covered) FILTER (WHERE NOT is_child) AND bool_and(is_covered OR NOT is_child) AS is_complete,
-           string_agg(entry::text, '/' ORDER BY entry) FILTER (WHERE NOT is_child) AS own,
-           string_agg(nullif(concat_ws(':', CASE WHEN is_child THEN entry END, by_schema, moved_by), ''), '/' ORDER BY oid) AS others,
-           array_agg(listed_by) || array_agg(schema_listed_by) || array_agg(moved_by) AS writers
-    FROM (
-        SELECT part.oid, part.is_child, entry.oid AS entry, entry.listed_by, by_schema.oid AS by_schema,
-               by_schema.schema_listed_by, by_schema.moved_by,
-               -- In a publication of all tables, an entry is an exception.
-               own.relpersistence = 'p' AND publication.puballtables <> (coalesce(entry.oid, by_schema.oid) IS NOT NULL) AS is_covered
-        FROM (SELECT class.oid, false AS is_child WHERE NOT class.relispartition
-              UNION ALL SELECT relid::oid, false FROM pg_partition_ancestors(class.oid) WHERE class.relispartition
-              UNION ALL SELECT child, true FROM unnest(tree.members) AS child WHERE class.relkind = 'r' AND child <> class.oid) AS part
-        CROSS JOIN LATERAL (SELECT relpersistence, relnamespace FROM pg_class WHERE oid = part.oid OFFSET 0) AS own
-        LEFT JOIN LATERAL (SELECT oid, xmin::text::bigint AS listed_by FROM pg_publication_rel
-                           WHERE prpubid = publication.oid AND prrelid = part.oid OFFSET 0) AS entry ON true
-        LEFT JOIN LATERAL (
-            SELECT oid, xmin::text::bigint AS schema_listed_by,
-                   -- ALTER TABLE ... SET SCHEMA rewrites this row.
-                   (SELECT xmin::text::bigint FROM pg_depend
-                    WHERE classid = 'pg_class'::regclass AND objid = part.oid AND refclassid = 'pg_namespace'::regclass) AS moved_by
-            FROM pg_publication_namespace WHERE pnpubid = publication.oid AND pnnspid = own.relnamespace OFFSET 0) AS by_schema ON true
-    ) AS parts) AS cover
+CROSS JOIN LATERAL (@7@) AS tree
 ORDER BY class.oid

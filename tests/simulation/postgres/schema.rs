@@ -149,7 +149,7 @@ fn parse((id, is_renamed, lacks_column): Variant) -> Arc<Table> {
     let description = json!({
         "oid": id.oid(), "is_configured": true, "name": {"schema": "public", "table": id.name(is_renamed)},
         "members": [id.oid()], "is_partitioned": false, "is_granted": true, "hides_rows": false,
-        "columns": (1..).zip(columns).map(column).collect::<Vec<_>>(), "unordered_sequences": [], "covered_by": [],
+        "columns": (1..).zip(columns).map(column).collect::<Vec<_>>(), "unordered_sequences": [],
     });
     let config = Settings { lists_new_name: is_renamed, ..Settings::default() }.config();
     let mut catalog = Catalog::of([]);
