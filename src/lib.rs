@@ -81,7 +81,7 @@ pub mod internals {
         pub use crate::postgres::client::{Settings, SqlSession, connect};
         pub use crate::postgres::replication::quote;
         pub use crate::postgres::store::worker as store;
-        pub use crate::postgres::table::scan;
+        pub use crate::postgres::table::{scan, sql};
     }
     /// The tracker and the stored state, for the simulation.
     pub mod progress {

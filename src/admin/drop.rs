@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 pub use self::trial::plan_trial;
 use super::connection::{self, administrator};
 use crate::config::{Config, PostgresConfig, Secret, Shard};
-use crate::postgres::client::{Settings, SqlSession};
+use crate::postgres::client::{HasSqlState as _, Settings, SqlSession, SqlState};
 use crate::postgres::setup::teardown::{self, Leaving};
 use crate::postgres::store::members::Members;
 use crate::postgres::store::shards;
@@ -195,7 +195,7 @@ pub async fn apply(plan: &DropPlan) -> Result<(), Failure> {
 impl DropOptions {
     /// A lack of privileges has one fix that always works.
     fn explained(&self, failure: Failure) -> Failure {
-        if failure.peer_code() != Some("42501") {
+        if !failure.is(SqlState::INSUFFICIENT_PRIVILEGE) {
             return failure;
         }
         failure.fix(match self.url {

@@ -12,7 +12,7 @@ use std::time::Duration;
 pub(super) use self::database::{PendingStep, pending};
 use super::connection::administrator;
 use crate::config::{Config, PostgresConfig, Secret, SourceMode};
-use crate::postgres::client::Settings;
+use crate::postgres::client::{HasSqlState as _, Settings, SqlState};
 use crate::postgres::setup::migration::{migration, schedule_migration};
 use crate::postgres::setup::script::{ScriptOptions, script};
 pub use crate::postgres::store::SkipNotice;
@@ -129,7 +129,7 @@ pub async fn apply(plan: &InitPlan<'_>, observer: &mut dyn InitObserver) -> Resu
 
 /// A lack of privileges has one fix that always works.
 fn explained(failure: Failure, config: &Config<PostgresConfig>, options: &InitOptions) -> Failure {
-    if failure.peer_code() != Some("42501") || failure.known_fix().is_some() {
+    if !failure.is(SqlState::INSUFFICIENT_PRIVILEGE) || failure.known_fix().is_some() {
         return failure;
     }
     if config.file.is_none() {

@@ -243,7 +243,7 @@ impl Request {
         let (oid, from) = (table.oid, self.from.as_ref().filter(|_| self.options.selects(table)));
         // The condition never excludes an unpublished row.
         let selection = self.options.condition.as_ref().map(|condition| Selection {
-            condition: format!("({condition}\n) OR {}", state.unsent(table)),
+            condition: format!("({condition}\n) OR {}", state.unsent(table).without_parentheses()),
             scope: Some(self.now.clone()),
         });
         let without: Vec<_> =

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use super::connection::{self, administrator};
 use super::init::{self, InitObserver, InitOptions, PendingStep};
 use crate::config::{Config, PostgresConfig, Secret, Shard, SourceMode};
-use crate::postgres::client::{Settings, SqlSession};
+use crate::postgres::client::{HasSqlState as _, Settings, SqlSession, SqlState};
 use crate::postgres::setup::teardown::{self, Leaving};
 use crate::postgres::store::members::Members;
 use crate::postgres::store::shards::{self, Handover};
@@ -225,11 +225,11 @@ impl ReshardPlan<'_> {
 }
 
 fn explained(failure: Failure) -> Failure {
-    match (failure.known_fix(), failure.peer_code()) {
-        (Some(_), _) => failure,
-        (None, Some("42501")) => {
+    match failure.known_fix() {
+        Some(_) => failure,
+        None if failure.is(SqlState::INSUFFICIENT_PRIVILEGE) => {
             failure.fix("run the command again with an administrator's `--url`; without a superuser, that role needs REPLICATION and pg_signal_backend")
         }
-        (None, _) => failure.fix("run the command again to resume"),
+        None => failure.fix("run the command again to resume"),
     }
 }

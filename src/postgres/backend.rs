@@ -20,7 +20,9 @@ use self::standby::Standby;
 use self::take::Overlap;
 use crate::config::{Config, PostgresConfig, PreviewStart, SourceMode, TrialSource};
 use crate::outbox::Position;
-use crate::postgres::client::{self, Connector, Settings, SqlSession, functions};
+use crate::postgres::client::{
+    self, Connector, HasSqlState as _, Settings, SqlSession, SqlState, functions,
+};
 use crate::postgres::jobs::resend;
 use crate::postgres::preflight::recovery;
 use crate::postgres::preflight::{Preflight, Reading, preflight};
@@ -233,8 +235,11 @@ impl Postgres {
         config: &Config<PostgresConfig>,
         failure: Failure,
     ) -> Failure {
-        // `object_not_in_prerequisite_state`, `undefined_file` and `undefined_object`
-        let is_of_slot = matches!(failure.peer_code(), Some("55000" | "58P01" | "42704"));
+        let is_of_slot = failure.is_any(&[
+            SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE,
+            SqlState::UNDEFINED_FILE,
+            SqlState::UNDEFINED_OBJECT,
+        ]);
         let recovers = |it: Preflight| {
             it.recovers_slot || matches!(it.decision, Some(Decision::RunFromTables))
         };

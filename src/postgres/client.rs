@@ -18,6 +18,7 @@ pub mod tls;
 mod server_error;
 mod error;
 mod login;
+mod limits;
 mod deadline;
 mod bind;
 mod session;
@@ -35,9 +36,10 @@ pub mod fuzz;
 pub use connect::connect;
 pub use dial::dial;
 pub use error::{
-    CANCELED, CANNOT_CONNECT_NOW, INTERNAL, LIMIT_EXCEEDED, LOCKED, failure, from_server,
-    is_lasting,
+    CANCELED, CANNOT_CONNECT_NOW, HasSqlState, INTERNAL, LIMIT_EXCEEDED, LOCKED, failure,
+    from_server, is_lasting,
 };
+pub use limits::{Limits, Switch};
 pub use listener::listen;
 pub use manager::{Managed, Manager};
 pub use renewed::{Connector, RenewedSession, renew_after};
@@ -46,3 +48,4 @@ pub use servers::Servers;
 pub use session::SqlSession;
 pub use settings::{AuthMethod, Host, Settings, SslMode};
 pub use target::ROLE;
+pub use tokio_postgres::error::SqlState;

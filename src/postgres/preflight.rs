@@ -17,7 +17,7 @@ pub use table::{Reading, coverage, endangered};
 use std::collections::HashMap;
 
 use crate::config::{Config, PostgresConfig, SourceMode};
-use crate::postgres::client::{self, Managed, Settings, SqlSession};
+use crate::postgres::client::{self, HasSqlState as _, Managed, Settings, SqlSession, SqlState};
 use crate::postgres::replication::publication::Coverage;
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::replication::slot::SlotInfo;
@@ -197,16 +197,21 @@ pub async fn reword(findings: &mut [Finding], session: &SqlSession) {
 fn connection_failed(settings: &Settings, failure: &Failure) -> Finding {
     let Settings { user, dbname, .. } = settings;
     let finding = Finding::from_failure("connection", failure);
-    let fix = match failure.peer_code() {
-        _ if finding.fix.is_some() => return finding,
+    if finding.fix.is_some() {
+        return finding;
+    }
+    let fix = if failure.is(SqlState::INVALID_AUTHORIZATION_SPECIFICATION) {
         // One code covers a missing role, NOLOGIN and a rejection by pg_hba.conf.
-        Some("28000") => format!(
+        format!(
             "check that role `{user}` exists and has LOGIN; if it does, add a line for it and database `{dbname}` to \
              `pg_hba.conf`, then `SELECT pg_reload_conf()`"
-        ),
-        Some("28P01") => format!("check the password of role `{user}`"),
-        Some("3D000") => format!("check the database name `{dbname}`"),
-        _ => return finding,
+        )
+    } else if failure.is(SqlState::INVALID_PASSWORD) {
+        format!("check the password of role `{user}`")
+    } else if failure.is(SqlState::INVALID_CATALOG_NAME) {
+        format!("check the database name `{dbname}`")
+    } else {
+        return finding;
     };
     finding.fix(fix)
 }

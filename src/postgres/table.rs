@@ -18,6 +18,7 @@ mod shard_key;
 mod catalog;
 pub mod page;
 mod digest;
+pub mod sql;
 pub mod scan;
 
 use std::sync::Arc;

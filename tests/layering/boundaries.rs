@@ -130,6 +130,32 @@ fn enforce(module: &str, rule: fn(&Source) -> Vec<String>, examples: &[&str]) {
     assert_none(&sources.into_iter().flat_map(rule).collect::<Vec<_>>());
 }
 
+/// The client derives its deadline from `Limits`, and would not know of a timeout in SQL text.
+#[test]
+fn only_the_client_writes_timeouts_into_sql() {
+    let rule = |source: &Source| {
+        // Apart from the client, these modules print SQL for the user to run.
+        let exempt = [
+            "postgres/client",
+            "postgres/setup/script",
+            "postgres/setup/teardown/leftovers",
+            "postgres/preflight/polling",
+        ];
+        if exempt.iter().any(|module| is_within(&source.path, module)) {
+            return Vec::new();
+        }
+        let settings = ["statement_timeout", "lock_timeout", "session_timeout"];
+        tokens(source, |at| {
+            let mut rests = settings.iter().flat_map(|name| source.text(at).split(*name).skip(1));
+            rests.any(|rest| rest.trim_start().starts_with('=') || rest.starts_with(" TO "))
+        })
+    };
+    let examples = [r#""SET LOCAL lock_timeout = '1s'""#, r#""SET statement_timeout TO 0""#];
+    for module in ["postgres", "admin"] {
+        enforce(module, rule, &examples);
+    }
+}
+
 #[test]
 fn the_relay_is_independent_of_postgresql() {
     enforce(

@@ -24,9 +24,8 @@ mod schedule;
 
 use std::time::Duration;
 
-use tokio_postgres::error::SqlState;
-
 use super::within;
+use crate::postgres::client::{HasSqlState as _, Limits, SqlState};
 use crate::postgres::preflight::{Context, polling};
 use crate::postgres::replication::slot::SlotInfo;
 use crate::postgres::replication::{Connection, Identity};
@@ -40,8 +39,9 @@ const PATIENCE: Duration = Duration::from_secs(5);
 /// Asks everything; `slot` is the configured one, where it exists.
 pub(super) async fn ask(context: &Context<'_>, slot: Option<&SlotInfo>) -> Vec<Finding> {
     let mut findings = vec![replication_connection(context).await];
-    let bound = format!("SET statement_timeout = {}", PATIENCE.as_millis());
-    if let Err(failure) = context.session.batch("setting the statement timeout", &bound).await {
+    let limits = Limits::INHERITED.with_statement(PATIENCE);
+    if let Err(failure) = context.session.set_limits("setting the statement timeout", limits).await
+    {
         findings.push(Finding::not_checked("server", "is", &failure));
         return findings;
     }
@@ -85,7 +85,12 @@ pub async fn replication_connection(context: &Context<'_>) -> Finding {
     let (settings, timeout) = (context.settings.clone(), context.config.source.wal_sender_timeout);
     let subject = "replication connection";
     // Pgpool-II, which answers this itself, takes part in everything but the stream.
-    if context.session.texts("checking for Pgpool-II", "SHOW pool_version").await.is_ok() {
+    if context
+        .session
+        .texts("checking for Pgpool-II", Limits::INHERITED, "SHOW pool_version")
+        .await
+        .is_ok()
+    {
         return Finding::from_failure(subject, &settings.is_pooler());
     }
     // Takes at most a few times the connection's timeout.
@@ -96,9 +101,7 @@ pub async fn replication_connection(context: &Context<'_>) -> Finding {
         Ok(Ok(Identity { system_identifier, timeline, .. })) => {
             Finding::ok(subject, format!("system {system_identifier}, timeline {timeline}"))
         }
-        Ok(Err(failure))
-            if failure.peer_code() == Some(SqlState::INSUFFICIENT_PRIVILEGE.code()) =>
-        {
+        Ok(Err(failure)) if failure.is(SqlState::INSUFFICIENT_PRIVILEGE) => {
             let remedy = Remedy::GrantReplication(context.settings.user.clone());
             Finding::from_failure(subject, &failure).remedy(remedy)
         }

@@ -9,7 +9,7 @@ use super::scatter::scatters;
 use super::{RowSample, within};
 use crate::config::{Config, PostgresConfig, RouteConfig};
 use crate::outbox::{Column, OutboxEvent, Role, RoleSource, Shape, Transaction, Tuple, Value};
-use crate::postgres::client::SqlSession;
+use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::publication;
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::table::Catalog;
@@ -65,7 +65,8 @@ async fn recent(
                 bytes: 16 << 20,
                 event: source.limits.max_event_size,
             };
-            PageQuery { statement_timeout: "2s", ..PageQuery::new(rows) }
+            let statement_limits = Limits::PAGE.with_statement(Duration::from_secs(2));
+            PageQuery { statement_limits, ..PageQuery::new(rows) }
                 .read(session, table, None, limits)
                 .await
         };

@@ -18,7 +18,7 @@ pub(in crate::admin) use self::set::{PendingStep, pending};
 use super::{InitObserver, InitOptions, InitPlan};
 use crate::admin::check;
 use crate::config::{Config, PostgresConfig, SourceMode};
-use crate::postgres::client::{self, Settings};
+use crate::postgres::client::{self, HasSqlState as _, Settings, SqlState};
 use crate::postgres::preflight;
 use crate::postgres::preflight::Context;
 use crate::postgres::replication::publication::{self, Coverage};
@@ -199,9 +199,11 @@ impl Init<'_> {
             }
             let doing = format!("creating publication `{name}`");
             let created = live::publish(session, config, &doing, &sql, &[]).await;
-            created.map_err(|failure| match (failure.peer_code(), &config.file) {
+            created.map_err(|failure| match &config.file {
                 // Without a file, `init --print` has nothing to print.
-                (Some("42501"), None) => failure.fix(publication::create_as_administrator(&sql)),
+                None if failure.is(SqlState::INSUFFICIENT_PRIVILEGE) => {
+                    failure.fix(publication::create_as_administrator(&sql))
+                }
                 _ => failure,
             })?;
             self.say("created", &format!("publication {name}"))?;

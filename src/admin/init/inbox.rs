@@ -3,7 +3,7 @@
 use super::InitObserver;
 use super::database::APPLICATION_NAME;
 use crate::config::SourceMode;
-use crate::postgres::client::{self, Settings};
+use crate::postgres::client::{self, HasSqlState as _, Settings, SqlState};
 use crate::postgres::preflight::suitable_server;
 use crate::postgres::setup::inbox;
 pub use crate::postgres::setup::inbox::script;
@@ -21,14 +21,14 @@ pub async fn create(
     if server.severity == Level::Error {
         return Err(server.failure());
     }
-    let explained = |failure: Failure| match failure.peer_code() {
-        Some("42501") => {
-            let role = role.unwrap_or(&settings.user);
-            let init =
-                shell::command(["pgoutbox", "init", "--inbox", "--url", "ADMIN", "--role", role]);
-            failure.fix(format!("connect as an administrator: `{init}`"))
+    let explained = |failure: Failure| {
+        if !failure.is(SqlState::INSUFFICIENT_PRIVILEGE) {
+            return failure;
         }
-        _ => failure,
+        let role = role.unwrap_or(&settings.user);
+        let init =
+            shell::command(["pgoutbox", "init", "--inbox", "--url", "ADMIN", "--role", role]);
+        failure.fix(format!("connect as an administrator: `{init}`"))
     };
     let is_new = inbox::create(&session, role).await.map_err(explained)?;
     let verb = if is_new { "created" } else { "exists" };

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use postgres_protocol::escape::escape_identifier;
 use tokio_postgres::SimpleQueryRow;
@@ -9,14 +10,13 @@ use tokio_postgres::SimpleQueryRow;
 use super::TraceTarget;
 use crate::config::{Config, PostgresConfig};
 use crate::outbox::time_micros;
-use crate::postgres::client::SqlSession;
+use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::jobs::resend::{ResendFilter, ResendTable};
 use crate::postgres::replication::quote::literal;
 use crate::postgres::store::View;
 use crate::postgres::store::receipts::WantedReceipt;
 use crate::postgres::store::state::State;
 use crate::postgres::table::Table;
-use crate::postgres::table::page::LONG_READ;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::parked::ParkedFilter;
@@ -65,8 +65,13 @@ pub(super) async fn spellings(
 ) -> Result<BTreeMap<&'static str, String>, Failure> {
     let mut found = BTreeMap::new();
     for name in types {
-        let rows =
-            query(session, "converting the ID", &format!("SELECT {}::{name}", literal(id))).await?;
+        let rows = query(
+            session,
+            "converting the ID",
+            Limits::INHERITED,
+            &format!("SELECT {}::{name}", literal(id)),
+        )
+        .await?;
         found.extend(rows.first().and_then(|row| Some((name, row.get(0)?.to_owned()))));
     }
     Ok(found)
@@ -124,8 +129,7 @@ async fn read(
 ) -> Result<Vec<OutboxRow>, Failure> {
     let created = table.creation_time().map(|it| it.sql);
     let sql = format!(
-        "{LONG_READ}SET LOCAL lock_timeout = '5s';
-         SELECT concat({}), {}, {} IS TRUE, {}, {}, {}, xmin FROM (SELECT *, xmin, tableoid FROM {} {condition} OFFSET 0) AS found
+        "SELECT concat({}), {}, {} IS TRUE, {}, {}, {}, xmin FROM (SELECT *, xmin, tableoid FROM {} {condition} OFFSET 0) AS found
          ORDER BY {} DESC NULLS LAST LIMIT {MAX_ROWS}",
         escape_identifier(&table.id),
         created.as_deref().unwrap_or("NULL"),
@@ -136,7 +140,9 @@ async fn read(
         table.name.sql(),
         table.order_sql().or(created.clone()).unwrap_or("1".to_owned())
     );
-    let found = query(session, &format!("looking for events in `{}`", table.name), &sql).await?;
+    let limits = Limits::SCAN.with_lock(Duration::from_secs(5));
+    let found =
+        query(session, &format!("looking for events in `{}`", table.name), limits, &sql).await?;
     let row = |row: &SimpleQueryRow| {
         let [is_event, is_published, is_after_horizon, needs_receipt] =
             [2, 3, 4, 5].map(|column| row.get(column) == Some("t"));
@@ -162,9 +168,10 @@ async fn read(
 async fn query(
     session: &SqlSession,
     doing: &str,
+    limits: Limits,
     sql: &str,
 ) -> Result<Vec<SimpleQueryRow>, Failure> {
-    match session.texts(doing, sql).await {
+    match session.texts(doing, limits, sql).await {
         Err(failure) if failure.peer_code().is_some_and(|code| code.starts_with(INVALID_VALUE)) => {
             Ok(Vec::new())
         }

@@ -11,13 +11,13 @@ use super::compared::{Doing, Evidence};
 use super::setup;
 use crate::config::{Config, PostgresConfig};
 use crate::outbox::{OutboxEvent, Role, RoleSource, Tuple, Value, types};
-use crate::postgres::client::SqlSession;
+use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::literal;
 use crate::postgres::store::receipts::ReceiptSource;
 use crate::postgres::store::receipts::schema::ReceiptAccess;
 use crate::postgres::store::{View, parked};
-use crate::postgres::table::page::PINNED as READING;
-use crate::postgres::table::scan::{BlockScan, Condition, Expression, ScanLimits, TableFile};
+use crate::postgres::table::scan::{BlockScan, ScanLimits, TableFile};
+use crate::postgres::table::sql::{Condition, Expression};
 use crate::postgres::table::{Progress, Table};
 use crate::primitives::advice::RUN;
 use crate::primitives::failure::Failure;
@@ -117,7 +117,7 @@ impl RelayNotes {
             (events, case)
         };
         let (events, cases): (Vec<_>, Vec<_>) = self.views.iter().map(of_shard).unzip();
-        (format!("({})", events.join(" OR ")), format!("CASE {} END", cases.join(" ")))
+        (Condition::any(events).to_string(), format!("CASE {} END", cases.join(" ")))
     }
 }
 
@@ -279,8 +279,10 @@ impl ComparedTable {
         let (name, values, ids) =
             (&self.table.name, Expression::list(&self.values), ids.join(", "));
         let id = escape_identifier(&id);
-        let sql = format!("{READING}SELECT {values} FROM {} WHERE {id} IN ({ids})", name.sql());
-        let found = session.texts(&format!("looking up event IDs in `{name}`"), &sql).await?;
+        let sql = format!("SELECT {values} FROM {} WHERE {id} IN ({ids})", name.sql());
+        let found = session
+            .texts(&format!("looking up event IDs in `{name}`"), Limits::LOOKUP, &sql)
+            .await?;
         Ok(found.iter().map(|row| self.row(row, notes)).collect())
     }
 }

@@ -142,7 +142,9 @@ async fn compare(
     let kept_before = state.keeps_parked_before(source, table);
     holder.release_copies(session, table, &condition, repeated_from, kept_before, is_dry).await?;
     match kept_before {
-        Some(_) => holder.copies(session, source, table, &state.pending(table)).await.map(Some),
+        Some(_) => {
+            holder.copies(session, source, table, state.pending(table).as_str()).await.map(Some)
+        }
         None => Ok(None),
     }
 }

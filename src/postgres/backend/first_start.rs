@@ -46,7 +46,7 @@ pub(super) async fn skipped_rows(
         Some(View { state, catalog, .. }) => {
             let tables = catalog.tables.values();
             let rows: Vec<_> =
-                tables.map(|it| SkippedRows::existing(it, &state.published(it))).collect();
+                tables.map(|it| SkippedRows::existing(it, state.published(it).as_str())).collect();
             SkipNotice::count(session, source, catalog, &rows, ", because they predate the relay")
                 .await
         }

@@ -5,12 +5,13 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::error::LOCKED;
+use super::limits::Limits;
 use super::session::SqlSession;
 use crate::primitives::backoff::Pauses;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::show_duration;
 
-const LOCK_TIMEOUT: &str = "SET LOCAL lock_timeout = '500ms'";
+const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 const RETRY: Pauses = Pauses { first: Duration::from_millis(200), longest: Duration::from_secs(2) };
 
 const OLDEST_TRANSACTIONS: &str = "\
@@ -19,10 +20,22 @@ SELECT pid, xact_start, query FROM pg_stat_activity WHERE datname = current_data
 impl SqlSession {
     /// Runs `sql` as one transaction that waits 500 ms for a lock, and retries it for up to `timeout`.
     pub async fn ddl(&self, doing: &str, sql: &str, timeout: Duration) -> Result<(), Failure> {
-        let (began, sql) = (Instant::now(), format!("{LOCK_TIMEOUT}; {sql}"));
+        self.ddl_with_limits(doing, Limits::INHERITED, sql, timeout).await
+    }
+
+    /// Like [`ddl`](Self::ddl), whose lock timeout replaces that of `limits`.
+    pub async fn ddl_with_limits(
+        &self,
+        doing: &str,
+        limits: Limits,
+        sql: &str,
+        timeout: Duration,
+    ) -> Result<(), Failure> {
+        let limits = limits.with_lock(LOCK_TIMEOUT);
+        let began = Instant::now();
         let mut retries = 0;
         loop {
-            match self.batch(doing, &sql).await {
+            match self.execute(doing, limits, sql).await {
                 Err(failure) if failure.peer_code() == Some(LOCKED) => {}
                 done => return done,
             }

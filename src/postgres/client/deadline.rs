@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::primitives::unit::parse_duration;
+use super::limits::Limits;
 
 /// The sessions' `statement_timeout`.
 const USUAL: Duration = Duration::from_secs(30);
@@ -13,9 +13,7 @@ const GRACE: Duration = Duration::from_secs(5);
 /// Stands for a `statement_timeout` of 0.
 pub(super) const UNLIMITED: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
-const SETTING: &str = "statement_timeout = ";
-
-/// Follows the `statement_timeout` that a session's SQL sets, so that the two limits cannot disagree.
+/// The longest `statement_timeout` that a statement of the session may inherit.
 #[derive(Debug)]
 pub(super) struct Deadline(Mutex<Duration>);
 
@@ -26,31 +24,22 @@ impl Default for Deadline {
 }
 
 impl Deadline {
-    /// The time to wait for each answer to `sql`.
-    pub(super) fn of(&self, sql: &str) -> Duration {
-        let mut session = self.0.lock();
-        let mut longest = *session;
-        for (at, _) in sql.match_indices(SETTING) {
-            let (before, after) = sql.split_at(at);
-            let Some(timeout) = after.strip_prefix(SETTING).and_then(value) else { continue };
-            longest = longest.max(timeout);
-            // A local setting outlasts this call only in a transaction that stays open.
-            if before.ends_with("SET ") || before.contains("BEGIN") {
-                *session = longest;
-            }
-        }
-        longest + GRACE
+    /// The time to wait for each answer to a statement with these limits.
+    pub(super) fn of(&self, limits: Limits) -> Duration {
+        let inherited = *self.0.lock();
+        longest_timeout(inherited, limits) + GRACE
+    }
+
+    /// Records limits that later statements inherit from the session or its open transaction.
+    pub(super) fn inherit(&self, limits: Limits) {
+        let mut inherited = self.0.lock();
+        *inherited = longest_timeout(*inherited, limits);
     }
 }
 
-/// `'10min'`, `'5s'`, or milliseconds.
-fn value(text: &str) -> Option<Duration> {
-    let text = text.split([';', ' ', '\n']).next()?.trim_matches('\'');
-    match text.parse() {
-        Ok(0) => Some(UNLIMITED),
-        Ok(millis) => Some(Duration::from_millis(millis).min(UNLIMITED)),
-        Err(_) => parse_duration(text).map(|it| it.min(UNLIMITED)),
-    }
+fn longest_timeout(inherited: Duration, limits: Limits) -> Duration {
+    let or_unlimited = |timeout: Duration| if timeout.is_zero() { UNLIMITED } else { timeout };
+    limits.statement_timeouts().map(or_unlimited).fold(inherited, Duration::max)
 }
 
 #[cfg(test)]
@@ -60,13 +49,16 @@ mod tests {
     #[test]
     fn the_deadline_follows_the_statement_timeout() {
         let deadline = Deadline::default();
-        let seconds = |sql| (deadline.of(sql) - GRACE).as_secs();
-        assert_eq!(seconds("SET LOCAL statement_timeout = '10min'; SELECT"), 600);
-        assert_eq!(seconds("SET LOCAL statement_timeout = '5s'; SELECT"), 30);
-        assert_eq!(seconds("SET statement_timeout = 90000; SET lock_timeout = 0"), 90);
-        assert_eq!(seconds("SELECT"), 90);
-        assert_eq!(seconds("BEGIN; SET LOCAL statement_timeout = '1h'"), 3600);
-        assert_eq!(seconds("SELECT"), 3600);
-        assert_eq!(seconds("SET statement_timeout = 0"), UNLIMITED.as_secs());
+        let seconds = |limits| (deadline.of(limits) - GRACE).as_secs();
+        let timeout = |seconds| Limits::INHERITED.with_statement(Duration::from_secs(seconds));
+        assert_eq!(seconds(timeout(600)), 600);
+        assert_eq!(seconds(timeout(5).followed_by(timeout(600))), 600);
+        assert_eq!(seconds(timeout(5)), 30);
+        for inherited in [90, 3600] {
+            assert_eq!(seconds(timeout(inherited)), inherited);
+            deadline.inherit(timeout(inherited));
+            assert_eq!(seconds(Limits::INHERITED), inherited);
+        }
+        assert_eq!(seconds(timeout(0)), UNLIMITED.as_secs());
     }
 }

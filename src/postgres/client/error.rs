@@ -6,6 +6,8 @@
 use std::error::Error as StdError;
 use std::io;
 
+use tokio_postgres::error::SqlState;
+
 use super::server_error::ServerError;
 use super::tls;
 use crate::primitives::failure::{Class, Failure};
@@ -20,6 +22,21 @@ pub const LIMIT_EXCEEDED: &str = "53400";
 pub const CANCELED: &str = "57014";
 /// The SQLSTATE of a server that is starting up or shutting down.
 pub const CANNOT_CONNECT_NOW: &str = "57P03";
+
+/// Compares the code of a [`Failure`] with PostgreSQL's named error conditions.
+pub trait HasSqlState {
+    fn is_any(&self, states: &[SqlState]) -> bool;
+
+    fn is(&self, state: SqlState) -> bool {
+        self.is_any(&[state])
+    }
+}
+
+impl HasSqlState for Failure {
+    fn is_any(&self, states: &[SqlState]) -> bool {
+        states.iter().any(|state| self.peer_code() == Some(state.code()))
+    }
+}
 
 /// Sorts a SQLSTATE (PostgreSQL manual, "PostgreSQL Error Codes").
 ///

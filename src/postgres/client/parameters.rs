@@ -1,5 +1,6 @@
 //! The server parameters that our SQL depends on. A role, a database or a pooler's other clients may have set any of them.
 
+use super::limits::Limits;
 use super::session::SqlSession;
 use crate::primitives::failure::Failure;
 
@@ -33,7 +34,7 @@ pub(super) struct Parameters {
 
 impl Parameters {
     pub(super) async fn of(session: &SqlSession, doing: &str) -> Result<Self, Failure> {
-        let rows = session.texts(doing, SERVER).await?;
+        let rows = session.texts(doing, Limits::INHERITED, SERVER).await?;
         let is_true = |column: usize| rows.first().and_then(|row| row.get(column)) == Some("t");
         Ok(Self { is_standby: is_true(0), has_transaction_timeout: is_true(1) })
     }

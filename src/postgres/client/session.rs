@@ -26,6 +26,7 @@ use super::bind::typed;
 use super::connect::probe;
 use super::deadline::{Deadline, UNLIMITED};
 use super::error::{failure, is_lasting, statement_failure};
+use super::limits::{Limits, Switch};
 use super::settings::Settings;
 use super::target::ROLE;
 use crate::primitives::backoff::Pauses;
@@ -90,8 +91,21 @@ impl SqlSession {
     }
 
     /// `sql` for the simple query protocol, in which one message is one transaction.
-    fn simple<'a>(&self, sql: &'a str) -> Cow<'a, str> {
-        self.due_preamble().map_or(sql.into(), |preamble| format!("{preamble}{sql}").into())
+    fn simple<'a>(&self, limits: Limits, sql: &'a str) -> Cow<'a, str> {
+        let preamble = self.due_preamble().unwrap_or_default();
+        let settings = limits.local_sql();
+        if preamble.is_empty() && settings.is_empty() {
+            return sql.into();
+        }
+        format!("{preamble}{settings}{sql}").into()
+    }
+
+    /// How long to wait for a statement. In an open transaction, later statements inherit its limits.
+    fn deadline_for(&self, limits: Limits) -> Duration {
+        if self.is_in_transaction.load(Ordering::Relaxed) {
+            self.deadline.inherit(limits);
+        }
+        self.deadline.of(limits)
     }
 
     /// Runs a query of the extended protocol.
@@ -141,7 +155,7 @@ impl SqlSession {
         sql: &str,
         answer: impl Future<Output = Result<T, Error>>,
     ) -> impl Future<Output = Result<T, Failure>> {
-        self.answer_within(doing, sql, self.deadline.of(sql), answer)
+        self.answer_within(doing, sql, self.deadline.of(Limits::INHERITED), answer)
     }
 
     async fn answer_within<T>(
@@ -181,7 +195,7 @@ impl SqlSession {
         if !settings.is_choosy() {
             return Ok(());
         }
-        let rows = self.texts(doing, ROLE).await?;
+        let rows = self.texts(doing, Limits::INHERITED, ROLE).await?;
         let field = |index| rows.first().and_then(|row| row.get(index));
         settings.accept(field(0), field(1))
     }
@@ -224,7 +238,7 @@ impl SqlSession {
         if self.is_in_transaction.load(Ordering::Relaxed) {
             return self.query(doing, sql, parameters).await;
         }
-        let preamble = self.simple("SET LOCAL enable_sort = off");
+        let preamble = self.simple(Limits::INHERITED.with(Switch::NoSort), "");
         let parameters = typed(parameters);
         let rows = self.extended_after(Some(&preamble), self.client.query_typed(sql, &parameters));
         self.answer(doing, sql, rows).await
@@ -259,22 +273,65 @@ impl SqlSession {
         sql: &str,
         parameters: &[&(dyn ToSql + Sync)],
     ) -> Result<Vec<T>, Failure> {
-        let sql = format!("SELECT to_json(found)::text FROM ({sql}) AS found");
+        let sql = as_json_rows(sql);
         let rows = async {
             // One by one: there may be many.
             let rows = self.client.query_typed_raw(&sql, typed(parameters)).await?;
             rows.map_ok(|row| serde_json::from_str(row.get(0))).try_collect::<Vec<_>>().await
         };
         let found = self.answer(doing, &sql, self.extended(rows)).await?;
-        found.into_iter().collect::<Result<_, _>>().map_err(|error| {
-            Failure::definite(format!("{doing}: unexpected query result")).cause(error)
-        })
+        found
+            .into_iter()
+            .collect::<Result<_, _>>()
+            .map_err(|error| unexpected_result(doing).cause(error))
+    }
+
+    /// Like [`read`](Self::read), with limits instead of parameters, in one round trip.
+    ///
+    /// `sql` becomes a subquery, so it cannot contain a data-modifying CTE. Values of the types
+    /// `oid`, `xid`, `xid8` and `pg_lsn` arrive as strings.
+    pub async fn fetch<T: DeserializeOwned>(
+        &self,
+        doing: &str,
+        limits: Limits,
+        sql: &str,
+    ) -> Result<Vec<T>, Failure> {
+        let rows = self.texts(doing, limits, &as_json_rows(sql)).await?;
+        let parse = |row: &SimpleQueryRow| {
+            let json = row.get(0).unwrap_or_default();
+            serde_json::from_str(json).map_err(|error| unexpected_result(doing).cause(error))
+        };
+        rows.iter().map(parse).collect()
+    }
+
+    /// Like [`fetch`](Self::fetch), for a query that always returns one row.
+    pub async fn fetch_one<T: DeserializeOwned>(
+        &self,
+        doing: &str,
+        limits: Limits,
+        sql: &str,
+    ) -> Result<T, Failure> {
+        let mut rows: Vec<T> = self.fetch(doing, limits, sql).await?;
+        rows.pop().ok_or_else(|| unexpected_result(doing))
+    }
+
+    /// Whether `sql` returns any row.
+    pub async fn has_rows(&self, doing: &str, limits: Limits, sql: &str) -> Result<bool, Failure> {
+        let rows = self.texts(doing, limits, sql).await?;
+        Ok(!rows.is_empty())
     }
 
     /// The rows of several statements, which are one transaction, with each value as its type's text.
-    pub async fn texts(&self, doing: &str, sql: &str) -> Result<Vec<SimpleQueryRow>, Failure> {
-        let (limit, sql) = (self.deadline.of(sql), self.simple(sql));
-        let answer = self.answer_within(doing, &sql, limit, self.client.simple_query(&sql)).await?;
+    pub async fn texts(
+        &self,
+        doing: &str,
+        limits: Limits,
+        sql: &str,
+    ) -> Result<Vec<SimpleQueryRow>, Failure> {
+        let deadline = self.deadline_for(limits);
+        let sql = self.simple(limits, sql);
+        let answer =
+            self.answer_within(doing, &sql, deadline, self.client.simple_query(&sql)).await?;
         let row = |message| match message {
             SimpleQueryMessage::Row(row) => Some(row),
             _ => None,
@@ -286,13 +343,17 @@ impl SqlSession {
     pub async fn each_text(
         &self,
         doing: &str,
+        limits: Limits,
         sql: &str,
         mut take: impl FnMut(&SimpleQueryRow) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        let (limit, sql) = (self.deadline.of(sql), self.simple(sql));
-        let mut rows =
-            pin!(self.answer_within(doing, &sql, limit, self.client.simple_query_raw(&sql)).await?);
-        while let Some(message) = self.answer_within(doing, &sql, limit, rows.try_next()).await? {
+        let deadline = self.deadline_for(limits);
+        let sql = self.simple(limits, sql);
+        let mut rows = pin!(
+            self.answer_within(doing, &sql, deadline, self.client.simple_query_raw(&sql)).await?
+        );
+        while let Some(message) = self.answer_within(doing, &sql, deadline, rows.try_next()).await?
+        {
             if let SimpleQueryMessage::Row(row) = message {
                 take(&row)?;
             }
@@ -303,12 +364,14 @@ impl SqlSession {
     /// How many rows of `sql` the server sends before one that it cannot send; `None` if it sends them
     /// all. If it stops for a reason that is not in the data, that is a failure.
     pub async fn sent_before_error(&self, doing: &str, sql: &str) -> Result<Option<u64>, Failure> {
-        let (limit, sql) = (self.deadline.of(sql), self.simple(sql));
-        let mut rows =
-            pin!(self.answer_within(doing, &sql, limit, self.client.simple_query_raw(&sql)).await?);
+        let deadline = self.deadline.of(Limits::INHERITED);
+        let sql = self.simple(Limits::INHERITED, sql);
+        let mut rows = pin!(
+            self.answer_within(doing, &sql, deadline, self.client.simple_query_raw(&sql)).await?
+        );
         let mut sent = 0;
         loop {
-            match self.answer_within(doing, &sql, limit, rows.try_next()).await {
+            match self.answer_within(doing, &sql, deadline, rows.try_next()).await {
                 Ok(None) => return Ok(None),
                 Ok(Some(SimpleQueryMessage::Row(_))) => sent += 1,
                 Ok(Some(_)) => {}
@@ -320,7 +383,20 @@ impl SqlSession {
 
     /// Runs several statements as one transaction, or as part of the open one.
     pub async fn batch(&self, doing: &str, sql: &str) -> Result<(), Failure> {
-        self.answer(doing, sql, self.client.batch_execute(&self.simple(sql))).await
+        self.execute(doing, Limits::INHERITED, sql).await
+    }
+
+    /// Like [`batch`](Self::batch), with limits.
+    pub async fn execute(&self, doing: &str, limits: Limits, sql: &str) -> Result<(), Failure> {
+        let deadline = self.deadline_for(limits);
+        let script = self.simple(limits, sql);
+        self.answer_within(doing, sql, deadline, self.client.batch_execute(&script)).await
+    }
+
+    /// Applies `limits` to all later statements. Behind a pooler, they would reach other clients.
+    pub async fn set_limits(&self, doing: &str, limits: Limits) -> Result<(), Failure> {
+        self.deadline.inherit(limits);
+        self.batch(doing, &limits.session_sql()).await
     }
 
     /// Runs a statement that PostgreSQL refuses inside a transaction. A pooled session runs it with inherited parameters.
@@ -329,8 +405,9 @@ impl SqlSession {
     }
 
     /// Opens a transaction with the statements `sql`. After a failure, drop the session to roll it back.
-    pub async fn begin(&self, doing: &str, sql: &str) -> Result<(), Failure> {
-        let begin = format!("BEGIN; {}", self.simple(sql));
+    pub async fn begin(&self, doing: &str, limits: Limits, sql: &str) -> Result<(), Failure> {
+        let begin = format!("BEGIN; {}", self.simple(limits, sql));
+        self.deadline.inherit(limits);
         self.is_in_transaction.store(true, Ordering::Relaxed);
         self.batch(doing, &begin).await
     }
@@ -361,6 +438,14 @@ impl SqlSession {
     ) -> Result<Row, Failure> {
         self.answer(doing, "", self.client.query_one(statement, parameters)).await
     }
+}
+
+fn as_json_rows(sql: &str) -> String {
+    format!("SELECT to_json(found)::text FROM ({sql}) AS found")
+}
+
+fn unexpected_result(doing: &str) -> Failure {
+    Failure::definite(format!("{doing}: unexpected query result"))
 }
 
 /// Keeps the first reason.

@@ -5,6 +5,7 @@
 //! may not see is NULL as well, never an error.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -13,7 +14,7 @@ use tokio_postgres::{Statement, ToStatement};
 
 use super::archiver::Archiver;
 use super::report::SlotReport;
-use crate::postgres::client::{self, Managed, SqlSession};
+use crate::postgres::client::{self, Limits, Managed, SqlSession};
 use crate::postgres::replication::walsender::IS_BUSY;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
@@ -22,9 +23,8 @@ use crate::primitives::lsn::Lsn;
 const DOING: &str = "querying slot status";
 
 /// A look never keeps the server busy for long.
-const PIN: &str = "\
-SET statement_timeout = '5s';
-SET lock_timeout = '1s'";
+const LIMITS: Limits =
+    Limits::INHERITED.with_statement(Duration::from_secs(5)).with_lock(Duration::from_secs(1));
 
 // A position may be past that of the WAL, which was read a moment earlier. Transactions without an xid do
 // not hold a slot back, and those of a moment are not worth naming. A tagged position stands for the next aligned one.
@@ -192,7 +192,7 @@ pub(super) struct Looker {
 
 impl Looker {
     pub(super) async fn prepare(session: &SqlSession) -> Result<Self, Failure> {
-        session.batch(DOING, PIN).await?;
+        session.set_limits(DOING, LIMITS).await?;
         let look =
             LOOK.replace("$inbox_duplicates$", INBOX_DUPLICATES).replace("$is_busy$", IS_BUSY);
         let look = session.prepare(DOING, &look).await?;

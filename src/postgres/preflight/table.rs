@@ -1,12 +1,14 @@
 //! The outbox tables: which columns they must have, and what the publication gives of them.
 
+use std::time::Duration;
+
 use postgres_protocol::escape::escape_identifier;
 use tracing::warn;
 
 use super::{Context, Preflight};
 use crate::config::{Config, PostgresConfig, TableConfig};
 use crate::outbox::{Column, Shape, fixed_shape};
-use crate::postgres::client::{LOCKED, SqlSession};
+use crate::postgres::client::{HasSqlState as _, Limits, SqlSession, SqlState};
 use crate::postgres::replication::publication::{self, Coverage};
 use crate::postgres::replication::quote::{TableName, qualified};
 use crate::postgres::store::relays;
@@ -14,10 +16,6 @@ use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 use crate::report::finding::{Finding, Level};
 use crate::routing::Router;
-
-const INSUFFICIENT_PRIVILEGE: &str = "42501";
-const UNDEFINED_TABLE: &str = "42P01";
-const INVALID_SCHEMA: &str = "3F000";
 
 /// Which rows are to be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -177,24 +175,28 @@ pub async fn select_denied(
     table: &TableConfig,
 ) -> Result<Option<Finding>, Failure> {
     let name = qualified(table);
-    let sql = format!("SET LOCAL lock_timeout = '100ms'; SELECT FROM {name} LIMIT 0");
-    let Err(failure) = context.session.batch("reading the table", &sql).await else {
+    let sql = format!("SELECT FROM {name} LIMIT 0");
+    let limits = Limits::INHERITED.with_lock(Duration::from_millis(100));
+    let Err(failure) = context.session.execute("reading the table", limits, &sql).await else {
         return Ok(None);
     };
-    match failure.peer_code() {
-        // A migration of one table must not keep the relay from starting.
-        Some(LOCKED) => Ok(None),
-        // The coverage reports that.
-        Some(UNDEFINED_TABLE | INVALID_SCHEMA) => Ok(None),
-        Some(INSUFFICIENT_PRIVILEGE) => {
-            let role = escape_identifier(&context.settings.user);
-            let schema = escape_identifier(&table.schema);
-            Ok(Some(Finding::from_failure(subject(table), &failure).fix(format!(
-                "`GRANT USAGE ON SCHEMA {schema} TO {role}`, `GRANT SELECT ON {name} TO {role}`"
-            ))))
-        }
-        _ => Err(failure),
+    // A migration of one table must not keep the relay from starting.
+    if failure.is(SqlState::LOCK_NOT_AVAILABLE) {
+        return Ok(None);
     }
+    // The coverage reports a missing table.
+    if failure.is_any(&[SqlState::UNDEFINED_TABLE, SqlState::INVALID_SCHEMA_NAME]) {
+        return Ok(None);
+    }
+    if !failure.is(SqlState::INSUFFICIENT_PRIVILEGE) {
+        return Err(failure);
+    }
+
+    let role = escape_identifier(&context.settings.user);
+    let schema = escape_identifier(&table.schema);
+    Ok(Some(Finding::from_failure(subject(table), &failure).fix(format!(
+        "`GRANT USAGE ON SCHEMA {schema} TO {role}`, `GRANT SELECT ON {name} TO {role}`"
+    ))))
 }
 
 pub fn subject(table: &TableConfig) -> String {

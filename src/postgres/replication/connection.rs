@@ -23,7 +23,7 @@ use tokio::time::Instant;
 use super::pacing::NEARBY;
 use super::socket::Transport;
 use crate::postgres::client::pooler::NEED_MARK;
-use crate::postgres::client::{self, ROLE, Servers, Settings};
+use crate::postgres::client::{self, HasSqlState as _, ROLE, Servers, Settings, SqlState};
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 
@@ -49,8 +49,6 @@ const SESSION: &str = "\
 SELECT pg_catalog.pg_backend_pid(), setting
 FROM pg_catalog.pg_settings
 WHERE name = 'wal_sender_timeout'";
-/// SQLSTATE with which a role that may not replicate is refused.
-const INSUFFICIENT_PRIVILEGE: &str = "42501";
 
 /// A connection that is logged in and has said nothing else yet.
 #[derive(Debug)]
@@ -120,7 +118,7 @@ impl Connection {
         connection.log_in(settings, parameters, deadline).map_err(|failure| {
             let failure = failure.while_doing(&format!("connecting to `{settings}`"));
             let failure = settings.explained(failure);
-            if failure.peer_code() != Some(INSUFFICIENT_PRIVILEGE) {
+            if !failure.is(SqlState::INSUFFICIENT_PRIVILEGE) {
                 return failure;
             }
             // Without a session, it is unknown who manages the server.

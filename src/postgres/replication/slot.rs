@@ -16,7 +16,7 @@ use self::waited_for::{WaitedFor, gave_up, look_for_waited};
 use super::Connection;
 use super::quote::literal;
 use crate::config::{Origin, PostgresConfig};
-use crate::postgres::client::{Settings, SqlSession, connect};
+use crate::postgres::client::{HasSqlState as _, Limits, Settings, SqlSession, SqlState, connect};
 use crate::postgres::replication::walsender::IS_BUSY;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
@@ -51,13 +51,8 @@ WHERE get_byte(data, 0) = ascii('I') AND $5
 /// What is waited for is logged each time after this long.
 const NAME_EVERY: Duration = Duration::from_secs(5);
 
-/// The most that the setting takes is a little more.
-const MAX_TIMEOUT_MILLIS: u128 = 2_000_000_000;
-
 /// How long a relay that makes a slot by itself waits for one transaction before it tries again.
 const PATIENCE: Duration = Duration::from_secs(60);
-
-const QUERY_CANCELED: &str = "57014";
 
 /// First server version with FAILOVER slots.
 const FAILOVER_VERSION: i32 = 170_000;
@@ -156,7 +151,7 @@ pub async fn is_permitted(session: &SqlSession) -> Result<bool, Failure> {
     }
     // Managed services grant it through roles. The function checks the privilege before its invalid arguments.
     let tried = session.batch(doing, "SELECT pg_replication_slot_advance('', '0/0')").await;
-    Ok(!tried.is_err_and(|it| it.peer_code() == Some("42501")))
+    Ok(!tried.is_err_and(|it| it.is(SqlState::INSUFFICIENT_PRIVILEGE)))
 }
 
 /// The statement that makes the slot on a server of this version (`server_version_num`).
@@ -184,9 +179,9 @@ pub async fn create(
     let row_before = session.query_one(&doing, BEFOREHAND, &[]).await?;
     let (pid, version): (i32, i32) = (row_before.get(0), row_before.get(1));
     // The server's own clock: a slot that is half made must not outlive a relay that has gone.
-    let millis = timeout.as_millis().clamp(1, MAX_TIMEOUT_MILLIS);
-    let timeouts = format!("SET statement_timeout = {millis}; SET lock_timeout = 0");
-    session.batch(&doing, &timeouts).await?;
+    let nonzero_timeout = timeout.max(Duration::from_millis(1));
+    let limits = Limits::INHERITED.with_statement(nonzero_timeout).with_lock(Duration::ZERO);
+    session.set_limits(&doing, limits).await?;
     let sql = create_sql(name, version);
     let mut creating = pin!(session.query_one(&doing, &sql, &[]));
     let mut looks = interval_at(Instant::now() + NAME_EVERY, NAME_EVERY);
@@ -209,7 +204,7 @@ pub async fn create(
             position: row.get::<_, String>(0).parse().unwrap_or(Lsn::ZERO),
             failover: version >= FAILOVER_VERSION,
         }),
-        Err(failure) if failure.peer_code() == Some(QUERY_CANCELED) => {
+        Err(failure) if failure.is(SqlState::QUERY_CANCELED) => {
             // It answers once the cancelled statement's slot has been cleaned away.
             session.batch(&doing, "SELECT 1").await?;
             Err(gave_up(name, timeout, waited_for.first()))
@@ -230,7 +225,7 @@ pub fn create_on(
     let doing = format!("create slot `{name}`");
     let pid = connection.query(&doing, "SELECT pg_catalog.pg_backend_pid()")?.concat();
     let pid = pid.into_iter().flatten().next().and_then(|pid| pid.parse().ok()).unwrap_or_default();
-    connection.query(&doing, &format!("SET lock_timeout = {}", PATIENCE.as_millis()))?;
+    connection.query(&doing, &Limits::INHERITED.with_lock(PATIENCE).session_sql())?;
     let (settings, watcher_name) = (settings.clone(), application_name.to_owned());
     let slot = name.to_owned();
     let watching = runtime.spawn(async move {
@@ -304,5 +299,5 @@ pub async fn drop_slot(session: &SqlSession, name: &str, condition: &str) -> Res
         "SET LOCAL synchronous_commit = local; SELECT pg_drop_replication_slot({}) WHERE {condition}",
         literal(name)
     );
-    session.texts(&format!("dropping slot `{name}`"), &sql).await.map(drop)
+    session.texts(&format!("dropping slot `{name}`"), Limits::INHERITED, &sql).await.map(drop)
 }

@@ -8,7 +8,9 @@ use std::time::Duration;
 use serde::Deserialize;
 
 use super::TRIAL_COMMENT;
-use crate::postgres::client::{CANCELED, LIMIT_EXCEEDED, LOCKED, Settings, SqlSession, connect};
+use crate::postgres::client::{
+    CANCELED, LIMIT_EXCEEDED, LOCKED, Limits, Settings, SqlSession, connect,
+};
 use crate::postgres::replication::quote::literal;
 use crate::postgres::table::{Index, Table};
 use crate::primitives::advice::INIT;
@@ -87,7 +89,9 @@ impl IndexBuilder {
             session => (session?, false),
         };
         if !is_pooled {
-            session.batch(DOING, "SET statement_timeout = 0; SET lock_timeout = 0").await?;
+            let no_timeouts =
+                Limits::INHERITED.with_statement(Duration::ZERO).with_lock(Duration::ZERO);
+            session.set_limits(DOING, no_timeouts).await?;
         }
         Ok(Self { session, is_pooled, timeout })
     }

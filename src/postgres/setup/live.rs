@@ -4,7 +4,7 @@ use tokio_postgres::types::ToSql;
 
 use super::statements::{NOTIFY, alone, partitions_sql, table_sql};
 use crate::config::{Config, PostgresConfig, TableConfig};
-use crate::postgres::client::{CANCELED, SqlSession};
+use crate::postgres::client::{CANCELED, Limits, SqlSession};
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::table::Table;
 use crate::postgres::{preflight, store};
@@ -91,7 +91,7 @@ pub async fn publish(
     sql: &str,
     known: &[(TableName, Vec<TableName>)],
 ) -> Result<(), Failure> {
-    session.begin(doing, sql).await?;
+    session.begin(doing, Limits::INHERITED, sql).await?;
     let endangered = preflight::coverage(session, config).await?.endangered;
     // Without a COMMIT it is as if nothing had happened.
     if let Some(table) = endangered.iter().find(|it| !known.contains(it)) {

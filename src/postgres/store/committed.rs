@@ -8,8 +8,7 @@ use std::collections::HashMap;
 use postgres_protocol::escape::escape_identifier;
 
 use super::state::State;
-use crate::postgres::client::SqlSession;
-use crate::postgres::table::page::LONG_READ;
+use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::table::{Progress, Table};
 use crate::primitives::failure::Failure;
 
@@ -60,9 +59,8 @@ impl CommittedRows {
         };
         // A gap or a recovery can make further rows pending.
         let is_later = Progress { horizon: then.snapshot.xmax, ..then.clone() }.is_recent();
-        let sql =
-            format!("{LONG_READ}SELECT {pending} AND ({is_recorded} OR NOT {is_later}) LIMIT 1");
-        Ok(!session.texts(DOING, &sql).await?.is_empty())
+        let sql = format!("SELECT {pending} AND ({is_recorded} OR NOT {is_later}) LIMIT 1");
+        session.has_rows(DOING, Limits::SCAN, &sql).await
     }
 }
 
@@ -72,8 +70,8 @@ async fn by_order(
     order: &str,
     pending: &str,
 ) -> Result<(bool, Option<String>), Failure> {
-    let sql = format!("{LONG_READ}SELECT max({order}) {pending} HAVING count(*) > 0");
-    let found = session.texts(DOING, &sql).await?.pop();
+    let sql = format!("SELECT max({order}) {pending} HAVING count(*) > 0");
+    let found = session.texts(DOING, Limits::SCAN, &sql).await?.pop();
     let last = found.as_ref().and_then(|row| row.get(0)).unwrap_or("NULL");
     Ok((found.is_some(), Some(format!("{order} IS NULL OR {order} <= {last}"))))
 }
@@ -85,8 +83,8 @@ async fn by_id(
     pending: &str,
 ) -> Result<(bool, Option<String>), Failure> {
     let id = escape_identifier(&table.id);
-    let sql = format!("{LONG_READ}SELECT {id} {pending} LIMIT {}", MAX_IDS + 1);
-    let rows = session.texts(DOING, &sql).await?;
+    let sql = format!("SELECT {id} {pending} LIMIT {}", MAX_IDS + 1);
+    let rows = session.texts(DOING, Limits::SCAN, &sql).await?;
     let ids: Vec<_> = rows.iter().filter_map(|row| row.get(0).map(str::to_owned)).collect();
     let condition =
         (rows.len() <= MAX_IDS).then(|| format!("{id} IS NULL OR {}", table.has_id_in(&ids)));

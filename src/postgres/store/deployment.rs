@@ -4,7 +4,6 @@
 //! `run --url` makes its choice before it starts, but a production relay of the same name can be
 //! set up later. So every session checks again, while it holds the lock on the relay's row.
 
-use tokio_postgres::error::SqlState;
 use tracing::warn;
 
 use super::receipts::latest_sink_names;
@@ -12,7 +11,7 @@ use super::receipts::schema::ReceiptAccess;
 use super::state::{Deployment, DeploymentKind, State};
 use super::{Edit, SkipNotice, SkippedRows, Stored, View, lease};
 use crate::config::{Config, PostgresConfig};
-use crate::postgres::client::SqlSession;
+use crate::postgres::client::{HasSqlState as _, SqlSession, SqlState};
 use crate::postgres::replication::slot;
 use crate::primitives::failure::Failure;
 
@@ -149,7 +148,8 @@ pub async fn rows_passed_by_trial(
     View { state, catalog, .. }: &View,
 ) -> Option<SkipNotice> {
     let tables = catalog.tables.values();
-    let rows: Vec<_> = tables.map(|it| SkippedRows::existing(it, &state.published(it))).collect();
+    let rows: Vec<_> =
+        tables.map(|it| SkippedRows::existing(it, state.published(it).as_str())).collect();
     let reason = ", because a trial of this name has printed or skipped them";
     SkipNotice::count(session, source, catalog, &rows, reason).await
 }
@@ -170,9 +170,7 @@ pub enum NamedRelay {
 impl NamedRelay {
     pub async fn find(session: &SqlSession, name: &str) -> Result<Self, Failure> {
         let relays = match Stored::all(session).await {
-            Err(failure)
-                if failure.peer_code() == Some(SqlState::INSUFFICIENT_PRIVILEGE.code()) =>
-            {
+            Err(failure) if failure.is(SqlState::INSUFFICIENT_PRIVILEGE) => {
                 return Ok(Self::Unreadable(failure));
             }
             relays => relays?,

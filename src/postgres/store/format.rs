@@ -4,9 +4,8 @@
 //! runs `init`. The version belongs to the relay's row: relays that share a database are upgraded independently.
 
 use serde::Deserialize;
-use tokio_postgres::error::SqlState;
 
-use crate::postgres::client::SqlSession;
+use crate::postgres::client::{HasSqlState as _, SqlSession, SqlState};
 use crate::postgres::store::schema::{TABLES, TableState, table_state};
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
@@ -92,16 +91,12 @@ async fn supported_rows(session: &SqlSession, slot: &str) -> Result<Vec<Versione
     if table_state(session, "relay", &[]).await? == TableState::Missing {
         return Ok(Vec::new());
     }
-    let rows: Vec<VersionedRow> = match session
-        .read("reading the state format", ROWS, &[&slot])
-        .await
-    {
-        // The caller cannot use the state either, and reports the missing privilege with its fix.
-        Err(failure) if failure.peer_code() == Some(SqlState::INSUFFICIENT_PRIVILEGE.code()) => {
-            Vec::new()
-        }
-        rows => rows?,
-    };
+    let rows: Vec<VersionedRow> =
+        match session.read("reading the state format", ROWS, &[&slot]).await {
+            // The caller cannot use the state either, and reports the missing privilege with its fix.
+            Err(failure) if failure.is(SqlState::INSUFFICIENT_PRIVILEGE) => Vec::new(),
+            rows => rows?,
+        };
     rows.iter().try_for_each(|row| require_supported(slot, row.format))?;
     Ok(rows)
 }

@@ -39,7 +39,9 @@ impl State {
         for (oid, entry) in &self.registry.tables {
             let Some((pin, table)) = entry.pin.as_ref().zip(catalog.get(*oid)) else { continue };
             let rows = match began.elapsed() < BUDGET {
-                true => count_rows(session, table, &self.pending(table), Some(MOST)).await.ok(),
+                true => {
+                    count_rows(session, table, self.pending(table).as_str(), Some(MOST)).await.ok()
+                }
                 false => None,
             };
             let (reason, fix) = match catalog.tables.contains_key(oid) {

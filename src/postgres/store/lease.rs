@@ -13,7 +13,7 @@ use tracing::debug;
 
 use super::parked::ParkingHolder;
 use super::process::{NUMBERS, ThisProcess};
-use crate::postgres::client::{Settings, SqlSession, connect};
+use crate::postgres::client::{Limits, Settings, SqlSession, connect};
 use crate::postgres::replication::quote::literal;
 use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
@@ -84,11 +84,11 @@ impl LeaseRenewal {
                 }
                 let renew = async {
                     let session = connect(&settings, &application_name).await?;
-                    session.texts("renewing the polling lease", &sql).await
+                    session.has_rows("renewing the polling lease", Limits::INHERITED, &sql).await
                 };
                 match renew.await {
-                    Ok(rows) if rows.is_empty() => return,
-                    Ok(_) => drop(deadline.send_replace(now + (LEASE - MARGIN))),
+                    Ok(false) => return,
+                    Ok(true) => drop(deadline.send_replace(now + (LEASE - MARGIN))),
                     Err(failure) => debug!(%failure, "cannot renew the polling lease"),
                 }
             }

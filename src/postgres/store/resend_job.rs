@@ -10,7 +10,7 @@ use super::incomplete::{
 };
 use super::parked::{OTHER_HOLDER, ParkingHolder};
 use super::write::Edit;
-use crate::postgres::client::SqlSession;
+use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::{TableName, literal};
 use crate::postgres::table::Table;
 use crate::primitives::failure::Failure;
@@ -207,7 +207,7 @@ pub async fn ask_all<'a>(
     session: &SqlSession,
     jobs: &'a [(String, ResendJob)],
 ) -> Result<Option<&'a str>, Failure> {
-    session.begin(DOING, "").await?;
+    session.begin(DOING, Limits::INHERITED, "").await?;
     for (slot, job) in jobs {
         if !ask(session, slot, job).await? {
             return session.rollback(DOING).await.map(|()| Some(&**slot));

@@ -8,16 +8,13 @@ pub use self::transition::{
     cancel, drop_pending_slot, drop_replaced_slots, forget_replaced, is_prepared, restart_pending,
 };
 use crate::config::{PostgresConfig, Shard};
-use crate::postgres::client::SqlSession;
+use crate::postgres::client::{HasSqlState as _, SqlSession, SqlState};
 use crate::postgres::store::Stored;
 use crate::postgres::store::members::Members;
 use crate::postgres::store::state::State;
 use crate::postgres::table::{Catalog, ShardKey, Table};
 use crate::primitives::advice::{INIT, RESHARD};
 use crate::primitives::failure::Failure;
-
-/// SQLSTATE insufficient_privilege.
-const DENIED: &str = "42501";
 
 /// Fails if the configuration would divide the rows differently than the stored set, or cannot divide them.
 pub async fn verify(session: &SqlSession, source: &PostgresConfig) -> Result<Members, Failure> {
@@ -67,7 +64,7 @@ pub async fn verify_count(
     let Some(set) = &source.sharding.set else { return Ok(Members::default()) };
     let members = match Members::read(session, set).await {
         // The caller cannot use the state either, and reports the missing privilege with its fix.
-        Err(failure) if failure.peer_code() == Some(DENIED) => Members::default(),
+        Err(failure) if failure.is(SqlState::INSUFFICIENT_PRIVILEGE) => Members::default(),
         members => members?,
     };
     let wanted = source.sharding.own.of;

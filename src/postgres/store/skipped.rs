@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
+use serde::Deserialize;
 use tokio::time::Instant;
 
 use super::state::State;
 use crate::config::PostgresConfig;
-use crate::postgres::client::SqlSession;
-use crate::postgres::table::page::LONG_READ;
+use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::table::{Catalog, Mark, PgSnapshot, Table};
 use crate::primitives::advice::{RECOVER, RESEND};
 use crate::primitives::unit::counted;
@@ -43,7 +43,7 @@ enum Selector {
     Resend,
 }
 
-#[derive(Default)]
+#[derive(Default, Deserialize)]
 struct SkipCount {
     /// `None` if the rows could not be counted.
     rows: Option<u64>,
@@ -159,17 +159,12 @@ impl<'a> SkippedRows<'a> {
             })
         };
         let sql = format!(
-            "{LONG_READ}SET LOCAL statement_timeout = '5s'; SELECT count(*), {}, {} FROM {} WHERE {condition}",
+            "SELECT count(*) AS rows, ({})::text AS first_order, ({})::text AS first_time FROM {} WHERE {condition}",
             first(table.order_sql()),
             first(table.created_at_sql()),
             table.name.sql()
         );
-        let row = session.texts("counting skipped rows", &sql).await.ok()?.pop()?;
-        Some(SkipCount {
-            rows: row.get(0)?.parse().ok(),
-            first_order: row.get(1).map(str::to_owned),
-            first_time: row.get(2).map(str::to_owned),
-        })
+        session.fetch_one("counting skipped rows", Limits::COUNT, &sql).await.ok()
     }
 
     /// `None` if `recover` cannot send the rows.

@@ -4,17 +4,23 @@ use std::fmt;
 use std::sync::Arc;
 
 use postgres_protocol::escape::escape_identifier;
+use serde::Deserialize;
 
 use super::View;
 use super::state::State;
 use crate::config::{PostgresConfig, SourceMode};
-use crate::postgres::client::SqlSession;
-use crate::postgres::table::page::LONG_READ;
+use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::table::{Catalog, Table};
 use crate::primitives::advice::RECOVER;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::unit::counted;
+
+/// The result of the query in [`count_rows`].
+#[derive(Deserialize)]
+struct CountedRows {
+    rows: u64,
+}
 
 /// Events that one command leaves out at most.
 const MOST: usize = 20;
@@ -71,8 +77,10 @@ impl Unsent {
             }
             _ => None,
         };
-        let tables: Vec<_> =
-            tables.iter().map(|table| (Arc::clone(table), state.pending(table))).collect();
+        let tables: Vec<_> = tables
+            .iter()
+            .map(|table| (Arc::clone(table), state.pending(table).to_string()))
+            .collect();
         let mut count = Ok(0);
         for (table, condition) in &tables {
             let Ok(sum) = count else { break };
@@ -179,14 +187,12 @@ pub async fn count_rows(
     most: Option<u64>,
 ) -> Result<u64, Failure> {
     let sql = format!(
-        "{LONG_READ}SET LOCAL statement_timeout = '5s'; SELECT count(*) FROM (SELECT FROM {} WHERE {condition} LIMIT {}) AS counted",
+        "SELECT count(*) AS rows FROM (SELECT FROM {} WHERE {condition} LIMIT {}) AS counted",
         table.name.sql(),
         most.map_or("ALL".to_owned(), |most| most.to_string())
     );
-    let rows = session.texts("counting rows", &sql).await?;
-    rows.first()
-        .and_then(|row| row.get(0)?.parse().ok())
-        .ok_or_else(|| Failure::transient("counting rows: unexpected query result"))
+    let CountedRows { rows } = session.fetch_one("counting rows", Limits::COUNT, &sql).await?;
+    Ok(rows)
 }
 
 /// The tables that `recover --without id` refers to. Tenants can share IDs, so an unsendable row takes precedence.
@@ -200,8 +206,8 @@ pub async fn tables_with_event(
         view.catalog.tables.values().filter(|it| it.may_select() && it.check_shape().is_ok())
     {
         let row = format!("{} AND NOT {}", view.state.unsent(table), table.other_than(id));
-        let sql = format!("{LONG_READ}SELECT FROM {} WHERE {row} LIMIT 1", table.name.sql());
-        if !session.texts(&format!("reading `{}`", table.name), &sql).await?.is_empty() {
+        let sql = format!("SELECT FROM {} WHERE {row} LIMIT 1", table.name.sql());
+        if session.has_rows(&format!("reading `{}`", table.name), Limits::SCAN, &sql).await? {
             found.push(table);
             unsendable.extend(first_unsendable(session, table, &row).await?.map(|_| table.oid));
         }

@@ -15,7 +15,7 @@ use super::parked::{self, ParkedWrite, ParkingHolder};
 use super::receipts::ReceiptWriter;
 use crate::config::PostgresConfig;
 use crate::outbox::{Place, Position};
-use crate::postgres::client::{Connector, RenewedSession, SqlSession};
+use crate::postgres::client::{CANCELED, Connector, RenewedSession, SqlSession};
 use crate::primitives::backoff::Pauses;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
@@ -30,8 +30,6 @@ const IDLE: Duration = Duration::from_secs(5);
 /// Before a removal is tried again.
 const RETRY: Pauses =
     Pauses { first: Duration::from_millis(250), longest: Duration::from_secs(10) };
-/// `query_canceled`: what PostgreSQL says after `statement_timeout`.
-const CANCELED: &str = "57014";
 /// Most bytes of events that are read at once; one event may have more.
 const BYTES: usize = 4 << 20;
 

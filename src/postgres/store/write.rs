@@ -12,16 +12,19 @@ use super::parked::{self, ParkingHolder};
 use super::process::ThisProcess;
 use super::state::{Checkpoint, State};
 use super::stored::{Stored, is_original};
-use crate::postgres::client::SqlSession;
+use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::table::{Catalog, Incarnation, PgSnapshot};
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 
 pub(super) const WRITING: &str = "writing `pgoutbox.relay`";
 
-// A frozen process must not keep the row locked, and no write waits for a standby that may be down.
-const EDITING: &str = "\
-SET LOCAL idle_in_transaction_session_timeout = '10s'; SET LOCAL lock_timeout = '15s'; SET LOCAL synchronous_commit = local";
+/// A frozen process must not keep the row locked.
+const EDIT_LIMITS: Limits = Limits::INHERITED
+    .with_idle_in_transaction(Duration::from_secs(10))
+    .with_lock(Duration::from_secs(15));
+/// No write waits for a standby that may be down.
+const LOCAL_COMMIT: &str = "SET LOCAL synchronous_commit = local";
 
 const LOCK: &str = "SELECT FROM pgoutbox.relay WHERE slot = $1 FOR NO KEY UPDATE";
 
@@ -120,7 +123,7 @@ pub struct Edit<'a> {
 impl<'a> Edit<'a> {
     pub async fn begin(session: &'a SqlSession, slot: &'a str) -> Result<Self, Failure> {
         let incarnation = Incarnation::read(session).await?;
-        session.begin(WRITING, EDITING).await?;
+        session.begin(WRITING, EDIT_LIMITS, LOCAL_COMMIT).await?;
         session.query(WRITING, LOCK, &[&slot]).await?;
         Ok(Self { session, slot, incarnation, holder: None })
     }

@@ -5,10 +5,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::page::LONG_READ;
 use super::{Progress, Table, precedes_rewrite};
 use crate::outbox::types;
-use crate::postgres::client::SqlSession;
+use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::literal;
 use crate::primitives::failure::Failure;
 
@@ -64,11 +63,10 @@ impl Baseline {
         };
         let Columns { xid, order, created_at } = &columns;
         let sql = format!(
-            "{LONG_READ}SELECT json_build_object(
-                 'is_same', {}, 'last', max(place) FILTER (WHERE is_published),
-                 'first_unpublished', min(place) FILTER (WHERE NOT is_published),
-                 'created_at', (max(created_at) FILTER (WHERE is_published))::text,
-                 'lowest', min(writer) FILTER (WHERE is_published), 'highest', max(writer) FILTER (WHERE is_published))
+            "SELECT {} AS is_same, max(place) FILTER (WHERE is_published) AS last,
+                    min(place) FILTER (WHERE NOT is_published) AS first_unpublished,
+                    (max(created_at) FILTER (WHERE is_published))::text AS created_at,
+                    min(writer) FILTER (WHERE is_published) AS lowest, max(writer) FILTER (WHERE is_published) AS highest
              FROM (SELECT {order} AS place, {} AS created_at, {xid}::text::numeric AS writer, NOT {} AS is_published
                    FROM {} WHERE {} OFFSET 0) AS found",
             table.is_same(),
@@ -78,10 +76,8 @@ impl Baseline {
             columns.candidates(xmax)
         );
         let doing = format!("reading the published rows of `{}`", table.name);
-        let rows = session.texts(&doing, &sql).await?;
         let Measured { is_same, last, first_unpublished, created_at, lowest, highest } =
-            serde_json::from_str(rows.first().and_then(|row| row.get(0)).unwrap_or_default())
-                .map_err(|error| Failure::definite(&doing).cause(error))?;
+            session.fetch_one(&doing, Limits::SCAN, &sql).await?;
         let limit = first_unpublished.map_or(Some(i64::MAX), |first| first.checked_sub(1));
         let last = last.min(limit).filter(|_| is_same);
         Ok(last.map(|last| Self { order: number, last, created_at, foreign: lowest.zip(highest) }))

@@ -11,7 +11,7 @@ use super::column::TableColumn;
 use super::{ShardKey, Table, UnorderedSequence};
 use crate::config::{ColumnConfig, PostgresConfig, TableConfig};
 use crate::outbox::{Column, Role, Shape};
-use crate::postgres::client::SqlSession;
+use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::publication::{self, Family};
 use crate::postgres::replication::quote::{TableName, literal, text_array};
 use crate::primitives::failure::Failure;
@@ -63,7 +63,8 @@ impl Catalog {
         // First, so that a concurrent change makes the result stale.
         let signature = signature(session, source, &known).await?;
         let mut catalog = Self { signature, ..Self::of([]) };
-        for row in session.texts(DOING, &describe_sql(source, &known)).await? {
+        let limits = Limits::INHERITED.with_lock(Duration::from_secs(1));
+        for row in session.texts(DOING, limits, &describe_sql(source, &known)).await? {
             catalog.add(source, row.get(0).unwrap_or_default())?;
         }
         catalog.dropped = known.into_iter().filter(|oid| catalog.get(*oid).is_none()).collect();
@@ -299,5 +300,5 @@ fn describe_sql(source: &PostgresConfig, known: &[u32]) -> String {
     // A single pass, so that no inserted name is taken for a placeholder.
     let query: String =
         DESCRIBE.split('@').map(|part| value(part).map_or(part, String::as_str)).collect();
-    format!("SET LOCAL lock_timeout = '1s'; SELECT to_json(described) FROM ({query}) AS described")
+    format!("SELECT to_json(described) FROM ({query}) AS described")
 }

@@ -6,11 +6,16 @@
 use postgres_protocol::escape::escape_identifier;
 use serde::{Deserialize, Serialize};
 
-use super::page::LONG_READ;
 use super::{Mark, OtherStatus, Progress, Table};
-use crate::postgres::client::SqlSession;
+use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::{literal, text_array};
 use crate::primitives::failure::Failure;
+
+/// The result of the query in [`Leftovers::read`].
+#[derive(Deserialize)]
+struct LeftoversRow {
+    record: Leftovers,
+}
 
 /// From so many rows on, the record is an upper bound of the order column.
 const LISTED_WITH_ORDER: usize = 1000;
@@ -52,10 +57,8 @@ impl Leftovers {
         let lost = earlier.iter().filter(|it| !it.applies_to(table)).map(|it| it.horizon).min();
         let record = Self::of_rows(table, &mark, &other.with_reset(lost.map(|_| mark.is_unsent())));
         let doing = format!("reading the status values of `{}`", table.name);
-        let rows = session.texts(&doing, &format!("{LONG_READ}SELECT {record}")).await?;
-        let text = rows.first().and_then(|row| row.get(0)).unwrap_or_default();
-        let found: Self =
-            serde_json::from_str(text).map_err(|error| Failure::definite(&doing).cause(error))?;
+        let sql = format!("SELECT {record} AS record");
+        let LeftoversRow { record: found } = session.fetch_one(&doing, Limits::SCAN, &sql).await?;
         Ok(Some(Self { horizon: lost.unwrap_or(found.horizon), ..found }))
     }
 

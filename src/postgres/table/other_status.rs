@@ -1,17 +1,27 @@
 //! Rows whose status is neither `unsent` nor `sent`, such as those that an earlier poller left in `RETRY`. Nothing shows
 //! whether they were delivered, so retention keeps them until an operator decides.
 
-use postgres_protocol::escape::escape_identifier;
+use std::time::Duration;
 
-use super::page::LONG_READ;
+use postgres_protocol::escape::escape_identifier;
+use serde::Deserialize;
+
 use super::{Mark, Table};
 use crate::config::SourceMode;
-use crate::postgres::client::{CANCELED, LOCKED, SqlSession};
+use crate::postgres::client::{CANCELED, LOCKED, Limits, SqlSession};
 use crate::postgres::replication::quote::literal;
 use crate::postgres::replication::rows::TRIGGER_PATH;
 use crate::primitives::advice::RESEND;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
+
+/// One of the most frequent other statuses, with totals over all of them.
+#[derive(Deserialize)]
+struct StatusValue {
+    quoted: String,
+    total_rows: u64,
+    has_more_values: bool,
+}
 
 /// Further values are not listed.
 const LISTED: usize = 5;
@@ -52,29 +62,34 @@ impl OtherStatus {
     pub async fn describe(&self, session: &SqlSession) -> Result<Option<String>, Failure> {
         let Self { table, column, .. } = self;
         let sql = format!(
-            "{LONG_READ}SET LOCAL statement_timeout = '3s';
-             SELECT quote_nullable(left({column}::text, 40)), sum(count(*)) OVER (), count(*) OVER () > {LISTED}
+            "SELECT quote_nullable(left({column}::text, 40)) AS quoted, (sum(count(*)) OVER ())::bigint AS total_rows,
+                    count(*) OVER () > {LISTED} AS has_more_values
              FROM {table} WHERE {} GROUP BY 1 ORDER BY count(*) DESC, 1 LIMIT {LISTED}",
             self.condition()
         );
-        let rows = match session.texts("reading status values", &sql).await {
-            Err(failure) if matches!(failure.peer_code(), Some(CANCELED | LOCKED)) => {
-                return Ok(None);
-            }
-            rows => rows?,
-        };
+        let limits = Limits::SCAN.with_statement(Duration::from_secs(3));
+        let rows: Vec<StatusValue> =
+            match session.fetch("reading status values", limits, &sql).await {
+                Err(failure) if matches!(failure.peer_code(), Some(CANCELED | LOCKED)) => {
+                    return Ok(None);
+                }
+                rows => rows?,
+            };
         let Some(first) = rows.first() else { return Ok(None) };
-        let total = first.get(1).and_then(|it| it.parse().ok()).unwrap_or_default();
-        let values = rows.iter().filter_map(|row| row.get(0));
+        let values = rows.iter().map(|row| row.quoted.as_str());
         let values: Vec<_> =
-            values.chain((first.get(2) == Some("t")).then_some("another value")).collect();
-        Ok(Some(format!("{} whose status is {}", counted(total, "row"), values.join(" or "))))
+            values.chain(first.has_more_values.then_some("another value")).collect();
+        Ok(Some(format!(
+            "{} whose status is {}",
+            counted(first.total_rows, "row"),
+            values.join(" or ")
+        )))
     }
 
     /// Makes the rows unsent.
     pub async fn reset(&self, session: &SqlSession) -> Result<(), Failure> {
-        let sql = format!("{LONG_READ}{TRIGGER_PATH}{}", self.update(&self.unsent));
-        session.batch("resetting status values", &sql).await
+        let sql = format!("{TRIGGER_PATH}{}", self.update(&self.unsent));
+        session.execute("resetting status values", Limits::SCAN, &sql).await
     }
 
     pub fn fix(&self, mode: SourceMode) -> String {

@@ -12,7 +12,7 @@ use tokio_postgres::SimpleQueryRow;
 use super::column::{TableColumn, ValueLength};
 use super::{Incarnation, Table};
 use crate::outbox::{OutboxEvent, Tuple, Value};
-use crate::postgres::client::SqlSession;
+use crate::postgres::client::{Limits, SqlSession};
 use crate::primitives::failure::Failure;
 
 /// Of an event that is too large, values up to this size are kept.
@@ -20,17 +20,6 @@ pub const KEPT_VALUE: usize = 8 * 1024;
 
 /// The code of the failure when a table no longer matches its description.
 pub const CHANGED: &str = "changed";
-
-/// The settings of a statement that may scan a whole table.
-pub const LONG_READ: &str = "\
-SET LOCAL row_security = off; SET LOCAL statement_timeout = '10min'; SET LOCAL lock_timeout = '200ms';
-";
-
-// `row_security = off` makes hidden rows an error, and without sequential scans a table is never read as a whole while an
-// index will do.
-pub const PINNED: &str = "\
-SET LOCAL row_security = off; SET LOCAL enable_seqscan = off; SET LOCAL statement_timeout = '30s';
-";
 
 /// Columns of the row that ends a page's result. Every other row has more.
 const CHECK_COLUMNS: usize = 3;
@@ -42,10 +31,7 @@ pub struct PageQuery {
     pub rows: String,
     /// An SQL expression to evaluate while the table is locked.
     pub extra: String,
-    pub lock_timeout: &'static str,
-    pub statement_timeout: &'static str,
-    /// A planner setting to turn off. With stale statistics, the planner would sort all remaining rows for every page.
-    pub disables: Option<&'static str>,
+    pub statement_limits: Limits,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -92,15 +78,8 @@ pub struct PolledRow {
 }
 
 impl PageQuery {
-    /// One locked table must not delay the others.
     pub fn new(rows: String) -> Self {
-        Self {
-            rows,
-            extra: "NULL".to_owned(),
-            lock_timeout: "100ms",
-            statement_timeout: "30s",
-            disables: None,
-        }
+        Self { rows, extra: "NULL".to_owned(), statement_limits: Limits::PAGE }
     }
 
     /// Even an empty page is checked against the description and the server: it proves that there are no rows.
@@ -111,8 +90,7 @@ impl PageQuery {
         incarnation: Option<&Incarnation>,
         limits: PageLimits,
     ) -> Result<RowPage, Failure> {
-        let Self { rows, extra, lock_timeout, statement_timeout, disables } = self;
-        let plan = disables.map(|it| format!("SET LOCAL {it} = off; ")).unwrap_or_default();
+        let Self { rows, extra, statement_limits } = self;
         let doing = format!("polling `{}`", table.name);
         let types: Vec<_> = table
             .columns
@@ -120,7 +98,7 @@ impl PageQuery {
             .map(|column| format!("{}:{}", column.number, column.own_type))
             .collect();
         let sql = format!(
-            "{PINNED}{plan}SET LOCAL lock_timeout = '{lock_timeout}'; SET LOCAL statement_timeout = '{statement_timeout}'; {};
+            "{};
              SELECT {}, {} AND string_agg(concat(attnum, ':', atttypid), ',' ORDER BY attnum) = '{}', {extra}
              FROM pg_attribute WHERE attrelid = '{}' AND attnum > 0 AND NOT attisdropped",
             statement(table, &rows, limits),
@@ -146,7 +124,7 @@ impl PageQuery {
             }
             Ok(())
         };
-        session.each_text(&doing, &sql, take).await?;
+        session.each_text(&doing, statement_limits, &sql, take).await?;
         let strange =
             || Failure::fixable(format!("{doing}: unexpected query result")).code(CHANGED);
         let [is_here, is_same] = checks.ok_or_else(strange)?;

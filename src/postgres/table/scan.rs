@@ -3,7 +3,6 @@
 //! This needs no index, and each statement is short, so no snapshot holds VACUUM back. A rewrite moves rows between blocks, so
 //! it fails the scan.
 
-mod sql;
 mod files;
 
 use std::collections::VecDeque;
@@ -14,8 +13,8 @@ use tokio::time::Instant;
 use tokio_postgres::SimpleQueryRow;
 
 pub use self::files::{FileVersion, REWRITTEN, TableFile};
-pub use self::sql::{Condition, Expression};
-use crate::postgres::client::SqlSession;
+use super::sql::{Condition, Expression};
+use crate::postgres::client::{Limits, SqlSession, Switch};
 use crate::postgres::table::Table;
 use crate::primitives::failure::Failure;
 
@@ -25,9 +24,13 @@ const FIRST_BLOCKS: u64 = 64;
 const STEP_TIME: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(200));
 
 // Only a TID range scan reads just the requested blocks.
-const PLAN: &str = "\
-SET LOCAL row_security = off; SET LOCAL enable_tidscan = on; SET LOCAL enable_partition_pruning = on;
-SET LOCAL enable_seqscan = off; SET LOCAL enable_indexscan = off; SET LOCAL enable_bitmapscan = off;";
+const PLAN: Limits = Limits::INHERITED
+    .with(Switch::NoRowSecurity)
+    .with(Switch::TidScan)
+    .with(Switch::PartitionPruning)
+    .with(Switch::NoSeqScan)
+    .with(Switch::NoIndexScan)
+    .with(Switch::NoBitmapScan);
 
 /// The limits of each statement.
 #[derive(Clone, Copy, Debug)]
@@ -136,14 +139,10 @@ impl BlockScan {
         1.0 - self.remaining_bytes() as f64 / self.total_bytes.max(1) as f64
     }
 
-    /// The statements that must precede one that uses [`BlockScan::current_rows`].
-    pub fn settings(&self) -> String {
+    /// The limits of a statement that uses [`BlockScan::current_rows`].
+    pub fn statement_limits(&self) -> Limits {
         let ScanLimits { lock_timeout, statement_timeout, .. } = self.limits;
-        format!(
-            "{PLAN} SET LOCAL lock_timeout = '{}ms'; SET LOCAL statement_timeout = '{}s';",
-            lock_timeout.as_millis(),
-            statement_timeout.as_secs()
-        )
+        PLAN.with_lock(lock_timeout).with_statement(statement_timeout)
     }
 
     /// The selected rows of the current range.
@@ -162,13 +161,8 @@ impl BlockScan {
     ) -> Result<(), Failure> {
         self.step_began.get_or_insert_with(Instant::now);
         let (name, columns) = (&self.table.name, Expression::list(columns));
-        let sql = format!(
-            "{} SELECT {columns} FROM {} WHERE {}",
-            self.settings(),
-            name.sql(),
-            self.current_rows()
-        );
-        session.each_text(&format!("reading `{name}`"), &sql, take).await
+        let sql = format!("SELECT {columns} FROM {} WHERE {}", name.sql(), self.current_rows());
+        session.each_text(&format!("reading `{name}`"), self.statement_limits(), &sql, take).await
     }
 
     /// Shortens the current range by this factor. Returns false if it is already the shortest.

@@ -1,7 +1,6 @@
 //! Why tomorrow's partition is missing: PostgreSQL cannot create it while the default partition has rows of that day.
 
-use tokio_postgres::error::SqlState;
-
+use crate::postgres::client::{HasSqlState as _, SqlState};
 use crate::postgres::preflight::Context;
 use crate::postgres::replication::quote::{TableName, literal};
 use crate::primitives::advice::INIT;
@@ -38,7 +37,7 @@ pub(super) async fn blocks_tomorrow(
         Ok(count) => {
             format!("because the default partition `{partition}` has {}", counted(count, "row"))
         }
-        Err(failure) if failure.peer_code() == Some(SqlState::INSUFFICIENT_PRIVILEGE.code()) => {
+        Err(failure) if failure.is(SqlState::INSUFFICIENT_PRIVILEGE) => {
             format!("if the default partition `{partition}` has rows")
         }
         Err(failure) => return Err(failure),

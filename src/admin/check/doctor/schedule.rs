@@ -1,6 +1,6 @@
 //! Schedule tables whose rows do not reach their outbox.
 
-use crate::postgres::client::SqlSession;
+use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::jobs::schedule::{ScheduleTable, existing_tables};
 use crate::postgres::preflight::Context;
 use crate::primitives::failure::Failure;
@@ -38,7 +38,10 @@ pub(super) async fn ask(
             name.sql()
         );
         // Another relay's table may be unreadable.
-        if session.texts("reading a schedule table", &sql).await.is_ok_and(|rows| !rows.is_empty())
+        if session
+            .has_rows("reading a schedule table", Limits::INHERITED, &sql)
+            .await
+            .unwrap_or(false)
         {
             let warning = Finding::warning(
                 SUBJECT,

@@ -1,9 +1,8 @@
 //! Creates or migrates the tables that hold the relay's state.
 
-use tokio_postgres::error::SqlState;
-
 use super::Init;
 use crate::config::SourceMode;
+use crate::postgres::client::{HasSqlState as _, SqlState};
 use crate::postgres::setup::live;
 use crate::postgres::store::{self, StateFormat, TableState, format};
 use crate::primitives::failure::Failure;
@@ -49,5 +48,5 @@ impl Init<'_> {
 }
 
 pub(super) fn is_denied(failure: &Failure) -> bool {
-    failure.peer_code() == Some(SqlState::INSUFFICIENT_PRIVILEGE.code())
+    failure.is(SqlState::INSUFFICIENT_PRIVILEGE)
 }

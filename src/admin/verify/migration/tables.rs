@@ -1,13 +1,14 @@
 //! Reads whole outbox rows in pages of bounded size, without the relay's state.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use postgres_protocol::escape::escape_identifier;
 
 use crate::admin::verify::rows::{id_column, is_of};
 use crate::config::{Config, PostgresConfig};
 use crate::outbox::{OutboxEvent, types};
-use crate::postgres::client::SqlSession;
+use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::text_array;
 use crate::postgres::table::page::{PageLimits, PageQuery, RowPage, select};
 use crate::postgres::table::{Catalog, Table};
@@ -87,7 +88,8 @@ impl<'a> OutboxTables<'a> {
 
     async fn page(&self, table: &Table, query: String, rows: usize) -> Result<RowPage, Failure> {
         let limits = PageLimits { rows, bytes: PAGE_BYTES, event: self.max_event_size };
-        let query = PageQuery { lock_timeout: "10s", ..PageQuery::new(query) };
+        let statement_limits = Limits::PAGE.with_lock(Duration::from_secs(10));
+        let query = PageQuery { statement_limits, ..PageQuery::new(query) };
         query.read(self.session, table, None, limits).await
     }
 }

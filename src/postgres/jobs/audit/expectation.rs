@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::postgres::store::Stored;
 use crate::postgres::store::state::{Horizon, State};
 use crate::postgres::table::Table;
-use crate::postgres::table::scan::Condition;
+use crate::postgres::table::sql::Condition;
 use crate::primitives::timestamp::Timestamp;
 
 #[derive(Clone, Debug)]
@@ -55,7 +55,7 @@ impl Expectation {
             read.members,
             state.events(read)
         ));
-        let published = Condition::from_sql(state.published(read));
+        let published = state.published(read);
         self.shards.push(ShardRows { entry: read.oid, events, published });
     }
 

@@ -7,7 +7,8 @@ use crate::config::PostgresConfig;
 use crate::postgres::client::{RenewedSession, is_lasting};
 use crate::postgres::jobs::resend::SelectedRow;
 use crate::postgres::store::receipts::{AuditProgress, Findings, UnaccountedRow};
-use crate::postgres::table::scan::{Condition, TableFile};
+use crate::postgres::table::scan::TableFile;
+use crate::postgres::table::sql::Condition;
 use crate::primitives::failure::Failure;
 
 pub struct Audit {

@@ -10,7 +10,8 @@ use crate::postgres::client::SqlSession;
 use crate::postgres::store::receipts::UnaccountedRow;
 use crate::postgres::store::state::Horizon;
 use crate::postgres::table::Progress;
-use crate::postgres::table::scan::{Condition, FileVersion, TableFile};
+use crate::postgres::table::scan::{FileVersion, TableFile};
+use crate::postgres::table::sql::Condition;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 

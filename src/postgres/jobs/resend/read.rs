@@ -1,12 +1,13 @@
 //! Reads listed rows by their IDs.
 
 use std::collections::HashMap;
+use std::time::Duration;
 
 use postgres_protocol::escape::escape_identifier;
 
 use super::machine::{PAGE_BYTES, ReadRow, ResendRow};
 use super::rows::ResendTable;
-use crate::postgres::client::SqlSession;
+use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::text_array;
 use crate::postgres::store::parked::are_stored;
 use crate::postgres::table::page::{PageLimits, PageQuery, select};
@@ -36,7 +37,8 @@ impl ResendTable {
             table.has_id_in(&ids)
         );
         let limits = PageLimits { rows: ids.len(), bytes: PAGE_BYTES, event: max_event_size };
-        let page = PageQuery { lock_timeout: "10s", ..PageQuery::new(rows) }
+        let statement_limits = Limits::PAGE.with_lock(Duration::from_secs(10));
+        let page = PageQuery { statement_limits, ..PageQuery::new(rows) }
             .read(session, table, None, limits)
             .await?;
         // Positions are counted from 1.

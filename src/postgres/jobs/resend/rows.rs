@@ -6,6 +6,7 @@
 mod count;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use postgres_protocol::escape::escape_identifier;
@@ -19,7 +20,7 @@ use super::routes::route_hashes;
 use super::{ResendFilter, ResendJob};
 use crate::config::{Config, PostgresConfig};
 use crate::outbox::{Role, RoleSource, Transaction};
-use crate::postgres::client::SqlSession;
+use crate::postgres::client::{Limits, SqlSession, Switch};
 use crate::postgres::store::View;
 use crate::postgres::store::resend_job::TableLayout;
 use crate::postgres::store::state::State;
@@ -36,7 +37,10 @@ const MAX_KEY_PART: usize = 500;
 const ROWS: usize = 50_000;
 
 /// A large table takes its time. No lock and no old row is kept for longer than one of these.
-const PINNED: &str = "SET LOCAL statement_timeout = '1h'; SET LOCAL lock_timeout = '10s'; SET LOCAL row_security = off";
+const SEARCH_LIMITS: Limits = Limits::INHERITED
+    .with(Switch::NoRowSecurity)
+    .with_statement(Duration::from_secs(60 * 60))
+    .with_lock(Duration::from_secs(10));
 
 /// An outbox table, and which of its rows are meant. All texts are SQL.
 #[derive(Clone, Debug)]
@@ -78,7 +82,7 @@ impl ResendTable {
         };
         let with_rows = |table: Arc<Table>| {
             let (key_columns, are_events) =
-                (router.key_columns(&table.shape), state.events(&table));
+                (router.key_columns(&table.shape), state.events(&table).to_string());
             Self::new(table, are_events, key_columns, filter, only)
         };
         Ok(catalog.readable(&config.source)?.into_iter().map(with_rows).collect())
@@ -279,13 +283,6 @@ impl ResendTable {
         sql: &str,
     ) -> Result<Vec<T>, Failure> {
         let doing = format!("looking for events in `{}`", self.table.name);
-        let sql = format!("{PINNED}; SELECT to_json(found)::text FROM ({sql}) AS found");
-        let strange =
-            |error| Failure::definite(format!("{doing}: unexpected query result")).cause(error);
-        let found = session.texts(&doing, &sql).await?;
-        let parsed = |row: &tokio_postgres::SimpleQueryRow| {
-            serde_json::from_str(row.get(0).unwrap_or_default()).map_err(strange)
-        };
-        found.iter().map(parsed).collect()
+        session.fetch(&doing, SEARCH_LIMITS, sql).await
     }
 }

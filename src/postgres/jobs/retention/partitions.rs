@@ -3,12 +3,14 @@
 //! The relay's role owns nothing. What only a table's owner may do is done by two functions that `init` has made for this very
 //! table (`migrations/0009_partitions.sql`).
 
+use std::time::Duration;
+
 use serde::Deserialize;
 
 use super::table::may_drop;
-use crate::postgres::client::{CANCELED, SqlSession};
+use crate::postgres::client::{CANCELED, Limits, SqlSession};
 use crate::postgres::replication::quote::{TableName, literal};
-use crate::postgres::table::scan::Condition;
+use crate::postgres::table::sql::Condition;
 use crate::primitives::advice::CLEAN;
 use crate::primitives::failure::Failure;
 
@@ -105,12 +107,15 @@ impl Days {
         let doing = format!("creating partitions of `{table}`");
         let sql = format!("{LEAVES} SELECT FROM leaf WHERE is_rest AND blocks > {SMALL_BLOCKS}");
         let is_large = session.query_opt(&doing, &sql, &[&table.sql()]).await?.is_some();
-        let limit = if is_large { "SET LOCAL statement_timeout = '800ms'; " } else { "" };
+        let limits = if is_large {
+            Limits::INHERITED.with_statement(Duration::from_millis(800))
+        } else {
+            Limits::INHERITED
+        };
         let mut made = Vec::new();
         for days in 0..=AHEAD {
-            let sql =
-                format!("{limit}SELECT pgoutbox.make_partitions(NULL::{}, {days})", table.sql());
-            let rows = match session.texts(&doing, &sql).await {
+            let sql = format!("SELECT pgoutbox.make_partitions(NULL::{}, {days})", table.sql());
+            let rows = match session.texts(&doing, limits, &sql).await {
                 Err(failure) if is_large && failure.peer_code() == Some(CANCELED) => {
                     return Err(Failure::fixable(format!(
                         "{doing}: scanning the default partition would block writers for too long"

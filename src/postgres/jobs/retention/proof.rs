@@ -6,14 +6,14 @@ use postgres_protocol::escape::escape_identifier;
 
 use super::readers::TableReader;
 use super::table::CleanedTable;
-use crate::postgres::client::SqlSession;
+use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::jobs::audit::{Comparison, Expectation};
 use crate::postgres::replication::quote::{literal, text_array};
 use crate::postgres::store::receipts::schema::{ReceiptAccess, require_unused};
 use crate::postgres::store::receipts::{self, Findings, MAX_UNACCOUNTED};
 use crate::postgres::table::Progress;
-use crate::postgres::table::page::LONG_READ;
-use crate::postgres::table::scan::{Condition, TableFile};
+use crate::postgres::table::scan::TableFile;
+use crate::postgres::table::sql::Condition;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 
@@ -146,8 +146,8 @@ impl ReceiptProof {
             return Ok(false);
         }
         let (name, uncompared) = (table.table.name.sql(), self.kept_rows(table).uncompared);
-        let sql = format!("{LONG_READ}SELECT FROM {name} WHERE {rows} AND {uncompared} LIMIT 1");
-        Ok(!session.texts("checking a partition for new rows", &sql).await?.is_empty())
+        let sql = format!("SELECT FROM {name} WHERE {rows} AND {uncompared} LIMIT 1");
+        session.has_rows("checking a partition for new rows", Limits::SCAN, &sql).await
     }
 
     /// Valid once [`ReceiptProof::step`] has returned false.

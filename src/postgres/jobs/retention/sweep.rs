@@ -10,12 +10,13 @@ use tokio_postgres::SimpleQueryRow;
 use super::proof::KeptRows;
 use super::readers::TableReader;
 use super::table::CleanedTable;
-use crate::postgres::client::{CANCELED, LOCKED, SqlSession};
+use crate::postgres::client::{HasSqlState as _, SqlSession, SqlState};
 use crate::postgres::replication::quote::{dollar_quote, literal};
 use crate::postgres::replication::rows::TRIGGER_PATH;
 use crate::postgres::store::parked::needed_rows;
 use crate::postgres::store::resend_job::is_resending;
-use crate::postgres::table::scan::{BlockScan, Condition, REWRITTEN, ScanLimits, TableFile};
+use crate::postgres::table::scan::{BlockScan, REWRITTEN, ScanLimits, TableFile};
+use crate::postgres::table::sql::Condition;
 use crate::primitives::failure::Failure;
 
 const DELETING: &str = "deleting expired rows";
@@ -36,7 +37,8 @@ const ROWS: u64 = 5000;
 const SUBTRANSACTIONS: usize = 60;
 
 /// The SQLSTATEs of timeouts and deadlocks.
-const IN_THE_WAY: [&str; 3] = [CANCELED, LOCKED, "40P01"];
+const IN_THE_WAY: [SqlState; 3] =
+    [SqlState::QUERY_CANCELED, SqlState::LOCK_NOT_AVAILABLE, SqlState::T_R_DEADLOCK_DETECTED];
 
 /// A table's rows, or those of one partition.
 #[derive(Debug)]
@@ -161,11 +163,11 @@ impl Sweep {
             Ok(Swept::Found(found)) => found,
             Ok(Swept::Busy) => return Ok(None),
             Ok(Swept::Shrunk) => return Ok(Some(nothing)),
-            Err(failure) if failure.peer_code() == Some(CANCELED) && self.scan.shrink(8) => {
+            Err(failure) if failure.is(SqlState::QUERY_CANCELED) && self.scan.shrink(8) => {
                 return Ok(Some(nothing));
             }
             // Those that cannot be had now are there the next time.
-            Err(failure) if failure.peer_code().is_some_and(|it| IN_THE_WAY.contains(&it)) => {
+            Err(failure) if failure.is_any(&IN_THE_WAY) => {
                 self.has_skipped = true;
                 nothing
             }
@@ -194,13 +196,13 @@ impl Sweep {
         }
         let Self { lock, table, scan, .. } = &*self;
         let sql = format!(
-            "{TRIGGER_PATH}{ASYNCHRONOUS}{} SELECT {lock} AND {is_current};
+            "{TRIGGER_PATH}{ASYNCHRONOUS} SELECT {lock} AND {is_current};
              WITH gone AS (DELETE FROM {table} WHERE {} AND (SELECT {lock} AND {is_current}) RETURNING 1)
              SELECT count(*) FROM gone",
-            scan.settings(),
             scan.current_rows().and(&self.is_free())
         );
-        let answer = match session.texts(DELETING, &sql).await {
+        let limits = scan.statement_limits();
+        let answer = match session.texts(DELETING, limits, &sql).await {
             Err(failure) if is_rejection(&failure) => {
                 let (free, rejected) = self.delete_singly(session, is_current).await?;
                 let rejection = Some(failure.to_string());
@@ -222,12 +224,14 @@ impl Sweep {
         is_current: &str,
     ) -> Result<(u64, u64), Failure> {
         let Self { lock, table, scan, is_expired, .. } = &*self;
-        let (settings, range, is_free) = (scan.settings(), scan.current_rows(), self.is_free());
+        let limits = scan.statement_limits();
+        let range = scan.current_rows();
+        let is_free = self.is_free();
         // Newest first, because an event may reference an earlier one.
         let sql = format!(
-            "{settings} SELECT tableoid, ctid FROM {table} WHERE {range} AND {is_free} ORDER BY ctid DESC"
+            "SELECT tableoid, ctid FROM {table} WHERE {range} AND {is_free} ORDER BY ctid DESC"
         );
-        let rows = session.texts(DELETING, &sql).await?;
+        let rows = session.texts(DELETING, limits, &sql).await?;
         for chunk in rows.chunks(SUBTRANSACTIONS) {
             let values = chunk.iter().filter_map(|row| {
                 Some(format!("({}::oid, {}::tid)", literal(row.get(0)?), literal(row.get(1)?)))
@@ -244,9 +248,9 @@ impl Sweep {
             );
             let quote = dollar_quote(&body);
             let sql = format!(
-                "{TRIGGER_PATH}{ASYNCHRONOUS}{settings} SET CONSTRAINTS ALL IMMEDIATE; DO {quote} {body} {quote}"
+                "{TRIGGER_PATH}{ASYNCHRONOUS} SET CONSTRAINTS ALL IMMEDIATE; DO {quote} {body} {quote}"
             );
-            session.batch(DELETING, &sql).await?;
+            session.execute(DELETING, limits, &sql).await?;
         }
         let left = self.look(session).await?.free;
         Ok(((rows.len() as u64).saturating_sub(left), left))

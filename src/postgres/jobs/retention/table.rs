@@ -7,7 +7,7 @@ use postgres_protocol::escape::escape_identifier;
 use serde::Deserialize;
 
 use crate::config::{PostgresConfig, RetentionConfig, TableConfig};
-use crate::postgres::client::{Settings, SqlSession};
+use crate::postgres::client::{HasSqlState as _, Settings, SqlSession, SqlState};
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::table::{Catalog, Table};
 use crate::primitives::failure::Failure;
@@ -41,9 +41,6 @@ FROM pg_class AS class
 JOIN pg_namespace AS schema ON schema.oid = class.relnamespace
 JOIN pg_attribute ON attrelid = class.oid AND attname = 'parent_table'
 WHERE class.relname = 'part_config' AND class.relkind = 'r'";
-
-/// SQLSTATE of a privilege that the role lacks.
-const DENIED: &str = "42501";
 
 #[derive(Clone, Debug)]
 pub struct CleanedTable {
@@ -156,7 +153,7 @@ async fn has_partman(session: &SqlSession, table: &TableName) -> Result<bool, Fa
             Ok(row) if row.get(0) => return Ok(true),
             Ok(_) => {}
             // Then it may be.
-            Err(failure) if failure.peer_code() == Some(DENIED) => return Ok(true),
+            Err(failure) if failure.is(SqlState::INSUFFICIENT_PRIVILEGE) => return Ok(true),
             Err(failure) => return Err(failure),
         }
     }

@@ -1,6 +1,7 @@
 //! One cleaning of one table, step by step, so that whoever does it can pause between two of them.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use tracing::debug;
 
@@ -11,19 +12,17 @@ use super::sweep::{OldRows, Sweep};
 use super::table::{CleanedTable, CleaningWay};
 use super::transaction::OldestTransaction;
 use crate::config::{PostgresConfig, SourceMode};
-use crate::postgres::client::{LOCKED, SqlSession};
+use crate::postgres::client::{HasSqlState as _, LOCKED, Limits, SqlSession, SqlState};
 use crate::postgres::replication::quote::literal;
 use crate::postgres::store::parked::needed_rows;
 use crate::postgres::store::relays;
 use crate::postgres::store::resend_job::is_resending;
 use crate::postgres::table::Incarnation;
-use crate::postgres::table::scan::{Condition, TableFile};
+use crate::postgres::table::scan::TableFile;
+use crate::postgres::table::sql::Condition;
 use crate::primitives::advice::{AUDIT, PARKED_LIST, RESEND};
 use crate::primitives::failure::Failure;
 use crate::report::cleaning::{CleaningReport, HeldBack, HoldReason};
-
-/// The SQLSTATE of a DROP that other objects depend on.
-const HAS_DEPENDENTS: &str = "2BP01";
 
 #[derive(Debug)]
 pub struct Cleaning {
@@ -156,7 +155,7 @@ impl Cleaning {
                     == 0
             {
                 match self.drop(session, &leaf).await {
-                    Err(failure) if failure.peer_code() == Some(HAS_DEPENDENTS) => {
+                    Err(failure) if failure.is(SqlState::DEPENDENT_OBJECTS_STILL_EXIST) => {
                         debug!(%failure, "deleting the rows of a partition that cannot be dropped");
                         self.planned
                             .push_front(PlannedPart::of(session, &self.table, &leaf).await?);
@@ -198,7 +197,7 @@ impl Cleaning {
         let seen: Vec<_> = self.readers.iter().map(|reader| &*reader.snapshot).collect();
         let table = &self.table.table.name;
         let sql = format!(
-            "SET LOCAL statement_timeout = '10min'; SET LOCAL synchronous_commit = off;
+            "SET LOCAL synchronous_commit = off;
              SELECT pgoutbox.drop_partition(NULL::{}, {}, ARRAY[{}]::pg_snapshot[], ARRAY({})) WHERE {} AND NOT {}",
             table.sql(),
             literal(&leaf),
@@ -207,7 +206,8 @@ impl Cleaning {
             self.is_current,
  is_resending(&self.table.table),
         );
-        let answer = session.texts(&format!("dropping partition `{leaf}`"), &sql).await;
+        let limits = Limits::INHERITED.with_statement(Duration::from_secs(10 * 60));
+        let answer = session.texts(&format!("dropping partition `{leaf}`"), limits, &sql).await;
         let answer = match answer {
             Err(failure) if failure.peer_code() == Some(LOCKED) => None,
             answer => answer?.first().and_then(|row| row.get(0).map(str::to_owned)),

@@ -8,12 +8,17 @@ use tokio_postgres::SimpleQueryRow;
 use super::cursor::ScanStart;
 use super::status::BY_INDEX;
 use super::table::{ScheduleTable, block};
-use crate::postgres::client::SqlSession;
+use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::literal;
 use crate::primitives::failure::Failure;
 
 /// As in [`BY_INDEX`].
 pub(super) const SCAN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The limits while a batch is selected. The lock timeout is below `deadlock_timeout`, so the relay
+/// yields in a deadlock.
+const SELECT_LIMITS: Limits =
+    Limits::INHERITED.with_statement(SCAN_TIMEOUT).with_lock(Duration::from_millis(100));
 
 /// Each retry takes a subtransaction, and half of those are left for the other rows.
 const MAX_RETRIES: &str = "25";
@@ -83,21 +88,22 @@ pub(super) struct MovedBatch {
 impl MoveRound<'_> {
     pub(super) async fn run(&self, session: &SqlSession) -> Result<RoundOutcome, Failure> {
         let doing = format!("moving scheduled events from `{}`", self.table.name);
-        let probed = session.texts(&doing, &format!("{BY_INDEX} {}", self.sql(PROBE, ""))).await?;
+        let probed = session.texts(&doing, BY_INDEX, &self.sql(PROBE, "")).await?;
         let [is_due, position, probe_time] = values(&probed);
         let idle = RoundOutcome { scan_time: duration(probe_time), ..RoundOutcome::default() };
         if is_due != "t" {
             let next = Some(ScanStart { position: position.to_owned(), ..self.start.clone() });
             return Ok(RoundOutcome { next, ..idle });
         }
-        let catalog = session.texts(&doing, &self.sql(CATALOG, "")).await?;
+        let catalog = session.texts(&doing, Limits::INHERITED, &self.sql(CATALOG, "")).await?;
         let [subscription, key] = values(&catalog);
         if !subscription.is_empty() {
             return Ok(RoundOutcome { subscription: Some(subscription.to_owned()), ..idle });
         }
         // Without an aggregate ID, each row is its own key.
         let key = escape_identifier(if key.is_empty() { "schedule_id" } else { key });
-        let moved = session.texts(&doing, &self.move_sql(&key, position)).await?;
+        let limits = SELECT_LIMITS.followed_by(self.move_limits());
+        let moved = session.texts(&doing, limits, &self.move_sql(&key, position)).await?;
         let [
             position,
             blocked,
@@ -124,22 +130,27 @@ impl MoveRound<'_> {
         })
     }
 
-    /// One transaction. Its lock timeout is below `deadlock_timeout`, so the relay yields in a deadlock. The scan has its own
-    /// statement timeout, because a smaller batch would not make it faster.
+    /// The move has its own statement timeout, because a smaller batch would not make the scan faster.
+    fn move_limits(&self) -> Limits {
+        let timeout =
+            if self.batch > 1 { Duration::from_millis(800) } else { Duration::from_secs(10) };
+        Limits::INHERITED.with_statement(timeout)
+    }
+
+    /// One transaction that selects a batch and moves it.
     fn move_sql(&self, key: &str, probed: &str) -> String {
         format!(
-            "SET LOCAL lock_timeout = '100ms'; SET LOCAL statement_timeout = {}; SET LOCAL client_min_messages = error;
+            "SET LOCAL client_min_messages = error;
              SET LOCAL pgoutbox.due = '{{}}'; SET LOCAL pgoutbox.retried = '{{}}'; SET LOCAL pgoutbox.position = '';
              SET LOCAL pgoutbox.scanned = 0; SET LOCAL pgoutbox.moved = 0; SET LOCAL pgoutbox.deferred = off;
              SET LOCAL pgoutbox.recovered = off; SET LOCAL pgoutbox.set_aside = off; SET LOCAL pgoutbox.is_partial = off;
              SET LOCAL pgoutbox.at_horizon = off; SET LOCAL pgoutbox.blocked = {};
-             {} SET LOCAL statement_timeout = '{}'; {}
+             {} {} {}
              SELECT current_setting('pgoutbox.position'), current_setting('pgoutbox.blocked'), current_setting('pgoutbox.scanned'), current_setting('pgoutbox.at_horizon'),
                     current_setting('pgoutbox.moved'), current_setting('pgoutbox.deferred'), current_setting('pgoutbox.recovered'), current_setting('pgoutbox.set_aside'), {}",
-            SCAN_TIMEOUT.as_millis(),
             literal(self.start.blocked_keys.as_deref().unwrap_or("{}")),
             block(&self.sql(&SELECT.replace("$probed$", probed), key)),
-            if self.batch > 1 { "800ms" } else { "10s" },
+            self.move_limits().local_sql(),
             block(&self.sql(MOVE, key)),
             self.sql("$elapsed$", key),
         )

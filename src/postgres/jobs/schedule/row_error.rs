@@ -1,7 +1,7 @@
 //! The public form of a row's `error`. The column has the server's message, which can quote the payload.
 
 use super::table::ScheduleTable;
-use crate::postgres::client::{SqlSession, condition_name};
+use crate::postgres::client::{Limits, SqlSession, condition_name};
 use crate::primitives::failure::Failure;
 
 /// What `move.sql` itself stores.
@@ -38,7 +38,7 @@ impl ScheduleTable {
         };
         let mut object = String::new();
         if code.starts_with("23") {
-            let rows = session.texts(&self.doing(), &self.sql(OBJECTS)).await?;
+            let rows = session.texts(&self.doing(), Limits::INHERITED, &self.sql(OBJECTS)).await?;
             let mut names = rows.iter().filter_map(|row| row.get(1));
             let named = names.find(|name| message.contains(&format!("\"{name}\"")));
             object = named.map(|name| format!(" on `{name}`")).unwrap_or_default();

@@ -1,12 +1,21 @@
 //! The idempotent statements that create a schedule table, repair it, and let the relay use it.
 
+use serde::Deserialize;
+
 use super::status::BY_INDEX;
 use super::table::{ScheduleTable, block};
 use crate::config::PostgresConfig;
-use crate::postgres::client::SqlSession;
+use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::store::receipts::schema::subscribed_publication_sql;
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
+
+/// A row of [`WRONG_OWNER`]. The names of the roles are quoted.
+#[derive(Deserialize)]
+struct OwnerMismatch {
+    wanted: String,
+    actual: String,
+}
 
 const CREATE: &str = include_str!("../../../../migrations/0012_schedule.sql");
 
@@ -48,23 +57,24 @@ impl ScheduleTable {
     }
 
     pub async fn wrong_owner(&self, session: &SqlSession) -> Result<Option<Failure>, Failure> {
-        let rows = session.texts(&self.doing(), &self.sql(WRONG_OWNER)).await?;
-        Ok(rows.first().and_then(|row| {
-            let (wanted, actual, table) = (row.get(0)?, row.get(1)?, self.name.sql());
+        let rows: Vec<OwnerMismatch> =
+            session.fetch(&self.doing(), Limits::INHERITED, &self.sql(WRONG_OWNER)).await?;
+        Ok(rows.first().map(|OwnerMismatch { wanted, actual }| {
+            let table = self.name.sql();
             let cause = format!(
                 "`{}` belongs to {actual}, so migrations by the outbox's owner {wanted} cannot alter it",
                 self.name
             );
-            Some(Failure::fixable(cause).fix(format!(
+            Failure::fixable(cause).fix(format!(
                 "run `{INIT} --url ADMIN` as a member of both roles, or as a superuser: `ALTER TABLE {table} OWNER TO {wanted}`"
-            )))
+            ))
         }))
     }
 
     /// The statement that advances the sequence of `schedule_id` past the pending rows, if that is needed.
     pub async fn sequence_repair(&self, session: &SqlSession) -> Result<Option<String>, Failure> {
-        let sql = self.sql(&format!("{BY_INDEX} {STALE_SEQUENCE}"));
-        let rows = session.texts(&self.doing(), &sql).await?;
+        let sql = self.sql(STALE_SEQUENCE);
+        let rows = session.texts(&self.doing(), BY_INDEX, &sql).await?;
         Ok(rows.first().and_then(|row| row.get(0)).map(str::to_owned))
     }
 

@@ -1,20 +1,27 @@
 //! What the monitor, `check`, `wait` and `trace` read from a schedule table. Only `trace` reads rows that are not due.
 
+use std::time::Duration;
+
 use postgres_protocol::escape::escape_identifier;
 use serde::{Deserialize, Serialize};
 
 use super::table::ScheduleTable;
 use crate::config::PostgresConfig;
 use crate::outbox::Role;
-use crate::postgres::client::SqlSession;
+use crate::postgres::client::{HasSqlState as _, Limits, SqlSession, SqlState, Switch};
 use crate::postgres::replication::quote::literal;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::{counted, show_seconds};
 
 /// Stale statistics must not make the planner scan or sort the pending rows, and a policy must not hide them.
-pub(super) const BY_INDEX: &str = "SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off; SET LOCAL enable_sort = off; \
-    SET LOCAL row_security = off; SET LOCAL lock_timeout = '100ms'; SET LOCAL statement_timeout = '5s';";
+pub(super) const BY_INDEX: Limits = Limits::INHERITED
+    .with(Switch::NoRowSecurity)
+    .with(Switch::NoSeqScan)
+    .with(Switch::NoBitmapScan)
+    .with(Switch::NoSort)
+    .with_statement(Duration::from_secs(5))
+    .with_lock(Duration::from_millis(100));
 
 /// A serial event ID does not exist before the move.
 const EVENT_ID: &str = "coalesce(to_jsonb(found.*) ->> $id$, 'schedule_id ' || schedule_id)";
@@ -154,9 +161,9 @@ pub(super) fn replicated_by(table: &str, subscription: &str) -> String {
 impl ScheduleTable {
     pub async fn status(&self, session: &SqlSession) -> Result<ScheduleStatus, Failure> {
         let obstacle = self.obstacle(session).await?;
-        let sql = self.sql(&[BY_INDEX, &STATUS.replace("$event_id$", EVENT_ID)].concat());
+        let sql = self.sql(&STATUS.replace("$event_id$", EVENT_ID));
         let UnredactedStatus { mut counts, failed_row } =
-            match session.texts(&self.doing(), &sql).await {
+            match session.texts(&self.doing(), BY_INDEX, &sql).await {
                 Ok(rows) => serde_json::from_str(
                     rows.first().and_then(|row| row.get(0)).unwrap_or_default(),
                 )
@@ -189,8 +196,8 @@ impl ScheduleTable {
         let each = ["error IS NULL", "error IS NOT NULL"].map(|index| {
             format!("EXISTS (SELECT FROM $schedule$ WHERE {index} AND deliver_at <= '{time}' AND schedule_created_at <= '{time}')")
         });
-        let sql = self.sql(&format!("{BY_INDEX} SELECT WHERE {}", each.join(" OR ")));
-        Ok(!session.texts(&self.doing(), &sql).await?.is_empty())
+        let sql = self.sql(&format!("SELECT WHERE {}", each.join(" OR ")));
+        session.has_rows(&self.doing(), BY_INDEX, &sql).await
     }
 
     /// The first 20 rows with this event ID or aggregate ID.
@@ -201,18 +208,19 @@ impl ScheduleTable {
         value: &str,
     ) -> Result<Vec<ScheduledRow>, Failure> {
         let select = self.sql(&format!("SELECT {EVENT_ID}, to_json(deliver_at) #>> '{{}}', error, schedule_retry_at FROM $schedule$ AS found"));
+        let limits = Limits::INHERITED.with(Switch::NoRowSecurity);
         for column in self.columns(role) {
             let sql = format!(
-                "SET LOCAL row_security = off; {select} WHERE {} = {} ORDER BY deliver_at, schedule_id LIMIT 20",
+                "{select} WHERE {} = {} ORDER BY deliver_at, schedule_id LIMIT 20",
                 escape_identifier(column),
                 literal(value)
             );
-            let rows = match session.texts(&self.doing(), &sql).await {
+            let rows = match session.texts(&self.doing(), limits, &sql).await {
                 // The value is not of the column's type, or there is no such column or table.
                 Err(failure)
-                    if failure.peer_code().is_some_and(|it| {
-                        it.starts_with("22") || ["42703", "42P01"].contains(&it)
-                    }) =>
+                    if failure.peer_code().is_some_and(|it| it.starts_with("22"))
+                        || failure
+                            .is_any(&[SqlState::UNDEFINED_COLUMN, SqlState::UNDEFINED_TABLE]) =>
                 {
                     continue;
                 }

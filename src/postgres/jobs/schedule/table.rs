@@ -4,7 +4,7 @@ use postgres_protocol::escape::escape_identifier;
 
 use crate::config::{ColumnConfig, PostgresConfig, ScheduleConfig, TableConfig};
 use crate::outbox::Role;
-use crate::postgres::client::SqlSession;
+use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::{
     TableName, dollar_quote, fill, literal, qualified, text_array,
 };
@@ -62,7 +62,7 @@ impl ScheduleTable {
 
     /// Why no row can be moved.
     pub async fn obstacle(&self, session: &SqlSession) -> Result<Option<Failure>, Failure> {
-        let rows = session.texts(&self.doing(), &self.sql("$layout$")).await?;
+        let rows = session.texts(&self.doing(), Limits::INHERITED, &self.sql("$layout$")).await?;
         Ok(rows.first().and_then(|row| {
             let failure = Failure::fixable(format!(
                 "cannot move scheduled events from `{}`: {}",

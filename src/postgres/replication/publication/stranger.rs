@@ -1,5 +1,7 @@
 //! Identifies a streamed table that has outbox columns but a name that is not configured.
 
+use std::time::Duration;
+
 use postgres_protocol::escape::escape_identifier;
 use serde::Deserialize;
 use tracing::info;
@@ -7,7 +9,7 @@ use tracing::info;
 use super::coverage::is_published;
 use super::{add_table_sql, tables};
 use crate::config::PostgresConfig;
-use crate::postgres::client::SqlSession;
+use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::{TableName, literal, qualified};
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
@@ -124,11 +126,12 @@ async fn rows_in_slot(session: &SqlSession, source: &PostgresConfig, oid: u32) -
     let copy = format!("'pgoutbox_{:08x}'", rand::random::<u32>());
     // An Insert message starts with `I` and the relation's OID.
     let sql = format!(
-        "SET LOCAL statement_timeout = '1s'; SELECT FROM pg_copy_logical_replication_slot({slot}, {copy}, true);
+        "SELECT FROM pg_copy_logical_replication_slot({slot}, {copy}, true);
          SELECT count(*) FILTER (WHERE substr(data, 1, 5) = 'I'::bytea || oidsend('{oid}')), count(*) < {COUNTED}
          FROM pg_logical_slot_peek_binary_changes({copy}, NULL, {COUNTED}, 'proto_version', '1', 'publication_names', {publication})"
     );
-    let found = session.texts("counting rows in the slot", &sql).await.ok()?.pop()?;
+    let limits = Limits::INHERITED.with_statement(Duration::from_secs(1));
+    let found = session.texts("counting rows in the slot", limits, &sql).await.ok()?.pop()?;
     let rows = counted(found.get(0)?.parse().ok().filter(|rows| *rows > 0)?, "row");
     Some(format!("its {rows}{}", if found.get(1) == Some("t") { "" } else { " or more" }))
 }

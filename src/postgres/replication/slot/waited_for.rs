@@ -6,8 +6,7 @@ use std::time::Duration;
 use serde::Deserialize;
 use tracing::warn;
 
-use super::QUERY_CANCELED;
-use crate::postgres::client::SqlSession;
+use crate::postgres::client::{CANCELED, SqlSession};
 use crate::postgres::replication::quote::literal;
 use crate::primitives::failure::Failure;
 
@@ -65,7 +64,7 @@ pub(super) fn gave_up(name: &str, timeout: Duration, waited_for: Option<&WaitedF
     let seconds = timeout.as_secs();
     let what = format!("creating slot `{name}`: timed out after {seconds} s, no slot was created");
     let Some(transaction) = waited_for else {
-        return Failure::transient(what).code(QUERY_CANCELED);
+        return Failure::transient(what).code(CANCELED);
     };
     let fix = match (&transaction.gid, transaction.pid) {
         (Some(gid), _) => {
@@ -75,7 +74,7 @@ pub(super) fn gave_up(name: &str, timeout: Duration, waited_for: Option<&WaitedF
         (None, None) => "try again".to_owned(),
     };
     Failure::fixable(format!("{what}: blocked by {transaction}"))
-        .code(QUERY_CANCELED)
+        .code(CANCELED)
         .fix(format!("end that transaction ({fix}), or increase `--timeout`"))
 }
 

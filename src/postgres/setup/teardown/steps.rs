@@ -6,7 +6,7 @@ use postgres_protocol::escape::escape_identifier;
 
 use super::leaving::Leaving;
 use super::leftovers::LeftoverSearch;
-use crate::postgres::client::SqlSession;
+use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::jobs::schedule;
 use crate::postgres::replication::quote::{TableName, literal};
 use crate::postgres::setup::TRIAL_COMMENT;
@@ -76,19 +76,31 @@ pub async fn execute(
         steps.filter_map(DropStep::statement).collect()
     };
     let (objects, of_slots) = (statements(false), statements(true));
-    let Some(slots) = slots else { return transaction(session, &(objects + &of_slots)).await };
+    let removes_receipts =
+        steps.iter().any(|step| matches!(step, DropStep::Drop(_, sql) if schema::is_removal(sql)));
+    let limits = if removes_receipts {
+        Limits::INHERITED.followed_by(schema::REMOVAL_LIMITS)
+    } else {
+        Limits::INHERITED
+    };
+
+    let Some(slots) = slots else {
+        return transaction(session, limits, &(objects + &of_slots)).await;
+    };
     // A trial shows that the rest can follow. The state goes last, because only it says that the slot is the relay's.
     // BEGIN includes the preceding statements of the query.
-    transaction(session, &format!("{objects}BEGIN; ROLLBACK")).await?;
-    transaction(slots, &of_slots).await?;
-    transaction(session, &objects).await
+    transaction(session, limits, &format!("{objects}BEGIN; ROLLBACK")).await?;
+    transaction(slots, Limits::INHERITED, &of_slots).await?;
+    transaction(session, limits, &objects).await
 }
 
-async fn transaction(session: &SqlSession, sql: &str) -> Result<(), Failure> {
+async fn transaction(session: &SqlSession, limits: Limits, sql: &str) -> Result<(), Failure> {
     if sql.is_empty() {
         return Ok(());
     }
-    session.ddl("dropping the relay's database objects", sql, LOCK_RETRIES).await
+    session
+        .ddl_with_limits("dropping the relay's database objects", limits, sql, LOCK_RETRIES)
+        .await
 }
 
 /// The steps that remove a relay, or all shards of the set `set`, in the order in which they are done. They end with

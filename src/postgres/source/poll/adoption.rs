@@ -2,9 +2,9 @@
 
 use super::marks::mark_where;
 use super::poller::Poller;
-use crate::postgres::client::{LOCKED, SqlSession};
+use crate::postgres::client::{LOCKED, Limits, SqlSession};
 use crate::postgres::store::{Stored, relays};
-use crate::postgres::table::page::{CHANGED, LONG_READ};
+use crate::postgres::table::page::CHANGED;
 use crate::postgres::table::{Mark, Table};
 use crate::primitives::failure::Failure;
 
@@ -78,7 +78,7 @@ impl Poller {
             return Ok(());
         }
         let excluded = format!(
-            "{} AND {} AND ({}) IS NOT TRUE",
+            "{} AND {} AND {} IS NOT TRUE",
             table.is_same(),
             state.events(table),
             state.selected(table)
@@ -111,7 +111,7 @@ async fn locked_rows(
     condition: &str,
 ) -> Result<Vec<(String, String)>, Failure> {
     let sql = format!(
-        "{LONG_READ}SELECT {}, {} FROM {} WHERE {} AND {condition} ORDER BY 1 LIMIT {}",
+        "SELECT {}, {} FROM {} WHERE {} AND {condition} ORDER BY 1 LIMIT {}",
         table.identity(),
         table.event_hash(),
         table.name.sql(),
@@ -119,7 +119,7 @@ async fn locked_rows(
         MAX_LOCKED + 1
     );
     let doing = format!("updating the status column of `{}`", table.name);
-    let rows = session.texts(&doing, &sql).await?;
+    let rows = session.texts(&doing, Limits::SCAN, &sql).await?;
     if rows.len() > MAX_LOCKED {
         let message = format!("{doing}: more than {MAX_LOCKED} delivered rows are locked");
         return Err(Failure::transient(message)

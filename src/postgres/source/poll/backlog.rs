@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use serde::Deserialize;
 use tokio::time::Instant;
 
 use super::is_of_table;
 use super::probe::{CHUNK, probe};
-use crate::postgres::client::SqlSession;
+use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::store::Stored;
 use crate::postgres::store::state::State;
-use crate::postgres::table::page::PINNED;
 use crate::postgres::table::{Catalog, PgSnapshot, Progress, Table};
 use crate::primitives::failure::Failure;
 
@@ -25,6 +25,14 @@ pub struct Backlog {
     pub rows: u64,
     /// Since the oldest was written, as far as the tables say so; 0 if there is none.
     pub oldest_seconds: Option<f64>,
+}
+
+/// The backlog of one table, as the server reports it.
+#[derive(Deserialize)]
+struct BacklogRow {
+    rows: u64,
+    /// This is text because the age can be infinite, which a JSON number cannot.
+    oldest_seconds: Option<String>,
 }
 
 /// Counts only if something may have changed.
@@ -62,8 +70,11 @@ impl BacklogCounter {
         catalog: &Catalog,
     ) -> Result<Backlog, Failure> {
         let now = Progress::now(session).await?.snapshot;
-        let mut tables: Vec<_> =
-            catalog.tables.values().map(|table| (&**table, state.pending(table))).collect();
+        let mut tables: Vec<_> = catalog
+            .tables
+            .values()
+            .map(|table| (&**table, state.pending(table).to_string()))
+            .collect();
         if tables.len() > 1 {
             let found = probe(session, &tables).await?;
             tables.retain(|(table, _)| found.get(&table.oid) != Some(&false));
@@ -96,15 +107,14 @@ impl BacklogCounter {
 
 async fn count(session: &SqlSession, table: &Table, condition: &str) -> Result<Backlog, Failure> {
     let sql = format!(
-        "{PINNED}SET LOCAL statement_timeout = '5s'; SET LOCAL lock_timeout = '1s';
-         SELECT count(*), extract(epoch FROM clock_timestamp() - min(created_at))
+        "SELECT count(*) AS rows, extract(epoch FROM clock_timestamp() - min(created_at))::text AS oldest_seconds
          FROM (SELECT {}::timestamptz AS created_at FROM {} WHERE {condition} LIMIT {MOST}) AS unsent",
         table.created_at_sql().unwrap_or("NULL".to_owned()), table.name.sql()
     );
-    let answer = session.texts(&format!("counting new rows of `{}`", table.name), &sql).await?;
-    let text = |column: usize| answer.first().and_then(|row| row.get(column));
-    Ok(Backlog {
-        rows: text(0).and_then(|rows| rows.parse().ok()).unwrap_or(0),
-        oldest_seconds: text(1).and_then(|age| age.parse().ok()),
-    })
+    let doing = format!("counting new rows of `{}`", table.name);
+    let limits =
+        Limits::LOOKUP.with_statement(Duration::from_secs(5)).with_lock(Duration::from_secs(1));
+    let found: BacklogRow = session.fetch_one(&doing, limits, &sql).await?;
+    let oldest_seconds = found.oldest_seconds.and_then(|age| age.parse().ok());
+    Ok(Backlog { rows: found.rows, oldest_seconds })
 }

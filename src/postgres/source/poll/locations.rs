@@ -4,10 +4,11 @@
 //! or a rewrite invalidates locations, so a page that differs from the list is read again by a scan.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use super::key_list::KeyList;
-use crate::postgres::client::SqlSession;
-use crate::postgres::table::page::{CHANGED, LONG_READ, PageLimits, PageQuery, RowPage, select};
+use crate::postgres::client::{Limits, SqlSession, Switch};
+use crate::postgres::table::page::{CHANGED, PageLimits, PageQuery, RowPage, select};
 use crate::postgres::table::{Incarnation, Table};
 use crate::primitives::failure::Failure;
 
@@ -62,11 +63,10 @@ impl SortedRows<'_> {
         let doing = "checking for an index";
         match self.session.query_opt(doing, HAS_BTREE, &[&self.table.oid, &column]).await? {
             Some(_) => {
-                self.scan(PageQuery {
-                    disables: Some("enable_sort"),
-                    ..self.page_query(&self.remaining(after))
-                })
-                .await
+                // With stale statistics, the planner would sort all remaining rows for every page.
+                let mut query = self.page_query(&self.remaining(after));
+                query.statement_limits = query.statement_limits.with(Switch::NoSort);
+                self.scan(query).await
             }
             None => self.by_location(after, known).await,
         }
@@ -138,7 +138,7 @@ impl SortedRows<'_> {
     async fn locate(&self, after: Option<i128>) -> Result<RowLocations, Failure> {
         let Self { session, incarnation, table, key, .. } = self;
         let sql = format!(
-            "{LONG_READ}SELECT {key}, ctid FROM {} WHERE {} ORDER BY 1 FETCH FIRST {MOST} ROWS WITH TIES;
+            "SELECT {key}, ctid FROM {} WHERE {} ORDER BY 1 FETCH FIRST {MOST} ROWS WITH TIES;
              SELECT {}, {}",
             table.name.sql(),
             self.remaining(after),
@@ -148,7 +148,7 @@ impl SortedRows<'_> {
         let (mut rows, mut checks) = (VecDeque::new(), Vec::new());
         let doing = format!("finding the rows to backfill in `{}`", table.name);
         session
-            .each_text(&doing, &sql, |row| {
+            .each_text(&doing, Limits::SCAN, &sql, |row| {
                 match parse_listed_row(row.get(0), row.get(1)) {
                     Some(listed) => rows.push_back(listed),
                     None => checks.push([0, 1].map(|column| row.get(column) == Some("t"))),
@@ -169,8 +169,8 @@ impl SortedRows<'_> {
             select(self.table, &self.key, self.identity.as_deref()),
             self.limits.rows
         );
-        let (extra, statement_timeout) = (self.extra.clone(), "10min");
-        PageQuery { extra, statement_timeout, ..PageQuery::new(rows) }
+        let statement_limits = Limits::PAGE.with_statement(Duration::from_secs(10 * 60));
+        PageQuery { rows, extra: self.extra.clone(), statement_limits }
     }
 
     async fn read(&self, query: PageQuery) -> Result<RowPage, Failure> {

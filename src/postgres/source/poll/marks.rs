@@ -14,13 +14,16 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use super::is_of_table;
-use crate::postgres::client::SqlSession;
+use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::text_array;
 use crate::postgres::replication::rows::TRIGGER_PATH;
 use crate::postgres::store::parked::ParkingHolder;
 use crate::postgres::table::{Mark, Table};
 use crate::primitives::failure::Failure;
 use crate::primitives::sabotage::{self, Fault};
+
+/// One locked table must not delay the marks of the others.
+const MARK_LIMITS: Limits = Limits::INHERITED.with_lock(Duration::from_millis(100));
 
 const RETRY: Duration = Duration::from_secs(1);
 /// The retry that is logged.
@@ -257,14 +260,15 @@ impl MarkedRows {
             rows.iter().filter(|row| missing.contains(&row.identity)).collect();
         let ids: Vec<String> = missing_rows.iter().filter_map(|row| row.id.clone()).collect();
         let sql = format!(
-            "SET LOCAL lock_timeout = '100ms'; SELECT DISTINCT {} FROM {} WHERE {} AND {}",
+            "SELECT DISTINCT {} FROM {} WHERE {} AND {}",
             escape_identifier(&table.id),
             table.name.sql(),
             table.has_id_in(&ids),
             mark.is_unsent()
         );
-        let found =
-            session.texts(&format!("finding updated rows of `{}`", table.name), &sql).await?;
+        let found = session
+            .texts(&format!("finding updated rows of `{}`", table.name), MARK_LIMITS, &sql)
+            .await?;
         let unsent_ids: HashSet<&str> = found.iter().filter_map(|row| row.get(0)).collect();
 
         // A row without an ID cannot be looked up, so it may have been updated.
@@ -294,7 +298,7 @@ impl MarkedRows {
         let required =
             if table.is_identified_by_version() { &identities } else { "ARRAY[]::text[]" };
         let sql = format!(
-            "{TRIGGER_PATH}SET LOCAL synchronous_commit = off; SET LOCAL lock_timeout = '100ms';
+            "{TRIGGER_PATH}SET LOCAL synchronous_commit = off;
              WITH wanted AS MATERIALIZED (
                  SELECT tableoid AS part, ctid AS location, {identity} AS identity, xmax AS locker FROM {name}
                  WHERE ({}{or_null}) AND {identity} = ANY ({identities}) AND {} AND {}
@@ -315,8 +319,9 @@ impl MarkedRows {
             table.has_id_in(&ids), mark.is_unsent(), table.is_same(),
             holder.locks_epoch(), mark.assignment()
         );
-        let left =
-            session.texts(&format!("updating the status column of `{}`", table.name), &sql).await?;
+        let left = session
+            .texts(&format!("updating the status column of `{}`", table.name), MARK_LIMITS, &sql)
+            .await?;
         let mut unmarked = Unmarked::default();
         for row in &left {
             let identity = row.get(0).unwrap_or_default().to_owned();
@@ -343,7 +348,7 @@ pub(super) async fn mark_where(
 ) -> Result<u64, Failure> {
     let name = table.name.sql();
     let sql = format!(
-        "{TRIGGER_PATH}SET LOCAL synchronous_commit = off; SET LOCAL lock_timeout = '100ms';
+        "{TRIGGER_PATH}SET LOCAL synchronous_commit = off;
          WITH due AS MATERIALIZED (
              SELECT tableoid AS part, ctid AS location FROM {name} WHERE {} AND {condition} AND {} LIMIT {most} FOR NO KEY UPDATE SKIP LOCKED
          ), marked AS (
@@ -354,7 +359,8 @@ pub(super) async fn mark_where(
          SELECT count(*) FROM marked WHERE is_sent",
         mark.is_unsent(), holder.has_epoch(), mark.assignment(), mark.is_sent()
     );
-    let rows =
-        session.texts(&format!("updating the status column of `{}`", table.name), &sql).await?;
+    let rows = session
+        .texts(&format!("updating the status column of `{}`", table.name), MARK_LIMITS, &sql)
+        .await?;
     Ok(rows.first().and_then(|row| row.get(0)?.parse().ok()).unwrap_or(0))
 }

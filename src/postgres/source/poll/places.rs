@@ -8,13 +8,24 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use serde::Deserialize;
+
 use super::key_list::KeyList;
 use super::locations::{RowLocations, SortedPage, SortedRows};
-use crate::postgres::client::SqlSession;
+use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::store::state::State;
-use crate::postgres::table::page::{PINNED, PageLimits, PageQuery, RowPage, select};
+use crate::postgres::table::page::{PageLimits, PageQuery, RowPage, select};
 use crate::postgres::table::{Incarnation, PgSnapshot, Table};
 use crate::primitives::failure::Failure;
+
+/// The next new rows of a table, in order.
+#[derive(Deserialize)]
+struct FoundPlaces {
+    /// Whether the server and the table are still the same.
+    is_unchanged: Option<bool>,
+    /// The transaction ID and the place of each row, as in `750 1,750 2`.
+    pairs: Option<String>,
+}
 
 /// Places that are found at once.
 const MOST: usize = 50_000;
@@ -169,20 +180,19 @@ impl<'a> NewRows<'a> {
             &format!("ORDER BY 1 FETCH FIRST {MOST} ROWS WITH TIES"),
         );
         let sql = format!(
-            "{PINNED}SET LOCAL lock_timeout = '100ms';
-             SELECT {} AND {}, string_agg(concat(writer, ' ', place), ',' ORDER BY place) FROM ({next}) AS next",
-            incarnation.condition(), self.table.is_same()
+            "SELECT {} AND {} AS is_unchanged, string_agg(concat(writer, ' ', place), ',' ORDER BY place) AS pairs FROM ({next}) AS next",
+            incarnation.condition(),
+            self.table.is_same()
         );
-        let answer =
-            session.texts(&format!("finding new rows in `{}`", self.table.name), &sql).await?;
-        let text =
-            |column: usize| answer.first().and_then(|row| row.get(column)).unwrap_or_default();
-        Incarnation::check(text(0) == "t")?;
+        let doing = format!("finding new rows in `{}`", self.table.name);
+        let found: FoundPlaces = session.fetch_one(&doing, Limits::PAGE, &sql).await?;
+        Incarnation::check(found.is_unchanged == Some(true))?;
+        let pairs = found.pairs.unwrap_or_default();
         let row = |text: &str| {
             let (xid, place) = text.split_once(' ')?;
             Some((place.parse().ok()?, xid.parse().ok()?))
         };
-        let rows: VecDeque<(i128, u64)> = text(1).split(',').filter_map(row).collect();
+        let rows: VecDeque<(i128, u64)> = pairs.split(',').filter_map(row).collect();
         Ok(KeyList::new(rows, MOST))
     }
 

@@ -230,7 +230,7 @@ impl Poller {
             StoredCopies::Listed(_) => return Ok(()),
             StoredCopies::FoundAtStart(copies) => copies.clone(),
             StoredCopies::Unlisted | StoredCopies::Outdated => {
-                holder.copies(session, source, table, &state.pending(table)).await?
+                holder.copies(session, source, table, state.pending(table).as_str()).await?
             }
         };
         // If one of these events is parked, the backfill may repeat an earlier one of its key, which would queue behind it.

@@ -3,20 +3,23 @@
 //! Not behind a pooler, where the statements would stay in sessions that other clients use.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use super::probe::CHUNK;
 use super::{Polling, is_of_table};
-use crate::postgres::client::{Settings, SqlSession, connect};
+use crate::postgres::client::{
+    HasSqlState as _, Limits, Settings, SqlSession, SqlState, Switch, connect,
+};
 use crate::postgres::store::state::State;
 use crate::postgres::table::Table;
-use crate::postgres::table::page::PINNED;
 use crate::primitives::failure::Failure;
 
 const DOING: &str = "checking for new rows";
-const SETTINGS: &str =
-    "SET LOCAL lock_timeout = '20ms'; SET LOCAL plan_cache_mode = force_generic_plan;";
+const LIMITS: Limits =
+    Limits::LOOKUP.with(Switch::GenericPlan).with_lock(Duration::from_millis(20));
 /// A statement is missing or exists already, so the session is shared after all.
-const SHARED_SESSION: [&str; 2] = ["26000", "42P05"];
+const SHARED_SESSION: [SqlState; 2] =
+    [SqlState::INVALID_SQL_STATEMENT_NAME, SqlState::DUPLICATE_PSTATEMENT];
 
 /// Belongs to one connection.
 #[derive(Debug, Default)]
@@ -45,9 +48,7 @@ impl Prefilter {
             match execute(session, &format!("pgoutbox_idle_{index}"), prepared, state, chunk).await
             {
                 Ok(oids) => idle.extend(oids),
-                Err(failure)
-                    if failure.peer_code().is_some_and(|code| SHARED_SESSION.contains(&code)) =>
-                {
+                Err(failure) if failure.is_any(&SHARED_SESSION) => {
                     self.is_direct = Some(false);
                     return Ok(BTreeSet::new());
                 }
@@ -92,16 +93,13 @@ async fn execute(
         session.batch(DOING, &format!("DEALLOCATE {name}")).await?;
     }
     if prepared.is_none() {
-        session
-            .batch(DOING, &format!("{PINNED}{SETTINGS} PREPARE {name} (xid8) AS {query}"))
-            .await?;
+        session.execute(DOING, LIMITS, &format!("PREPARE {name} (xid8) AS {query}")).await?;
         *prepared = Some(query);
     }
     // Transactions that were still open at a table's progress count too.
     let oldest =
         tables.iter().map(|table| state.progress(table.oid).snapshot.xmin()).min().unwrap_or(0);
-    let rows =
-        session.texts(DOING, &format!("{PINNED}{SETTINGS} EXECUTE {name} ('{oldest}')")).await?;
+    let rows = session.texts(DOING, LIMITS, &format!("EXECUTE {name} ('{oldest}')")).await?;
     let oids = rows.first().and_then(|row| row.get(0)).unwrap_or_default();
     Ok(oids.split(' ').filter_map(|oid| oid.parse().ok()).collect())
 }

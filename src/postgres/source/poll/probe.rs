@@ -1,11 +1,11 @@
 //! Rules out many idle tables with few statements.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use super::is_of_table;
-use crate::postgres::client::SqlSession;
+use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::table::Table;
-use crate::postgres::table::page::PINNED;
 use crate::primitives::failure::Failure;
 
 /// Tables per statement; each takes several locks.
@@ -25,11 +25,9 @@ pub(super) async fn probe(
                 table.name.sql()
             )
         };
-        let sql = format!(
-            "{PINNED}SET LOCAL lock_timeout = '20ms'; SELECT {}",
-            chunk.iter().map(test).collect::<Vec<_>>().join(", ")
-        );
-        match session.texts("checking for new rows", &sql).await {
+        let sql = format!("SELECT {}", chunk.iter().map(test).collect::<Vec<_>>().join(", "));
+        let limits = Limits::LOOKUP.with_lock(Duration::from_millis(20));
+        match session.texts("checking for new rows", limits, &sql).await {
             Ok(rows) => {
                 let answer = |index: usize| Some(rows.first()?.get(index)? == "t");
                 found.extend(

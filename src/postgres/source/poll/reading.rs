@@ -11,7 +11,7 @@ use super::places::{NewRows, RowPlaces};
 use super::poller::{Poller, SHORTEST};
 use super::probe::probe;
 use super::round::{ReadCursor, Round};
-use crate::postgres::client::{LOCKED, SqlSession};
+use crate::postgres::client::{LOCKED, Limits, SqlSession, Switch};
 use crate::postgres::replication::quote::text_array;
 use crate::postgres::store::state::{Repair, RoundCursor, State};
 use crate::postgres::table::page::{CHANGED, PageLimits, PageQuery, RowPage, select};
@@ -98,7 +98,7 @@ impl Poller {
                 .entry(table.oid)
                 .filter(|entry| entry.pin.is_none() && entry.unmarked.is_empty())?;
             match self.wanted_mark(table).ok().filter(|mark| *mark == entry.mark)? {
-                Some(_) => Some(state.unsent(table)),
+                Some(_) => Some(state.unsent(table).to_string()),
                 None => Some(NewRows::until(to, table, state)?.candidates()),
             }
         };
@@ -260,7 +260,8 @@ impl Poller {
             limits.rows
         );
         // Sorting stays allowed: it is cheaper than an index that also has the delivered rows.
-        PageQuery { disables: Some("enable_bitmapscan"), ..PageQuery::new(rows) }
+        let statement_limits = Limits::PAGE.with(Switch::NoBitmapScan);
+        PageQuery { statement_limits, ..PageQuery::new(rows) }
             .read(session, table, Some(&ledger.owner.holder.incarnation), limits)
             .await
     }

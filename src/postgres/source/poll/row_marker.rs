@@ -14,7 +14,9 @@ use tracing::{debug, warn};
 
 use super::marks::mark_where;
 use crate::config::{Config, PostgresConfig};
-use crate::postgres::client::{Connector, RenewedSession, Settings, SqlSession};
+use crate::postgres::client::{
+    Connector, HasSqlState as _, RenewedSession, Settings, SqlSession, SqlState,
+};
 use crate::postgres::store::parked::{ParkingHolder, parked_ids};
 use crate::postgres::store::state::State;
 use crate::postgres::store::{Stored, amend, relays};
@@ -30,9 +32,6 @@ const IDLE: Duration = Duration::from_secs(5);
 
 /// Parked events are sent without a word to this task.
 const LOOK: Duration = Duration::from_secs(60);
-
-/// The code of a missing privilege.
-const DENIED: &str = "42501";
 
 /// A task of a session that reads a slot.
 #[derive(Debug)]
@@ -179,7 +178,7 @@ impl RowMarker {
         loop {
             let began = Instant::now();
             match mark_where(session, &self.holder, table, &mark, &is_due, ROWS).await {
-                Err(failure) if failure.peer_code() == Some(DENIED) => {
+                Err(failure) if failure.is(SqlState::INSUFFICIENT_PRIVILEGE) => {
                     return Err(failure.fix(format!(
                         "`{}`",
                         mark_grant_sql(&table.name, &mark.column, &self.user)

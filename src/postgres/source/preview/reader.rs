@@ -259,7 +259,7 @@ async fn backlog_conditions(
             let catalog = Catalog::read(session, source, stored.oids()).await?;
             let state = stored.state(&catalog, Some(source));
             for table in tables.iter().filter(|table| state.entry(table.oid).is_some()) {
-                conditions.insert(table.oid, state.pending(table));
+                conditions.insert(table.oid, state.pending(table).to_string());
             }
         }
     }

@@ -16,10 +16,10 @@ use postgres_protocol::escape::escape_identifier;
 use tokio_postgres::SimpleQueryRow;
 
 use super::known_rows::{KnownRows, ROWS_ABOVE_FLOOR, RowKey};
-use crate::postgres::client::SqlSession;
+use crate::postgres::client::{Limits, SqlSession, Switch};
 use crate::postgres::replication::quote::{literal, text_array};
 use crate::postgres::table::Table;
-use crate::postgres::table::page::{self, LONG_READ, PageLimits, PageQuery, PolledRow};
+use crate::postgres::table::page::{self, PageLimits, PageQuery, PolledRow};
 use crate::primitives::failure::Failure;
 
 /// How many new rows one scan keeps in memory. The next round lists the rest.
@@ -32,7 +32,7 @@ const MAX_UNRANKED_ROWS: usize = 10_000_000;
 const UNRANKED_ROWS_BETWEEN_CLEANUPS: usize = 1_000_000;
 
 /// The reader paces itself by the time that a query takes, which holds only for one process.
-const NO_PARALLEL_WORKERS: &str = "SET LOCAL max_parallel_workers_per_gather = 0;";
+const SERIAL_SCAN: Limits = Limits::SCAN.with(Switch::NoParallelWorkers);
 
 /// An SQL expression for a row's partition and physical position.
 const LOCATION: &str = "concat(tableoid, ' ', ctid)";
@@ -135,11 +135,11 @@ impl WatchedTable {
         let context = error_context(&self.table);
         // The lock comes before the snapshot, in which a table that is rewritten would look empty.
         let begin = format!(
-            "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ, READ ONLY; {LONG_READ}
+            "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ, READ ONLY;
              LOCK TABLE {} IN ACCESS SHARE MODE",
             self.table.name.sql()
         );
-        session.begin(&context, &begin).await?;
+        session.begin(&context, Limits::SCAN, &begin).await?;
         let mut listing = self.list_new_rows(session).await?;
         let first_page = self.read_page(session, &listing, limits).await?;
         session.commit(&context).await?;
@@ -153,8 +153,7 @@ impl WatchedTable {
         let in_backlog = self.backlog.as_ref().map_or("false", |backlog| &backlog.condition);
         let is_recent = written_since_sql(self.shown_before_xid);
         let sql = format!(
-            "{LONG_READ}{NO_PARALLEL_WORKERS}
-             SELECT {}, {LOCATION}, ({in_backlog}) IS TRUE FROM {}
+            "SELECT {}, {LOCATION}, ({in_backlog}) IS TRUE FROM {}
              WHERE (({in_backlog}) OR {} AND {is_recent}) AND ({})
              ORDER BY {}",
             key_columns_sql(table),
@@ -178,7 +177,7 @@ impl WatchedTable {
             }
             Ok(())
         };
-        session.each_text(&error_context(table), &sql, add_if_new).await?;
+        session.each_text(&error_context(table), SERIAL_SCAN, &sql, add_if_new).await?;
         Ok(listing)
     }
 
@@ -243,7 +242,7 @@ impl WatchedTable {
     ) -> Result<KnownRows, Failure> {
         let table = &self.table;
         let sql = format!(
-            "{LONG_READ}{NO_PARALLEL_WORKERS} SELECT {} FROM {} WHERE {}",
+            "SELECT {} FROM {} WHERE {}",
             key_columns_sql(table),
             table.name.sql(),
             self.is_above_floor_sql()
@@ -259,7 +258,7 @@ impl WatchedTable {
             }
             Ok(())
         };
-        session.each_text(&error_context(table), &sql, add).await?;
+        session.each_text(&error_context(table), SERIAL_SCAN, &sql, add).await?;
         Ok(known)
     }
 
@@ -331,8 +330,7 @@ async fn initial_floor(session: &SqlSession, table: &Table) -> Result<Option<i64
             rank_column.rank_sql()
         ),
     };
-    let sql = format!("{LONG_READ}{NO_PARALLEL_WORKERS} {query}");
-    let rows = session.texts(&error_context(table), &sql).await?;
+    let rows = session.texts(&error_context(table), SERIAL_SCAN, &query).await?;
     Ok(rows.first().and_then(|row| row.get(0)?.parse().ok()))
 }
 

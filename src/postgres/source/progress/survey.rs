@@ -102,7 +102,12 @@ impl Outcome {
 
 impl SurveyRequest {
     pub fn new(state: &State, table: Arc<Table>, goal: Goal) -> Self {
-        Self { unsent: state.unsent(&table), is_by_mark: state.mark(&table).is_some(), table, goal }
+        Self {
+            unsent: state.unsent(&table).to_string(),
+            is_by_mark: state.mark(&table).is_some(),
+            table,
+            goal,
+        }
     }
 
     /// See [`Target::repeats_keys`]. It needs a reliable order.

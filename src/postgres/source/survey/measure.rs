@@ -1,14 +1,29 @@
 //! The reads of a survey.
 
-use crate::postgres::client::{SqlSession, functions};
+use std::time::Duration;
+
+use serde::Deserialize;
+
+use crate::postgres::client::{Limits, SqlSession, functions};
 use crate::postgres::source::progress::{Outcome, SurveyRequest};
 use crate::postgres::store::state::Target;
-use crate::postgres::table::page::{KEPT_VALUE, LONG_READ, PageLimits, PageQuery, select};
+use crate::postgres::table::page::{KEPT_VALUE, PageLimits, PageQuery, select};
 use crate::postgres::table::{Incarnation, Leftovers, Progress, digest};
 use crate::primitives::failure::Failure;
 
-type Measurement =
-    (bool, bool, Progress, Option<Leftovers>, Option<i64>, Option<i64>, bool, u64, bool);
+/// What one snapshot shows of a table's unsent rows.
+#[derive(Deserialize)]
+struct UnsentRange {
+    is_same_server: bool,
+    is_same_table: bool,
+    progress: Progress,
+    leftovers: Option<Leftovers>,
+    first: Option<i64>,
+    last: Option<i64>,
+    has_unordered: bool,
+    count: u64,
+    repeats_keys: bool,
+}
 
 /// Each page of a backfill that repeats keys can aggregate all its unsent rows.
 const MAX_REPEATING_ROWS: u32 = 200_000;
@@ -31,40 +46,27 @@ impl SurveyRequest {
         );
         let name = table.name.sql();
         let sql = format!(
-            "{LONG_READ}SELECT json_build_array({}, {}, {}, {leftovers}, min({order})::bigint,
-                 CASE WHEN {repeats_keys} THEN (SELECT max({order}) FROM {name}) ELSE max({order}) END::bigint,
-                 count(*) > count({order}), count(*), {repeats_keys})
+            "SELECT {} AS is_same_server, {} AS is_same_table, {} AS progress, {leftovers} AS leftovers, min({order})::bigint AS first,
+                    CASE WHEN {repeats_keys} THEN (SELECT max({order}) FROM {name}) ELSE max({order}) END::bigint AS last,
+                    count(*) > count({order}) AS has_unordered, count(*) AS count, {repeats_keys} AS repeats_keys
              FROM {name} WHERE {}",
             incarnation.condition(), table.is_same(), Progress::NOW, self.unsent
         );
         let doing = format!("finding the rows to backfill in `{}`", table.name);
-        let rows = session.texts(&doing, &sql).await?;
-        let (
-            is_here,
-            is_same,
-            progress,
-            leftovers,
-            first,
-            last,
-            has_unordered,
-            count,
-            repeats_keys,
-        ): Measurement =
-            serde_json::from_str(rows.first().and_then(|row| row.get(0)).unwrap_or_default())
-                .map_err(|error| Failure::definite(&doing).cause(error))?;
-        Incarnation::check(is_here)?;
-        if !is_same {
+        let found: UnsentRange = session.fetch_one(&doing, Limits::SCAN, &sql).await?;
+        Incarnation::check(found.is_same_server)?;
+        if !found.is_same_table {
             return Err(Failure::transient(format!("{doing}: the table was renamed")));
         }
-        let (range, writers_before) = (first.zip(last), progress.snapshot.xmax);
+        let writers_before = found.progress.snapshot.xmax;
         Ok(Target {
-            progress,
-            range,
-            has_unordered,
-            repeats_keys,
+            progress: found.progress,
+            range: found.first.zip(found.last),
+            has_unordered: found.has_unordered,
+            repeats_keys: found.repeats_keys,
             writers_before,
-            rows: Some(count),
-            leftovers,
+            rows: Some(found.count),
+            leftovers: found.leftovers,
         })
     }
 
@@ -80,7 +82,8 @@ impl SurveyRequest {
             self.unsent,
             INVENTORY.rows
         );
-        let query = PageQuery { statement_timeout: "10min", ..PageQuery::new(rows) };
+        let statement_limits = Limits::PAGE.with_statement(Duration::from_secs(10 * 60));
+        let query = PageQuery { statement_limits, ..PageQuery::new(rows) };
         let page = query.read(session, &self.table, Some(incarnation), INVENTORY).await?;
         if page.continues_after(INVENTORY).is_some() {
             return Ok(Outcome::TooManyRows);

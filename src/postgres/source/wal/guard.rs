@@ -17,7 +17,7 @@ use super::Subscription;
 use super::link::Link;
 use super::queries::Queries;
 use crate::outbox::Position;
-use crate::postgres::client::{CANNOT_CONNECT_NOW, SqlSession, renew_after};
+use crate::postgres::client::{CANNOT_CONNECT_NOW, Limits, SqlSession, renew_after};
 use crate::postgres::replication::walsender::WalsenderProbe;
 use crate::postgres::source::progress::{
     BackfillOverlap, Effects, Input, OwnedState, Tracker, TrackerConfig, Urgency,
@@ -126,7 +126,8 @@ impl Guard {
     async fn watch(&mut self, session: &SqlSession) -> Result<(), Failure> {
         let renew_at = Instant::now() + renew_after(self.subscription.source.wal_sender_timeout);
         // The reader may be waiting for the next check.
-        session.batch("setting `lock_timeout`", "SET lock_timeout = '500ms'").await?;
+        let limits = Limits::INHERITED.with_lock(Duration::from_millis(500));
+        session.set_limits("setting `lock_timeout`", limits).await?;
         let mut input = Input::Connected;
         while Instant::now() < renew_at {
             self.step(input);

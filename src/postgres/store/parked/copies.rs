@@ -12,9 +12,9 @@ use super::rerouting::rename_tables;
 use super::stored::{IS_LETTER, StoredEvent, text_of};
 use crate::config::PostgresConfig;
 use crate::outbox::Place;
-use crate::postgres::client::SqlSession;
+use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::{TableName, literal};
-use crate::postgres::table::page::{KEPT_VALUE, LONG_READ};
+use crate::postgres::table::page::KEPT_VALUE;
 use crate::postgres::table::{Catalog, Table, digest, digest_columns};
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
@@ -88,7 +88,7 @@ impl ParkingHolder {
             },
         );
         let sql = format!(
-            "{LONG_READ}SET LOCAL synchronous_commit = local; {}
+            "SET LOCAL synchronous_commit = local; {}
              DELETE FROM pgoutbox.parked WHERE {} AND {} AND ctid = ANY (ARRAY(
                  SELECT location FROM (
                      SELECT location, is_copy AND bool_and(is_copy OR commit_lsn >= '{repeated_from}')
@@ -100,7 +100,7 @@ impl ParkingHolder {
             self.locks_epoch(),
             if is_dry { " IS NULL" } else { "" }
         );
-        session.batch(DOING, &sql).await
+        session.execute(DOING, Limits::SCAN, &sql).await
     }
 
     /// The digests of the parked, dead and skipped events whose rows meet `condition`. A read must omit these rows.
@@ -112,11 +112,11 @@ impl ParkingHolder {
         condition: &str,
     ) -> Result<Vec<u64>, Failure> {
         let sql = format!(
-            "{LONG_READ}{} SELECT to_json(parked) FROM pgoutbox.parked
+            "{} SELECT to_json(parked) FROM pgoutbox.parked
              WHERE ctid = ANY (ARRAY(SELECT location FROM matched WHERE is_copy AND fate <> 'halted'))",
             self.matched(table, &table.name, condition)
         );
-        digests(session, source, &sql).await
+        digests(session, source, Limits::SCAN, &sql).await
     }
 
     /// The digests of the table's skipped and dead-lettered events, whether or not their rows are published.
@@ -133,7 +133,7 @@ impl ParkingHolder {
             stored_forms(&table.schema),
             stored_forms(&table.table)
         );
-        digests(session, source, &sql).await
+        digests(session, source, Limits::INHERITED, &sql).await
     }
 
     /// Visits the stored events before `position` in order. If a backfill read them, the slot may stream them again.
@@ -149,7 +149,7 @@ impl ParkingHolder {
              ORDER BY commit_lsn, ordinal",
             literal(&self.slot)
         );
-        each_event(session, source, &sql, visit).await
+        each_event(session, source, Limits::INHERITED, &sql, visit).await
     }
 
     /// The last stored place that is not after `limit`.
@@ -195,13 +195,13 @@ impl ParkingHolder {
         });
         let (own, from) = (literal(&self.slot), literal(from));
         let sql = format!(
-            "{LONG_READ}UPDATE pgoutbox.parked AS kept SET slot = {own}, commit_lsn = '{RENUMBERED}', ordinal = ranked.ordinal
+            "UPDATE pgoutbox.parked AS kept SET slot = {own}, commit_lsn = '{RENUMBERED}', ordinal = ranked.ordinal
              FROM (SELECT ctid AS location, row_number() OVER (ORDER BY commit_lsn, ordinal) + (
                               SELECT coalesce(max(ordinal), 0) FROM pgoutbox.parked WHERE slot = {own} AND commit_lsn = '{RENUMBERED}') AS ordinal
                    FROM pgoutbox.parked WHERE slot = {from} AND fate = 'skipped' AND {chosen}) AS ranked
              WHERE kept.ctid = ranked.location"
         );
-        session.batch("moving skipped events", &sql).await
+        session.execute("moving skipped events", Limits::SCAN, &sql).await
     }
 
     /// Moves the stored events of each unknown table to the one table that has their rows. A dump keeps no OID, so only
@@ -221,9 +221,8 @@ impl ParkingHolder {
             let mut found = Vec::new();
             for table in tables().filter(may_be_renamed) {
                 let matched = self.matched(table, old, "true");
-                let sql =
-                    format!("{LONG_READ}{matched} SELECT 1 FROM matched WHERE is_copy LIMIT 1");
-                if !session.texts(DOING, &sql).await?.is_empty() {
+                let sql = format!("{matched} SELECT 1 FROM matched WHERE is_copy LIMIT 1");
+                if session.has_rows(DOING, Limits::SCAN, &sql).await? {
                     found.push((old.clone(), table.name.clone()));
                 }
             }
@@ -295,16 +294,18 @@ fn in_row(column: &str) -> String {
 async fn digests(
     session: &SqlSession,
     source: &PostgresConfig,
+    limits: Limits,
     sql: &str,
 ) -> Result<Vec<u64>, Failure> {
     let mut digests = Vec::new();
-    each_event(session, source, sql, |it| digests.push(digest(&it.event))).await?;
+    each_event(session, source, limits, sql, |it| digests.push(digest(&it.event))).await?;
     Ok(digests)
 }
 
 async fn each_event(
     session: &SqlSession,
     source: &PostgresConfig,
+    limits: Limits,
     sql: &str,
     mut visit: impl FnMut(&ParkedEvent) + Send,
 ) -> Result<(), Failure> {
@@ -312,7 +313,7 @@ async fn each_event(
         return Ok(());
     }
     let mut shapes = Vec::new();
-    let each = session.each_text(DOING, sql, |row| {
+    let each = session.each_text(DOING, limits, sql, |row| {
         let stored: StoredEvent<'_> = serde_json::from_str(row.get(0).unwrap_or_default())
             .map_err(|error| Failure::definite(DOING).cause(error))?;
         visit(&event(source, &stored, &mut shapes));

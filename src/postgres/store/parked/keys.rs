@@ -6,7 +6,7 @@ use super::lookup::{place_arrays, rows_at};
 use super::stored::text_of;
 use crate::config::TableConfig;
 use crate::outbox::{Column, Place, receipt_column, time_micros, types};
-use crate::postgres::client::SqlSession;
+use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::{TableName, literal, text_array};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
@@ -68,7 +68,7 @@ pub async fn stored_identities<'a>(
         found.push(StoredIdentity { table, key, created, xmin, is_waiting });
         Ok(())
     };
-    session.each_text(DOING, &sql, take).await?;
+    session.each_text(DOING, Limits::INHERITED, &sql, take).await?;
     Ok(found)
 }
 

@@ -6,7 +6,7 @@ use postgres_protocol::escape::escape_identifier;
 
 use super::text::{TextColumn, unescape};
 use crate::outbox::{OutboxEvent, Role, RoleSource, Value};
-use crate::postgres::client::{SqlSession, is_lasting};
+use crate::postgres::client::{Limits, SqlSession, is_lasting};
 use crate::postgres::replication::quote::{TableName, literal, text_array};
 use crate::postgres::replication::rows::unique_key;
 use crate::postgres::table::Table;
@@ -108,7 +108,7 @@ pub async fn are_stored(
         stored_forms(&table.table),
         text_array(ids)
     );
-    let rows = session.texts("reading `pgoutbox.parked`", &sql).await?;
+    let rows = session.texts("reading `pgoutbox.parked`", Limits::INHERITED, &sql).await?;
     // An ID may be unique only within its aggregate.
     let stored: HashSet<_> =
         rows.iter().map(|row| [0, 1].map(|column| row.get(column).map(unescape))).collect();

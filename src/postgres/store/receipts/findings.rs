@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ReceiptStatus;
 use super::read::may_be_table;
-use super::write::{SHORT_WRITE, time_literal};
+use super::write::{LOCAL_COMMIT, WRITE_LIMITS, time_literal};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::literal;
 use crate::postgres::store::state::State;
@@ -98,7 +98,7 @@ impl Findings<'_> {
     /// Stores the fields that are set. Times only advance.
     pub async fn store(self, progress: &AuditProgress) -> Result<(), Failure> {
         let sql = format!(
-            "{SHORT_WRITE}
+            "{LOCAL_COMMIT}
              INSERT INTO pgoutbox.audit AS stored (relay, accounted_until, expired_before, cursors) VALUES ({}, {}, {}, {})
              ON CONFLICT (relay) DO UPDATE
              SET accounted_until = greatest(stored.accounted_until, excluded.accounted_until),
@@ -109,7 +109,7 @@ impl Findings<'_> {
             time_literal(progress.expired_before),
             progress.cursors.as_deref().map_or("NULL".to_owned(), literal)
         );
-        self.session.batch(WRITING, &sql).await
+        self.session.execute(WRITING, WRITE_LIMITS, &sql).await
     }
 
     pub async fn list(self) -> Result<Vec<UnaccountedRow>, Failure> {
@@ -152,7 +152,7 @@ impl Findings<'_> {
         };
         let (relay, values): (_, Vec<_>) = (literal(self.relay), rows.iter().map(values).collect());
         let sql = format!(
-            "{SHORT_WRITE}
+            "{LOCAL_COMMIT}
              INSERT INTO pgoutbox.unaccounted (relay, table_oid, table_name, key, id, id_column, created_at)
              SELECT {relay}, * FROM (VALUES {}) AS found (table_oid, table_name, key, id, id_column, created_at)
              WHERE (created_at < (SELECT expired_before FROM pgoutbox.audit WHERE relay = {relay})) IS NOT TRUE
@@ -160,7 +160,7 @@ impl Findings<'_> {
              ON CONFLICT DO NOTHING",
             values.join(", ")
         );
-        self.session.batch(WRITING, &sql).await
+        self.session.execute(WRITING, WRITE_LIMITS, &sql).await
     }
 
     pub async fn remove(self, rows: &[UnaccountedRow]) -> Result<(), Failure> {
@@ -172,11 +172,11 @@ impl Findings<'_> {
             .map(|row| format!("({}, {})", row.table_oid, key_literal(row.key)))
             .collect();
         let sql = format!(
-            "{SHORT_WRITE} DELETE FROM pgoutbox.unaccounted WHERE relay = {} AND (table_oid, key) IN (VALUES {})",
+            "{LOCAL_COMMIT} DELETE FROM pgoutbox.unaccounted WHERE relay = {} AND (table_oid, key) IN (VALUES {})",
             literal(self.relay),
             keys.join(", ")
         );
-        self.session.batch(WRITING, &sql).await
+        self.session.execute(WRITING, WRITE_LIMITS, &sql).await
     }
 }
 

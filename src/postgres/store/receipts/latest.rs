@@ -1,12 +1,14 @@
 //! Finds the latest receipts of a few events in one pass, newest first. The pass ends once each event has one.
 
+use std::time::Duration;
+
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use tokio_postgres::SimpleQueryRow;
 
 use super::read::{DOING, ReceiptFilter, ReceiptSource, ScanPosition, micros};
 use super::write::time_literal;
-use crate::postgres::client::SqlSession;
+use crate::postgres::client::{Limits, SqlSession, Switch};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::receipt::{Receipt, ReceiptBatch, ReceiptKey};
@@ -108,9 +110,12 @@ async fn next_candidate(
         format!("(written_at, number) < ({}, {number})", time_literal(Some(time)))
     });
     // A plan that sorts could not stop at the first match.
+    let limits = Limits::INHERITED
+        .with(Switch::NoSort)
+        .with(Switch::NoParallelWorkers)
+        .with_statement(Duration::from_secs(10 * 60));
     let sql = format!(
-        "SET LOCAL enable_sort = off; SET LOCAL max_parallel_workers_per_gather = 0; SET LOCAL statement_timeout = '10min';
-         SELECT {}, number, {}, xmin, encode(outcomes, 'base64'), encode(details, 'base64'), encode(keys, 'base64')
+        "SELECT {}, number, {}, xmin, encode(outcomes, 'base64'), encode(details, 'base64'), encode(keys, 'base64')
          FROM pgoutbox.receipts WHERE {} AND {is_earlier} AND {spans_a_time} AND ({})
          ORDER BY written_at DESC, number DESC LIMIT 1",
         micros("written_at"),
@@ -118,7 +123,7 @@ async fn next_candidate(
         source.condition(ReceiptFilter { written: (from, before.map(|(time, _)| time.plus_micros(1))), created }),
         wanted.iter().map(WantedReceipt::candidates).collect::<Vec<_>>().join(" OR ")
     );
-    let rows = session.texts(DOING, &sql).await?;
+    let rows = session.texts(DOING, limits, &sql).await?;
     let invalid = || Failure::definite(format!("{DOING}: a stored row is invalid"));
     rows.first().map(|row| parse(row).ok_or_else(invalid)).transpose()
 }

@@ -1,9 +1,11 @@
 //! Creates the receipt tables, and tests whether a role can use them.
 
+use std::time::Duration;
+
 use postgres_protocol::escape::escape_identifier;
 
 use crate::config::{PostgresConfig, ReceiptMode};
-use crate::postgres::client::SqlSession;
+use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::{dollar_quote, literal, text_array};
 use crate::primitives::failure::Failure;
 
@@ -132,11 +134,19 @@ pub async fn has_rows(session: &SqlSession, relay: &str) -> Result<bool, Failure
     Ok(session.query_one("reading `pgoutbox.receipts`", &sql, &[&relay]).await?.get(0))
 }
 
+/// The limits that [`removal_sql`] sets for the rest of its transaction.
+pub const REMOVAL_LIMITS: Limits = Limits::INHERITED.with_statement(Duration::from_secs(60 * 60));
+
+/// Whether `sql` came from [`removal_sql`].
+pub fn is_removal(sql: &str) -> bool {
+    sql.starts_with(&REMOVAL_LIMITS.local_sql())
+}
+
 /// Deletes the rows of one relay.
 pub fn removal_sql(relay: &str) -> String {
     let each = TABLES
         .map(|table| format!("DELETE FROM pgoutbox.{table} WHERE relay = {}", literal(relay)));
-    format!("SET LOCAL statement_timeout = '1h'; {}", each.join("; "))
+    format!("{}{}", REMOVAL_LIMITS.local_sql(), each.join("; "))
 }
 
 fn obstruction_sql(source: &PostgresConfig) -> String {

@@ -1,10 +1,12 @@
 //! Inserts and expires receipts. A receipt is a fact whoever writes it, so neither needs the epoch.
 
+use std::time::Duration;
+
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 
 use super::ReceiptSource;
-use crate::postgres::client::SqlSession;
+use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::literal;
 use crate::postgres::store::state::Horizon;
 use crate::primitives::failure::Failure;
@@ -15,8 +17,9 @@ use crate::relay::receipt::ReceiptBatch;
 const WRITING: &str = "writing to `pgoutbox.receipts`";
 
 /// One message is one transaction, so a frozen relay leaves none open. No commit waits for a standby that may be down.
-pub(super) const SHORT_WRITE: &str =
-    "SET LOCAL lock_timeout = '2s'; SET LOCAL synchronous_commit = local;";
+pub(super) const LOCAL_COMMIT: &str = "SET LOCAL synchronous_commit = local;";
+/// The limits of a write to the receipts or the audit results.
+pub(super) const WRITE_LIMITS: Limits = Limits::INHERITED.with_lock(Duration::from_secs(2));
 
 /// Stored rows per DELETE.
 const EXPIRED_AT_ONCE: u64 = 200;
@@ -33,7 +36,7 @@ pub async fn insert(
     }
     let rows = batches.iter().map(values).collect::<Result<Vec<_>, _>>()?;
     let sql = format!(
-        "{SHORT_WRITE}
+        "{LOCAL_COMMIT}
          INSERT INTO pgoutbox.receipts (relay, table_oid, table_name, oldest_created, newest_created, settled_from, outcomes, details, keys)
          SELECT {}, coalesce((SELECT class.oid::bigint FROM pg_class AS class JOIN pg_namespace ON pg_namespace.oid = relnamespace
                               WHERE nspname = given.schema::name AND relname = given.name::name), 0),
@@ -43,7 +46,7 @@ pub async fn insert(
         literal(relay),
         rows.join(", ")
     );
-    session.batch(WRITING, &sql).await
+    session.execute(WRITING, WRITE_LIMITS, &sql).await
 }
 
 /// Deletes some of the receipts that no row created from `before` on can need. Returns whether more remain.
@@ -53,13 +56,13 @@ pub async fn expire(
     before: Timestamp,
 ) -> Result<bool, Failure> {
     let sql = format!(
-        "{SHORT_WRITE}
+        "{LOCAL_COMMIT}
          WITH gone AS (DELETE FROM pgoutbox.receipts WHERE ctid = ANY (ARRAY(
              SELECT ctid FROM pgoutbox.receipts WHERE {} ORDER BY written_at LIMIT {EXPIRED_AT_ONCE})) RETURNING 1)
          SELECT count(*) = {EXPIRED_AT_ONCE} FROM gone",
         source.expired(before)
     );
-    let rows = session.texts("deleting expired receipts", &sql).await?;
+    let rows = session.texts("deleting expired receipts", WRITE_LIMITS, &sql).await?;
     Ok(rows.first().and_then(|row| row.get(0)) == Some("t"))
 }
 

@@ -186,7 +186,9 @@ impl<'a> Handover<'a> {
             let with_events = holder.of_relay(from).tables(session).await?;
             let tables = catalog.tables.values().filter(|it| with_events.contains(&it.name));
             for table in tables.filter(|it| !is_last && it.may_select()) {
-                holder.adopt_skipped(session, from, Some((table, &state.events(table)))).await?;
+                holder
+                    .adopt_skipped(session, from, Some((table, state.events(table).as_str())))
+                    .await?;
             }
             if is_last {
                 holder.adopt_skipped(session, from, None).await?;

@@ -1,7 +1,9 @@
 //! The state as SQL conditions on a table's rows.
 
 use super::{BackfillCursor, Inherited, Phase, RoundCursor, Selection, Source, State, Target};
+use crate::postgres::client::{HasSqlState as _, SqlState};
 use crate::postgres::replication::quote::text_array;
+use crate::postgres::table::sql::Condition;
 use crate::postgres::table::{Mark, OtherStatus, Table};
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
@@ -16,18 +18,18 @@ impl State {
     }
 
     /// Rows that are events of this relay.
-    pub fn events(&self, table: &Table) -> String {
+    pub fn events(&self, table: &Table) -> Condition {
         let filter = self.entry(table.oid).map_or(&table.filter, |entry| &entry.filter);
-        filter.as_ref().map_or("true".to_owned(), |filter| format!("({filter})"))
+        filter.as_ref().map_or_else(Condition::always, Condition::from_sql)
     }
 
     /// Rows that the relay no longer needs. Never NULL.
-    pub fn published(&self, table: &Table) -> String {
+    pub fn published(&self, table: &Table) -> Condition {
         let is_published = match self.mark(table) {
             Some(mark) => format!("({} OR {} IS NOT TRUE)", mark.is_sent(), self.events(table)),
             None => format!("NOT {}", self.unpublished(table)),
         };
-        format!("({} AND {is_published})", table.is_same())
+        Condition::from_sql(format!("{} AND {is_published}", table.is_same()))
     }
 
     /// Rows that count as published, but were set to `unsent` after another status had kept them from being sent.
@@ -50,22 +52,25 @@ impl State {
     }
 
     /// Events that no operator has excluded.
-    pub fn selected(&self, table: &Table) -> String {
+    pub fn selected(&self, table: &Table) -> Condition {
         let term = |Selection { condition, scope }: &Selection| match scope {
             Some(scope) => format!(" AND (({condition}\n) OR {})", scope.unpublished(table)),
             None => format!(" AND ({condition}\n)"),
         };
         let selections = self.pin_of(table.oid).into_iter().flat_map(|pin| &pin.selections);
-        self.events(table) + &selections.map(term).collect::<String>()
+        let terms: String = selections.map(term).collect();
+        Condition::from_sql(format!("{}{terms}", self.events(table)))
     }
 
     /// Selected events that are not published.
-    pub fn unsent(&self, table: &Table) -> String {
+    pub fn unsent(&self, table: &Table) -> Condition {
         let is_unsent = self.mark(table).map_or_else(|| self.unpublished(table), Mark::is_unsent);
-        let unsent = format!("{is_unsent} AND {}", self.selected(table));
+        // `recover` stores this text and messages quote it, so it is one flat conjunction.
+        let selected = self.selected(table);
+        let unsent = format!("{is_unsent} AND {}", selected.without_parentheses());
         match self.unmarked(table) {
-            Some(is_delivered) => format!("{unsent} AND NOT {is_delivered}"),
-            None => unsent,
+            Some(is_delivered) => Condition::from_sql(format!("{unsent} AND NOT {is_delivered}")),
+            None => Condition::from_sql(unsent),
         }
     }
 
@@ -90,7 +95,7 @@ impl State {
         let (true, Some(order), Some((first, last)), Some(hash)) =
             (target.repeats_keys, table.order_sql(), target.range, table.infallible_key_hash())
         else {
-            return unsent;
+            return unsent.to_string();
         };
         let key = format!("concat({hash})");
         format!(
@@ -104,17 +109,19 @@ impl State {
     }
 
     /// The same, without the rows that a round or backfill in progress has settled.
-    pub fn pending(&self, table: &Table) -> String {
+    pub fn pending(&self, table: &Table) -> Condition {
         let passed = self.passed_by_round(table).or_else(|| self.passed_by_backfill(table));
         match passed.filter(|_| self.mark(table).is_none()) {
-            Some(passed) => format!("{} AND ({passed}) IS NOT TRUE", self.unsent(table)),
+            Some(passed) => {
+                Condition::from_sql(format!("{} AND ({passed}) IS NOT TRUE", self.unsent(table)))
+            }
             None => self.unsent(table),
         }
     }
 
     /// Names the stored conditions if `failure` is about an undefined column.
     pub fn with_condition_fix(&self, oid: u32, failure: Failure) -> Failure {
-        let Some(entry) = self.entry(oid).filter(|_| failure.peer_code() == Some("42703")) else {
+        let Some(entry) = self.entry(oid).filter(|_| failure.is(SqlState::UNDEFINED_COLUMN)) else {
             return failure;
         };
         let selections =

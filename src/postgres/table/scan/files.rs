@@ -2,9 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Condition;
 use crate::postgres::client::{SqlSession, is_lasting};
 use crate::postgres::table::Table;
+use crate::postgres::table::sql::Condition;
 use crate::primitives::failure::Failure;
 
 /// The code of the failure when a table's rows moved during a scan.

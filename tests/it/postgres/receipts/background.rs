@@ -5,7 +5,8 @@ use std::time::Duration;
 use pgoutbox::internals::config::Config;
 use pgoutbox::internals::parked::Catalog;
 use pgoutbox::internals::postgres;
-use pgoutbox::internals::postgres::scan::{BlockScan, Condition, REWRITTEN, ScanLimits, TableFile};
+use pgoutbox::internals::postgres::scan::{BlockScan, REWRITTEN, ScanLimits, TableFile};
+use pgoutbox::internals::postgres::sql::Condition;
 use serde_json::json;
 
 use super::{COLUMNS, Outbox, row};

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use tokio_postgres::SimpleQueryRow;
 
-use super::{PINNED, ResendTable};
+use super::{ResendTable, SEARCH_LIMITS};
 use crate::outbox::{OutboxEvent, Tuple, Value, types};
 use crate::postgres::client::SqlSession;
 use crate::postgres::table::{key_part, output_text};
@@ -62,7 +62,7 @@ impl ResendTable {
             }
             Ok(())
         };
-        session.each_text(&doing, &format!("{PINNED}; {sql}"), on_row).await?;
+        session.each_text(&doing, SEARCH_LIMITS, &sql, on_row).await?;
         Ok(totals)
     }
 

@@ -1,10 +1,10 @@
-//! The SQL fragments of a scan. Each is parenthesized, so it keeps its meaning wherever it is inserted.
+//! SQL fragments over a table's rows. Each is parenthesized, so it keeps its meaning wherever it is inserted.
 
 use std::fmt;
 
 use postgres_protocol::escape::escape_identifier;
 
-/// A boolean expression over a row of the scanned table.
+/// A boolean expression over a row of a table.
 #[derive(Clone, Debug)]
 pub struct Condition(String);
 
@@ -16,6 +16,21 @@ impl Condition {
     /// The names and values in `sql` must be quoted.
     pub fn from_sql(sql: impl fmt::Display) -> Self {
         Self(format!("({sql})"))
+    }
+
+    /// Holds for every row.
+    pub fn always() -> Self {
+        Self("true".to_owned())
+    }
+
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+
+    /// The text that [`Condition::from_sql`] was given. The caller must mind operator precedence.
+    pub fn without_parentheses(&self) -> &str {
+        let inner = self.0.strip_prefix('(').and_then(|rest| rest.strip_suffix(')'));
+        inner.unwrap_or(&self.0)
     }
 
     /// The rows stored in one partition, child or plain table.

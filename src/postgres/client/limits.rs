@@ -1,0 +1,177 @@
+//! The timeouts and planner settings of a statement.
+//!
+//! A session derives both the server's settings and its own deadline from one [`Limits`], so the
+//! client never gives up on a statement that the server still allows to run.
+
+use std::time::Duration;
+
+/// The server stores a timeout as a 32-bit number of milliseconds.
+const MAX_TIMEOUT_MILLIS: u32 = 2_000_000_000;
+
+/// The settings that a statement overrides. It inherits all others from its open transaction or
+/// its session. As in PostgreSQL, a timeout of zero means that there is none.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    statement_millis: Option<u32>,
+    lock_millis: Option<u32>,
+    idle_in_transaction_millis: Option<u32>,
+    /// See [`Limits::followed_by`].
+    later_statement_millis: Option<u32>,
+    /// One bit for each [`Switch`].
+    switches: u16,
+}
+
+/// A setting that decides how the server plans a statement.
+#[derive(Clone, Copy, Debug)]
+pub enum Switch {
+    /// Makes the statement fail if a policy would hide rows from it.
+    NoRowSecurity,
+    NoSeqScan,
+    NoIndexScan,
+    NoBitmapScan,
+    NoSort,
+    NoParallelWorkers,
+    TidScan,
+    PartitionPruning,
+    GenericPlan,
+}
+
+const ASSIGNMENTS: [(Switch, &str); 9] = [
+    (Switch::NoRowSecurity, "row_security = off"),
+    (Switch::NoSeqScan, "enable_seqscan = off"),
+    (Switch::NoIndexScan, "enable_indexscan = off"),
+    (Switch::NoBitmapScan, "enable_bitmapscan = off"),
+    (Switch::NoSort, "enable_sort = off"),
+    (Switch::NoParallelWorkers, "max_parallel_workers_per_gather = 0"),
+    (Switch::TidScan, "enable_tidscan = on"),
+    (Switch::PartitionPruning, "enable_partition_pruning = on"),
+    (Switch::GenericPlan, "plan_cache_mode = force_generic_plan"),
+];
+
+impl Switch {
+    const fn bit(self) -> u16 {
+        1 << (self as u16)
+    }
+}
+
+impl Limits {
+    /// Overrides nothing.
+    pub const INHERITED: Self = Self {
+        statement_millis: None,
+        lock_millis: None,
+        idle_in_transaction_millis: None,
+        later_statement_millis: None,
+        switches: 0,
+    };
+
+    /// For a statement that must not read a whole table if an index will do.
+    pub const LOOKUP: Self = Self::INHERITED
+        .with(Switch::NoRowSecurity)
+        .with(Switch::NoSeqScan)
+        .with_statement(Duration::from_secs(30));
+
+    /// For one page of a table's rows. One locked table must not delay the others.
+    pub const PAGE: Self = Self::LOOKUP.with_lock(Duration::from_millis(100));
+
+    /// For a statement that may read a whole table.
+    pub const SCAN: Self = Self::INHERITED
+        .with(Switch::NoRowSecurity)
+        .with_statement(Duration::from_secs(10 * 60))
+        .with_lock(Duration::from_millis(200));
+
+    /// For a count that is not worth a long wait.
+    pub const COUNT: Self = Self::SCAN.with_statement(Duration::from_secs(5));
+
+    /// Sets `statement_timeout`.
+    pub const fn with_statement(self, timeout: Duration) -> Self {
+        Self { statement_millis: Some(millis(timeout)), ..self }
+    }
+
+    /// Sets `lock_timeout`.
+    pub const fn with_lock(self, timeout: Duration) -> Self {
+        Self { lock_millis: Some(millis(timeout)), ..self }
+    }
+
+    /// Sets `idle_in_transaction_session_timeout`.
+    pub const fn with_idle_in_transaction(self, timeout: Duration) -> Self {
+        Self { idle_in_transaction_millis: Some(millis(timeout)), ..self }
+    }
+
+    pub const fn with(self, switch: Switch) -> Self {
+        Self { switches: self.switches | switch.bit(), ..self }
+    }
+
+    /// Declares that a script changes to the limits `later` partway through, by including their
+    /// [`local_sql`](Self::local_sql). The client then waits for the longer statement timeout.
+    pub const fn followed_by(self, later: Self) -> Self {
+        Self { later_statement_millis: later.statement_millis, ..self }
+    }
+
+    /// The statements that apply the limits until the transaction ends.
+    pub fn local_sql(self) -> String {
+        self.assignments("SET LOCAL")
+    }
+
+    /// The statements that apply the limits until the connection closes.
+    pub fn session_sql(self) -> String {
+        self.assignments("SET")
+    }
+
+    pub(super) fn statement_timeouts(self) -> impl Iterator<Item = Duration> {
+        let timeouts = self.statement_millis.into_iter().chain(self.later_statement_millis);
+        timeouts.map(|millis| Duration::from_millis(u64::from(millis)))
+    }
+
+    fn assignments(self, set: &str) -> String {
+        let mut sql = String::new();
+        for (switch, assignment) in ASSIGNMENTS {
+            if self.switches & switch.bit() != 0 {
+                sql.push_str(&format!("{set} {assignment}; "));
+            }
+        }
+
+        let timeouts = [
+            ("statement_timeout", self.statement_millis),
+            ("lock_timeout", self.lock_millis),
+            ("idle_in_transaction_session_timeout", self.idle_in_transaction_millis),
+        ];
+        for (name, millis) in timeouts {
+            if let Some(millis) = millis {
+                sql.push_str(&format!("{set} {name} = {millis}; "));
+            }
+        }
+        sql
+    }
+}
+
+const fn millis(timeout: Duration) -> u32 {
+    let millis = timeout.as_millis();
+    if millis > MAX_TIMEOUT_MILLIS as u128 { MAX_TIMEOUT_MILLIS } else { millis as u32 }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_overridden_settings_are_sent() {
+        assert_eq!(Limits::INHERITED.followed_by(Limits::SCAN).local_sql(), "");
+        assert_eq!(
+            Limits::COUNT.local_sql(),
+            "SET LOCAL row_security = off; SET LOCAL statement_timeout = 5000; SET LOCAL lock_timeout = 200; "
+        );
+        assert_eq!(
+            Limits::LOOKUP.local_sql(),
+            "SET LOCAL row_security = off; SET LOCAL enable_seqscan = off; SET LOCAL statement_timeout = 30000; "
+        );
+    }
+
+    #[test]
+    fn a_timeout_stays_within_the_range_of_the_server() {
+        let limits = Limits::INHERITED.with_statement(Duration::MAX).with_lock(Duration::ZERO);
+        assert_eq!(
+            limits.session_sql(),
+            "SET statement_timeout = 2000000000; SET lock_timeout = 0; "
+        );
+    }
+}
