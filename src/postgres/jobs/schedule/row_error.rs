@@ -1,8 +1,16 @@
 //! The public form of a row's `error`. The column has the server's message, which can quote the payload.
 
+use serde::Deserialize;
+
 use super::table::ScheduleTable;
 use crate::postgres::client::{Limits, SqlSession, condition_name};
 use crate::primitives::failure::Failure;
+
+/// A constraint, an index or a column of the outbox.
+#[derive(Deserialize)]
+struct NamedObject {
+    name: String,
+}
 
 /// What `move.sql` itself stores.
 const OWN_ERRORS: [&str; 2] = [
@@ -13,7 +21,7 @@ const OWN_ERRORS: [&str; 2] = [
 /// The constraints, indexes and columns of the outbox and its partitions.
 const OBJECTS: &str = "
 WITH tables AS (SELECT to_regclass($outbox_name$) AS oid UNION SELECT relid FROM pg_partition_tree(to_regclass($outbox_name$)))
-SELECT 1, conname FROM pg_constraint JOIN tables ON conrelid = tables.oid
+SELECT 1 AS rank, conname AS name FROM pg_constraint JOIN tables ON conrelid = tables.oid
 UNION SELECT 2, relname FROM pg_index JOIN tables ON indrelid = tables.oid JOIN pg_class ON pg_class.oid = indexrelid
 UNION SELECT 3, attname FROM pg_attribute WHERE attrelid = to_regclass($outbox_name$) AND attnum > 0
 ORDER BY 1";
@@ -38,8 +46,9 @@ impl ScheduleTable {
         };
         let mut object = String::new();
         if code.starts_with("23") {
-            let rows = session.texts(&self.doing(), Limits::INHERITED, &self.sql(OBJECTS)).await?;
-            let mut names = rows.iter().filter_map(|row| row.get(1));
+            let rows: Vec<NamedObject> =
+                session.fetch(&self.doing(), Limits::INHERITED, &self.sql(OBJECTS)).await?;
+            let mut names = rows.iter().map(|row| row.name.as_str());
             let named = names.find(|name| message.contains(&format!("\"{name}\"")));
             object = named.map(|name| format!(" on `{name}`")).unwrap_or_default();
         }

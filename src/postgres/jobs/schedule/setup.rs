@@ -10,6 +10,12 @@ use crate::postgres::store::receipts::schema::subscribed_publication_sql;
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 
+/// A row of [`STALE_SEQUENCE`].
+#[derive(Deserialize)]
+struct SequenceRepair {
+    statement: String,
+}
+
 /// A row of [`WRONG_OWNER`]. The names of the roles are quoted.
 #[derive(Deserialize)]
 struct OwnerMismatch {
@@ -28,7 +34,7 @@ const WRONG_OWNER: &str = "SELECT outbox.relowner::regrole AS wanted, schedule.r
 
 /// One row if the sequence would repeat a pending row's key, as after a copy by logical replication. The margin covers the
 /// values that concurrent inserts take before the `setval`.
-const STALE_SEQUENCE: &str = "SELECT format('SELECT setval(%L, %s)', sequence, highest + 1000000)
+const STALE_SEQUENCE: &str = "SELECT format('SELECT setval(%L, %s)', sequence, highest + 1000000) AS statement
     FROM pg_get_serial_sequence($schedule_name$, 'schedule_id') AS sequence, (SELECT max(schedule_id) AS highest FROM $schedule$) AS pending
     WHERE CASE WHEN has_sequence_privilege(sequence, 'SELECT, USAGE') THEN highest > coalesce(pg_sequence_last_value(sequence::regclass), 0) END";
 
@@ -74,8 +80,8 @@ impl ScheduleTable {
     /// The statement that advances the sequence of `schedule_id` past the pending rows, if that is needed.
     pub async fn sequence_repair(&self, session: &SqlSession) -> Result<Option<String>, Failure> {
         let sql = self.sql(STALE_SEQUENCE);
-        let rows = session.texts(&self.doing(), BY_INDEX, &sql).await?;
-        Ok(rows.first().and_then(|row| row.get(0)).map(str::to_owned))
+        let mut repairs: Vec<SequenceRepair> = session.fetch(&self.doing(), BY_INDEX, &sql).await?;
+        Ok(repairs.pop().map(|repair| repair.statement))
     }
 
     /// The same, but it fails if a subscriber could stop at the new table, or receive its rows.

@@ -14,6 +14,15 @@ use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::{counted, show_seconds};
 
+/// A scheduled event whose error may still quote the application's data.
+#[derive(Deserialize)]
+struct UnredactedRow {
+    id: String,
+    due_at: String,
+    error: Option<String>,
+    is_retried: bool,
+}
+
 /// Stale statistics must not make the planner scan or sort the pending rows, and a policy must not hide them.
 pub(super) const BY_INDEX: Limits = Limits::INHERITED
     .with(Switch::NoRowSecurity)
@@ -207,7 +216,7 @@ impl ScheduleTable {
         role: Role,
         value: &str,
     ) -> Result<Vec<ScheduledRow>, Failure> {
-        let select = self.sql(&format!("SELECT {EVENT_ID}, to_json(deliver_at) #>> '{{}}', error, schedule_retry_at FROM $schedule$ AS found"));
+        let select = self.sql(&format!("SELECT concat({EVENT_ID}) AS id, concat(to_json(deliver_at) #>> '{{}}') AS due_at, error, schedule_retry_at IS NOT NULL AS is_retried FROM $schedule$ AS found"));
         let limits = Limits::INHERITED.with(Switch::NoRowSecurity);
         for column in self.columns(role) {
             let sql = format!(
@@ -215,7 +224,7 @@ impl ScheduleTable {
                 escape_identifier(column),
                 literal(value)
             );
-            let rows = match session.texts(&self.doing(), limits, &sql).await {
+            let rows: Vec<UnredactedRow> = match session.fetch(&self.doing(), limits, &sql).await {
                 // The value is not of the column's type, or there is no such column or table.
                 Err(failure)
                     if failure.peer_code().is_some_and(|it| it.starts_with("22"))
@@ -228,12 +237,9 @@ impl ScheduleTable {
             };
             let mut found = Vec::new();
             for row in rows {
-                found.push(ScheduledRow {
-                    id: row.get(0).unwrap_or_default().to_owned(),
-                    deliver_at: row.get(1).unwrap_or_default().to_owned(),
-                    error: self.redact(session, row.get(2).map(str::to_owned)).await?,
-                    has_failed: row.get(2).is_some() && row.get(3).is_none(),
-                });
+                let has_failed = row.error.is_some() && !row.is_retried;
+                let error = self.redact(session, row.error).await?;
+                found.push(ScheduledRow { id: row.id, deliver_at: row.due_at, error, has_failed });
             }
             return Ok(found);
         }
