@@ -64,6 +64,8 @@ pub struct Servers {
     /// Each alone, the next one last.
     left: Vec<Settings>,
     failures: Vec<(String, Failure)>,
+    /// The name of the server of the last successful login.
+    last_used: Option<String>,
 }
 
 impl Servers {
@@ -79,7 +81,9 @@ impl Servers {
         let last = settings.history.last_server().filter(|_| settings.follows_primary());
         left.sort_by_key(|server| Some((server.host.clone(), server.port)) != last);
         left.reverse();
-        Self { left, failures: Vec::new() }
+        let name = |(host, port)| settings.only(&host, port, settings.target).to_string();
+        let last_used = settings.history.last_server().map(name);
+        Self { left, failures: Vec::new(), last_used }
     }
 
     pub fn has_next(&self) -> bool {
@@ -129,12 +133,25 @@ impl Servers {
         let texts = self.failures.iter().map(|(name, failure)| format!("`{name}`: {failure}"));
         let texts = texts.collect::<Vec<_>>().join("; ");
         let failure = Failure::transient(format!("no suitable server in the host list: {texts}"));
-        // A standby is passed over without a code, so the primary's says what is the matter. Servers that shut down
-        // together all give the same code.
+        match self.deciding_code() {
+            Some(code) => failure.code(code),
+            None => failure,
+        }
+    }
+
+    /// The SQLSTATE that stands for the whole attempt. Callers close their open connections if it reports a shutdown, so it must
+    /// come from the server that has those connections, and not from a standby that is restarting.
+    fn deciding_code(&self) -> Option<&str> {
+        let of_last_used =
+            self.failures.iter().find(|(name, _)| Some(name) == self.last_used.as_ref());
+        if let Some((_, failure)) = of_last_used {
+            return failure.peer_code();
+        }
+        // A standby is passed over without a code, so a single code is the primary's.
         let mut codes = self.failures.iter().filter_map(|(_, failure)| failure.peer_code());
-        match codes.next() {
-            Some(code) if codes.all(|other| other == code) => failure.code(code),
-            _ => failure,
+        match (codes.next(), codes.next()) {
+            (Some(code), None) => Some(code),
+            _ => None,
         }
     }
 }
@@ -163,14 +180,20 @@ mod tests {
     }
 
     #[test]
-    fn a_code_is_kept_only_if_the_servers_agree_on_it() {
-        for (codes, kept) in [(["57P03", "57P03"], Some("57P03")), (["53300", "57P03"], None)] {
-            let mut servers = servers("postgres://u@a,b/d");
-            for code in codes {
+    fn only_the_last_used_server_can_report_a_shutdown() {
+        let settings = Settings::parse("postgres://u@a:1,b:2/d", None).unwrap();
+        settings.history.logged_in((Host::Tcp("a".into()), 1));
+        let stopping = Failure::transient("stopping").code("57P03");
+        let full = Failure::transient("full").code("53300");
+        let silent = Failure::transient("timed out");
+        for (primary, standby) in [(&stopping, &stopping), (&stopping, &full), (&silent, &stopping)]
+        {
+            let mut servers = Servers::of(&settings);
+            for failure in [primary, standby] {
                 let server = servers.try_next().unwrap();
-                servers.pass_over(&server, Failure::transient("refused").code(code)).unwrap();
+                servers.pass_over(&server, failure.clone()).unwrap();
             }
-            assert_eq!(servers.try_next().unwrap_err().peer_code(), kept);
+            assert_eq!(servers.try_next().unwrap_err().peer_code(), primary.peer_code());
         }
     }
 
