@@ -165,7 +165,7 @@ impl CleaningWork {
     /// `None` if there is nothing to do for this relay.
     async fn clean(&mut self, config: &TableConfig) -> Result<Option<CleaningReport>, Failure> {
         let Some(retention) = &config.retention else { return Ok(None) };
-        let session = self.session.get().await?;
+        let (session, mut verified_generation) = self.session.get_with_generation().await?;
         let source = &self.config.source;
         let table = CleanedTable::describe(session, source, config, retention).await?;
         let Some(table) = table.filter(|table| table.way != CleaningWay::Partman) else {
@@ -174,7 +174,11 @@ impl CleaningWork {
         table.denied(&self.settings)?;
         let mut cleaning = Cleaning::begin(session, source, table, false).await?;
         let step = loop {
-            let session = self.session.get().await?;
+            let (session, generation) = self.session.get_with_generation().await?;
+            if generation != verified_generation {
+                cleaning.verify_server(session).await?;
+                verified_generation = generation;
+            }
             let began = Instant::now();
             let before = cleaning.report.rows;
             let step = cleaning.step(session).await?;

@@ -31,6 +31,7 @@ pub struct Cleaning {
     readers: Vec<TableReader>,
     /// An SQL condition that `readers` still applies: there was no failover, recovery or new relay since.
     is_current: String,
+    incarnation: Incarnation,
     /// Precedes all parts.
     proof: ReceiptProof,
     planned: VecDeque<PlannedPart>,
@@ -80,11 +81,9 @@ impl Cleaning {
         table: CleanedTable,
         is_dry: bool,
     ) -> Result<Self, Failure> {
-        let is_current = format!(
-            "{} AND {}",
-            Incarnation::read(session).await?.condition(),
-            relays::unchanged(session).await?
-        );
+        let incarnation = Incarnation::read(session).await?;
+        let is_current =
+            format!("{} AND {}", incarnation.condition(), relays::unchanged(session).await?);
         let readers = TableReader::all(session, source, &table.table).await?;
         let name = &table.table.name;
         let planned: Vec<_> = match table.way {
@@ -109,6 +108,7 @@ impl Cleaning {
         Ok(Self {
             source: source.clone(),
             is_current,
+            incarnation,
             readers,
             proof,
             planned: planned.into(),
@@ -118,6 +118,12 @@ impl Cleaning {
             report,
             table,
         })
+    }
+
+    /// Fails if the server has restarted or failed over since this cleaning began. It may then lack receipts of rows that were
+    /// already read, and those rows would be listed as unaccounted.
+    pub async fn verify_server(&self, session: &SqlSession) -> Result<(), Failure> {
+        self.incarnation.verify(session).await
     }
 
     /// How much of the part that is under way is done, from 0 to 1.
