@@ -26,7 +26,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use tokio::sync::watch::{self, Receiver, Sender};
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout};
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep, sleep_until, timeout};
 use tracing::{debug, error, warn};
 
 pub use backfill::BackfillProgress;
@@ -212,7 +212,7 @@ impl Monitor {
         }
     }
 
-    /// Takes a sample at every interval and at every renewal of the connection. Each success resets `failures`.
+    /// Takes a sample at every interval, and of a slot also at every renewal of the connection. Each success resets `failures`.
     async fn sample_until_failure(
         &mut self,
         job: &Job,
@@ -245,10 +245,15 @@ impl Monitor {
             }
             *failures = 0;
 
+            if !has_slot {
+                // Counting the backlog is expensive, so a renewal alone causes no sample.
+                renew_until_tick(connection, &mut ticks).await?;
+                continue;
+            }
             let renew_at = connection.renew_at().unwrap_or_else(Instant::now);
             tokio::select! {
                 _ = ticks.tick() => {}
-                () = changed(&mut relay, state), if has_slot => ticks.reset(),
+                () = changed(&mut relay, state) => ticks.reset(),
                 () = sleep_until(renew_at) => ticks.reset(),
             }
         }
@@ -450,5 +455,20 @@ mod tests {
     async fn a_danger_that_comes_and_goes_is_logged_once_in_a_while() {
         let twenty_minutes = ["extended", "reserved"].into_iter().cycle().take(240);
         assert_eq!(logged(twenty_minutes).await, 2);
+    }
+}
+
+/// Waits for the next tick, and renews the connection whenever that is due.
+async fn renew_until_tick(
+    connection: &mut RenewedSession,
+    ticks: &mut Interval,
+) -> Result<(), Failure> {
+    loop {
+        let renew_at = connection.renew_at().unwrap_or_else(Instant::now);
+        tokio::select! {
+            _ = ticks.tick() => return Ok(()),
+            () = sleep_until(renew_at) => {}
+        }
+        connection.get().await?;
     }
 }
