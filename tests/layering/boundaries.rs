@@ -100,7 +100,11 @@ fn database_access(source: &Source) -> Vec<String> {
     [
         tokens(source, is_sql),
         patterns(source, &["SqlSession"]),
-        paths(source, &["crate/postgres/client"], &["crate/postgres/client/Settings"]),
+        paths(
+            source,
+            &["crate/postgres/client"],
+            &["crate/postgres/client/Settings", "crate/postgres/client/CANNOT_CONNECT_NOW"],
+        ),
     ]
     .concat()
 }
