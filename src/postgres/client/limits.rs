@@ -21,7 +21,7 @@ pub struct Limits {
     switches: u16,
 }
 
-/// A setting that decides how the server plans a statement.
+/// A planner or row security setting, together with the value that a statement needs.
 #[derive(Clone, Copy, Debug)]
 pub enum Switch {
     /// Makes the statement fail if a policy would hide rows from it.
@@ -101,8 +101,8 @@ impl Limits {
         Self { switches: self.switches | switch.bit(), ..self }
     }
 
-    /// Declares that a script changes to the limits `later` partway through, by including their
-    /// [`local_sql`](Self::local_sql). The client then waits for the longer statement timeout.
+    /// Declares that a string of several statements changes to the limits `later` partway through. The caller must put their
+    /// [`local_sql`](Self::local_sql) into that string. This call only makes the client wait for the longer statement timeout.
     pub const fn followed_by(self, later: Self) -> Self {
         Self { later_statement_millis: later.statement_millis, ..self }
     }
@@ -117,6 +117,7 @@ impl Limits {
         self.assignments("SET")
     }
 
+    /// Each `statement_timeout` that these limits set or declare. The client's deadline must allow for the longest.
     pub(super) fn statement_timeouts(self) -> impl Iterator<Item = Duration> {
         let timeouts = self.statement_millis.into_iter().chain(self.later_statement_millis);
         timeouts.map(|millis| Duration::from_millis(u64::from(millis)))

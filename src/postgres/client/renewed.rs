@@ -29,7 +29,7 @@ pub fn renew_after(wal_sender_timeout: Option<Duration>) -> Duration {
     wal_sender_timeout.unwrap_or(MAX_CONNECTION_AGE).min(MAX_CONNECTION_AGE)
 }
 
-/// Names a relay's long-lived connections, and knows their maximum age.
+/// Creates the [`RenewedSession`]s of one relay, each with its own `application_name`.
 #[derive(Clone, Debug)]
 pub struct Connector {
     settings: Settings,
@@ -102,7 +102,8 @@ impl RenewedSession {
         self.open.as_ref().map(|open| open.renew_at)
     }
 
-    /// Makes the next call try a new connection. After a failure inside a transaction, close the session instead.
+    /// Makes the next [`get`](Self::get) try a new connection. The old one may be kept if that fails, so call
+    /// [`close`](Self::close) instead if it may be inside a failed transaction.
     pub fn renew_soon(&mut self) {
         if let Some(open) = &mut self.open {
             open.renew_at = Instant::now();

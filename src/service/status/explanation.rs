@@ -6,8 +6,8 @@ use super::readings::Readings;
 use crate::config::AlertMetric as M;
 use crate::primitives::advice::Advice;
 
-/// The most items of one list in a description.
-pub(super) const LISTED: usize = 5;
+/// How many items of a list, such as topics or further causes, an alert's text shows.
+pub(super) const MAX_LISTED_ITEMS: usize = 5;
 
 /// What an alert says. It never contains a payload.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -23,7 +23,7 @@ impl Explanation {
     }
 
     pub(super) fn with_details(mut self, details: impl IntoIterator<Item = String>) -> Self {
-        self.details.extend(details.into_iter().take(LISTED));
+        self.details.extend(details.into_iter().take(MAX_LISTED_ITEMS));
         self
     }
 
@@ -51,7 +51,7 @@ impl Readings {
         };
 
         let mut details = Vec::from_iter(problem.detail);
-        details.extend(problems.take(LISTED).map(|other| other.cause));
+        details.extend(problems.take(MAX_LISTED_ITEMS).map(|other| other.cause));
         let mut headline = problem.cause;
         let mut fix = problem.fix;
         if let Some(symptom) = symptom {
@@ -59,6 +59,7 @@ impl Readings {
             if !paraphrases_symptom(problem.kind, metric) && !headline.contains(&symptom.headline) {
                 headline = format!("{headline}: {}", symptom.headline);
             }
+            // Once the slot is lost, only its recovery helps, so the symptom's fix is omitted.
             if let Some(symptom_fix) = symptom.fix
                 && problem.kind != ProblemKind::SlotLost
                 && !fix.contains(&symptom_fix)

@@ -1,4 +1,5 @@
-//! The table of alert metrics. Each has one [`Figure`], which its gauge, its rules and the diagnosis all read.
+//! Defines the metrics that alert rules can check. Each has one [`Figure`], which supplies the value for its Prometheus gauge and
+//! for the rules, the text of its alerts, and their possible causes.
 
 mod relation;
 mod relay;
@@ -15,12 +16,13 @@ use crate::routing::Destination;
 pub(super) struct Figure {
     /// Measures the metric, as its gauge shows it. Returns `None` if it is unknown or does not apply.
     pub(super) value: fn(&Readings) -> Option<f64>,
-    /// Converts the measured value into the one that rules check. They mostly differ where a gauge has no sample, because an
-    /// unknown value keeps an alert firing.
+    /// Converts the measured value into the one that alert rules check. An alert cannot resolve while its value is `None`, so
+    /// this usually substitutes a healthy value where the metric does not apply, such as a lag of 0 for a missing slot.
     for_rules: fn(&Readings, Option<f64>) -> Option<f64>,
-    /// Describes an alert, given the formatted value. Returns `None` if the related problem says it all, or if the rule fires
-    /// on the good side of its metric.
+    /// Describes an alert, given the formatted value. Returns `None` if the description of its cause is enough, or if a rule
+    /// fires on a healthy value, such as a window that is not full.
     pub(super) symptom: fn(&Readings, &str) -> Option<Explanation>,
+    /// The problems that can cause an alert on this metric, and the alert's effect on delivery.
     pub(super) relation: Relation,
 }
 
@@ -87,8 +89,10 @@ impl Readings {
         (figure.for_rules)(self, measured)
     }
 
-    /// Whether a good value may only mean that the relay has not met the fault again since a reload.
-    pub fn is_provisional(&self, metric: M, is_reloaded: bool) -> bool {
+    /// Whether it is too early for a healthy value to resolve a firing alert. A relay that is stopping or has just started can
+    /// look healthy although the fault persists. `predates_reload` says whether the alert began before the last configuration
+    /// reload.
+    pub fn is_provisional(&self, metric: M, predates_reload: bool) -> bool {
         match metric {
             M::SinksDisconnected => self.relay.sinks.is_empty(),
             M::Halted => {
@@ -103,7 +107,7 @@ impl Readings {
             | M::SecondsSinceDelivery
             | M::SecondsSinceConfirm
             | M::FailuresPerMinute
-            | M::SinksBlocked => is_reloaded && self.is_warming_up,
+            | M::SinksBlocked => predates_reload && self.is_warming_up,
             _ => false,
         }
     }
@@ -118,7 +122,7 @@ fn no_symptom(_: &Readings, _: &str) -> Option<Explanation> {
 }
 
 /// Describes a delay, with the event that holds back the confirmed position.
-fn delay(readings: &Readings, headline: String) -> Explanation {
+fn explain_delay(readings: &Readings, headline: String) -> Explanation {
     Explanation::new(headline).with_details(readings.relay.blocked_by.as_ref().map(oldest_event))
 }
 

@@ -1,4 +1,8 @@
-//! The resender as a pure state machine. It completes each key that it begins, or records the key as incomplete.
+//! Runs the jobs of `pgoutbox resend`, as a pure state machine.
+//!
+//! A consumer that receives a key's old events again has outdated state until the newest one follows. So once a job has sent any
+//! event of an ordering key, it either *completes* the key by sending all later ones, or records it as *incomplete* for the
+//! operator.
 //!
 //! The worker calls [`ResendMachine::next_step`], performs that step, and passes its result back.
 //!
@@ -9,13 +13,14 @@
 //!   └── no job ────┘  └────────── its end is stored ──────┘
 //! ```
 //!
-//! A job resends each table in *batches* of keys, and each batch in *pages* of rows. Meanwhile the core *watches* the batch's
-//! keys: it notes their live events, which the job repeats after the old ones.
+//! A job resends each table in *batches* of keys, and each batch in *pages* of rows. Meanwhile the relay keeps delivering new,
+//! *live* events, which can overtake the resent ones. The core therefore *watches* the batch's keys: it notes the IDs of their
+//! live events, which the job repeats after the old ones.
 //!
 //! | Module | Owns |
 //! |---|---|
 //! | [`run`] | the phases of a job, and when it is stored |
-//! | [`range`] | the table, the [`cursor`] and the started keys |
+//! | [`range`] | the table, the [`cursor`] and the keys that may have been partly sent |
 //! | [`batch`] | the events in flight, and the choice of the next page within the limits of [`pacing`] |
 //! | [`key`] | one key's rows and retries |
 //! | [`completeness`] | which destinations lack a key's newest event |
@@ -57,12 +62,13 @@ pub struct ResendMachine {
     limits: ResendLimits,
     run: Option<JobRun>,
     list: IncompleteList,
-    /// The ticket of the last event that was handed to the core.
+    /// The sequence number of the last event that was handed to the core, which reports each outcome under that number.
     last_ticket: ResendTicket,
     /// Whether a new job may have been stored since the last load.
     must_load: bool,
-    /// Whether the core still has the keys or events of an ended job, or an outdated list of incomplete keys.
-    must_unwatch: bool,
+    /// Whether the next step must be a `Watch` without keys. That makes the core drop the watched keys and queued events of an
+    /// ended job, and gives it the current list of incomplete keys.
+    must_reset_watch: bool,
     /// Whether the current step accesses the stored state, as opposed to an outbox table.
     step_uses_store: bool,
     /// How many loads or saves have failed in a row.
@@ -86,7 +92,7 @@ impl ResendMachine {
             list: IncompleteList::default(),
             last_ticket: 0,
             must_load: false,
-            must_unwatch: false,
+            must_reset_watch: false,
             step_uses_store: false,
             store_errors: 0,
             store_retry_at: now,
@@ -108,7 +114,7 @@ impl ResendMachine {
     }
 
     pub fn next_step(&mut self, now: Now) -> ResendStep {
-        let step = if self.must_unwatch {
+        let step = if self.must_reset_watch {
             ResendStep::Watch(Vec::new())
         } else if now.instant < self.store_retry_at {
             ResendStep::Wait(Some(self.store_retry_at))
@@ -157,7 +163,7 @@ impl ResendMachine {
         self.list.load(entries);
         self.run = self.run_if_open(job, JobOrigin::Submitted, now);
         self.must_load = false;
-        self.must_unwatch = true;
+        self.must_reset_watch = true;
         self.store_errors = 0;
     }
 
@@ -174,8 +180,8 @@ impl ResendMachine {
     }
 
     pub fn on_watched(&mut self, watched: WatchedKeys) {
-        if self.must_unwatch {
-            self.must_unwatch = false;
+        if self.must_reset_watch {
+            self.must_reset_watch = false;
         } else if let Some(run) = &mut self.run {
             run.on_watched(watched);
         }
@@ -203,7 +209,7 @@ impl ResendMachine {
         if run.on_saved(state, now) == JobState::Ended {
             self.run = None;
             self.must_load = true;
-            self.must_unwatch = true;
+            self.must_reset_watch = true;
         }
     }
 

@@ -1,8 +1,11 @@
 //! The rules by which a publication covers a table, as pure functions of catalog rows.
 //!
-//! The catalog derives a table's fingerprint from a [`Family`], and the coverage check derives its
-//! gaps from one. The fingerprint is stored: changing one byte of it would start a backfill of
-//! every table at an upgrade.
+//! A table is *listed* if the publication has an *entry* for it or for its schema: a row of `pg_publication_rel` or
+//! `pg_publication_namespace`. In a publication of all tables, an entry excludes the table instead.
+//!
+//! `coverage` uses these rules to report what a publication omits now. `table::catalog` uses them for a table's *fingerprint*,
+//! which the relay stores in order to notice that the publication has changed. Its format must stay the same, or an upgrade would
+//! start a backfill of every table.
 
 use std::iter::once;
 
@@ -91,8 +94,8 @@ struct PublicationSchemaRow {
 }
 
 impl Family {
-    /// A text that changes whenever the publication may have omitted rows. `None` while some inserts
-    /// are not streamed under any name. The part before `#` is the fingerprint of state format 1.
+    /// A text that changes whenever the publication may have omitted rows. Returns `None` while some inserts are not streamed
+    /// under any name. Earlier releases, which use format 1 of the stored state, know only the part before `#`.
     pub fn fingerprint(&self) -> Option<String> {
         let publication = self.publication.as_ref()?;
         if !self.streams_inserts(publication) {

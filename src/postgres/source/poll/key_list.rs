@@ -1,7 +1,8 @@
-//! The sort keys of the rows that a read has ahead of it. One query lists many rows, and pages are then read by the list.
+//! Holds the sort keys of the rows that the poller will read next from a table. One query lists the keys for many pages, so that
+//! the server need not scan or sort the table again for each page.
 //!
-//! Each key has a *locator*, which finds its row cheaply: a transaction ID or a physical location. A cursor is only a key,
-//! so rows with equal keys always share a page.
+//! Each key has a *locator* of type `L`, which finds its row cheaply: a transaction ID or a `ctid`. A read resumes after the last
+//! key of its previous page, so rows with equal keys (*ties*) must share a page.
 
 use std::collections::VecDeque;
 

@@ -1,5 +1,9 @@
 //! What the poller remembers about each table during one session: its cursor, its stored events and its failures.
 //!
+//! A *read* goes through a table in pages. It belongs to a backfill, or to a polling *round*, which reads the new rows of all
+//! tables. A *copy* is an event that is stored as parked, dead or skipped, so that a read must omit its row. The two are matched
+//! by a *digest*, a hash of the event. A table is *pinned* when it keeps its own progress while the others advance.
+//!
 //! The module does no I/O. Each read changes the table's health as follows:
 //!
 //! | Health | After a success | After a failure of the table |
@@ -32,7 +36,8 @@ pub(super) struct PolledTables(BTreeMap<u32, PolledTable>);
 
 #[derive(Debug, Default)]
 pub(super) struct PolledTable {
-    /// Where an unfinished read continues. The stored state has only the latest cursor, and none for a suspended round.
+    /// Where an unfinished read continues. The stored state is not enough: it has only the cursor of the latest read, and none
+    /// for a table that was suspended during a round.
     cursor: Option<ReadCursor>,
     copies: StoredCopies,
     health: TableHealth,
@@ -43,10 +48,10 @@ pub(super) struct PolledTable {
 pub(super) enum StoredCopies {
     #[default]
     Unlisted,
-    /// The start of the session found these digests. Discarded events may still have to be added.
+    /// The digests of the events that were parked when the session started. The poller may still add dead and skipped ones.
     FoundAtStart(Vec<u64>),
-    /// The table was pinned for a backfill during this session, so the events must be listed again. Only the start of a
-    /// session removes parked copies, so none were removed for this backfill.
+    /// The table was pinned for a backfill during this session, so its copies must be listed again. If there are any, the poller
+    /// restarts the session, because the backfill could otherwise queue an older event behind a parked one of its key.
     Outdated,
     /// The events whose rows the read has not reached yet.
     Listed(Digests),
@@ -124,13 +129,15 @@ impl PolledTable {
     /// `next` is `None` after the last page of a read.
     pub(super) fn on_page_sent(&mut self, next: Option<ReadCursor>) {
         self.cursor = next;
-        // If the first page needed no list, the table had no stored events that a later page could repeat.
+        // The poller lists the copies before a page unless it knows that the table has none. Record that as an empty list, so
+        // that it does not look for them before later pages.
         if !matches!(self.copies, StoredCopies::Listed(_)) {
             self.on_copies_listed(Vec::new());
         }
     }
 
-    /// A suspended table keeps its cursor, whereas a backfill reads the table from its start.
+    /// Records that the table was pinned. With `Repair::Poll`, as after a suspension, the read will continue at its cursor. Every
+    /// greater `Repair` is a backfill, which reads the table from its start.
     pub(super) fn on_pinned(&mut self, repair: Repair) {
         if repair > Repair::Poll || sabotage::active(Fault::DropCursor) {
             self.expect_backfill();
@@ -143,7 +150,7 @@ impl PolledTable {
         self.copies = StoredCopies::Outdated;
     }
 
-    /// The backfill starts over with the rows that it has not read yet.
+    /// Records that the backfill has read the rows whose order column is NULL. It starts over, restricted to the other rows.
     pub(super) fn on_backfill_narrowed(&mut self) {
         self.cursor = None;
         self.copies = StoredCopies::Unlisted;
@@ -188,6 +195,8 @@ impl PolledTable {
             TableHealth::Suspended { retries, .. } => retries,
         };
 
+        // A failure is *unsendable* if the server cannot send one of the table's values, for example because of its encoding or
+        // size.
         let is_lasting = failure.class() != Class::Transient;
         if is_lasting && (is_named || is_unsendable(failure)) {
             return AfterFailedRead::Halt;

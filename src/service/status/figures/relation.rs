@@ -6,8 +6,8 @@ pub(super) const DELAYED: &str = "events are delayed";
 
 /// The possible causes of an alert, and its effect.
 pub struct Relation {
-    /// The problems under which `status` lists the alert, the most likely first. A threat to the database is never hidden
-    /// under a delay.
+    /// The problems under which `status` lists the alert, the most likely first. An alert that threatens the database, such as
+    /// WAL growth, names no mere delivery problem here, so that `status` shows it as a problem of its own.
     pub causes: &'static [Kind],
     pub latent: LatentCauses,
     /// What the alert means for delivery, if it is listed as a problem of its own.

@@ -1,11 +1,14 @@
-//! The figures of the relay itself: its window, parked events, sinks and shards.
+//! Defines the alert metrics of the relay itself: its window, parked events, sinks and shards.
+//!
+//! `readings.sample()` is the latest report of the task that monitors the database. It is `None` before the first report, and
+//! while that task fails. `parked.table()` is `None` while the totals of `pgoutbox.parked` are unknown.
 
 use super::relation::{DELAYED, LatentCauses, Relation};
-use super::{Figure, delay, flag, no_symptom, unchanged};
+use super::{Figure, explain_delay, flag, no_symptom, unchanged};
 use crate::primitives::metrics::FailureCount;
 use crate::primitives::unit::{counted, show_bytes};
 use crate::relay::report::state::State;
-use crate::service::status::explanation::LISTED;
+use crate::service::status::explanation::MAX_LISTED_ITEMS;
 use crate::service::status::{Explanation, ProblemKind as Kind, Readings, oldest_age};
 
 /// After a lost connection, a relay can stand by for 15 s behind its own previous walsender. Only after
@@ -17,7 +20,7 @@ pub(super) const WINDOW_EVENTS: Figure = Figure {
     for_rules: unchanged,
     symptom: |readings, shown| {
         let headline = format!("{shown} events have been read but not settled");
-        Some(delay(readings, headline))
+        Some(explain_delay(readings, headline))
     },
     relation: Relation::DELAY,
 };
@@ -27,7 +30,7 @@ pub(super) const WINDOW_BYTES: Figure = Figure {
     for_rules: unchanged,
     symptom: |readings, shown| {
         let headline = format!("{shown} of events have been read but not settled");
-        Some(delay(readings, headline))
+        Some(explain_delay(readings, headline))
     },
     relation: Relation::DELAY,
 };
@@ -36,7 +39,7 @@ pub(super) const WINDOW_FULL: Figure = Figure {
     value: |readings| flag(readings.relay.window_full),
     for_rules: unchanged,
     symptom: |readings, _| {
-        readings.relay.window_full.then(|| delay(readings, "the window is full".to_owned()))
+        readings.relay.window_full.then(|| explain_delay(readings, "the window is full".to_owned()))
     },
     relation: Relation::DELAY,
 };
@@ -74,7 +77,7 @@ pub(super) const WAITING_EVENTS: Figure = Figure {
     for_rules: unchanged,
     symptom: |readings, shown| {
         let headline = format!("{shown} events are waiting in memory");
-        Some(rejection(readings, headline))
+        Some(explain_rejection(readings, headline))
     },
     relation: Relation::REJECTION,
 };
@@ -84,7 +87,7 @@ pub(super) const OLDEST_UNACKNOWLEDGED_SECONDS: Figure = Figure {
     for_rules: unchanged,
     symptom: |readings, shown| {
         let headline = format!("the oldest unsettled event was committed {shown} ago");
-        Some(delay(readings, headline))
+        Some(explain_delay(readings, headline))
     },
     relation: Relation::DELAY,
 };
@@ -96,7 +99,7 @@ pub(super) const SECONDS_SINCE_DELIVERY: Figure = Figure {
         let events = readings.relay.undelivered();
         let headline =
             format!("no event has been acknowledged for {shown} although {events} are waiting");
-        Some(delay(readings, headline))
+        Some(explain_delay(readings, headline))
     },
     relation: Relation::DELAY_OR_REJECTION,
 };
@@ -110,7 +113,7 @@ pub(super) const SECONDS_SINCE_CONFIRM: Figure = Figure {
         let headline = format!(
             "the confirmed position of {slot} has been {position} for {shown} although the WAL grew"
         );
-        Some(delay(readings, headline))
+        Some(explain_delay(readings, headline))
     },
     relation: Relation::DELAY,
 };
@@ -158,8 +161,10 @@ pub(super) const PARTITIONS_CHANGED: Figure = Figure {
     value: |readings| Some(changed_topics(readings).count() as f64),
     for_rules: unchanged,
     symptom: |readings, _| {
-        let topics: Vec<_> =
-            changed_topics(readings).take(LISTED).map(|topic| format!("`{topic}`")).collect();
+        let topics: Vec<_> = changed_topics(readings)
+            .take(MAX_LISTED_ITEMS)
+            .map(|topic| format!("`{topic}`"))
+            .collect();
         if topics.is_empty() {
             return None;
         }
@@ -236,7 +241,7 @@ fn parked_totals(readings: &Readings) -> Explanation {
     let keys = counted(parked.keys, "key");
     let bytes = show_bytes(parked.bytes as f64);
     let are = if parked.events == 1 { "is" } else { "are" };
-    rejection(readings, format!("{events} with {keys} {are} parked ({bytes})"))
+    explain_rejection(readings, format!("{events} with {keys} {are} parked ({bytes})"))
 }
 
 fn parking_limits(readings: &Readings) -> Explanation {
@@ -249,11 +254,11 @@ fn parking_limits(readings: &Readings) -> Explanation {
         show_bytes(parked.max_bytes as f64)
     );
     let fix = "to gain time, raise `parking.max_events` or `parking.max_bytes`, and reload";
-    rejection(readings, headline).with_fix(fix.to_owned())
+    explain_rejection(readings, headline).with_fix(fix.to_owned())
 }
 
 /// Describes parked or waiting events, with what keeps them from being delivered or stored.
-fn rejection(readings: &Readings, headline: String) -> Explanation {
+fn explain_rejection(readings: &Readings, headline: String) -> Explanation {
     let parked = &readings.relay.parked;
     let obstacles = parked.obstacles.iter().map(|obstacle| obstacle.sentence(readings.time));
     let write_failure = parked.failure.as_ref().map(|it| format!("cannot park events: {it}"));

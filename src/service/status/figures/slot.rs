@@ -1,7 +1,11 @@
-//! The figures of the replication slot, its server and its monitor.
+//! Defines the alert metrics of the replication slot, its server and its monitor.
+//!
+//! `readings.slot` is the monitor's latest report, whose own field `slot` describes the replication slot. `readings.sample()` is
+//! the same report, but `None` before the first one and while the monitor fails. An alert neither fires nor resolves while
+//! `for_rules` returns `None`.
 
 use super::relation::{LatentCauses, Relation};
-use super::{Figure, delay, flag, no_symptom, unchanged};
+use super::{Figure, explain_delay, flag, no_symptom, unchanged};
 use crate::config::WAL_STATUSES;
 use crate::postgres::monitor::{SlotFigures, SlotReport};
 use crate::postgres::preflight::danger::{limit_wal, retain_more_wal};
@@ -17,7 +21,7 @@ pub(super) const SLOT_CONFIRMED_LAG_BYTES: Figure = Figure {
     symptom: |readings, shown| {
         let slot = readings.relay.stream_name();
         let headline = format!("{slot} is {shown} of WAL behind the server");
-        Some(delay(readings, headline))
+        Some(explain_delay(readings, headline))
     },
     relation: Relation::DELAY,
 };
@@ -28,7 +32,7 @@ pub(super) const SLOT_UNREAD_WAL_BYTES: Figure = Figure {
     symptom: |readings, shown| {
         let slot = readings.relay.stream_name();
         let headline = format!("{shown} of WAL for {slot} has not been read");
-        Some(delay(readings, headline))
+        Some(explain_delay(readings, headline))
     },
     relation: Relation::DELAY,
 };
@@ -43,7 +47,7 @@ pub(super) const SLOT_LAG_SECONDS: Figure = Figure {
         } else {
             format!("{} is {shown} behind the server", readings.relay.stream_name())
         };
-        Some(delay(readings, headline))
+        Some(explain_delay(readings, headline))
     },
     relation: Relation::DELAY,
 };
@@ -54,7 +58,7 @@ pub(super) const SLOT_RETAINED_WAL_BYTES: Figure = Figure {
     symptom: |readings, shown| {
         let slot = readings.relay.stream_name();
         let headline = format!("the server retains {shown} of WAL for {slot}");
-        Some(retention(readings, headline, None))
+        Some(explain_retention(readings, headline, None))
     },
     relation: Relation::WAL_GROWTH,
 };
@@ -69,7 +73,7 @@ pub(super) const SLOT_UNLIMITED_WAL_BYTES: Figure = Figure {
         let slot = readings.relay.stream_name();
         let headline =
             format!("the server retains {shown} of WAL for {slot}, with no retention limit");
-        Some(retention(readings, headline, Some(limit_wal())))
+        Some(explain_retention(readings, headline, Some(limit_wal())))
     },
     relation: Relation::WAL_GROWTH,
 };
@@ -80,12 +84,13 @@ pub(super) const SLOT_SAFE_WAL_BYTES: Figure = Figure {
         if is_slot_missing_or_lost(readings) {
             return Some(f64::INFINITY);
         }
+        // `safe_wal_size` is NULL if the server does not limit the WAL that a slot retains.
         readings.sampled_slot().map(|_| value.unwrap_or(f64::INFINITY))
     },
     symptom: |readings, shown| {
         let slot = readings.relay.stream_name();
         let headline = format!("{slot} may be lost after another {shown} of WAL");
-        Some(retention(readings, headline, Some(retain_more_wal())))
+        Some(explain_retention(readings, headline, Some(retain_more_wal())))
     },
     relation: Relation::SLOT_LOSS,
 };
@@ -101,7 +106,7 @@ pub(super) const SLOT_SECONDS_TO_EXHAUSTION: Figure = Figure {
     symptom: |readings, shown| {
         let slot = readings.relay.stream_name();
         let headline = format!("{slot} may be lost in {shown}, when `safe_wal_size` reaches zero");
-        Some(retention(readings, headline, Some(retain_more_wal())))
+        Some(explain_retention(readings, headline, Some(retain_more_wal())))
     },
     relation: Relation::SLOT_LOSS,
 };
@@ -112,7 +117,7 @@ pub(super) const SLOT_SECONDS_TO_FULL_DISK: Figure = Figure {
     symptom: |readings, shown| {
         let remedy = Remedy::Text("to gain time, enlarge the volume");
         let headline = format!("the server's WAL volume will be full in {shown}");
-        Some(retention(readings, headline, Some(remedy)))
+        Some(explain_retention(readings, headline, Some(remedy)))
     },
     relation: Relation { latent: LatentCauses::WalHolders, ..Relation::WAL_GROWTH },
 };
@@ -124,7 +129,7 @@ pub(super) const SLOT_CATALOG_XMIN_AGE: Figure = Figure {
         let slot = readings.relay.stream_name();
         let headline =
             format!("{slot} has held back vacuum of the system catalogs for {shown} transactions");
-        Some(retention(readings, headline, None))
+        Some(explain_retention(readings, headline, None))
     },
     relation: Relation { effect: "the system catalogs bloat", ..Relation::WAL_GROWTH },
 };
@@ -132,6 +137,7 @@ pub(super) const SLOT_CATALOG_XMIN_AGE: Figure = Figure {
 pub(super) const SLOT_WAL_STATUS: Figure = Figure {
     value: |readings| {
         let status = readings.sampled_slot()?.wal_status.as_deref()?;
+        // The metric is the index of the status, from `reserved` to `lost`.
         WAL_STATUSES.iter().position(|word| *word == status).map(|index| index as f64)
     },
     for_rules: |readings, value| match readings.sampled_slot() {
@@ -144,7 +150,7 @@ pub(super) const SLOT_WAL_STATUS: Figure = Figure {
             Some(left) => format!("{danger}; `safe_wal_size` is {}", show_bytes(left as f64)),
             None => danger.to_string(),
         };
-        Some(retention(readings, headline, Some(danger.remedy)))
+        Some(explain_retention(readings, headline, Some(danger.remedy)))
     },
     relation: Relation::SLOT_LOSS,
 };
@@ -173,6 +179,7 @@ pub(super) const WALSENDER_SYNCHRONOUS: Figure = Figure {
     value: |readings| flag(readings.sample()?.counts_as_synchronous()?),
     for_rules: |readings, value| match readings.sample()?.walsender {
         Some(_) => value,
+        // Without a walsender, an unknown value counts as not synchronous, so that the alert can resolve.
         None => Some(value.unwrap_or(0.0)),
     },
     symptom: |readings, _| {
@@ -260,8 +267,8 @@ fn oldest_transaction_seconds(sample: &SlotReport) -> f64 {
     sample.holding.first().map_or(0.0, |oldest| oldest.age_seconds)
 }
 
-/// Describes what the slot retains, with the state of the WAL budget and what the forecast omits.
-fn retention(readings: &Readings, headline: String, remedy: Option<Remedy>) -> Explanation {
+/// Describes what the slot retains. The details give the state of the WAL budget, and what the forecast of WAL growth omits.
+fn explain_retention(readings: &Readings, headline: String, remedy: Option<Remedy>) -> Explanation {
     let budget = readings.relay.wal_budget.filter(|budget| budget.state != BudgetState::Idle);
     Explanation::new(headline)
         .with_details(budget.map(|budget| budget.to_string()))

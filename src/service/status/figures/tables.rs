@@ -1,7 +1,11 @@
-//! The figures of the outbox and schedule tables: their backlog, gaps and audit.
+//! Defines the alert metrics of the outbox and schedule tables: their backlog, gaps and audit. A table has a *gap* if the relay
+//! may have missed some of its rows.
+//!
+//! `readings.sample()` is the latest report of the task that monitors the database. It is `None` before the first report, and
+//! while that task fails.
 
 use super::relation::{DELAYED, Relation};
-use super::{Figure, delay, flag, no_symptom, unchanged};
+use super::{Figure, explain_delay, flag, no_symptom, unchanged};
 use crate::postgres::jobs::schedule::ScheduleStatus;
 use crate::primitives::advice::{AUDIT, CHECK};
 use crate::service::status::{Explanation, ProblemKind as Kind, RankedGaps, Readings};
@@ -11,18 +15,19 @@ pub(super) const UNSENT_EVENTS: Figure = Figure {
     for_rules: unchanged,
     symptom: |readings, shown| {
         let headline = format!("the polled tables have {shown} unpublished rows");
-        Some(delay(readings, headline))
+        Some(explain_delay(readings, headline))
     },
     relation: Relation::DELAY,
 };
 
+/// Applies only to Cassandra, whose relay has a consumer group instead of a slot, and reads rows after a configured delay.
 pub(super) const LAG_SECONDS: Figure = Figure {
     value: |readings| readings.relay.group.as_ref().and(readings.sample()?.lag.lag_seconds),
     for_rules: unchanged,
     symptom: |readings, shown| {
         let group = readings.relay.stream_name();
         let headline = format!("{group} is {shown} behind, not counting its delay");
-        Some(delay(readings, headline))
+        Some(explain_delay(readings, headline))
     },
     relation: Relation::DELAY,
 };
@@ -66,6 +71,7 @@ pub(super) const TABLE_GAPS: Figure = Figure {
     relation: Relation::new(&[Kind::Gap, Kind::Backfill], DELAYED),
 };
 
+/// Counts the gaps that the relay cannot repair without an operator.
 pub(super) const MANUAL_TABLE_GAPS: Figure = Figure {
     value: |readings| Some(RankedGaps::manual(&readings.sample()?.gaps).count() as f64),
     for_rules: unchanged,
@@ -73,6 +79,7 @@ pub(super) const MANUAL_TABLE_GAPS: Figure = Figure {
     relation: Relation::new(&[Kind::Gap], DELAYED),
 };
 
+/// Counts the ordering keys for which a resend may have delivered old events but not the newest one.
 pub(super) const INCOMPLETE_KEYS: Figure = Figure {
     value: |readings| Some(readings.sample()?.incomplete_keys.0.len() as f64),
     for_rules: unchanged,
@@ -80,6 +87,7 @@ pub(super) const INCOMPLETE_KEYS: Figure = Figure {
     relation: Relation::new(&[Kind::IncompleteKeys], "consumers may have outdated state"),
 };
 
+/// Counts the processed rows for which the audit has found no receipt.
 pub(super) const UNACCOUNTED_ROWS: Figure = Figure {
     value: |readings| Some(readings.sample()?.receipts.as_ref()?.unaccounted_rows as f64),
     for_rules: zero_if_absent,

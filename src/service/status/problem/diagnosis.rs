@@ -1,4 +1,7 @@
 //! Relates alerts to the problems that cause them, both for the list in `status` and for the text of an alert.
+//!
+//! If no current problem explains an alert, its text names a *latent* cause: a condition, such as an open transaction, that is
+//! too common on a healthy system for `status` to list it.
 
 use super::{Problem, ProblemKind as Kind, causes, latent};
 use crate::config::{AlertMetric as M, Severity};
@@ -90,6 +93,7 @@ impl<'a> Diagnosis<'a> {
     fn slot_holders(&self, metric: M) -> Vec<Problem> {
         let delays = self.related_problems(metric, Relation::DELAY.causes);
         let mut on_server = Vec::from_iter(latent::awaited_standby(self.monitor));
+        // An open transaction explains the slot's lag only if it is at least as old as that lag.
         if let Some(oldest) = self.monitor.holding.first()
             && self.monitor.lag.lag_seconds.is_none_or(|lag| oldest.age_seconds >= lag)
         {
@@ -97,7 +101,8 @@ impl<'a> Diagnosis<'a> {
         }
         let sinks = self.failing_sinks(metric);
 
-        // While parking confirms the position, the outage is not what retains WAL.
+        // Once the WAL budget makes the relay park events, the slot advances despite a sink's outage. A cause on the server is
+        // then the more likely one.
         let is_parking = self.relay.wal_budget.is_some_and(|it| it.state == BudgetState::Parking);
         if is_parking {
             [on_server, delays, sinks].concat()

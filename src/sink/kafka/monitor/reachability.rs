@@ -1,4 +1,7 @@
-//! The monitor's decisions about the cluster as a whole, from whether brokers answer lookups.
+//! Decides whether the cluster as a whole is reachable, from whether its brokers answer metadata requests.
+//!
+//! A *lookup* requests one topic's metadata. A sink without active topics sends a *probe* for the cluster's metadata instead. To
+//! *block* the sink is to report to the relay why nothing can be written to it.
 
 use std::time::Duration;
 
@@ -7,7 +10,7 @@ use tokio::time::Instant;
 
 use super::{ClientState, MonitorAction, TopicMonitor};
 use crate::primitives::failure::{Class, Failure};
-use crate::sink::kafka::admin::PATIENCE;
+use crate::sink::kafka::admin::PATIENCE as LOOKUP_TIMEOUT;
 use crate::sink::kafka::block::Until;
 use crate::sink::kafka::error;
 use crate::sink::kafka::pool::ClusterState;
@@ -51,8 +54,9 @@ impl TopicMonitor {
         }
     }
 
+    /// Marks the sink as disconnected, unless recent acknowledgements or throttling show that the cluster is reachable.
     pub fn on_lookup_failed(&mut self, lookup: FailedLookup, client: &ClientState, now: Instant) {
-        if self.health.explains_lookup_timeout(PATIENCE, lookup.used_producer, now) {
+        if self.health.explains_lookup_timeout(LOOKUP_TIMEOUT, lookup.used_producer, now) {
             return;
         }
         self.health.on_lookup_failed(lookup.others_answered, now);
@@ -68,7 +72,8 @@ impl TopicMonitor {
         !self.is_cluster_available(is_connected) && now >= self.health.next_lookup(now)
     }
 
-    /// A failed probe blocks only a sink that has used a topic. A standby does not read its sinks' reports.
+    /// Treats a failed probe like a failed lookup if the sink has ever used a topic. Otherwise it reports nothing, because the
+    /// sink may belong to a standby relay, which does not read its sinks' reports.
     pub fn on_probe_failed(
         &mut self,
         probe: FailedLookup,
@@ -88,10 +93,12 @@ impl TopicMonitor {
         self.disconnect(failure, client, now);
     }
 
-    /// Accepts events again after a withdrawal, once the producers are replaced and a broker has answered.
+    /// Accepts events again after the relay has taken back those in flight in order to park them. The producers must have been
+    /// replaced by then, and a broker must have answered.
     pub fn resume_if_answered(&mut self) {
         if self.health.replacement().is_none() && self.health.resume() {
-            // Only an acknowledgement could clear this block, and nothing is sent while it stands.
+            // Remove any block of the whole sink. It may be waiting for an acknowledgement, but the relay sends nothing to a
+            // blocked sink.
             let unblocked = self.blocks.clear_if(|topic, _| topic.is_none());
             self.report(unblocked);
         }
@@ -104,8 +111,9 @@ impl TopicMonitor {
             // The outage began some time before it was noticed, and the producers have yet to reconnect.
             return Some(Duration::MAX);
         }
-        // A single lookup may have reached the one broker that hangs, which must still time out.
-        Some(now.saturating_duration_since(first_failure) + PATIENCE)
+        // Lookups failed only briefly, perhaps because one went to a hanging broker. Deduct only their duration, so that the
+        // partitions of that broker still time out.
+        Some(now.saturating_duration_since(first_failure) + LOOKUP_TIMEOUT)
     }
 
     /// Marks the sink as disconnected, and blocks it unless the failure may be brief and harmless.

@@ -1,4 +1,6 @@
-//! The keys whose rows were listed together. A batch chooses the rows of each page, and passes the core's reports to their keys.
+//! Resends a *batch*: the keys whose row IDs one query has listed. It chooses the rows of each page, and passes the core's
+//! reports to their keys. The core also *notes* the IDs of these keys' *live* events, which it delivers normally meanwhile, so
+//! that the batch can repeat them after the old ones.
 //!
 //! Earlier keys are served first, so that a restart or a cancellation finds few unfinished keys.
 
@@ -29,7 +31,8 @@ pub(super) const RETRY_BACKOFF: Pauses =
     Pauses { first: Duration::from_secs(1), longest: Duration::from_secs(30) };
 /// After this many failures, a canceled job ends although its destination or table stays unavailable.
 pub(super) const MAX_ATTEMPTS_WHEN_CANCELED: u32 = 4;
-/// With this many stored rejections, no further key begins until the cursor has passed some.
+/// Limits the size of the stored job, which lists rejected rows until the cursor passes them. At this many, no further key
+/// begins.
 const MAX_STORED_REJECTIONS: usize = 2000;
 
 /// The replays of a batch's keys. A key has a number (`i64`) in its table, and an ordering key (`u64`) in the core.
@@ -63,7 +66,7 @@ struct SentRow {
     index: usize,
     bytes: usize,
     sent_at: Instant,
-    /// The key is complete even without this row.
+    /// Whether the event is parked, skipped or dead, or its route discards it. Its rejection then leaves nothing missing.
     is_optional: bool,
 }
 
@@ -133,6 +136,7 @@ impl KeyBatch {
         if self.is_aborted {
             return None;
         }
+        // No further key begins during an outage, because the job would then be obliged to finish it.
         let is_outage =
             self.retries().filter(|retry| retry.attempts.is_outage).count() > FEW_FAILURES;
         let has_room_for_rejections = range.rejection_count() < MAX_STORED_REJECTIONS;
@@ -261,7 +265,8 @@ impl KeyBatch {
             ResendResult::Acknowledged { concurrency } => {
                 pacing.on_acknowledged(now - sent.sent_at, *concurrency);
             }
-            // A rejection pauses its key if the receiver may deduplicate, and must then be stored.
+            // The core pauses a key after a rejection if the receiver may deduplicate. The rejection is stored so that a restart
+            // omits the row, which the receiver could otherwise accept while it discards the key's later events as duplicates.
             ResendResult::Rejected(..) if outcome.pauses_key => {
                 if replay.key().ordering_key.is_some()
                     && let Some(row) = replay.rows().get(sent.index)
@@ -333,7 +338,8 @@ impl KeyBatch {
     }
 }
 
-/// Handles a key's failed attempt. The share of failing keys helps to tell an outage, which does not use up a key's attempts.
+/// Schedules a retry after a key's failed attempt, or stops the key. The share of failing keys helps to recognize an outage,
+/// during which failures do not count toward the limit on attempts.
 fn retry_or_stop(
     replay: &mut KeyReplay,
     attempt: FailedAttempt,
@@ -346,6 +352,7 @@ fn retry_or_stop(
     let due = now + RETRY_BACKOFF.whole(attempts.total);
     let is_exhausted = attempts.record(&attempt, failing_keys, total_keys, now);
 
+    // An attempt is blocked if the core did not send the event because its key has parked events.
     if is_exhausted && attempt.is_blocked {
         replay.stop(IncompleteCause::Parked, attempt.failure);
     } else if is_exhausted {

@@ -1,7 +1,9 @@
-//! Decides at which destinations one key may end on an old event.
+//! Decides at which destinations the last event of one key may be an old one after a resend.
 //!
 //! A resend *rewinds* a key at a destination when an old event arrives there. The key is *incomplete* at that destination if
 //! its newest events then fail to follow. The key's replay reports here what becomes of each row.
+//!
+//! A row's *place* is its position within its key. A *live* event is one that the relay delivers normally during the resend.
 
 use super::interface::ResendRow;
 use crate::postgres::store::incomplete::{IncompleteCause, MissingEvents};
@@ -73,6 +75,8 @@ impl Completeness {
 
     /// Records that the destination has acknowledged `row`, which supersedes the earlier rows that it lacks.
     pub(super) fn on_acknowledged(&mut self, destination: Option<&str>, row: &ResendRow) {
+        // A deleted row cannot be routed. If it was attributed to no known destination, a newer row at any destination supersedes
+        // it.
         for unknown in self.destinations.iter_mut().filter(|state| state.name.is_none()) {
             unknown.missing.take_if(|missing| missing.cause == IncompleteCause::Deleted);
         }

@@ -1,4 +1,8 @@
 //! The steps that the resender asks for, and their results.
+//!
+//! A key's *number* is the hash by which a table's keys are sorted, and a row's *place* is its position among the rows of its
+//! key. *Live* events are those that the relay delivers normally during the resend. A key is *incomplete* if a destination may
+//! have received its old events again, but not its newest one after them.
 
 use serde::Deserialize;
 use tokio::time::Instant;
@@ -77,7 +81,7 @@ impl ResendKey {
 pub struct ResendRow {
     /// The number of the row's key.
     pub key: i64,
-    /// The row's position in the order of its key. Rows can share a place.
+    /// The value of the table's order column, or else the row's creation time in microseconds, or else 0. Rows can share a place.
     pub place: i64,
     pub id: String,
 }
@@ -88,6 +92,6 @@ pub struct ReadRow {
     pub event: OutboxEvent,
     pub xid: u32,
     pub place: i64,
-    /// The event is parked, skipped or dead, so its key is complete without it.
+    /// Whether the event is stored as parked, skipped or dead. Its rejection then does not make its key incomplete.
     pub is_stored: bool,
 }

@@ -1,5 +1,6 @@
-//! The replay of one key, which its batch drives. Rows settle in order, and after a failure the replay resumes at the first
-//! unsettled one.
+//! Resends the rows of one ordering key, for the batch that contains it. Rows settle in the order of their *place*, their
+//! position within the key. After a failure, the core *pauses* the key by withholding its later events, and the replay resumes at
+//! the first unsettled row.
 //!
 //! ```text
 //!            an outcome pauses the key              nothing is in flight, and a row has failed
@@ -9,10 +10,11 @@
 //!   └──────────────────────────── the row settles, or the key is stopped ───────────────────────────┘
 //! ```
 //!
-//! A *stopped* key still goes through these phases. Its remaining rows are routed but not sent, to learn which destinations
-//! lack them.
+//! A key is *stopped* when the job no longer retries it. It still goes through these phases: its remaining rows are routed but
+//! not sent, to learn which destinations lack them.
 //!
-//! Live events may overtake the resent ones. The core notes their IDs, and the replay repeats them last; see [`CatchUp`].
+//! *Live* events, which the relay delivers normally meanwhile, may overtake the resent ones. The core notes their IDs, and the
+//! replay repeats them last; see [`CatchUp`].
 
 #[cfg(test)]
 mod tests;
@@ -104,11 +106,11 @@ pub(super) enum RowState {
     InFlight,
     Reported {
         outcome: Box<ResendOutcome>,
-        /// The key is complete even without this row.
+        /// Whether the event is parked, skipped or dead, or its route discards it. Its rejection then leaves nothing missing.
         is_optional: bool,
     },
     Deleted,
-    /// The row is a redelivered live event that precedes the job's selection.
+    /// The core noted the row as a live event, but it is older than the key's first selected row, so it is not resent.
     Unselected,
 }
 
@@ -380,7 +382,8 @@ impl KeyReplay {
         ReplayEnd::KeyEnds
     }
 
-    /// The place up to which a restart need not repeat the key. One listed row always remains, so that the key is found again.
+    /// The place up to which a restart need not repeat the key. It always precedes the last listed row, because a restart finds
+    /// only keys with rows after the cursor, and this key may still have live events to repeat.
     pub(super) fn checkpoint(&self) -> Option<i64> {
         let last_listed = self.listed_count.checked_sub(1)?;
         let first_repeated = self.rows.get(self.settled_count.min(last_listed))?;
@@ -395,6 +398,8 @@ impl KeyReplay {
         let Some(key) = &entry.key else { return false };
         let missing = &entry.missing;
         let includes_missing_rows = if key.number == self.number() {
+            // For a known destination, `covers` below is proof enough. Otherwise the replay must include the first missing event,
+            // or continue an earlier batch.
             missing.destination.is_some()
                 || self.scope.has_earlier_rows
                 || self.has_event(&missing.event)

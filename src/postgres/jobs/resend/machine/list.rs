@@ -1,6 +1,7 @@
 //! The resender's copy of the incomplete keys, with the edits that are not stored yet.
 //!
-//! A key is incomplete if a resend may have left it on an old event. Edits are stored in the same transaction as the cursor.
+//! A key is *incomplete* if a destination may have received its old events again, but not its newest one after them. A *live*
+//! event, which the relay delivers normally, completes it again. Edits are stored in the same transaction as the job's cursor.
 
 use bytes::Bytes;
 use tracing::{info, warn};

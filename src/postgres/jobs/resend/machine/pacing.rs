@@ -1,7 +1,8 @@
-//! Limits the resent events in flight, so that live events wait only briefly behind them.
+//! Limits the resent events in flight, so that the relay's normal (*live*) events wait only briefly behind them.
 //!
-//! The rows that a job has listed are *paced*: they obey the rate limit, and a window that adapts to the destination's latency.
-//! Repeated live events are not, because their key's new events wait for them.
+//! The rows that a job has listed are *paced*: they obey the rate limit and the *depth*, a limit on one key's events in flight
+//! that adapts to the destination's latency. After those rows, the job repeats the live events that overtook them. These are not
+//! paced, because the core may be holding back the key's next live events until they are sent.
 
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ const INITIAL_DEPTH: usize = 16;
 const DEFAULT_CONCURRENCY: usize = 32;
 /// Under a rate limit, each second's events are spread over this many pages.
 const PAGES_PER_SECOND: usize = 4;
-/// A nearly full window is refilled at this interval, instead of by one query per event.
+/// While over half of the allowed events are in flight, pages are read at this interval instead of after each acknowledgement.
 const REFILL_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Debug)]
@@ -101,7 +102,7 @@ impl Pacing {
 
     /// When paced rows may be read.
     pub(super) fn due(&self) -> Instant {
-        let is_nearly_full = self.events_in_flight > self.window() / 2;
+        let is_nearly_full = self.events_in_flight > self.max_paced_events() / 2;
         let delay = if is_nearly_full { REFILL_INTERVAL } else { Duration::ZERO };
         self.rate_due.max(self.last_read_at + delay)
     }
@@ -109,7 +110,8 @@ impl Pacing {
     pub(super) fn budget(&self, now: Instant) -> PageBudget {
         let room = self.max_events.saturating_sub(self.events_in_flight).min(self.page_rows);
         let rate_per_page = (self.rate() / PAGES_PER_SECOND).max(1);
-        let paced = self.window().saturating_sub(self.events_in_flight).min(rate_per_page);
+        let paced =
+            self.max_paced_events().saturating_sub(self.events_in_flight).min(rate_per_page);
         PageBudget {
             total: if self.bytes_in_flight > PAGE_BYTES { 0 } else { room },
             paced: if now < self.due() { 0 } else { paced },
@@ -118,7 +120,7 @@ impl Pacing {
     }
 
     /// The most paced events in flight. However slow a destination is, each of its parallel requests can be used.
-    fn window(&self) -> usize {
+    fn max_paced_events(&self) -> usize {
         (self.depth + MIN_DEPTH * self.concurrency).min(self.max_events)
     }
 

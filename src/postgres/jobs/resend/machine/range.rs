@@ -5,8 +5,12 @@
 //!               cursor   last_begun_key     started
 //! ```
 //!
-//! A key is *reserved*, by storing `started`, before its first event is sent. After a restart, every reserved key counts as
-//! begun. The cursor passes a key only once it is complete, certainly untouched, or recorded as incomplete.
+//! A key has *begun* once one of its events may have been sent. Before that, it is *reserved* by storing it or a later key in
+//! `job.progress.started`. After a restart, every reserved key counts as begun. The cursor passes a key only once it is complete,
+//! certainly untouched, or recorded as *incomplete*: its old events may have arrived again, but not its newest one after them.
+//!
+//! A key's *number* is the hash by which a table's keys are sorted, and a row's *place* is its position among the rows of its
+//! key.
 //!
 //! [`tables`] moves the range from table to table, and [`entries`] records the keys that it leaves incomplete.
 
@@ -59,7 +63,8 @@ pub(super) enum JobOrigin {
 
 impl JobRange {
     pub(super) fn new(job: ResendJob, slot: String, origin: JobOrigin) -> Self {
-        // Earlier releases maintain no layout, and their `started` lags behind the keys that they have begun.
+        // Earlier releases do not update the layout, and may have begun keys beyond `started`. `is_lagging` records that doubt
+        // until `extend_inherited_range` has reserved those keys.
         let layout = job.current_layout().cloned().unwrap_or_else(|| ResendLayout {
             is_lagging: origin == JobOrigin::Inherited,
             ..ResendLayout::default()
@@ -115,7 +120,7 @@ impl JobRange {
         matches!(self.cursor(), Some(JobCursor::Within { key, .. }) if key == number)
     }
 
-    /// The events before the cursor that the cursor's unfinished key lacks.
+    /// While the cursor is within a key, returns the events of that key that it has passed although they were not delivered.
     pub(super) fn missing_before_cursor(&self) -> &[MissingEvents] {
         &self.layout.missing
     }
@@ -200,8 +205,8 @@ impl JobRange {
         }
     }
 
-    /// Stores a rejection, so that the row is omitted after a restart. A deduplicating receiver could otherwise accept it then,
-    /// and discard its successors.
+    /// Stores a rejection, so that the row is omitted after a restart. A receiver that deduplicates could otherwise accept the
+    /// row at the second attempt, but discard the key's later events as duplicates. Its last event would then be an old one.
     pub(super) fn add_rejection(&mut self, row: RejectedRow) {
         self.layout.rejected.insert(row);
         self.must_save = true;
@@ -259,7 +264,8 @@ impl JobRange {
                 "cannot complete the keys of a canceled resend; they may end with old events"
             );
         }
-        // An entry for a whole table counts no keys, but the job must not appear to have succeeded.
+        // `stopped` tells the operator how many keys have failed. A table that is recorded as incomplete as a whole adds nothing
+        // to that count, but the job must not appear to have succeeded.
         if self.has_own_entries(list) {
             self.job.progress.stopped = self.job.progress.stopped.max(1);
         }

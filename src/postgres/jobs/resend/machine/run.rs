@@ -9,6 +9,9 @@
 //!
 //! A failed query aborts the batch, or returns directly to `Describe` if there is none. The job ends when `FindKeys` has no
 //! table left, or when it is canceled and has dealt with its unfinished keys.
+//!
+//! A key has *begun* once one of its events may have been sent, and is *unfinished* from then until the job's cursor passes it.
+//! Before it begins, it is *reserved* in the stored job, so that a restart knows which keys may have been partly sent.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -36,6 +39,7 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 /// A job while this relay works on it.
 #[derive(Debug)]
 pub(super) struct JobRun {
+    /// The job itself, with its cursor and its reserved keys.
     range: JobRange,
     phase: JobPhase,
     pacing: Pacing,
@@ -108,7 +112,8 @@ impl JobRun {
     fn phase_step(&mut self, list: &IncompleteList, now: Instant) -> ResendStep {
         let job = self.range.job();
         let oid = self.range.table_oid().unwrap_or_default();
-        // A resend must not overtake rows that still await their first delivery.
+        // A resend must not overtake rows that still await their first delivery. A job with `--only`, which resends the selected
+        // events without the later ones of their keys, waits for them in `ListRows`. Any other job waits in `FindKeys`.
         let awaits_backlog = !job.is_canceled && !sabotage::active(Fault::IgnoreBacklog);
         match &mut self.phase {
             JobPhase::Describe => ResendStep::Describe(self.range.stored_form().into()),
@@ -121,7 +126,8 @@ impl JobRun {
                 ResendStep::Watch(keys.iter().filter_map(|key| key.ordering_key).collect())
             }
             JobPhase::ListRows(keys, watched) => {
-                // The events that were sent before the watch must be among the rows.
+                // The core has not noted the events that it sent before the watch began, so the query must find their rows. It
+                // waits for their transactions, because a slot can stream a commit before queries see it.
                 let mut xids = watched.recent.clone();
                 if sabotage::active(Fault::ListBeforeVisible) {
                     xids.clear();
@@ -136,7 +142,7 @@ impl JobRun {
                     return ResendStep::Wait(timers.chain(batch.next_retry(now)).min());
                 };
 
-                // A key must be stored as started before it is sent. One write reserves about one second of work.
+                // A key must be reserved before it is sent. One write reserves the keys for about one second of work.
                 if let Some(last) = rows.last()
                     && !self.range.is_reserved(last.key)
                     && !sabotage::active(Fault::SendUnreserved)

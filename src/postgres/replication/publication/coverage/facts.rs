@@ -1,4 +1,7 @@
-//! What the catalog says about one table, and the pure function that derives its coverage from that.
+//! Derives a table's *coverage* from the system catalogs: which of its rows and columns a publication streams.
+//!
+//! `facts.sql` takes a list of *requested* tables, and returns one row for each of them and for each of their inheritance
+//! children. It only collects facts, so that the rules can be tested without a server.
 
 #[cfg(test)]
 mod tests;
@@ -15,10 +18,11 @@ const FACTS: &str = include_str!("facts.sql");
 /// A row of `facts.sql`.
 #[derive(Debug, Deserialize)]
 pub(super) struct RelationFacts {
-    /// The index of the requested table that this one is, or inherits from.
+    /// The position, in the list of requested tables, of this table or of the one that it inherits from.
     pub(super) index: usize,
     /// Its name, if it is an inheritance child of the requested table.
     pub(super) child: Option<TableName>,
+    /// The publication, and its entries for this table, its ancestors and its inheritance children.
     family: Family,
     /// The table itself, and its partitions at any depth.
     partition_tree: Vec<PartitionTreeNode>,
@@ -64,6 +68,7 @@ struct ExcludedTable {
 }
 
 impl RelationFacts {
+    /// Returns `facts.sql`, with the subqueries `family.sql` and `tree.sql` in place of its placeholders.
     pub(super) fn sql() -> String {
         FACTS.replace("$family$", &family_sql()).replace("$tree$", TREE_SQL)
     }

@@ -1,4 +1,7 @@
 //! Builds a batch from the rows that were listed for its keys.
+//!
+//! A key's *number* is the hash by which a table's keys are sorted, and a row's *place* is its position among the rows of its
+//! key.
 
 use std::collections::HashSet;
 
@@ -28,6 +31,7 @@ impl KeyBatch {
             keys.retain(|key| rows.last().is_some_and(|row| key.key <= row.key));
         }
 
+        // This holds if the job resends a whole table of which an earlier attempt may have sent any key only in part.
         let repairs_table = list.entries().iter().any(|entry| range.repairs_table(entry));
         let mut batch = Self { key_count: keys.len(), ..Self::default() };
         let mut rows = rows.into_iter().peekable();
@@ -41,7 +45,8 @@ impl KeyBatch {
                 is_selection_only: range.job().only,
             };
 
-            // A key that may already end on an old event must be completed, even if it has parked events.
+            // A key with parked events is left out, so that the resend does not overtake them. The exception is a key that may be
+            // *rewound*: a destination has already received its old events again, so the newer ones must follow.
             let may_be_rewound = range.has_begun(number) || repairs_table;
             let is_left_out =
                 !may_be_rewound && key.ordering_key.is_some_and(|hash| parked.contains(&hash));

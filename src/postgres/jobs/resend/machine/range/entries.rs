@@ -1,5 +1,6 @@
-//! Updates the list of incomplete keys as a job's cursor moves. It adds the keys that may end on an old event, and removes
-//! those that the job has repaired.
+//! Updates the list of incomplete keys as a job's cursor moves. A key is *incomplete* if a destination may have received its old
+//! events again, but not its newest one after them. The job adds an *entry* for each such key, and removes those that it has
+//! *repaired* by delivering the missing events. An entry names the job that added it by `asked_at`, the time of the request.
 //!
 //! A job with `--only` does neither, because it does not promise that a key ends on its newest event.
 
@@ -18,6 +19,8 @@ impl JobRange {
     pub fn pass_key(&mut self, replay: &KeyReplay, list: &mut IncompleteList) {
         list.remove(|entry| replay.repairs(entry) && self.can_repair(entry));
 
+        // The operator sees two counts: `stopped` for keys that kept failing or are incomplete, and `left_out` for keys that were
+        // not resent because they have parked events.
         let mut counts_as_stopped = replay.stop_cause() == Some(IncompleteCause::Failed);
         // A row without an ordering key has no order to restore.
         let must_be_complete = !self.job.only && replay.key().ordering_key.is_some();
@@ -42,8 +45,9 @@ impl JobRange {
         self.set_cursor(JobCursor::After { key: replay.number() });
     }
 
-    /// Records and passes the cursor's unfinished key if its remaining rows were deleted. That is the case unless it is
-    /// `next_key`, the first key that the table has after the cursor.
+    /// Handles a cursor within a key whose remaining rows were deleted: records the key as incomplete, and moves past it.
+    /// `next_key` is the first key that still has rows after the cursor, so the rows were deleted if that is not the cursor's
+    /// key.
     pub fn pass_key_if_deleted(&mut self, next_key: Option<i64>, list: &mut IncompleteList) {
         if self.job.only {
             return;
@@ -72,7 +76,7 @@ impl JobRange {
             && self.tables.front().is_some_and(|table| table.has_all_rows)
     }
 
-    /// Records the whole table, for when its begun keys can be neither completed nor named.
+    /// Records the whole table as incomplete, because the job can neither finish nor identify the keys that it has partly sent.
     pub(super) fn record_incomplete_table(
         &self,
         cause: IncompleteCause,
@@ -95,7 +99,7 @@ impl JobRange {
             .any(|entry| entry.asked_at == self.job.asked_at && entry.slot == self.slot)
     }
 
-    /// Whether this job is sending the entry's table to the entry's target.
+    /// Whether this job is sending the entry's table to the same target as the job that added the entry.
     fn can_repair(&self, entry: &IncompleteEntry) -> bool {
         let Some(table) = self.tables.front() else { return false };
         let has_same_oid = table.layout.oid == entry.oid && self.layout.database == entry.database;

@@ -1,7 +1,8 @@
 //! Moves a job from table to table, and finds its position again after a table or its routes have changed.
 //!
-//! A cursor is valid only while its table's *signature*, the SQL expressions for a row's key and place, stays the same.
-//! Otherwise the job starts that table again.
+//! A cursor is valid only while its table's *signature* stays the same: the SQL expressions that hash a row's ordering key and
+//! sort the rows of a key. Otherwise the job starts that table again. If keys were only partly sent by then, it records the table
+//! as *incomplete*, which tells the operator that consumers may have outdated state.
 
 use super::super::cursor::{JobCursor, encode_last_key};
 use super::super::interface::SelectedTable;
@@ -40,7 +41,8 @@ impl JobRange {
             (None, _) => false,
         };
         if has_changed {
-            // A deduplicating receiver could accept a rejected row in the second pass, and discard its successors.
+            // When the table starts again, a receiver that deduplicates could accept a row that it rejected before, but discard
+            // the key's later events as duplicates. Its last event would then be an old one.
             let has_rejections = self.job.progress.not_sent > 0 || !self.layout.rejected.is_empty();
             if current.is_some() && has_rejections {
                 self.record_incomplete_table(IncompleteCause::Rejected, list);
@@ -49,7 +51,8 @@ impl JobRange {
             }
         }
 
-        // Without valid OIDs, the order of the names tells which tables are complete.
+        // The stored OIDs are absent or come from another database, as after a restore. Tables are resent in the order of their
+        // names, so those before the cursor's table are complete.
         if self.layout.database != database {
             let cursor_table = self.stored_cursor().table;
             let earlier = tables.iter().filter(|table| table.layout.name.sql() < cursor_table);
@@ -92,7 +95,7 @@ impl JobRange {
 
     /// Stores the hashes of the table's routes, and notes which keys began under different ones.
     fn set_routes(&mut self, routes: &[u32]) {
-        // An appended route takes no event from the others.
+        // An event takes the first route that matches, so appending a route changes no destination.
         if !routes.starts_with(&self.layout.routes) && self.has_unfinished_keys() {
             self.layout.rerouted = Some(encode_last_key(self.last_begun_key));
         }
@@ -137,7 +140,7 @@ impl JobRange {
         let progress = &mut self.job.progress;
         let nothing_started = (table.name.sql(), encode_last_key(None));
         progress.started = match progress.started.take() {
-            // The open range of an earlier release can span several tables.
+            // An earlier release has run this job, and its `started` may already lie in this table or a later one.
             Some(started) if self.layout.is_lagging => Some(started.max(nothing_started)),
             _ => Some(nothing_started),
         };

@@ -1,4 +1,8 @@
 //! The fingerprint and the gap that follow from each kind of publication.
+//!
+//! A *gap* describes what the publication omits of a table. The *fingerprint* `10/20/21/100#40:42` consists of the table's OID,
+//! the publication's OID and `xmin`, and the OID of the table's entry. The entries of schemas and inheritance children follow the
+//! `#`.
 
 use serde_json::{Value, json};
 
