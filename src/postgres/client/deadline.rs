@@ -13,27 +13,42 @@ const GRACE: Duration = Duration::from_secs(5);
 /// Stands for a `statement_timeout` of 0.
 pub(super) const UNLIMITED: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
-/// The longest `statement_timeout` that a statement of the session may inherit.
+/// Follows the `statement_timeout` that the statements of one session inherit.
 #[derive(Debug)]
-pub(super) struct Deadline(Mutex<Duration>);
+pub(super) struct Deadline(Mutex<InheritedTimeouts>);
+
+/// The longest timeout that was set at each level.
+#[derive(Debug)]
+struct InheritedTimeouts {
+    session: Duration,
+    open_transaction: Duration,
+}
 
 impl Default for Deadline {
     fn default() -> Self {
-        Self(Mutex::new(USUAL))
+        Self(Mutex::new(InheritedTimeouts { session: USUAL, open_transaction: Duration::ZERO }))
     }
 }
 
 impl Deadline {
     /// The time to wait for each answer to a statement with these limits.
     pub(super) fn of(&self, limits: Limits) -> Duration {
-        let inherited = *self.0.lock();
-        longest_timeout(inherited, limits) + GRACE
+        let inherited = self.0.lock();
+        longest_timeout(inherited.session.max(inherited.open_transaction), limits) + GRACE
     }
 
-    /// Records limits that later statements inherit from the session or its open transaction.
-    pub(super) fn inherit(&self, limits: Limits) {
+    pub(super) fn on_set_for_session(&self, limits: Limits) {
         let mut inherited = self.0.lock();
-        *inherited = longest_timeout(*inherited, limits);
+        inherited.session = longest_timeout(inherited.session, limits);
+    }
+
+    pub(super) fn on_set_for_transaction(&self, limits: Limits) {
+        let mut inherited = self.0.lock();
+        inherited.open_transaction = longest_timeout(inherited.open_transaction, limits);
+    }
+
+    pub(super) fn on_transaction_end(&self) {
+        self.0.lock().open_transaction = Duration::ZERO;
     }
 }
 
@@ -54,11 +69,12 @@ mod tests {
         assert_eq!(seconds(timeout(600)), 600);
         assert_eq!(seconds(timeout(5).followed_by(timeout(600))), 600);
         assert_eq!(seconds(timeout(5)), 30);
-        for inherited in [90, 3600] {
-            assert_eq!(seconds(timeout(inherited)), inherited);
-            deadline.inherit(timeout(inherited));
-            assert_eq!(seconds(Limits::INHERITED), inherited);
-        }
+        deadline.on_set_for_session(timeout(90));
+        assert_eq!(seconds(Limits::INHERITED), 90);
+        deadline.on_set_for_transaction(timeout(3600));
+        assert_eq!(seconds(Limits::INHERITED), 3600);
+        deadline.on_transaction_end();
+        assert_eq!(seconds(Limits::INHERITED), 90);
         assert_eq!(seconds(timeout(0)), UNLIMITED.as_secs());
     }
 }

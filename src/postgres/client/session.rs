@@ -103,7 +103,7 @@ impl SqlSession {
     /// How long to wait for a statement. In an open transaction, later statements inherit its limits.
     fn deadline_for(&self, limits: Limits) -> Duration {
         if self.is_in_transaction.load(Ordering::Relaxed) {
-            self.deadline.inherit(limits);
+            self.deadline.on_set_for_transaction(limits);
         }
         self.deadline.of(limits)
     }
@@ -395,7 +395,7 @@ impl SqlSession {
 
     /// Applies `limits` to all later statements. Behind a pooler, they would reach other clients.
     pub async fn set_limits(&self, doing: &str, limits: Limits) -> Result<(), Failure> {
-        self.deadline.inherit(limits);
+        self.deadline.on_set_for_session(limits);
         self.batch(doing, &limits.session_sql()).await
     }
 
@@ -407,7 +407,7 @@ impl SqlSession {
     /// Opens a transaction with the statements `sql`. After a failure, drop the session to roll it back.
     pub async fn begin(&self, doing: &str, limits: Limits, sql: &str) -> Result<(), Failure> {
         let begin = format!("BEGIN; {}", self.simple(limits, sql));
-        self.deadline.inherit(limits);
+        self.deadline.on_set_for_transaction(limits);
         self.is_in_transaction.store(true, Ordering::Relaxed);
         self.batch(doing, &begin).await
     }
@@ -422,7 +422,9 @@ impl SqlSession {
 
     async fn end(&self, doing: &str, sql: &str) -> Result<(), Failure> {
         self.is_in_transaction.store(false, Ordering::Relaxed);
-        self.answer(doing, sql, self.client.batch_execute(sql)).await
+        let ended = self.answer(doing, sql, self.client.batch_execute(sql)).await;
+        self.deadline.on_transaction_end();
+        ended
     }
 
     /// Prepares a statement under a name, so never behind a pooler.
