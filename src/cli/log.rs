@@ -15,7 +15,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 
 use self::escaped::{EscapedFields, EscapedJson};
 use self::hint::WithHint;
-use self::moved::with_current_paths;
+use self::moved::{WithReleasedTarget, with_current_paths};
 use crate::primitives::failure::Failure;
 
 /// What is logged: `info,pgoutbox::relay=debug`. A mistake in it is an error.
@@ -63,7 +63,10 @@ pub(super) fn init(is_direct: bool, is_report: bool) -> Result<(), Failure> {
         builder.fmt_fields(EscapedFields).finish().with(heard).try_init()
     } else {
         let json = builder.with_ansi(false).json().flatten_event(true);
-        json.map_event_format(|json| EscapedJson(WithHint(json))).finish().with(heard).try_init()
+        json.map_event_format(|json| EscapedJson(WithHint(WithReleasedTarget(json))))
+            .finish()
+            .with(heard)
+            .try_init()
     });
     Ok(())
 }
