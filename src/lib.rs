@@ -78,7 +78,7 @@ pub mod internals {
         pub use crate::postgres::replication::pgoutput::{Message, Streamed};
     }
     pub mod postgres {
-        pub use crate::postgres::client::{Settings, SqlSession, connect};
+        pub use crate::postgres::client::{Connector, Settings, SqlSession, connect};
         pub use crate::postgres::replication::quote;
         pub use crate::postgres::store::worker as store;
         pub use crate::postgres::table::{scan, sql};

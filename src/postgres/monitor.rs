@@ -428,6 +428,21 @@ fn news(before: Option<Danger>, now: Option<Danger>, limit: &mut LogLimit) -> Op
     (is_in_time || before.is_some()).then_some(danger)
 }
 
+/// Waits for the next tick, and renews the connection whenever that is due.
+async fn renew_until_tick(
+    connection: &mut RenewedSession,
+    ticks: &mut Interval,
+) -> Result<(), Failure> {
+    loop {
+        let renew_at = connection.renew_at().unwrap_or_else(Instant::now);
+        tokio::select! {
+            _ = ticks.tick() => return Ok(()),
+            () = sleep_until(renew_at) => {}
+        }
+        connection.get().await?;
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -455,20 +470,5 @@ mod tests {
     async fn a_danger_that_comes_and_goes_is_logged_once_in_a_while() {
         let twenty_minutes = ["extended", "reserved"].into_iter().cycle().take(240);
         assert_eq!(logged(twenty_minutes).await, 2);
-    }
-}
-
-/// Waits for the next tick, and renews the connection whenever that is due.
-async fn renew_until_tick(
-    connection: &mut RenewedSession,
-    ticks: &mut Interval,
-) -> Result<(), Failure> {
-    loop {
-        let renew_at = connection.renew_at().unwrap_or_else(Instant::now);
-        tokio::select! {
-            _ = ticks.tick() => return Ok(()),
-            () = sleep_until(renew_at) => {}
-        }
-        connection.get().await?;
     }
 }

@@ -6,7 +6,7 @@ use std::panic::{AssertUnwindSafe, resume_unwind};
 use futures_util::FutureExt as _;
 use pgoutbox::internals::outbox::Position;
 use pgoutbox::internals::parked::ParkingHolder;
-use pgoutbox::internals::postgres::{self, Settings, SqlSession};
+use pgoutbox::internals::postgres::{self, Connector, Settings, SqlSession};
 use pgoutbox::internals::relay::{Store, StoreAnswer, StoreContent, StoreJob};
 use pgoutbox::lsn::Lsn;
 
@@ -105,11 +105,12 @@ pub async fn with_postgres(case: impl AsyncFnOnce(&mut Postgres)) {
 impl Subject for Postgres {
     async fn open(&mut self, start: u64) -> StoreContent {
         let holder = ParkingHolder::take(&self.session, NAME).await.unwrap();
-        let (source, start) =
-            (fixtures::config(&[]).source.postgres().unwrap().clone(), Lsn::new(start));
+        let config = fixtures::config(&[]).postgres().unwrap();
+        let start = Lsn::new(start);
         let content = postgres::store::content(&self.session, &holder, start).await.unwrap();
-        let settings = self.settings.clone();
-        let worker = postgres::store::start(settings, NAME, source, holder, start, &content, None);
+        let connector = Connector::new(&config, &self.settings);
+        let worker =
+            postgres::store::start(&connector, config.source, holder, start, &content, None);
         self.worker = Some(worker);
         content
     }
