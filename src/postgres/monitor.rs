@@ -225,6 +225,7 @@ impl Monitor {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut known_generation = None;
         let mut slot_looker = None;
+        let mut warned_generation = None;
         loop {
             let (session, generation) = connection.get_with_generation().await?;
             if known_generation != Some(generation) {
@@ -244,6 +245,14 @@ impl Monitor {
                 None => self.sample_polled_tables(job, session).await?,
             }
             *failures = 0;
+
+            // Every connection of the relay meets the same refusal, so only the monitor reports it.
+            if let Some(failure) = connection.renewal_failure()
+                && warned_generation != Some(generation)
+            {
+                warned_generation = Some(generation);
+                warn!(%failure, fix = failure.known_fix(), "cannot open a new connection to PostgreSQL; the open ones still work, but cannot be replaced if they are lost");
+            }
 
             if !has_slot {
                 // Counting the backlog is expensive, so a renewal alone causes no sample.

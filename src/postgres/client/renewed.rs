@@ -70,6 +70,8 @@ pub struct RenewedSession {
 struct OpenConnection {
     session: SqlSession,
     renew_at: Instant,
+    /// Why the last attempt to replace this connection failed, if there was one.
+    renewal_failure: Option<Failure>,
 }
 
 impl RenewedSession {
@@ -110,21 +112,31 @@ impl RenewedSession {
         }
     }
 
+    /// Returns the failed login because of which an old connection is still in use.
+    pub fn renewal_failure(&self) -> Option<&Failure> {
+        self.open.as_ref()?.renewal_failure.as_ref()
+    }
+
     pub fn close(&mut self) {
         self.open = None;
     }
 
     async fn renew(&mut self, old: Option<OpenConnection>) -> Result<OpenConnection, Failure> {
-        let session = match connect(&self.settings, &self.application_name).await {
-            Ok(session) => {
+        let login = connect(&self.settings, &self.application_name).await;
+        let renew_at = Instant::now() + self.max_age;
+        match (login, old) {
+            (Ok(session), _) => {
                 self.generation += 1;
-                session
+                Ok(OpenConnection { session, renew_at, renewal_failure: None })
             }
-            Err(failure) => match old {
-                Some(old) if failure.peer_code() != Some(CANNOT_CONNECT_NOW) => old.session,
-                _ => return Err(failure),
-            },
-        };
-        Ok(OpenConnection { session, renew_at: Instant::now() + self.max_age })
+            (Err(failure), Some(old)) if failure.peer_code() != Some(CANNOT_CONNECT_NOW) => {
+                Ok(OpenConnection {
+                    session: old.session,
+                    renew_at,
+                    renewal_failure: Some(failure),
+                })
+            }
+            (Err(failure), _) => Err(failure),
+        }
     }
 }

@@ -84,4 +84,5 @@ async fn the_slot_is_sampled_while_logins_are_refused(server: Server) {
     })
     .await;
     assert!(!relay.log().contains("slot monitoring failed"));
+    assert_eq!(relay.log().matches("cannot open a new connection").count(), 1);
 }
