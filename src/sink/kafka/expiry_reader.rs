@@ -112,7 +112,7 @@ impl ExpiryReader {
                 sink = %shared.name,
                 "sending one batch at a time per partition, which can lower throughput and add a round trip of latency, because no \
                  broker has revealed its `producer.id.expiration.ms`; to send several, grant the `DescribeConfigs` ACL on the \
-                 cluster, or set the sink's `producer_expiry` to the brokers' value (Kafka's default is `1d`)"
+                 cluster, or set the sink's `producer_expiry` to that setting with its unit (`1d` for Kafka's default)"
             );
         }
 
