@@ -82,6 +82,20 @@ impl Rename {
         })
     }
 
+    /// Returns this rule's part of [`super::TemplateText::stable_encoding`], which must never change.
+    pub(super) fn stable_encoding(&self) -> String {
+        let pieces = self.replacement.iter().map(|piece| match piece {
+            Piece::Literal(text) => format!("Literal({text:?})"),
+            Piece::Group(number) => format!("Group({number})"),
+        });
+        format!(
+            "Rename {{ whole: Regex({:?}), part: Regex({:?}), replacement: [{}] }}",
+            self.whole.as_str(),
+            self.part.as_str(),
+            Vec::from_iter(pieces).join(", ")
+        )
+    }
+
     /// What it puts into every name that matches.
     pub fn literals(&self) -> impl Iterator<Item = &str> {
         self.replacement.iter().filter_map(|piece| match piece {
@@ -130,7 +144,8 @@ fn named(name: &str, regex: &Regex) -> Result<Piece, String> {
 }
 
 fn literal(text: &str, regex: &Regex, pieces: &mut Vec<Piece>) -> Result<(), String> {
-    let (mut literal, mut rest) = (String::new(), text.chars());
+    let mut literal = String::new();
+    let mut rest = text.chars();
     while let Some(character) = rest.next() {
         match character {
             '\\' => literal.extend(rest.next()),
@@ -177,6 +192,28 @@ mod tests {
         let config = Config::parse(&text, None, &|_| None)?;
         let TargetConfig::Topic { topic, .. } = &config.routes[0].target else { panic!() };
         Ok(topic.rename.as_ref().unwrap().apply(name).into_owned())
+    }
+
+    #[test]
+    fn the_encoding_behind_stored_route_hashes_does_not_change() {
+        use crate::config::template::{Filter, TemplateText};
+
+        let mut template = TemplateText::placeholder("type");
+        assert_eq!(template.stable_encoding(), r#"[Placeholder("type", [])] None"#);
+
+        let [whole, part] = compile("a(.*)").unwrap();
+        let replacement = vec![Piece::Literal("b".to_owned()), Piece::Group(1)];
+        template.rename = Some(Rename { whole, part, replacement }.into());
+        template.parts = vec![
+            TemplatePart::Literal("é\"".to_owned()),
+            TemplatePart::Placeholder("at".to_owned(), vec![Filter::EpochMs, Filter::Text]),
+        ];
+        let expected = concat!(
+            r#"[Literal("é\""), Placeholder("at", [EpochMs, Text])] "#,
+            r#"Some(Rename { whole: Regex("\\A(?:a(.*))\\z"), part: Regex("a(.*)"), "#,
+            r#"replacement: [Literal("b"), Group(1)] })"#,
+        );
+        assert_eq!(template.stable_encoding(), expected);
     }
 
     #[test]

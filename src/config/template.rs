@@ -68,6 +68,19 @@ impl Filter {
         }
     }
 
+    /// Returns this filter's part of [`TemplateText::stable_encoding`], which must never change.
+    const fn stable_encoding(self) -> &'static str {
+        match self {
+            Self::Lower => "Lower",
+            Self::Upper => "Upper",
+            Self::EpochMs => "EpochMs",
+            Self::EpochUs => "EpochUs",
+            Self::Text => "Text",
+            Self::Json => "Json",
+            Self::Traceparent => "Traceparent",
+        }
+    }
+
     fn parse(name: &str) -> Result<Self, String> {
         Self::ALL.into_iter().find(|filter| filter.name() == name).ok_or_else(|| {
             let meant = did_you_mean(nearest(name, Self::ALL.map(Self::name)));
@@ -82,6 +95,25 @@ impl TemplateText {
         Self {
             parts: vec![TemplatePart::Placeholder(name.to_owned(), Vec::new())],
             ..Self::default()
+        }
+    }
+
+    /// Encodes the template for the route hashes that an unfinished resend stores.
+    ///
+    /// The result must never change, or a resend would find its routes changed after an upgrade.
+    /// It resembles `Debug` output, but does not depend on the names of our types and fields.
+    pub(crate) fn stable_encoding(&self) -> String {
+        let parts = self.parts.iter().map(|part| match part {
+            TemplatePart::Literal(text) => format!("Literal({text:?})"),
+            TemplatePart::Placeholder(name, filters) => {
+                let filters = Vec::from_iter(filters.iter().map(|filter| filter.stable_encoding()));
+                format!("Placeholder({name:?}, [{}])", filters.join(", "))
+            }
+        });
+        let parts = Vec::from_iter(parts).join(", ");
+        match &self.rename {
+            Some(rename) => format!("[{parts}] Some({})", rename.stable_encoding()),
+            None => format!("[{parts}] None"),
         }
     }
 

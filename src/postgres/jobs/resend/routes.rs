@@ -24,7 +24,7 @@ pub(super) fn route_hashes(config: &Config<PostgresConfig>, table: &TableName) -
                 config.sinks.get(route.sink).into_iter().for_each(|(_, sink)| add(&address(sink)));
             }
             for (template, _) in route.target.templates() {
-                add(&format!("{:?} {:?}", template.parts, template.rename));
+                add(&template.stable_encoding());
             }
             hash.finish().as_ref().first_chunk().copied().map_or(0, u32::from_be_bytes)
         })
