@@ -255,7 +255,8 @@ impl Config {
 
     /// Reads `path`, with the process's environment. Fails at the first thing that is wrong.
     pub fn load(path: &Path, shard_flag: Option<u32>) -> Result<Self, ConfigError> {
-        let (text, env) = (read_file(path)?, environment(shard_flag));
+        let text = read_file(path)?;
+        let env = environment(shard_flag);
         Ok(Self { shard_flag, ..Self::parse(&text, Some(path.to_owned()), &env)? })
     }
 

@@ -26,7 +26,8 @@ pub(crate) async fn all(bench: &Bench, report: &mut Report) {
 }
 
 async fn init(bench: &Bench, table: &str) -> (Settings, Topics) {
-    let (table, slot) = (table.to_owned(), new_slot());
+    let table = table.to_owned();
+    let slot = new_slot();
     let workload =
         Workload { size: 1, publication: table.clone(), table, slot, end: String::new() };
     let settings = drain::settings(bench, &workload, Socket::Tcp, Target::Kafka);
@@ -44,7 +45,8 @@ async fn deliver(settings: &Settings) {
 
 /// The blocks that one round reads after one new row, among three times `BENCH_ROWS` audited ones.
 async fn partitions(bench: &Bench, report: &mut Report) {
-    let (sql, each) = (bench.database.sql(), bench.rows * 3 / PARTITIONS);
+    let sql = bench.database.sql();
+    let each = bench.rows * 3 / PARTITIONS;
     sql.run(
         &(create_table_with("audited", SNAPSHOTS).replace("PRIMARY KEY", "")
             + " PARTITION BY RANGE (seq)"),
@@ -63,7 +65,8 @@ async fn partitions(bench: &Bench, report: &mut Report) {
     let sum = |what: &str| {
         format!("SELECT sum({what}) FROM pg_statio_user_tables WHERE relname LIKE 'audited_%'")
     };
-    let (read, mut blocks) = (sum("heap_blks_read + heap_blks_hit"), 0.0);
+    let read = sum("heap_blks_read + heap_blks_hit");
+    let mut blocks = 0.0;
     for (rows, size) in [(each * PARTITIONS, 1000), (1, 1)] {
         let began = sql.value("SELECT now()").await.unwrap();
         sql.run(&insert_with("audited", rows, size, "to_jsonb(n)")).await;
@@ -72,10 +75,9 @@ async fn partitions(bench: &Bench, report: &mut Report) {
         let mut relay = Relay::streaming(&settings).await;
         sleep(STATISTICS_DELAY).await;
         let before = number(bench, &read).await;
-        let (is_audited, waiting) = (
-            format!("SELECT count(*) FROM pgoutbox.audit WHERE accounted_until > '{began}'"),
-            Instant::now(),
-        );
+        let is_audited =
+            format!("SELECT count(*) FROM pgoutbox.audit WHERE accounted_until > '{began}'");
+        let waiting = Instant::now();
         while number(bench, &is_audited).await == 0.0 {
             assert!(waiting.elapsed() < Duration::from_secs(900), "the audit does not finish");
             sleep(Duration::from_secs(1)).await;

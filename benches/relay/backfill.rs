@@ -24,7 +24,8 @@ pub(crate) async fn all(bench: &Bench, report: &mut Report) {
 
 async fn compare(bench: &Bench, report: &mut Report, name: &str, workload: &Workload) {
     let settings = drain::settings(bench, workload, Socket::Tcp, Target::Kafka);
-    let (mut streamed, mut runs) = (Runs::none(), Runs::none());
+    let mut streamed = Runs::none();
+    let mut runs = Runs::none();
     for _ in 0..bench.runs {
         streamed.new.push(drain::relay(bench, workload, &settings, Place::Slot).await);
         let backfill =

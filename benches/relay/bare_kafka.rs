@@ -25,8 +25,10 @@ pub(crate) fn run(arguments: &[String]) -> Value {
         .create()
         .unwrap();
     let (rate, seconds): (u64, u64) = (rate.parse().unwrap(), seconds.parse().unwrap());
-    let (warm, count) = (rate * WARM_UP, rate * seconds);
-    let (begun, mut before) = (Instant::now(), None);
+    let warm = rate * WARM_UP;
+    let count = rate * seconds;
+    let begun = Instant::now();
+    let mut before = None;
     for number in 0..warm + count {
         let due = begun + Duration::from_micros(number * 1_000_000 / rate);
         thread::sleep(due.saturating_duration_since(Instant::now()));

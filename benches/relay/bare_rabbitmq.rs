@@ -35,11 +35,14 @@ async fn publish_all(url: &str, mut keys: Keys, rate: u64, has_ids: bool) -> Val
     let connection = Connection::connect(url, ConnectionProperties::default()).await.unwrap();
     let channel = Arc::new(connection.create_channel().await.unwrap());
     channel.confirm_select(ConfirmSelectOptions::default()).await.unwrap();
-    let (begun, measured) = (Instant::now(), Duration::from_secs(seconds()));
+    let begun = Instant::now();
+    let measured = Duration::from_secs(seconds());
     let due =
         |row: u64| begun + Duration::from_micros((row * 1_000_000).checked_div(rate).unwrap_or(0));
-    let (mut confirms, mut before) = (FuturesUnordered::new(), None);
-    let (mut events, mut latency) = (0.0, Duration::ZERO);
+    let mut confirms = FuturesUnordered::new();
+    let mut before = None;
+    let mut events = 0.0;
+    let mut latency = Duration::ZERO;
     while begun.elapsed() < WARM_UP + measured {
         let now = Instant::now();
         while confirms.len() < WINDOW

@@ -70,8 +70,8 @@ async fn new_group(keyspace: &Keyspace) -> (Settings, Topics) {
 }
 
 async fn backlog(report: &mut Report, name: &str, headers: &[(&'static str, &'static str)]) {
-    let (keyspace, start) =
-        (Keyspace::create().await, OffsetDateTime::now_utc() - Duration::from_secs(600));
+    let keyspace = Keyspace::create().await;
+    let start = OffsetDateTime::now_utc() - Duration::from_secs(600);
     new_group(&keyspace).await;
     let rows = || (0..ROWS).map(|n| row(n, start + Duration::from_millis(n.into())));
     stream::iter(rows())
@@ -80,13 +80,16 @@ async fn backlog(report: &mut Report, name: &str, headers: &[(&'static str, &'st
         })
         .await;
     let buckets: BTreeSet<_> = rows().map(|row| (row.bucket, row.partition)).collect();
-    let (mut bare, mut runs, build) = (Vec::new(), Runs::none(), new_group(&keyspace).await.0);
+    let mut bare = Vec::new();
+    let mut runs = Runs::none();
+    let build = new_group(&keyspace).await.0;
     for turn in 0..=RUNS {
         bare.push(f64::from(ROWS) / bare_seconds(&keyspace, &buckets).await);
         runs.measure(&build, async |build| drain(&keyspace, build).await).await;
         // The first turn warms up the servers.
         if turn == 0 {
-            (bare, runs) = (Vec::new(), Runs::none());
+            bare = Vec::new();
+            runs = Runs::none();
         }
     }
     report.note(&format!("rows/s and MiB of each run: {:.0?}, old {:.0?}", runs.new, runs.old));
@@ -123,8 +126,8 @@ async fn drain(keyspace: &Keyspace, build: &Settings) -> [f64; 2] {
 
 /// The seconds that commands and the first delivery take behind expired rows, with offsets from 1970.
 async fn history(report: &mut Report) {
-    let (keyspace, start) =
-        (Keyspace::create().await, OffsetDateTime::now_utc() - Duration::from_secs(3600));
+    let keyspace = Keyspace::create().await;
+    let start = OffsetDateTime::now_utc() - Duration::from_secs(3600);
     let (settings, _topics) = new_group(&keyspace).await;
     let settings = settings.with("source.cassandra.group", "migrated");
     let mut rows = Vec::from_iter(
@@ -134,7 +137,8 @@ async fn history(report: &mut Report) {
     keyspace.insert_expired(&rows).await;
     keyspace.commit("migrated", ["minTimeuuid(0)"; 4]).await;
     let time = |report: &mut Report, command: &str, arguments: &[&str]| {
-        let (begun, output) = (Instant::now(), Relay::command(&settings, command, arguments));
+        let begun = Instant::now();
+        let output = Relay::command(&settings, command, arguments);
         assert!(output.status.success(), "{output:?}");
         report.figure(
             &format!("cassandra/history/{command}"),
@@ -146,7 +150,8 @@ async fn history(report: &mut Report) {
     time(report, "init", &[]);
     time(report, "check", &[]);
     keyspace.insert(OutboxRow::new(0, 0)).await;
-    let (begun, relay) = (Instant::now(), Relay::start(&settings));
+    let begun = Instant::now();
+    let relay = Relay::start(&settings);
     report.figure(
         "cassandra/history/first-row",
         (reached(&relay, DELIVERED, 1.0).await - begun).as_secs_f64(),
@@ -175,7 +180,9 @@ async fn bare_seconds(keyspace: &Keyspace, buckets: &BTreeSet<(String, i32)>) ->
     );
     let mut select = Statement::new(select).with_page_size(5000);
     select.set_consistency(Consistency::EachQuorum);
-    let (topic, begun, mut count) = (topics.name("orders"), Instant::now(), 0);
+    let topic = topics.name("orders");
+    let begun = Instant::now();
+    let mut count = 0;
     for bucket in buckets {
         let pages = Box::pin(keyspace.session.execute_iter(select.clone(), bucket)).await.unwrap();
         let mut rows = pages.rows_stream::<(CqlTimeuuid, Vec<u8>, Vec<u8>, i32)>().unwrap();
@@ -201,15 +208,17 @@ async fn paxos_writes(rate: u32) -> (f64, f64) {
     let mut relay = Relay::streaming(&new_group(&keyspace).await.0).await;
     let query = "SELECT count FROM system_views.local_write_latency WHERE keyspace_name = 'system' AND table_name = 'paxos'";
     let writes = async || keyspace.rows::<(i64,)>(query).await[0].0;
-    let (before, begun, mut ticks) =
-        (writes().await, Instant::now(), tokio::time::interval(Duration::from_millis(100)));
+    let before = writes().await;
+    let begun = Instant::now();
+    let mut ticks = tokio::time::interval(Duration::from_millis(100));
     for tick in 0..200 {
         ticks.tick().await;
         let rows =
             stream::iter(0..rate / 10).map(|n| row(tick * rate + n, OffsetDateTime::now_utc()));
         rows.for_each_concurrent(64, async |row| drop(keyspace.insert(row).await)).await;
     }
-    let (written, seconds) = (writes().await - before, begun.elapsed().as_secs_f64());
+    let written = writes().await - before;
+    let seconds = begun.elapsed().as_secs_f64();
     let delivered = relay.metric(DELIVERED, &[]).await.unwrap();
     relay.terminate().await;
     (delivered / seconds, written as f64 / seconds)

@@ -64,6 +64,7 @@ pub(crate) fn run(name: &str, arguments: &[String]) -> Option<()> {
 /// What a client has published in `seconds`, and used for it since `before`.
 pub(crate) fn published(count: u64, seconds: f64, before: &Usage) -> Value {
     let used = Usage::of(std::process::id()).since(before);
-    let (cpu, switches) = (used.cpu * 1e6 / count as f64, used.switches / count as f64);
+    let cpu = used.cpu * 1e6 / count as f64;
+    let switches = used.switches / count as f64;
     json!({"seconds": seconds, "cpu": cpu, "switches": switches})
 }

@@ -33,7 +33,8 @@ use self::stage::Stage;
 use crate::report::Report;
 
 pub(crate) async fn all(report: &mut Report) {
-    let (stage, mut results) = (Stage::start().await, Results::default());
+    let stage = Stage::start().await;
+    let mut results = Results::default();
     backlog::all(&stage, report, &mut results).await;
     crash::all(&stage, report, &mut results).await;
     bulk::all(&stage, report, &mut results).await;

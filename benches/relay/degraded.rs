@@ -41,7 +41,8 @@ pub(crate) async fn all(report: &mut Report) {
         HANGING.into_iter().filter(|it| report.wants(&format!("degraded/{}", it.0))),
     );
     let scenarios = try_join_all(wanted.iter().copied().map(spawn));
-    let ((requests, seconds), delays) = (rate_limit().await, scenarios.await.unwrap());
+    let (requests, seconds) = rate_limit().await;
+    let delays = scenarios.await.unwrap();
     for ((kind, timeout), [first, p99, worst]) in wanted.into_iter().zip(delays) {
         report.figure(&format!("degraded/{kind}/first"), first, "s", Some(timeout + 10.0));
         report.figure(&format!("degraded/{kind}/p99"), p99 * 1000.0, "ms", None);
@@ -60,10 +61,8 @@ async fn hanging(kind: &str) -> [f64; 3] {
     let (rabbit, nats, other);
     let (proxy, sink, mut route) = match kind {
         "kafka" => {
-            let (topics, proxy) = (
-                Topics::new(&kafka_brokers(), "hanging"),
-                Proxy::start_for_broker(port(&kafka_brokers())).await,
-            );
+            let topics = Topics::new(&kafka_brokers(), "hanging");
+            let proxy = Proxy::start_for_broker(port(&kafka_brokers())).await;
             topics.create("ill", 6, 1, &[]).await;
             let sink = json!({"kafka": {"brokers": address(&proxy)}});
             (proxy, sink, json!({"topic": topics.name("ill")}))
@@ -103,8 +102,9 @@ async fn hanging(kind: &str) -> [f64; 3] {
     it.healthy.respond_with(|it| if it.destination == "/ill" { HANG } else { 204 });
     it.insert("ill", BACKLOG).await;
     // The lookahead can send one event early, but not the second of its key.
-    let (first, began, mut delays) =
-        (it.deliver(1).await + it.deliver(1).await, Instant::now(), Vec::new());
+    let first = it.deliver(1).await + it.deliver(1).await;
+    let began = Instant::now();
+    let mut delays = Vec::new();
     while began.elapsed() < OBSERVATION {
         it.insert("ill", 10).await;
         delays.push(it.deliver(1).await);
@@ -150,7 +150,8 @@ impl Deployment {
 
     /// The seconds until this many new healthy events have arrived.
     async fn deliver(&self, count: usize) -> f64 {
-        let (mut seen, began) = (self.healthy.read(0).len(), Instant::now());
+        let mut seen = self.healthy.read(0).len();
+        let began = Instant::now();
         let wanted = seen + count;
         self.insert("order", count).await;
         while seen < wanted {

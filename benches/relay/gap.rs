@@ -14,7 +14,8 @@ pub(crate) async fn all(bench: &Bench, report: &mut Report) {
     if !report.wants(NAME) {
         return;
     }
-    let (sql, (kept, gap)) = (bench.database.sql(), (bench.rows * 29 / 10, bench.rows / 10));
+    let sql = bench.database.sql();
+    let (kept, gap) = (bench.rows * 29 / 10, bench.rows / 10);
     sql.run(&create_table_with(NAME, SNAPSHOTS)).await;
     sql.run(&insert_with(NAME, kept, 1000, PAYLOAD)).await;
     sql.run("CREATE PUBLICATION gap FOR TABLE gap WITH (publish = 'insert')").await;
@@ -22,13 +23,16 @@ pub(crate) async fn all(bench: &Bench, report: &mut Report) {
     let (slot, end) = Default::default();
     let workload = Workload { size: 1000, table: name.clone(), publication: name, slot, end };
     let settings = drain::settings(bench, &workload, Socket::Tcp, Target::Kafka);
-    let (mut scans, mut deliveries, mut repairs) = (Vec::new(), Vec::new(), Runs::none());
+    let mut scans = Vec::new();
+    let mut deliveries = Vec::new();
+    let mut repairs = Runs::none();
     for _ in 0..bench.runs {
         deliveries.push(run(bench, &settings, gap, Place::Slot).await.seconds);
         repairs.measure(&settings, async |it| run(bench, it, gap, Place::Table).await).await;
         scans.push(repairs.new.last().unwrap().scan_seconds);
     }
-    let (scan, delivery) = (median(scans), median(deliveries));
+    let scan = median(scans);
+    let delivery = median(deliveries);
     report.figure("gap/scan", scan, "s", None);
     report.figure("gap/delivery", delivery, "s", None);
     report.runs("gap/repair", "s", Some(scan + delivery), &repairs, |run| run.seconds);
@@ -43,7 +47,8 @@ struct Run {
 
 /// Writes `gap` rows while no relay runs, and delivers them from the slot or, after its loss, from the table.
 async fn run(bench: &Bench, settings: &Settings, gap: u64, place: Place) -> Run {
-    let (sql, slot) = (bench.database.sql(), new_slot());
+    let sql = bench.database.sql();
+    let slot = new_slot();
     let (settings, topics) = drain::with_new_topic(bench, settings, &slot).await;
     Relay::follow(&settings, "pgoutbox init --existing skip --share-publication");
     let last = sql.value("SELECT max(seq) FROM gap").await.unwrap();

@@ -52,7 +52,8 @@ impl Bench {
         let kafka = PrivateKafka::start(&options).await;
         let database = Database::create_on(&postgres.cluster(), "bench").await;
         let version = database.sql().value("SELECT version()").await.unwrap();
-        let (rows, runs) = (variable("BENCH_ROWS", 1_000_000), variable("BENCH_RUNS", 3));
+        let rows = variable("BENCH_ROWS", 1_000_000);
+        let runs = variable("BENCH_RUNS", 3);
         let version = version.split(" on ").next().unwrap_or_default().to_owned();
         let runs = usize::try_from(runs).unwrap();
         let properties = std::env::var("BENCH_PROPERTIES").unwrap_or_default();
@@ -70,7 +71,8 @@ impl Bench {
 
     /// Fills a new table with `more` columns than the usual ones.
     pub(crate) async fn write(&self, table: &str, size: u32, more: &str) -> Workload {
-        let (sql, slot) = (self.database.sql(), format!("{table}_base"));
+        let sql = self.database.sql();
+        let slot = format!("{table}_base");
         sql.run(&create_table_with(table, more)).await;
         create_slot(sql, table, &slot).await;
         sql.run(&insert_with(table, self.rows, size, PAYLOAD)).await;

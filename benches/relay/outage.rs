@@ -86,8 +86,9 @@ async fn retained_wal(name: &str) -> (Vec<f64>, [Vec<String>; 2]) {
     scene.write(20, 1000, 0).await;
     sleep(Duration::from_secs(10)).await;
     scene.sink.stop().await;
-    let (seconds, mut ticks, mut samples) =
-        (variable("BENCH_SECONDS", 600), interval(Duration::from_millis(250)), Vec::new());
+    let seconds = variable("BENCH_SECONDS", 600);
+    let mut ticks = interval(Duration::from_millis(250));
+    let mut samples = Vec::new();
     for second in 0..seconds {
         for _ in 0..4 {
             ticks.tick().await;
@@ -110,10 +111,8 @@ async fn retained_wal(name: &str) -> (Vec<f64>, [Vec<String>; 2]) {
 /// Reads the slot that `init` has created.
 async fn debezium(scene: &OutageScene) -> KafkaConnect {
     let OutageSink::Kafka(topics, _) = &scene.sink else { unreachable!() };
-    let (url, name) = (
-        scene.database.admin_url().parse::<tokio_postgres::Config>().unwrap(),
-        scene.database.name(),
-    );
+    let url = scene.database.admin_url().parse::<tokio_postgres::Config>().unwrap();
+    let name = scene.database.name();
     let connector = json!({
         "name": name,
         "connector.class": "io.debezium.connector.postgresql.PostgresConnector",
@@ -177,7 +176,8 @@ async fn drain() -> f64 {
         sleep(Duration::from_secs(1)).await;
     }
     scene.sink.start().await;
-    let (began, mut ticks) = (Instant::now(), interval(Duration::from_millis(250)));
+    let began = Instant::now();
+    let mut ticks = interval(Duration::from_millis(250));
     while scene.number("SELECT 1 FROM pgoutbox.parked LIMIT 1").await > 0 {
         ticks.tick().await;
         scene.write(25, 1 << 40, 0).await;

@@ -45,7 +45,8 @@ pub(crate) async fn all(bench: &Bench, report: &mut Report) {
 async fn run(bench: &Bench, build: &Settings) -> Costs {
     let mut scene = Scene::new(bench, &new_slot(), Refuser::topic(bench).await).await;
     scene.settings.program.clone_from(&build.program);
-    let (events, keys) = (bench.rows * 15 / 100, bench.rows / 5);
+    let events = bench.rows * 15 / 100;
+    let keys = bench.rows / 5;
     let mut relay = Relay::streaming(&scene.settings).await;
     let pid = relay.pid();
     let cpu = || usage::cpu_seconds(pid).unwrap() * 1e6 / events as f64;
@@ -83,7 +84,8 @@ async fn run(bench: &Bench, build: &Settings) -> Costs {
 
 /// `key` is an expression of the transaction's number `i` and the row's number `generate_series`.
 async fn write(scene: &Scene<'_>, events: u64, key: &str) {
-    let (insert, times) = (scene.insert(1, key, SIZE), events / SIZE);
+    let insert = scene.insert(1, key, SIZE);
+    let times = events / SIZE;
     let all = format!("DO $$ BEGIN FOR i IN 1..{times} LOOP {insert}; COMMIT; END LOOP; END $$");
     scene.bench.database.sql().run(&all).await;
     scene.settled().await;

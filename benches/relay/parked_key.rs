@@ -25,13 +25,16 @@ pub(crate) async fn all(bench: &Bench, report: &mut Report) {
     let begun = Instant::now();
     write(&scene, count).await;
     scene.settled().await;
-    let (straight, before) = (begun.elapsed(), peak(&relay));
+    let straight = begun.elapsed();
+    let before = peak(&relay);
 
     scene.refuse().await;
     let begun = Instant::now();
     write(&scene, count).await;
     scene.settled().await;
-    let (parking, parked, while_parking) = (begun.elapsed(), scene.parked().await, peak(&relay));
+    let parking = begun.elapsed();
+    let parked = scene.parked().await;
+    let while_parking = peak(&relay);
 
     let sql = bench.database.connect().await;
     let insert = scene.insert(1, "0", LIVE.0);
@@ -55,7 +58,8 @@ pub(crate) async fn all(bench: &Bench, report: &mut Report) {
 
 /// All of one key, as fast as the server takes them.
 async fn write(scene: &Scene<'_>, count: u64) {
-    let (insert, times) = (scene.insert(1, "0", SIZE), count / SIZE);
+    let insert = scene.insert(1, "0", SIZE);
+    let times = count / SIZE;
     let all = format!("DO $$ BEGIN FOR i IN 1..{times} LOOP {insert}; COMMIT; END LOOP; END $$");
     scene.bench.database.sql().run(&all).await;
 }

@@ -93,7 +93,8 @@ struct Scene {
 async fn scene(bench: &Bench, table: &str, columns: &str, way: &str) -> Scene {
     let topics = Topics::new(&bench.kafka.brokers(), "polling");
     topics.create("bench", PARTITIONS, 1, &[]).await;
-    let (sql, role) = (bench.database.sql(), bench.database.name());
+    let sql = bench.database.sql();
+    let role = bench.database.name();
     sql.run(&create_table_with(table, columns)).await;
     sql.run(&format!("GRANT ALL ON {table} TO {role}")).await;
     let settings = Settings::new(&bench.database, &topics)
@@ -118,12 +119,14 @@ async fn run(
     rate: u64,
     seconds: u64,
 ) -> Run {
-    let (topic, role) = (scene.topics.name("bench"), bench.database.name());
+    let topic = scene.topics.name("bench");
+    let role = bench.database.name();
     let mut consumer = consumer(bench, &topic);
     let sender = match settings {
         Some(settings) => Sender::Relay(Relay::streaming(settings).await),
         None => {
-            let (url, brokers) = (bench.database.relay_url(), bench.kafka.brokers());
+            let url = bench.database.relay_url();
+            let brokers = bench.kafka.brokers();
             Sender::Loop(Client::start("loop", &[&url, &brokers, &topic, &scene.table]))
         }
     };
@@ -133,7 +136,9 @@ async fn run(
     // The relay's role is nobody else's.
     let server = Meter::start(format!("postgres: {role} {role}"));
     let walsender = Meter::start(format!("postgres: walsender {role}"));
-    let (before, wal, begun) = (Usage::of(sender.pid()), wal_end(bench).await, Instant::now());
+    let before = Usage::of(sender.pid());
+    let wal = wal_end(bench).await;
+    let begun = Instant::now();
     let written = match rate {
         0 => {
             tokio::time::sleep(Duration::from_secs(seconds)).await;

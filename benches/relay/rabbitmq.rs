@@ -39,7 +39,8 @@ struct Scenario {
 
 impl Default for Scenario {
     fn default() -> Self {
-        let (queue, keys) = (QUEUES[0], 10_000);
+        let queue = QUEUES[0];
+        let keys = 10_000;
         Self { rate: 0, queue, round_trip_millis: 0, keys, unconfirmed_per_key: 1, has_ids: false }
     }
 }
@@ -116,9 +117,11 @@ impl Scenario {
         let round_trip = Duration::from_millis(self.round_trip_millis);
         let proxy = Delay::start(rabbit.node().port, round_trip).await;
         let port = if round_trip.is_zero() { rabbit.node().port } else { proxy.port };
-        let (url, table) = (rabbit.relay_url_through(port), self.table(bench).await);
+        let url = rabbit.relay_url_through(port);
+        let table = self.table(bench).await;
         let settings = self.settings(bench, rabbit, &table, &url);
-        let (mut plain, mut runs) = (Vec::new(), Runs::none());
+        let mut plain = Vec::new();
+        let mut runs = Runs::none();
         for _ in 0..bench.runs {
             self.recreate_queue(rabbit);
             plain.push(self.plain_client(&url).await);
@@ -221,7 +224,8 @@ impl Scenario {
 async fn measure(relay: &Relay) -> Run {
     let sample = async || {
         let delivered = relay.counter(DELIVERED, &[]).await;
-        let (at, usage) = (Instant::now(), Usage::of(relay.pid()));
+        let at = Instant::now();
+        let usage = Usage::of(relay.pid());
         (delivered, at, usage, relay.counter("pgoutbox_delivery_seconds_sum", &[]).await)
     };
     reached(relay, DELIVERED, 1.0).await;

@@ -42,13 +42,15 @@ pub(crate) async fn number(bench: &Bench, query: &str) -> f64 {
 }
 
 async fn backlog(bench: &Bench, report: &mut Report) {
-    let (before, rows) = (number(bench, WAL).await, bench.rows as f64);
+    let before = number(bench, WAL).await;
+    let rows = bench.rows as f64;
     let workload = bench.write("receipts_backlog", 10, "").await;
     let application_wal = number(bench, WAL).await - before;
     let settings = drain::settings(bench, &workload, Socket::Tcp, Target::Kafka);
     // Warms up the servers.
     drain::relay(bench, &workload, &settings, Place::Slot).await;
-    let (mut runs, mut old) = (Pair::default(), Vec::new());
+    let mut runs = Pair::default();
+    let mut old = Vec::new();
     for _ in 0..bench.runs {
         if let Some(program) = old_build() {
             let mut settings = settings.clone();
@@ -101,7 +103,8 @@ async fn steady_run(bench: &Bench, table: &str, mode: &str) -> Steady {
     let mut relay = Relay::streaming(&settings.with("source.postgres.receipts", mode)).await;
     let warm = steady::write(bench, table, 1000, 1, steady::WARM_UP).await;
     reached(&relay, DELIVERED, warm as f64).await;
-    let (wal, stored) = (number(bench, WAL).await, number(bench, STORED).await);
+    let wal = number(bench, WAL).await;
+    let stored = number(bench, STORED).await;
     let usage = Usage::of(relay.pid());
     let events = steady::write(bench, table, 1000, 1, steady::SECONDS).await as f64;
     reached(&relay, DELIVERED, warm as f64 + events).await;
@@ -121,12 +124,15 @@ async fn steady_run(bench: &Bench, table: &str, mode: &str) -> Steady {
 
 /// `trace` and one retention pass in a table of three times `BENCH_ROWS` delivered rows.
 async fn large(bench: &Bench, report: &mut Report) {
-    let (sql, rows) = (bench.database.sql(), bench.rows * 3);
+    let sql = bench.database.sql();
+    let rows = bench.rows * 3;
     let mut passes = Pair::default();
     for (mode, passes) in MODES.into_iter().zip(&mut passes) {
         let table = format!("receipts_large_{mode}");
         sql.run(&create_table_with(&table, SNAPSHOTS)).await;
-        let (publication, slot, end) = (table.clone(), new_slot(), String::new());
+        let publication = table.clone();
+        let slot = new_slot();
+        let end = String::new();
         let workload = Workload { size: 1000, table: table.clone(), publication, slot, end };
         let settings = drain::settings(bench, &workload, Socket::Tcp, Target::Kafka);
         let (settings, topics) = drain::with_new_topic(bench, &settings, &workload.slot).await;

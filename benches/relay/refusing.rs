@@ -161,7 +161,8 @@ impl<'a> Scene<'a> {
 
     /// The statement that writes `rows` events. `key` is an expression for a number.
     pub(crate) fn insert(&self, one_in: u64, key: &str, rows: u64) -> String {
-        let (table, is_ill) = (&self.table, format!("n % {one_in} = 0"));
+        let table = &self.table;
+        let is_ill = format!("n % {one_in} = 0");
         let at =
             "jsonb_build_object('at', (extract(epoch FROM clock_timestamp()) * 1000000)::bigint)";
         let (kind, rest) = match self.refuser {
@@ -202,7 +203,8 @@ impl<'a> Scene<'a> {
     pub(crate) fn consumer(&self, word: &str) -> Client {
         match &self.refuser {
             Refuser::Topic(_, topics) | Refuser::Size(topics) => {
-                let (topic, partitions) = (topics.name(word), PARTITIONS.to_string());
+                let topic = topics.name(word);
+                let partitions = PARTITIONS.to_string();
                 Client::start("consume", &[topics.brokers(), &topic, &partitions, "beginning"])
             }
             Refuser::Queue(rabbit) => Client::start("receive", &[&rabbit.admin_url(), word]),

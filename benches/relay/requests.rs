@@ -37,9 +37,11 @@ pub(crate) async fn all(bench: &Bench, report: &mut Report) {
                 .checked_div(milliseconds)
                 .unwrap_or(u64::MAX)
                 .min(bench.rows);
-            let (mut bare_runs, mut runs) = (Vec::new(), Runs::none());
+            let mut bare_runs = Vec::new();
+            let mut runs = Runs::none();
             for _ in 0..bench.runs {
-                let (nginx, nats) = (Nginx::start("return 204;"), NatsServer::start(""));
+                let nginx = Nginx::start("return 204;");
+                let nats = NatsServer::start("");
                 let port = if kind == "http" { nginx.port } else { nats.port };
                 let delay = Delay::start(port, Duration::from_millis(milliseconds)).await;
                 let url = format!(
@@ -114,7 +116,8 @@ async fn rate<F: Future<Output = ()> + Send>(
 }
 
 async fn bare_http(url: &str, count: u64, concurrency: usize) -> f64 {
-    let (client, url) = (reqwest::Client::builder().no_proxy().build().unwrap(), url.to_owned());
+    let client = reqwest::Client::builder().no_proxy().build().unwrap();
+    let url = url.to_owned();
     rate(count, concurrency, move |n| {
         let request = client
             .post(&url)
@@ -131,7 +134,8 @@ async fn bare_http(url: &str, count: u64, concurrency: usize) -> f64 {
 async fn bare_nats(url: &str, count: u64, concurrency: usize) -> f64 {
     let client = std::sync::Arc::new(Box::pin(async_nats::connect(url)).await.unwrap());
     rate(count, concurrency, move |n| {
-        let (client, mut headers) = (std::sync::Arc::clone(&client), async_nats::HeaderMap::new());
+        let client = std::sync::Arc::clone(&client);
+        let mut headers = async_nats::HeaderMap::new();
         headers.insert("id", format!("{n:036}"));
         headers.insert("eventType", "Happened");
         headers.insert("Nats-Msg-Id", format!("{n:032}"));

@@ -24,8 +24,8 @@ pub(crate) async fn all(report: &mut Report) {
 }
 
 async fn rates(keys: u32) -> [f64; 2] {
-    let (database, nginx) =
-        (Database::create(Server::Newest, "resend").await, Nginx::start("return 204;"));
+    let database = Database::create(Server::Newest, "resend").await;
+    let nginx = Nginx::start("return 204;");
     let delay = Delay::start(nginx.port, Duration::from_millis(250)).await;
     database.create_outbox().await;
     database.sql().run("ALTER TABLE outbox ADD seq bigserial").await;

@@ -77,7 +77,8 @@ fn setup(routes: &str) -> (Router, Vec<OutboxEvent>) {
         Arc::new(Shape::resolve(&config.source.postgres().unwrap().tables[0], columns).unwrap());
     let payload = "x".repeat(400);
     let events = (0..TYPES).map(|number| {
-        let (id, kind) = (format!("id-{number}"), format!("Type{number}"));
+        let id = format!("id-{number}");
+        let kind = format!("Type{number}");
         let values = [&id, "order", &id, &kind, &payload, "2026-01-02 01:04:05.678901+00"];
         let values = values.map(|text| Value::Text(text.as_bytes()));
         OutboxEvent { shape: Arc::clone(&shape), tuple: Tuple::from_values(values) }

@@ -26,12 +26,13 @@ pub(crate) async fn all(bench: &Bench, report: &mut Report) {
     Relay::init(&settings, &bench.database.admin_url());
     schedule(bench, bench.rows, "interval '1 day' + n * interval '1 s'", PAYLOAD).await;
     bench.database.sql().run("CHECKPOINT").await;
-    let (reference, own) = (idle(bench, &plain).await, idle(bench, &settings).await);
+    let reference = idle(bench, &plain).await;
+    let own = idle(bench, &settings).await;
     report.figure("schedule/idle/server", own.0, "% of a core", Some(reference.0));
     report.figure("schedule/idle/wal", own.1, "B", Some(reference.1));
 
-    let (mut consumer, mut relay) =
-        (steady::consumer(bench, &topics.name("bench")), Relay::streaming(&settings).await);
+    let mut consumer = steady::consumer(bench, &topics.name("bench"));
+    let mut relay = Relay::streaming(&settings).await;
     let mut total = steady::write(bench, OUTBOX, 1000, 1, steady::WARM_UP).await;
     consumer.say("begin");
     total += steady::write(bench, OUTBOX, 1000, 1, steady::WARM_UP).await;
@@ -102,7 +103,9 @@ async fn idle(bench: &Bench, settings: &Settings) -> (f64, f64) {
     Relay::follow(settings, "pgoutbox wait");
     // The relay stores its progress, and the server logs its running transactions once more.
     tokio::time::sleep(Duration::from_secs(30)).await;
-    let (wal, began, before) = (number(bench, WAL).await, Instant::now(), backend_seconds(bench));
+    let wal = number(bench, WAL).await;
+    let began = Instant::now();
+    let before = backend_seconds(bench);
     let mut after = before.clone();
     // Connections are renewed, so each is sampled while it exists.
     while began.elapsed() < IDLE {

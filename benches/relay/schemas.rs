@@ -20,8 +20,9 @@ pub(crate) async fn all(bench: &Bench, report: &mut Report) {
     if !report.wants_some("schemas") {
         return;
     }
-    let (sql, folder, collector) =
-        (bench.database.sql(), tempfile::tempdir().unwrap(), MockCollector::start().await);
+    let sql = bench.database.sql();
+    let folder = tempfile::tempdir().unwrap();
+    let collector = MockCollector::start().await;
     sql.run(&create_table_with(TABLE, TRACE)).await;
     create_slot(sql, TABLE, TABLE).await;
     sql.run(&insert_with(TABLE, bench.rows, 10, ORDER)).await;

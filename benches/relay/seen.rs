@@ -68,7 +68,8 @@ impl Seen {
         self.turn();
         let text = std::str::from_utf8(payload).unwrap();
         if let Some(written) = number(text, WRITTEN) {
-            let (now, phase) = (now(), self.phases.last_mut().unwrap());
+            let now = now();
+            let phase = self.phases.last_mut().unwrap();
             phase.ages.extend(now.checked_sub(written));
             phase.span = Some((phase.span.map_or(now, |(first, _)| first), now));
         }

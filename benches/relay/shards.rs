@@ -125,7 +125,8 @@ async fn compare(bench: &Bench, report: &mut Report, case: &Case, prepare: impl 
     }
     let mut runs = COUNTS.map(|_| Vec::new());
     for _ in 0..case.runs {
-        let (sql, table) = (bench.database.sql(), new_slot());
+        let sql = bench.database.sql();
+        let table = new_slot();
         sql.run(&create_table_with(&table, SNAPSHOTS)).await;
         let sets = COUNTS.map(|count| init(bench, case, &table, count));
         let rows = write(bench, case, &table).await;
@@ -191,14 +192,16 @@ async fn drain(bench: &Bench, settings: &Settings, count: u16, rows: f64, limit:
         (sum(&relays, "pgoutbox_source_connected").await > 0.0).then_some(())
     })
     .await;
-    let (mut earlier, mut used) = (0.0, [0.0; 2]);
+    let mut earlier = 0.0;
+    let mut used = [0.0; 2];
     if limit == SAMPLE {
         for relay in &relays {
             reached(relay, DELIVERED, WARM_UP).await;
         }
         (used, earlier) = (cpu(bench, &relays).await, sum(&relays, DELIVERED).await);
     }
-    let (begun, rows) = (Instant::now(), rows - earlier);
+    let begun = Instant::now();
+    let rows = rows - earlier;
     let (events, took) = loop {
         let events = sum(&relays, DELIVERED).await - earlier;
         let took = begun.elapsed();

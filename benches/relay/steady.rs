@@ -51,7 +51,8 @@ async fn at_rate(bench: &Bench, report: &mut Report, name: &str, rate: u64, size
     let table = format!("steady_{rate}_{size}");
     let (topics, settings) = scene(bench, &table).await;
     let topic = topics.name("bench");
-    let (mut bare, mut runs) = (Vec::new(), Runs::none());
+    let mut bare = Vec::new();
+    let mut runs = Runs::none();
     for _ in 0..bench.runs {
         bare.push(produced(bench, &topic, rate).await);
         let relay =
@@ -113,7 +114,8 @@ async fn relay(
     let seen = last_phase(&consumer.finish().await);
     assert_eq!(seen["count"], written, "the consumer has other events");
     let written = written as f64;
-    let (cpu, switches) = (used.cpu * 1e6 / written, used.switches / written);
+    let cpu = used.cpu * 1e6 / written;
+    let switches = used.switches / written;
     Run { p50: number(&seen, "p50"), p99: number(&seen, "p99"), cpu, switches, broker }
 }
 
@@ -129,7 +131,8 @@ async fn produced(bench: &Bench, topic: &str, rate: u64) -> Run {
     let sent = producer.finish().await;
     let broker = broker.finish() * 100.0 / SECONDS as f64;
     let seen = last_phase(&consumer.finish().await);
-    let (p50, p99) = (number(&seen, "p50"), number(&seen, "p99"));
+    let p50 = number(&seen, "p50");
+    let p99 = number(&seen, "p99");
     Run { p50, p99, cpu: number(&sent, "cpu"), switches: number(&sent, "switches"), broker }
 }
 
@@ -178,7 +181,8 @@ pub(crate) async fn write_by(
     const WRITERS: u64 = 5;
     // As often as a transaction is due, but for rates at which each turn has several.
     let turns = (rate / size / WRITERS).min(200);
-    let (each, pause) = (rate / size / WRITERS / turns, Duration::from_micros(1_000_000 / turns));
+    let each = rate / size / WRITERS / turns;
+    let pause = Duration::from_micros(1_000_000 / turns);
     let mut tasks = Vec::new();
     for writer in 0..WRITERS {
         let sql = bench.database.connect().await;

@@ -32,11 +32,13 @@ pub(crate) async fn all(bench: &Bench, report: &mut Report) {
     }
     let cases = [("wal", "quiet"), ("wal", "busy"), ("table", "quiet"), ("table", "busy")];
     let results = join_all(cases.map(|(mode, load)| {
-        let (count, runtime) = (bench.runs, tokio::runtime::Handle::current());
+        let count = bench.runs;
+        let runtime = tokio::runtime::Handle::current();
         tokio::task::spawn_blocking(move || runtime.block_on(measure(mode, load == "busy", count)))
     }));
     for ((mode, load), runs) in cases.into_iter().zip(results.await) {
-        let (name, runs) = (format!("tenants/{mode}/{load}"), runs.unwrap());
+        let name = format!("tenants/{mode}/{load}");
+        let runs = runs.unwrap();
         report.runs(&format!("{name}/server"), "% of a core", None, &runs, |run| run.server);
         report.runs(&format!("{name}/writes"), "commits", None, &runs, |run| run.writes);
     }
@@ -64,7 +66,8 @@ async fn measure(mode: &str, is_busy: bool, count: usize) -> Runs<Run> {
 
 async fn run(database: &Database, settings: &Settings, is_busy: bool) -> Run {
     let settings = settings.clone().with("source.postgres.slot", new_slot());
-    let (sql, role) = (database.sql(), database.name());
+    let sql = database.sql();
+    let role = database.name();
     Relay::init(&settings, &database.admin_url());
     sql.run("ANALYZE").await;
     let mut relay = Relay::streaming(&settings).await;
@@ -73,7 +76,8 @@ async fn run(database: &Database, settings: &Settings, is_busy: bool) -> Run {
         sql.value("SELECT pg_snapshot_xmax(pg_current_snapshot())").await.unwrap().parse().unwrap()
     };
     let meters = [role, "walsender"].map(|word| Meter::start(format!("postgres: {word} {role}")));
-    let (mut expected_xid, began) = (xid().await, Instant::now());
+    let mut expected_xid = xid().await;
+    let began = Instant::now();
     while began.elapsed().as_secs() < variable("BENCH_SECONDS", AUDIT_PERIOD_SECONDS) {
         if is_busy {
             sql.run("INSERT INTO unrelated DEFAULT VALUES").await;

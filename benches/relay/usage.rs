@@ -96,7 +96,8 @@ impl Meter {
     pub(crate) fn start(words: String) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let used: Arc<Mutex<HashMap<u32, (f64, f64)>>> = Arc::default();
-        let (stopped, seen) = (Arc::clone(&stop), Arc::clone(&used));
+        let stopped = Arc::clone(&stop);
+        let seen = Arc::clone(&used);
         let before: HashMap<u32, f64> =
             pids_of(&words).into_iter().filter_map(|pid| Some((pid, cpu_seconds(pid)?))).collect();
         let thread = thread::spawn(move || {

@@ -34,10 +34,13 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let mut insert = Box::pin(session.prepare(INSERT)).await?;
     insert.set_consistency(Consistency::LocalQuorum);
     for sequence in (1_u32..).take_while(|_| Instant::now() < end) {
-        let (now, order) = (OffsetDateTime::now_utc(), sequence % ORDERS);
-        let (key, value) = (format!("ord-{order}"), format!(r#"{{"sequence": {sequence}}}"#));
+        let now = OffsetDateTime::now_utc();
+        let order = sequence % ORDERS;
+        let key = format!("ord-{order}");
+        let value = format!(r#"{{"sequence": {sequence}}}"#);
         let bucket = format!("{}T{:02}:{:02}", now.date(), now.hour(), now.minute());
-        let (partition, offset) = ((order % PARTITIONS).cast_signed(), timeuuid(now)?);
+        let partition = (order % PARTITIONS).cast_signed();
+        let offset = timeuuid(now)?;
         Box::pin(session.execute_unpaged(
             &insert,
             (partition, bucket, offset, key.as_bytes(), value.as_bytes()),

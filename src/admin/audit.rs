@@ -35,7 +35,8 @@ pub async fn accept(
     by: String,
     reason: String,
 ) -> Result<(), Failure> {
-    let (mut accepted, now) = (Receipts::default(), Timestamp::now());
+    let mut accepted = Receipts::default();
+    let now = Timestamp::now();
     let disposition = Disposition::new(FinalOutcome::Accepted, Some(by), Some(reason));
     rows.iter().for_each(|row| {
         accepted.add_key(("", &row.table), row.key, row.created_at, &disposition, now);

@@ -100,7 +100,9 @@ pub(super) async fn check(
 }
 
 async fn sample(config: &Config, outbox: &Outbox, heads: &[Head]) -> Result<RowSample, Failure> {
-    let (mut router, mut found, mut recent) = (Router::new(config), HashSet::new(), Vec::new());
+    let mut router = Router::new(config);
+    let mut found = HashSet::new();
+    let mut recent = Vec::new();
     for head in heads.iter().filter(|head| outbox.config.topics.contains(&head.topic)).take(50) {
         let Some(offset) = head.offset else { continue };
         let bucket = Arc::new(Bucket {
@@ -168,8 +170,9 @@ pub struct GroupDrop {
 impl GroupDrop {
     pub async fn plan(cassandra: &CassandraConfig, options: &DropOptions) -> Result<Self, Failure> {
         refuse_options([("--url", options.url.is_some()), ("--slot", options.slot.is_some())])?;
-        let (teardown, mut refusal, mut steps) =
-            (Teardown::find(cassandra).await?, None, Vec::new());
+        let teardown = Teardown::find(cassandra).await?;
+        let mut refusal = None;
+        let mut steps = Vec::new();
         if let Some(teardown) = &teardown {
             refusal = if options.force { None } else { teardown.refusal().await? };
             let why = "its consumers can resume from them; until they do, they hold back retention";

@@ -60,7 +60,9 @@ pub(super) fn of_routes(config: &Config, shapes: &[Shape]) -> Vec<Finding> {
 }
 
 async fn postgres(config: &Config<PostgresConfig>) -> Result<(Vec<Finding>, RowSample), Failure> {
-    let (settings, mut findings, mut session) = (Settings::of(config)?, Vec::new(), None);
+    let settings = Settings::of(config)?;
+    let mut findings = Vec::new();
+    let mut session = None;
     for shard in config.selected_shards() {
         let (mut found, connected) = Box::pin(database(&shard, &settings)).await?;
         // Most findings are the same for all shards.

@@ -106,7 +106,8 @@ impl CleanPlan<'_> {
                     CleaningStep::Busy => sleep(BUSY).await,
                     CleaningStep::On => sleep(began.elapsed()).await,
                 }
-                let (current, scanned) = (&cleaning.report, cleaning.share());
+                let current = &cleaning.report;
+                let scanned = cleaning.share();
                 observe(CleanEvent::Progress { done: &reports, current, scanned })?;
             }
             reports.push(cleaning.report);

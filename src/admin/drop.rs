@@ -72,7 +72,8 @@ async fn plan_on(
     options: DropOptions,
 ) -> Result<DropPlan, Failure> {
     let settings = Settings::of(config)?;
-    let (source, named) = (&config.source, options.slot.as_deref());
+    let source = &config.source;
+    let named = options.slot.as_deref();
     let set = named.or(source.sharding.set.as_deref());
     let members = match named {
         Some(set) => Members::read(&session, set).await?,
@@ -166,12 +167,14 @@ async fn leaving(
     };
     let mut all = Vec::new();
     for shard in counts.into_iter().flat_map(Shard::all) {
-        let (name, mut own) = (shard.name_in(set), source.for_shard(shard));
+        let name = shard.name_in(set);
+        let mut own = source.for_shard(shard);
         let has_state = members.get(shard).is_some();
         if !is_configured && has_state {
             own = source.clone();
         } else if !is_configured {
-            (own.slot, own.publication) = (Some(name.clone()), name.clone());
+            own.slot = Some(name.clone());
+            own.publication = name.clone();
         }
         // A polling relay merely shares its name with a slot.
         let owns_slot =

@@ -87,7 +87,8 @@ pub async fn plan(
     config: &Config<PostgresConfig>,
     options: RecoverOptions,
 ) -> Result<RecoverPlan<'_>, Failure> {
-    let (source, settings) = (&config.source, Settings::of(config)?);
+    let source = &config.source;
+    let settings = Settings::of(config)?;
     let Some(name) = &source.slot else {
         return Err(Failure::definite(
             "nothing to recover: without `slot`, the relay uses a temporary slot",
@@ -109,7 +110,8 @@ pub async fn plan(
     }
     own_reader(&view)?;
     options.validate(&session, &view).await?;
-    let (now, before) = (Progress::now(&session).await?, view.state.clone());
+    let now = Progress::now(&session).await?;
+    let before = view.state.clone();
     let from = start(&session, &options, &now).await?;
     let mut request = Request { from, now, options, excluded: Vec::new() };
     let repeats = view.catalog.tables.values().any(|it| request.repeats(&view, it));
@@ -240,7 +242,8 @@ impl Request {
     }
 
     fn apply_to_table(&self, state: &mut State, table: &Table) {
-        let (oid, from) = (table.oid, self.from.as_ref().filter(|_| self.options.selects(table)));
+        let oid = table.oid;
+        let from = self.from.as_ref().filter(|_| self.options.selects(table));
         // The condition never excludes an unpublished row.
         let selection = self.options.condition.as_ref().map(|condition| Selection {
             condition: format!("({condition}\n) OR {}", state.unsent(table).without_parentheses()),
@@ -267,8 +270,9 @@ impl Request {
             // A polling relay then marks what this covers.
             state.edit(oid, |entry| (entry.progress, entry.mark) = (from.clone(), None));
             state.edit_pin(oid, |pin| {
-                (pin.selections, pin.inherited, pin.error) =
-                    (Vec::from_iter(selection), Vec::new(), None);
+                pin.selections = Vec::from_iter(selection);
+                pin.inherited = Vec::new();
+                pin.error = None;
             });
         }
         let exclusions =

@@ -124,7 +124,9 @@ impl ResendStore for ResendJobs {
         &self,
         options: &ResendOptions,
     ) -> Result<Option<ResendPlan<Self::Request>>, Failure> {
-        let (mut request, mut no_events, asked_at) = (Vec::new(), None, Timestamp::now());
+        let mut request = Vec::new();
+        let mut no_events = None;
+        let asked_at = Timestamp::now();
         let mut notes = BTreeSet::new();
         let mut forecast = ResendForecast::new(options.redirect());
         for (slot, config) in &self.shards {

@@ -69,8 +69,11 @@ pub async fn plan<'a>(
 
 /// Carries the plan out, and reports each step.
 pub async fn apply(plan: ReshardPlan<'_>, observer: &mut dyn InitObserver) -> Result<(), Failure> {
-    let (config, options, mut plan) = (plan.config, plan.options, plan);
-    let (mut attempt, mut has_begun) = (0, false);
+    let config = plan.config;
+    let options = plan.options;
+    let mut plan = plan;
+    let mut attempt = 0;
+    let mut has_begun = false;
     loop {
         let Err(failure) = plan.run(&mut has_begun, observer).await else { return Ok(()) };
         // Closing the session rolls its transaction back.
@@ -97,7 +100,9 @@ pub async fn apply(plan: ReshardPlan<'_>, observer: &mut dyn InitObserver) -> Re
 impl ReshardPlan<'_> {
     /// What [`apply`] would do, as verbs and objects.
     pub fn steps(&self) -> Vec<(&'static str, String)> {
-        let (from, to, mut steps) = (self.from, self.options.to, Vec::new());
+        let from = self.from;
+        let to = self.options.to;
+        let mut steps = Vec::new();
         let has_slots = self.config.source.mode == SourceMode::Wal;
         let objects = |of: u32| {
             let names: Vec<_> = self.sources(of).into_iter().filter_map(|it| it.slot).collect();
@@ -121,7 +126,8 @@ impl ReshardPlan<'_> {
         has_begun: &mut bool,
         observer: &mut dyn InitObserver,
     ) -> Result<(), Failure> {
-        let (session, to) = (&self.session, self.options.to);
+        let session = &self.session;
+        let to = self.options.to;
         self.drop_replaced(observer).await?;
         if let Some(of) = self.abandoned() {
             self.remove_pending(of, observer).await?;
@@ -130,7 +136,8 @@ impl ReshardPlan<'_> {
         if self.from == to {
             return Ok(());
         }
-        let (old, new) = (self.sources(self.from), self.sources(to));
+        let old = self.sources(self.from);
+        let new = self.sources(to);
         let target = self.config.for_shard(Shard { index: 0, of: to });
         let ReshardOptions { url, timeout, .. } = self.options;
         let options = InitOptions {
@@ -139,7 +146,8 @@ impl ReshardPlan<'_> {
             is_brief: true,
             ..InitOptions::default()
         };
-        let (setup, mut reported) = (init::plan(&target, &options)?, None);
+        let setup = init::plan(&target, &options)?;
+        let mut reported = None;
         if !*has_begun {
             init::pending(&setup, PendingStep::States, session, observer).await?;
             *has_begun = true;
@@ -174,8 +182,8 @@ impl ReshardPlan<'_> {
     }
 
     async fn drop_replaced(&self, observer: &mut dyn InitObserver) -> Result<(), Failure> {
-        let (session, set) =
-            (&self.session, self.config.source.sharding.set.as_deref().unwrap_or_default());
+        let session = &self.session;
+        let set = self.config.source.sharding.set.as_deref().unwrap_or_default();
         let members = Members::read(session, set).await?;
         let Some((replaced, of)) = members.replaced().zip(members.count()) else { return Ok(()) };
         for name in shards::drop_replaced_slots(session, set, replaced).await? {

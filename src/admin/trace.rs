@@ -70,7 +70,8 @@ where
         return Err(Failure::configuration("`trace` requires `source.postgres.slot`"));
     };
     let session = connection::to_state(config, &Settings::of(config)?, "pgoutbox trace").await?;
-    let (shards, mut views) = (config.all_shards(), Vec::new());
+    let shards = config.all_shards();
+    let mut views = Vec::new();
     for shard in &shards {
         views.push(View::require(&session, &shard.source).await?);
     }
@@ -266,14 +267,13 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
         if !events.is_empty() || !rows.is_empty() {
             return Ok(events.into_values().collect());
         }
-        let (event, horizon) = (
-            TracedEvent::new(id, None),
-            self.views
-                .iter()
-                .filter_map(|it| it.state.registry.receipts)
-                .filter_map(|it| it.expired_before.max(Some(it.horizon.time)))
-                .max(),
-        );
+        let event = TracedEvent::new(id, None);
+        let horizon = self
+            .views
+            .iter()
+            .filter_map(|it| it.state.registry.receipts)
+            .filter_map(|it| it.expired_before.max(Some(it.horizon.time)))
+            .max();
         Ok(vec![match in_memory.filter(|it| it.events + it.waiting > 0) {
             Some(found) => event.unsettled(Some(found), None),
             None => event.unknown(self.receipts_since(horizon)),
@@ -306,7 +306,8 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
     }
 
     async fn is_copy(&self, slot: &str, place: Place, row: &OutboxRow) -> Result<bool, Failure> {
-        let (slots, config) = ([slot.to_owned()], &row.table.config);
+        let slots = [slot.to_owned()];
+        let config = &row.table.config;
         let stored =
             parked::stored_identities(&self.session, &slots, Some(&[place]), |_| Some(config))
                 .await?;

@@ -91,7 +91,8 @@ pub async fn plan(
     topic: Option<String>,
 ) -> Result<VerifyPlan, Failure> {
     let session = connection::to_state(config, &Settings::of(config)?, "pgoutbox verify").await?;
-    let (since, until) = (parse_time(&session, since).await?, parse_time(&session, until).await?);
+    let since = parse_time(&session, since).await?;
+    let until = parse_time(&session, until).await?;
     Ok(VerifyPlan { session, wish: VerifyWish { since, until, topic } })
 }
 
@@ -110,7 +111,8 @@ pub async fn verify(
     // Records are matched by their encoded keys.
     let mut encoding = config.clone();
     Box::pin(registry::load(&mut encoding.routes, registry::LoadPurpose::Command)).await?;
-    let (began, router) = (Timestamp::now(), Router::new(&encoding));
+    let began = Timestamp::now();
+    let router = Router::new(&encoding);
     let notes = RelayNotes::read(session, config).await?;
     let span = (wish.since, wish.until);
     let tables = ComparedTable::all(session, config, &router, &notes, span).await?;
@@ -180,7 +182,8 @@ impl Comparison<'_> {
                 self.read_topic(&topic, tell).await?;
             }
             Box::pin(self.consult_receipts(tell)).await?;
-            let (report, partitions) = (&mut self.report, &self.partitions);
+            let report = &mut self.report;
+            let partitions = &self.partitions;
             let is_more = self.events.judge(&partitions.kept, |event, verdict| {
                 report.take(event, verdict, partitions);
             });
@@ -236,7 +239,8 @@ impl Comparison<'_> {
     async fn read_rows(&mut self, tell: &mut dyn FnMut(&str, f64)) -> Result<(), Failure> {
         for (index, table) in std::mem::take(&mut self.tables).into_iter().enumerate() {
             let what = format!("reading `{}`", table.name());
-            let (session, notes) = (self.session, Arc::clone(&self.notes));
+            let session = self.session;
+            let notes = Arc::clone(&self.notes);
             let take = |row| self.take_row(index, &row).map(|()| true);
             table.each(session, &notes, &mut |done| tell(&what, done), take).await?;
             self.tables.push(table);

@@ -88,7 +88,8 @@ async fn until_delivered(
     limit: Duration,
 ) -> Result<Waited, Failure> {
     // Even a limit of zero gets one answer.
-    let (deadline, mut latest) = (Instant::now() + limit, None);
+    let deadline = Instant::now() + limit;
+    let mut latest = None;
     while let began = Instant::now()
         && (began < deadline || latest.is_none())
     {
@@ -153,8 +154,9 @@ impl Committed {
         self.shards
             .iter_mut()
             .for_each(|(_, rows)| *rows = CommittedRows::new(self.progress.clone()));
-        (self.time, self.wal_end, self.schedules) =
-            (current_horizon(session).await?.time, None, Vec::new());
+        self.time = current_horizon(session).await?.time;
+        self.wal_end = None;
+        self.schedules = Vec::new();
         Ok(None)
     }
 
@@ -164,7 +166,8 @@ impl Committed {
         {
             return Ok(Some(obstacle));
         }
-        let (session, mut obstacle) = (self.session.get().await?, None);
+        let session = self.session.get().await?;
+        let mut obstacle = None;
         for (index, (source, rows)) in self.shards.iter_mut().enumerate() {
             let view = View::require(session, source).await?;
             if view.state.checkpoint.source == Source::Slot && self.wal_end.is_none() {
@@ -183,7 +186,8 @@ impl Committed {
                 false => unsettled(session, &view, rows, self.wal_end).await?.or(missing),
             };
             if obstacle.is_none() {
-                (obstacle, self.lagging_shard) = (found, index);
+                obstacle = found;
+                self.lagging_shard = index;
             }
             // After the progress, which covers an event only once it is delivered or stored.
             let slot = &view.stored.row.slot;
@@ -238,7 +242,8 @@ async fn unsettled(
     wal_end: Option<Lsn>,
 ) -> Result<Option<String>, Failure> {
     let View { stored, state, catalog, slot: found } = view;
-    let (name, streams) = (&stored.row.slot, state.checkpoint.source == Source::Slot);
+    let name = &stored.row.slot;
+    let streams = state.checkpoint.source == Source::Slot;
     if !stored.is_trusted || streams && !view.has_usable_slot() {
         let message = format!(
             "relay `{name}` has lost its slot, or its state comes from a copy of the database"

@@ -47,7 +47,8 @@ struct Audit<'a> {
 
 /// Audits periodically. Only the first shard does.
 pub async fn watch(connected: &Connected) -> Infallible {
-    let (mut pause, mut had_unread) = (PAUSES.0, false);
+    let mut pause = PAUSES.0;
+    let mut had_unread = false;
     while connected.outbox.config.shard().index == 0 {
         sleep(pause.min(sabotage::max_wait())).await;
         let began = Instant::now();
@@ -72,14 +73,14 @@ pub async fn run(
     connected: &Connected,
     mode: AuditMode,
 ) -> Result<BTreeMap<StrayBucket, UnreadRows>, Failure> {
-    let (config, began, old) =
-        (&connected.outbox.config, Timestamp::now(), connected.unread().await?);
-    let (scope, mut new) = (
-        format!("{}, topics {}", config.layout(), config.topics.join(" ")),
-        old.clone().unwrap_or_default(),
-    );
+    let config = &connected.outbox.config;
+    let began = Timestamp::now();
+    let old = connected.unread().await?;
+    let scope = format!("{}, topics {}", config.layout(), config.topics.join(" "));
+    let mut new = old.clone().unwrap_or_default();
     if new.scope != scope {
-        (new.scope, new.listed_at) = (scope, None);
+        new.scope = scope;
+        new.listed_at = None;
     }
     let mut audit = Audit::new(connected, mode).await?;
     for bucket in new.buckets.iter().filter(|it| config.topics.contains(&it.topic)) {
@@ -133,7 +134,8 @@ impl<'a> Audit<'a> {
     }
 
     async fn list_after(&mut self, after: Offset) -> Result<(), Failure> {
-        let (outbox, is_background) = (&self.connected.outbox, self.mode == AuditMode::Background);
+        let outbox = &self.connected.outbox;
+        let is_background = self.mode == AuditMode::Background;
         let mut listing = Listing::new(outbox, (after, Offset::MAX), outbox.consistency);
         while let began = Instant::now()
             && !(is_background && self.found.len() >= MAX_STORED)

@@ -70,12 +70,15 @@ impl Backend for Cassandra {
         };
         lease.lock().await.save(&progress).await?;
         info!(group = self.config.group, shard = self.config.shard().index, "acquired the lease");
-        let (start, abandoned) = (Position::new(progress.position, 0), store.abandoned());
-        let ((resender, orders), locks) = (Resender::channel(), self.locks.clone());
+        let start = Position::new(progress.position, 0);
+        let abandoned = store.abandoned();
+        let (resender, orders) = Resender::channel();
+        let locks = self.locks.clone();
         let holder = Holder { connected, orders, lease, locks, starts, progress, abandoned };
-        let ((source, batches), (store, content)) =
-            (CassandraSource::start(holder, context), store.start(start));
-        let (store, storage) = (Some(store), Storage::Ready(content));
+        let (source, batches) = CassandraSource::start(holder, context);
+        let (store, content) = store.start(start);
+        let store = Some(store);
+        let storage = Storage::Ready(content);
         Ok(Opened::Stream(Box::new(Stream {
             source,
             batches,

@@ -219,7 +219,8 @@ pub fn literal(text: &str) -> String {
 
 /// Splits writes to one partition into batches of about 1 MiB, far below the server's limit for a mutation.
 pub fn batches(queries: Vec<Query>) -> Vec<Vec<Query>> {
-    let (mut batches, mut size) = (Vec::<Vec<Query>>::new(), 0);
+    let mut batches = Vec::<Vec<Query>>::new();
+    let mut size = 0;
     for query in queries {
         size += query.size();
         match batches.last_mut().filter(|batch| size <= 1 << 20 && batch.len() < 500) {

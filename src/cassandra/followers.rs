@@ -70,7 +70,8 @@ mod tests {
 
     #[test]
     fn many_keys_all_follow_and_others_do_not() {
-        let (mut followers, count) = (Followers::default(), MAX_EXACT + 20_000);
+        let mut followers = Followers::default();
+        let count = MAX_EXACT + 20_000;
         (0..count).for_each(|n| followers.insert(Some(&n.to_be_bytes())));
         let follows = |n: usize| followers.contains(Some(&n.to_be_bytes()));
         assert!((0..count).all(follows) && !(count..count + 20_000).any(follows));

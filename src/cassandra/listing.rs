@@ -60,7 +60,8 @@ struct Region {
 /// Some buckets, in token order.
 pub async fn sample(outbox: &Outbox) -> Result<Vec<Head>, Failure> {
     let mut listing = Listing::new(outbox, ALL_OFFSETS, Consistency::LocalOne);
-    let (began, mut heads) = (Instant::now(), Vec::new());
+    let began = Instant::now();
+    let mut heads = Vec::new();
     while heads.len() < SAMPLE_BUCKETS
         && began.elapsed() < SAMPLE_TIME
         && let Some(page) = listing.next().await?
@@ -79,7 +80,8 @@ pub async fn inventory(
     if let Some(known) = shared.clone().filter(|it| Some(it.listed_at) >= since) {
         return Ok(known);
     }
-    let (listed_at, complete_before) = (Instant::now(), minute_of(ago(config.delay)));
+    let listed_at = Instant::now();
+    let complete_before = minute_of(ago(config.delay));
     let mut listing = Listing::new(&outbox, ALL_OFFSETS, outbox.consistency);
     let mut minutes = BTreeMap::<_, BTreeSet<_>>::new();
     while let Some(heads) = listing.next().await? {
@@ -164,10 +166,12 @@ impl<'a> Listing<'a> {
 
 impl Region {
     fn query(self, outbox: &Outbox) -> Query {
-        let (names, Self { tokens, offsets: (after, until) }) = (&outbox.config.columns, self);
+        let names = &outbox.config.columns;
+        let Self { tokens, offsets: (after, until) } = self;
         let key =
             [&names.topic, &names.partition, &names.bucket].map(|it| identifier(it)).join(", ");
-        let (offset, token) = (identifier(&names.offset), &outbox.token);
+        let offset = identifier(&names.offset);
+        let token = &outbox.token;
         let bounds = [
             (tokens != ALL_TOKENS).then(|| (format!("{token} > ?"), Param::from(tokens.0))),
             (tokens != ALL_TOKENS).then(|| (format!("{token} <= ?"), tokens.1.into())),

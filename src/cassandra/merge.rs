@@ -93,9 +93,11 @@ impl MergeReader {
     }
 
     async fn refill(&mut self) -> Result<(), Failure> {
-        let (outbox, count) = (&self.outbox, self.lanes.len().max(1));
+        let outbox = &self.outbox;
+        let count = self.lanes.len().max(1);
         let limit = self.limit.min(self.max_rows / count).max(1);
-        let (mut lanes, mut queries) = (Vec::new(), Vec::new());
+        let mut lanes = Vec::new();
+        let mut queries = Vec::new();
         for lane in &mut self.lanes {
             if let Some(range) = lane.range().filter(|_| lane.rows.len() <= limit / 2) {
                 queries.push(outbox.select(
@@ -109,7 +111,10 @@ impl MergeReader {
             }
         }
         let results = outbox.client.run_each(&outbox.name, &queries, self.consistency).await;
-        let (mut failure, mut failed, mut row_size, mut full) = (None, Vec::new(), 1, 0);
+        let mut failure = None;
+        let mut failed = Vec::new();
+        let mut row_size = 1;
+        let mut full = 0;
         for (lane, result) in lanes.into_iter().zip(results) {
             match result.map(|it| it.rows) {
                 Ok(rows) => {
@@ -135,8 +140,8 @@ impl MergeReader {
             Projection::Offsets => 4 * limit,
             Projection::Rows => limit + (full * limit / GROWTH_DIVISOR).min(limit) + 1,
         };
-        (self.limit, self.splitter) =
-            (grown.min(self.max_bytes / count / row_size), ReadSplitter::default());
+        self.limit = grown.min(self.max_bytes / count / row_size);
+        self.splitter = ReadSplitter::default();
         Ok(())
     }
 }

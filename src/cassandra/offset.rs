@@ -133,7 +133,8 @@ pub fn split_points((after, until): (Offset, Offset), minute: Option<i64>) -> Ve
     };
     let mut points: Vec<_> = match minute {
         Some(minute) => {
-            let (start, end) = (minute_start(minute), minute_start(minute + 1));
+            let start = minute_start(minute);
+            let end = minute_start(minute + 1);
             [start].into_iter().chain(eighths(start, end)).chain([end]).collect()
         }
         None => [1 << 22, 1 << 18, 1 << 14, 1 << 10, 1 << 6, -1]

@@ -86,7 +86,8 @@ impl RowId {
 impl Outbox {
     /// Fails if the table does not fit the configuration.
     pub async fn describe(client: Client, config: &CassandraConfig) -> Result<Arc<Self>, Failure> {
-        let (spec, names) = (schema::outbox(config), &config.columns);
+        let spec = schema::outbox(config);
+        let names = &config.columns;
         let table = spec.require(&client).await?;
         let [topic, partition, bucket, offset, key, value] = [
             &names.topic,
@@ -187,7 +188,8 @@ impl Outbox {
     /// `added` are further headers, encoded as [`pairs`].
     pub fn event(&self, topic: &str, row: &Row, added: Option<&[u8]>) -> OutboxEvent {
         let Row { id, bucket, cells } = row;
-        let (key, value) = (self.key(row), cells.bytes(VALUE));
+        let key = self.key(row);
+        let value = cells.bytes(VALUE);
         let version = self.version.and_then(|kind| text(cells, VERSION, kind));
         let (headers, defect) = match self.headers(cells) {
             Err(raw) => {
@@ -199,8 +201,8 @@ impl Outbox {
             }
             Ok(headers) => (headers, None),
         };
-        let (partition, offset) =
-            (bucket.partition.to_string(), uuid_text(self.order.convert(id.offset).to_bytes()));
+        let partition = bucket.partition.to_string();
+        let offset = uuid_text(self.order.convert(id.offset).to_bytes());
         let values = [
             Some(&offset[..]),
             Some(topic.as_bytes()),

@@ -82,7 +82,8 @@ impl Connected {
     }
 
     pub async fn checks(&self, config: &Config) -> Vec<Check> {
-        let (outbox, group) = (&self.outbox, &self.group);
+        let outbox = &self.outbox;
+        let group = &self.group;
         let mut datacenters = outbox.client.datacenters();
         let nodes = counted(datacenters.len() as u64, "node");
         datacenters.dedup();

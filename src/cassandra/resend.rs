@@ -37,7 +37,8 @@ impl Selection {
         row: &Row,
         may_start: bool,
     ) -> bool {
-        let (key, time) = (outbox.key(row), row.id.offset.time());
+        let key = outbox.key(row);
+        let time = row.id.offset.time();
         let is_selected = may_start
             && (request.extension.strays.is_empty() || row.bucket.is_stray)
             && (request.ids.is_empty()
@@ -64,8 +65,8 @@ impl Selection {
 /// One shard's scan of a topic of the request. A stray partition goes with its non-negative remainder, where a corrected writer
 /// puts the same keys.
 pub fn scan(outbox: &Arc<Outbox>, request: &ResendRequest, topic: &str, shard: Shard) -> Scan {
-    let (count, from) =
-        (outbox.config.partitions, request.from.get(topic).copied().unwrap_or_default());
+    let count = outbox.config.partitions;
+    let from = request.from.get(topic).copied().unwrap_or_default();
     let mut scan = Scan::new(
         outbox,
         topic,
@@ -91,13 +92,14 @@ pub async fn count(
     request: &ResendRequest,
     mut visit: impl FnMut(&str, &Row),
 ) -> Result<ResendCount, Failure> {
-    let (Connected { outbox, registry, group }, mut count) = (connected, ResendCount::default());
+    let Connected { outbox, registry, group } = connected;
+    let mut count = ResendCount::default();
     for (shard, relay) in Shard::all(group.shards).zip(registry.relays(group)) {
         let progress = connected.lease(&relay).await?.progress;
         for topic in request.from.keys() {
             let end = progress.topics.get(topic).map(|it| it.cursor).unwrap_or_default();
-            let (mut scan, mut selection) =
-                (scan(outbox, request, topic, shard), Selection::default());
+            let mut scan = scan(outbox, request, topic, shard);
+            let mut selection = Selection::default();
             while scan.cursor() < end && !selection.is_exhausted(request, scan.cursor(), true) {
                 for row in scan
                     .next(end)

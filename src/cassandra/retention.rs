@@ -42,10 +42,14 @@ pub async fn clean(
     keep: Duration,
     is_dry: bool,
 ) -> Result<Vec<Cleaned>, Failure> {
-    let (outbox, began, end) = (&connected.outbox, Timestamp::now(), minute_of(ago(keep)));
-    let (partitions, mut reports) = (whole(0..outbox.config.partitions), Vec::new());
+    let outbox = &connected.outbox;
+    let began = Timestamp::now();
+    let end = minute_of(ago(keep));
+    let partitions = whole(0..outbox.config.partitions);
+    let mut reports = Vec::new();
     for topic in &outbox.config.topics {
-        let (mut report, mut from) = (Cleaned { topic: topic.clone(), ..Cleaned::default() }, 0);
+        let mut report = Cleaned { topic: topic.clone(), ..Cleaned::default() };
+        let mut from = 0;
         while let Some(minute) = first_minute(outbox, topic, partitions.clone(), from..end).await? {
             let mut consumers = Consumers::read(connected, topic).await?;
             let (rows, strays) = verify(outbox, topic, minute, &mut consumers).await?;
@@ -67,7 +71,8 @@ pub async fn clean(
                 // Afterwards, or the rows would look late.
                 consumers.forget(minute).await?;
             }
-            (report.rows, from) = (report.rows + rows, minute + 1);
+            report.rows = report.rows + rows;
+            from = minute + 1;
         }
         reports.push(report);
     }
@@ -90,7 +95,8 @@ async fn verify(
         Cursor::start(minute),
     );
     scan.reader.consistency = Consistency::All;
-    let (mut rows, mut strays) = (0, BTreeSet::new());
+    let mut rows = 0;
+    let mut strays = BTreeSet::new();
     while scan.cursor().minute == minute {
         let chunk = scan.next(Cursor::start(minute + 1)).await?;
         consumers.see(&chunk).await?;
@@ -153,7 +159,8 @@ pub fn start(
     metrics: Arc<Metrics>,
     stands_by: impl Fn() -> bool + Send + 'static,
 ) -> JoinSet<()> {
-    let (cassandra, mut task) = (cassandra.clone(), JoinSet::new());
+    let cassandra = cassandra.clone();
+    let mut task = JoinSet::new();
     let Some(keep) = cassandra.keep.filter(|_| cassandra.shard().index == 0) else { return task };
     task.spawn(async move {
         loop {

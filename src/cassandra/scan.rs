@@ -70,7 +70,9 @@ impl Scan {
 
     pub fn seek(&mut self, cursor: Cursor, projection: Projection) {
         self.reader = MergeReader::new(&self.reader.outbox, self.topic(), projection);
-        (self.cursor, self.open_to, self.skipper.stride) = (cursor, None, 0);
+        self.cursor = cursor;
+        self.open_to = None;
+        self.skipper.stride = 0;
     }
 
     /// Advances towards `to`, possibly without finding a row. After a failure, the call can be repeated.
@@ -148,7 +150,8 @@ fn ranges(
         Buckets::Pool(_) => (minute_start(minute), minute_start(end)),
         Buckets::Minutes(_) => (Offset::MIN, Offset::MAX),
     };
-    let (names, mut ranges) = (outbox.config.buckets.names(minute), Vec::new());
+    let names = outbox.config.buckets.names(minute);
+    let mut ranges = Vec::new();
     for &(partition, floor) in partitions.iter().filter(|(_, floor)| *floor < until) {
         ranges.extend(names.iter().map(|name| BucketRange {
             bucket: Arc::new(Bucket {

@@ -79,11 +79,13 @@ pub struct CassandraSource {
 impl CassandraSource {
     pub fn start(holder: Holder, context: OpenContext<'_>) -> (Self, mpsc::Receiver<Batch>) {
         let Holder { connected, orders, lease, locks, starts, progress, abandoned } = holder;
-        let (outbox, rows) = (&connected.outbox, connected.relay());
+        let outbox = &connected.outbox;
+        let rows = connected.relay();
         let (sender, batches) = mpsc::channel(BATCHES);
         let (confirmed, confirmations) = watch::channel(Position::new(progress.position, 0));
         let (failed, failure) = oneshot::channel();
-        let (ledger, sent) = (Ledger::shared(&progress), SentLog::new(&rows, &outbox.config));
+        let ledger = Ledger::shared(&progress);
+        let sent = SentLog::new(&rows, &outbox.config);
         let keeper = Keeper::new(
             lease,
             sent.clone(),

@@ -76,8 +76,8 @@ pub async fn init(
         table.require(&client).await?;
         report(if is_missing { "created" } else { "found" }, &format!("table {}", table.name))?;
     }
-    let (outbox, registry) =
-        (Outbox::describe(client.clone(), config).await?, Registry::new(&client, config));
+    let outbox = Outbox::describe(client.clone(), config).await?;
+    let registry = Registry::new(&client, config);
     first_error(&sampled(&outbox, &registry).await.0)?;
     // Before the group exists, so that a refusal leaves nothing that holds back retention.
     let starts =
@@ -128,7 +128,8 @@ pub async fn starts(
     if topics.is_empty() {
         return Ok(starts);
     }
-    let (locks, now) = (LockTable::new(outbox).all().await?, Offset::before(Timestamp::now()));
+    let locks = LockTable::new(outbox).all().await?;
+    let now = Offset::before(Timestamp::now());
     for topic in topics {
         let locks =
             || locks.iter().filter(|lock| lock.group == config.group && lock.topic == *topic);
@@ -176,7 +177,8 @@ pub async fn starts(
 
 /// The number of rows that precede the topic's start, in words; `None` if there are none.
 async fn skipped_rows(outbox: &Arc<Outbox>, topic: &str, start: &Start) -> Option<String> {
-    let (mut rows, end) = (0, Cursor::at(start.floors.values().max()?.time()));
+    let mut rows = 0;
+    let end = Cursor::at(start.floors.values().max()?.time());
     let partitions = whole(0..outbox.config.partitions);
     let mut scan = Scan::new(outbox, topic, partitions, Projection::Offsets, Cursor::start(0));
     let count = async {

@@ -45,9 +45,10 @@ impl Teardown {
 
     /// Why dropping the group would lose events, or stop a relay. The fix ends where the forcing command belongs.
     pub async fn refusal(&self) -> Result<Option<Failure>, Failure> {
-        let (name, outbox) =
-            (&self.group.name, Outbox::describe(self.client.clone(), &self.config).await?);
-        let (mut parked, mut late) = (0, 0);
+        let name = &self.group.name;
+        let outbox = Outbox::describe(self.client.clone(), &self.config).await?;
+        let mut parked = 0;
+        let mut late = 0;
         for (index, relay) in (0..).zip(self.registry.relays(&self.group)) {
             let Some(row) = LeaseRow::read(&relay).await? else { continue };
             if let Some(holder) = row.holder() {
@@ -107,7 +108,8 @@ impl Teardown {
         shard: Shard,
         progress: &Progress,
     ) -> Result<u64, Failure> {
-        let (sent, mut late) = (SentLog::new(relay, &self.config), 0);
+        let sent = SentLog::new(relay, &self.config);
+        let mut late = 0;
         for (name, start) in &self.group.topics {
             let Some(topic) = progress.topics.get(name) else { continue };
             let partitions = start.of((0..self.config.partitions).filter(|it| shard.has(*it)));

@@ -225,7 +225,8 @@ pub(super) async fn tell(
     mut streams: String,
     to: Option<String>,
 ) {
-    let (mut told, mut sent) = (State::default(), 0);
+    let mut told = State::default();
+    let mut sent = 0;
     loop {
         let RelayStatus { state, sinks, .. } = status.borrow_and_update().clone();
         if state != told {

@@ -68,11 +68,13 @@ struct DebeziumArgs {
 
 pub(super) fn run(arguments: ImportArgs) -> Result<ExitCode, Failure> {
     let OtherRelay::Debezium(arguments) = arguments.from;
-    let (file, worker_file) = (named(&arguments.file), arguments.worker.as_deref().map(named));
+    let file = named(&arguments.file);
+    let worker_file = arguments.worker.as_deref().map(named);
     if file.is_none() && worker_file == Some(None) {
         return Err(Failure::configuration("only one of the files can be standard input"));
     }
-    let (text, worker) = (read(file)?, worker_file.map(read).transpose()?);
+    let text = read(file)?;
+    let worker = worker_file.map(read).transpose()?;
     let imported = import::debezium(&ImportRequest {
         input: Input { text: &text, file },
         connector: arguments.connector.as_deref(),

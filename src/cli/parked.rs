@@ -291,7 +291,8 @@ async fn skip(
     if dry_run {
         return preview(config, line, &filter, &OPEN, "would skip").await;
     }
-    let (reason, by) = (reason.unwrap_or_default(), by.unwrap_or_else(user));
+    let reason = reason.unwrap_or_default();
+    let by = by.unwrap_or_else(user);
     let answer = line?.ask(&ParkedRequest::Skip { filter, reason, by }).await?;
     done(answer, "skipped")?;
     if answer.in_doubt > 0 {
@@ -326,7 +327,8 @@ async fn blocked_keys(
     mut filter: ParkedFilter,
 ) -> Result<BlockedKeys, Failure> {
     // Events that only wait have no code, so the cause selects whole keys.
-    let (mut keys, mut after) = (BlockedKeys::with_cause(filter.cause.take()), None);
+    let mut keys = BlockedKeys::with_cause(filter.cause.take());
+    let mut after = None;
     filter.all = true;
     loop {
         let found = table.find(&filter, &OPEN, after, PAGE).await?;
@@ -348,7 +350,9 @@ async fn preview(
 ) -> Result<(), Failure> {
     let table = open_table(config, line).await?;
     table.check_unambiguous(filter, fates).await?;
-    let (mut events, mut keys, mut after) = (0, HashSet::new(), None);
+    let mut events = 0;
+    let mut keys = HashSet::new();
+    let mut after = None;
     loop {
         let found = table.find(filter, fates, after, PAGE).await?;
         if after.is_none() {

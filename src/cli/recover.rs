@@ -124,7 +124,8 @@ impl RecoverArgs {
         config: &Config<PostgresConfig>,
         plan: RecoverPlan<'_>,
     ) -> Result<(), Failure> {
-        let (name, unsent) = (plan.slot, &plan.unsent);
+        let name = plan.slot;
+        let unsent = &plan.unsent;
         let mut lines =
             Vec::from_iter(config.source.sharding.own.label().map(|index| ("shard", index)));
         lines.push(("send", unsent.to_string()));

@@ -63,8 +63,8 @@ impl ReshardArgs {
     async fn reshard(self, config: &Config<PostgresConfig>) -> Result<(), Failure> {
         let Self { to, url, timeout, share_publication, dry_run, yes, .. } = self;
         warn_of_other_server(config, url.as_ref(), yes || dry_run).await;
-        let (options, mut out) =
-            (ReshardOptions { url, to, share_publication, timeout }, io::stdout());
+        let options = ReshardOptions { url, to, share_publication, timeout };
+        let mut out = io::stdout();
         let mut console = Progress { console: Console(&mut out) };
         let plan = reshard::plan(config, &options).await?;
         let steps = plan.steps();

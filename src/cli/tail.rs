@@ -59,7 +59,8 @@ pub(super) struct TailArgs {
 pub(super) fn run(arguments: TailArgs) -> Result<ExitCode, Failure> {
     let config = arguments.config.load_postgres("tail")?;
     config.generic().require_shard_index()?;
-    let (runtime, time) = (runtime()?, arguments.time);
+    let runtime = runtime()?;
+    let time = arguments.time;
     let ended = runtime.block_on(async {
         // On another thread, so that a reader of standard output who sleeps does not keep the slot.
         let tail = tokio::spawn(tail(config, arguments));
@@ -85,8 +86,10 @@ async fn tail(mut config: Config<PostgresConfig>, arguments: TailArgs) -> Result
     if let Some(reason) = preview_reason {
         info!(%reason, "reading the tables as a read-only preview, which can miss rows that are deleted quickly");
     }
-    let (mut router, mut screen) = (Router::new(&config), Screen::new(false));
-    let (mut transaction, mut left) = (Transaction::default(), count.unwrap_or(u64::MAX));
+    let mut router = Router::new(&config);
+    let mut screen = Screen::new(false);
+    let mut transaction = Transaction::default();
+    let mut left = count.unwrap_or(u64::MAX);
     while left > 0 {
         let Some(batch) = changes.recv().await else { return Err(source.ended().await) };
         for change in batch.changes {

@@ -58,7 +58,8 @@ pub(super) struct WaitArgs {
 
 pub(super) fn run(arguments: WaitArgs) -> Result<ExitCode, Failure> {
     let config = arguments.config.load()?;
-    let (runtime, limit) = (runtime()?, arguments.timeout.min(LONGEST));
+    let runtime = runtime()?;
+    let limit = arguments.timeout.min(LONGEST);
     if let Waited::TimedOut { obstacle, shard } = runtime.block_on(wait(&config, limit))? {
         let shards = config.selected_shards();
         let causes = runtime.block_on(causes(shards.get(shard).unwrap_or(&config)));

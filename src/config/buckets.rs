@@ -92,7 +92,8 @@ fn parse(pattern: &str, mut name: &str) -> Option<i64> {
     for (field, literal) in parts(pattern) {
         if let Some(index) = field {
             let (digits, rest) = name.split_at_checked(FIELDS.get(index)?.1)?;
-            (*values.get_mut(index)?, name) = (digits.parse().ok()?, rest);
+            *values.get_mut(index)? = digits.parse().ok()?;
+            name = rest;
         }
         name = name.strip_prefix(literal)?;
     }
@@ -138,7 +139,8 @@ fn zone(field: &Field<'_>) -> Result<i64, ConfigError> {
         }
         let (sign, rest) = text.split_at_checked(1)?;
         let (hours, minutes) = rest.split_once(':')?;
-        let (hours, minutes) = (hours.parse::<u8>().ok()?, minutes.parse::<u8>().ok()?);
+        let hours = hours.parse::<u8>().ok()?;
+        let minutes = minutes.parse::<u8>().ok()?;
         let sign = [("+", 1), ("-", -1)].into_iter().find(|(it, _)| *it == sign)?.1;
         (hours <= 18 && minutes < 60).then(|| sign * (i64::from(hours) * 60 + i64::from(minutes)))
     })

@@ -59,7 +59,8 @@ impl<'a> Expander<'a> {
     /// `text` with the environment put in, to be shown. A file's content is taken for a secret and stays out,
     /// as does a value that would be read in another way than the variable's.
     pub(super) fn resolved(&self, text: &str) -> String {
-        let (mut resolved, mut rest) = (String::new(), text);
+        let mut resolved = String::new();
+        let mut rest = text;
         while let Some((before, from)) = rest.split_once("${env:") {
             let Some((variable, tail)) = from.split_once('}') else { break };
             let value = self.variable(variable, Err).ok();
@@ -117,7 +118,8 @@ impl<'a> Expander<'a> {
         placeholder: impl Fn(&str) -> Result<TemplatePart, String>,
     ) -> Result<Vec<TemplatePart>, ConfigError> {
         let text = field.scalar()?;
-        let (mut parts, mut rest) = (Vec::new(), text);
+        let mut parts = Vec::new();
+        let mut rest = text;
         while let Some(at) = rest.find('$') {
             let (before, from) = rest.split_at(at);
             push_literal(&mut parts, before);

@@ -40,7 +40,8 @@ impl<'a> Field<'a> {
     /// An empty value, of which everything is the default.
     pub(super) fn empty(expander: &'a Expander<'a>) -> Self {
         let location = Location { line: 1, column: 1 };
-        let (path, yaml) = (String::new(), Yaml::Null);
+        let path = String::new();
+        let yaml = Yaml::Null;
         Self { path, key_location: location, location, yaml, expander }
     }
 
@@ -185,7 +186,8 @@ impl<'a> Field<'a> {
     pub(super) fn size(&self, least: usize, most: usize) -> Result<usize, ConfigError> {
         let size = self.parsed("must be a size, as in `8MiB` or `16MB`", parse_bytes)?;
         if !(least..=most).contains(&size) {
-            let (least, most) = (show_bytes(least as f64), show_bytes(most as f64));
+            let least = show_bytes(least as f64);
+            let most = show_bytes(most as f64);
             return Err(self.invalid(&format!("must be from {least} to {most}")));
         }
         Ok(size)

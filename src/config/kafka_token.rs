@@ -96,7 +96,8 @@ pub(super) fn tokens(
             }
             let secret = Secret::new(need("client.secret")?);
             let tls = TlsFiles { ca_file: get(CA_FILE).map(PathBuf::from), ..TlsFiles::default() };
-            let (id, scope) = (need("client.id")?, get("scope"));
+            let id = need("client.id")?;
+            let scope = get("scope");
             TokenSource::Oidc(OidcClient { url, id, secret, scope, tls })
         }
         ("OAUTHBEARER", None) => {
@@ -120,7 +121,8 @@ pub(super) fn tokens(
 fn extensions(text: &str) -> Option<Vec<(String, String)>> {
     let pair = |pair: &str| {
         let (name, value) = pair.split_once('=')?;
-        let (name, value) = (name.trim(), value.trim());
+        let name = name.trim();
+        let value = value.trim();
         let is_name = !matches!(name, "" | "auth") && name.chars().all(|c| c.is_ascii_alphabetic());
         let is_value = value.chars().all(|c| c.is_ascii_graphic() || " \t\r\n".contains(c));
         (is_name && is_value).then(|| (name.to_owned(), value.to_owned()))

@@ -316,7 +316,8 @@ fn headers(
     sink: &SinkConfig,
     defaults: &RouteDefaults,
 ) -> Result<Vec<(String, TemplateText)>, ConfigError> {
-    let (named, fields) = (field.named()?, field.open()?);
+    let named = field.named()?;
+    let fields = field.open()?;
     if named.len() > MAX_HEADERS {
         return Err(field.invalid(&format!("can have at most {MAX_HEADERS} headers")));
     }

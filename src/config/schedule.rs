@@ -23,7 +23,8 @@ pub(super) fn schedule(
     outbox: &str,
 ) -> Result<Option<ScheduleConfig>, ConfigError> {
     let flag = |field: &Field<'_>| field.choice(&[("true", true), ("false", false)]);
-    let (mut table, mut allows_published) = (None, false);
+    let mut table = None;
+    let mut allows_published = false;
     if field.is_map() {
         let fields = field.fields(&["table", "allow_published"])?;
         // The prefix rules out the relay's other tables, and lets `check` and `drop` find every schedule.

@@ -127,7 +127,8 @@ impl Sharding {
             Some(ColumnConfig::Name(column)) => column.replace('_', ""),
             _ => part.replace('_', ""),
         };
-        let (wanted, key) = (self.column_of(table), table.ordering_key());
+        let wanted = self.column_of(table);
+        let key = table.ordering_key();
         key.iter().all(|part| column(part) != column(wanted)).then(|| {
             format!(
                 "shard column `{wanted}` is not part of the ordering key of `{name}` (`{}`), so \

@@ -301,7 +301,8 @@ fn brokers(field: &Field<'_>) -> Result<Vec<String>, ConfigError> {
 fn properties(
     field: &Field<'_>,
 ) -> Result<(BTreeMap<String, Secret>, Option<PathBuf>), ConfigError> {
-    let (mut properties, mut password_file) = (BTreeMap::new(), None);
+    let mut properties = BTreeMap::new();
+    let mut password_file = None;
     for (name, property) in field.named()? {
         if let Some(reason) = refused(name) {
             let message = format!("`{name}` cannot be set: {reason}");

@@ -142,7 +142,8 @@ pub(super) fn tables(
     field: &Field<'_>,
     has_messages: bool,
 ) -> Result<(Vec<TableConfig>, Vec<TablePattern>), ConfigError> {
-    let (mut tables, mut patterns) = (Vec::<TableConfig>::new(), Vec::new());
+    let mut tables = Vec::<TableConfig>::new();
+    let mut patterns = Vec::new();
     for item in field.list()? {
         let Some((table, is_open)) = item.recover(table)? else { continue };
         if is_open.contains(&true) {

@@ -24,7 +24,8 @@ impl TablePattern {
         let regex = |name: &str, is_open| {
             expression(name, is_open).map_err(|_| invalid("is not a valid table name pattern"))
         };
-        let (schema, table) = (regex(&like.schema, schema)?, regex(&like.table, table)?);
+        let schema = regex(&like.schema, schema)?;
+        let table = regex(&like.table, table)?;
         Ok(Self { like, schema, table })
     }
 

@@ -42,7 +42,8 @@ impl TargetConfig {
                 || name.ends_with("Id")
                 || key.is_some_and(|it| it.names().eq([name]))
         };
-        let (mut text, mut has_id) = (String::new(), false);
+        let mut text = String::new();
+        let mut has_id = false;
         for part in &template.parts {
             match part {
                 TemplatePart::Literal(literal) => text += literal,

@@ -114,7 +114,8 @@ impl<'a> Builder<'a> {
             Event::MappingStart(..) => Yaml::Map(self.map(&path)?),
             _ => return Err(wrong(span, "a value is missing here")),
         };
-        let (location, expander) = (location(&span.start), self.expander);
+        let location = location(&span.start);
+        let expander = self.expander;
         let field = Field { path, key_location: key.unwrap_or(location), location, yaml, expander };
         if let Some(anchor) = anchor {
             // It is kept a second time, with all that is in it.
@@ -250,7 +251,8 @@ mod tests {
 
     #[test]
     fn expansion_is_limited_in_bytes() {
-        let (long, aliases) = ("x".repeat(100_000), "*a,".repeat(1000));
+        let long = "x".repeat(100_000);
+        let aliases = "*a,".repeat(1000);
         for text in [
             format!("a: &a {long}\nb: [{aliases}]"),
             format!("a: &a\n  ? {long}\n  : 1\nb: [{aliases}]"),

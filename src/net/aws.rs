@@ -33,7 +33,8 @@ pub async fn rds_tokens(
     user: &str,
 ) -> Result<Vec<Secret>, Failure> {
     let region = servers.iter().find_map(|(host, _)| region_of(host));
-    let (identity, now) = (find(iam, region).await?, SystemTime::now());
+    let identity = find(iam, region).await?;
+    let now = SystemTime::now();
     servers.iter().map(|(host, port)| rds(&identity, host, *port, user, now)).collect()
 }
 
@@ -116,7 +117,8 @@ mod tests {
             ("", Some(session), "7ff2b50b376cb4d151970630573d6291dc128cc5c2a12ffb237f73cc53f67b6c"),
         ] {
             let Identity { credentials, region } = identity(session, None);
-            let (url, hour) = (format!("https://example.amazonaws.com/{query}"), 4 * LIFETIME);
+            let url = format!("https://example.amazonaws.com/{query}");
+            let hour = 4 * LIFETIME;
             let url = signature::presign(&url, &credentials, &region, "service", hour, at(THEN));
             assert!(url.unwrap().contains(&format!("&X-Amz-Signature={signature}")), "{query}");
         }

@@ -26,7 +26,8 @@ pub fn look_up(source: &PasswordSource, owner: &str) -> Result<Secret, Failure> 
 
 /// The same where nothing may block.
 pub async fn wait_for(source: &PasswordSource, owner: &str) -> Result<Secret, Failure> {
-    let (source, owner) = (source.clone(), owner.to_owned());
+    let source = source.clone();
+    let owner = owner.to_owned();
     let found = spawn_blocking(move || look_up(&source, &owner)).await;
     found.map_err(|_| Failure::transient("looking up the password was interrupted"))?
 }

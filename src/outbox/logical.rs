@@ -188,7 +188,8 @@ fn shape(
 fn made_id(lsn: Lsn, transaction: &Transaction) -> String {
     const POSITION: u32 = 62;
     let millis = u64::try_from(transaction.commit_time_micros / 1000).unwrap_or_default();
-    let (millis, lsn) = (u128::from(millis) & 0xffff_ffff_ffff, u128::from(lsn.as_u64()));
+    let millis = u128::from(millis) & 0xffff_ffff_ffff;
+    let lsn = u128::from(lsn.as_u64());
     let low = lsn & ((1 << POSITION) - 1);
     let id = millis << 80 | 7 << 76 | (lsn >> POSITION) << 64 | 0b10 << POSITION | low;
     let hex = format!("{id:032x}");

@@ -35,7 +35,8 @@ impl Shape {
         let roles = Role::ALL.map(source);
         let created_at = super::created::column(&columns);
         let receipt_time = super::receipt_column(config, &columns);
-        let (schema, table) = (config.schema.clone(), config.table.clone());
+        let schema = config.schema.clone();
+        let table = config.table.clone();
         Self { schema, table, columns, roles, created_at, receipt_time, declarations: Vec::new() }
     }
 }
@@ -50,7 +51,8 @@ fn position(columns: &[Column], names: &[impl AsRef<str>]) -> RoleSource {
 
 /// No event can be made of a row without a column for `role`.
 fn missing(config: &TableConfig, role: Role, columns: &[Column]) -> Failure {
-    let (TableConfig { schema, table, .. }, role) = (config, role.name());
+    let TableConfig { schema, table, .. } = config;
+    let role = role.name();
     let column = match config.columns.get(role) {
         Some(ColumnConfig::Name(name)) => name,
         _ => role,

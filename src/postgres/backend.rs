@@ -112,7 +112,8 @@ impl Backend for Postgres {
             },
         };
         if matches!(opened, Opened::Stream(_)) {
-            (self.lost, self.standby) = (None, Standby::default());
+            self.lost = None;
+            self.standby = Standby::default();
             if let Some(notice) = skipped {
                 warn!(fix = notice.fix, "skipped {}", notice.message);
                 context.journal.note(Tone::Warning, format!("skipped {notice}"));
@@ -142,7 +143,8 @@ impl Backend for Postgres {
         if (is_row || publication::is_missing(&lost.failure))
             && self.replace_slot(config, &lost).await.unwrap_or(false)
         {
-            (self.lost, self.setback) = (None, None);
+            self.lost = None;
+            self.setback = None;
             return (
                 Failure::transient("replacing the slot as `recover` requested").cause(lost.failure),
                 None,
@@ -291,8 +293,8 @@ impl Postgres {
         position: Lsn,
         start: SessionStart,
     ) -> Result<(Storage, Option<Store>, Option<Resender>), Failure> {
-        let (holder, receipts) =
-            (owner.holder.clone(), self.receipts.writer(&config.source, owner));
+        let holder = owner.holder.clone();
+        let receipts = self.receipts.writer(&config.source, owner);
         let content = store::worker::content(session, &holder, position).await?;
         let content =
             StoreContent { takes_receipts: receipts.is_some(), start: start.into(), ..content };
@@ -312,7 +314,8 @@ impl Postgres {
     /// What the end of a stream means, where the server's own words say less than the catalog; `is_row` if the
     /// server could not send a row.
     async fn explain(&self, config: &Config<PostgresConfig>, lost: &Lost, is_row: bool) -> Failure {
-        let (source, failure) = (&config.source, &lost.failure);
+        let source = &config.source;
+        let failure = &lost.failure;
         let (Some(slot), true) = (&source.slot, is_row || publication::is_missing(failure)) else {
             return failure.clone();
         };
@@ -327,7 +330,8 @@ impl Postgres {
             if is_row {
                 return unsent.unsendable(&session, failure).await;
             }
-            let (name, position) = (&source.publication, lost.position.lsn());
+            let name = &source.publication;
+            let position = lost.position.lsn();
             let explained = store::made_after_slot(name, slot, position, &unsent);
             Ok::<_, Failure>(explained.cause(failure.clone()))
         };

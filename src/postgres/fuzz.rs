@@ -29,7 +29,8 @@ pub fn pgoutput(bytes: &[u8]) {
     let config = &*CONFIG;
     let mut router = Router::new(config);
     let mut logical = LogicalMessages::new(config.source.postgres().map_or(&[], |it| &it.messages));
-    let (mut relations, mut transaction) = (HashMap::new(), Transaction::default());
+    let mut relations = HashMap::new();
+    let mut transaction = Transaction::default();
     let mut is_in_block = false;
     for message in messages(bytes) {
         let message =
@@ -49,7 +50,8 @@ pub fn pgoutput(bytes: &[u8]) {
                 None
             }
             Ok(Message::Insert { relation_id, columns, row }) => {
-                let (count, tuple) = (usize::from(columns), Tuple::parse(row, columns.into()));
+                let count = usize::from(columns);
+                let tuple = Tuple::parse(row, columns.into());
                 tuple.ok().and_then(|tuple| {
                     assert_eq!(tuple.values().count(), count);
                     let shape = Arc::clone(relations.get(&relation_id)?);

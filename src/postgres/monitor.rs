@@ -172,13 +172,16 @@ impl Monitor {
                 }
             }
             let next = jobs.borrow_and_update().clone();
-            let (config, role) = (next.config.monitor.clone(), next.settings.user.clone());
+            let config = next.config.monitor.clone();
+            let role = next.settings.user.clone();
             if next.continues(&job) {
-                (self.watcher.config, self.watcher.role) = (config, role);
+                self.watcher.config = config;
+                self.watcher.role = role;
             } else {
                 self.watcher = Watcher::new(config, role);
             }
-            (job, self.tables) = (next, TableMonitor::default());
+            job = next;
+            self.tables = TableMonitor::default();
         }
     }
 
@@ -403,7 +406,8 @@ impl Monitor {
             "sampled slot status"
         );
         // That nothing limits the WAL is in the log already, with all that `check` finds at a start.
-        let (synchronous, wal_status) = (report.synchronous(), report.of_wal_status());
+        let synchronous = report.synchronous();
+        let wal_status = report.of_wal_status();
         let before = self.reports.send_replace(report);
         if let Some(danger) = news(before.synchronous(), synchronous, &mut self.synchronous) {
             error!("{}", danger.with_fix(self.reports.borrow().managed.as_ref()));
@@ -458,7 +462,9 @@ mod tests {
 
     /// How many of these `wal_status` are logged, with five seconds between two.
     async fn logged<'a>(statuses: impl IntoIterator<Item = &'a str>) -> usize {
-        let (mut limit, mut before, mut logged) = (LogLimit::new(LOGGED_AGAIN), None, 0);
+        let mut limit = LogLimit::new(LOGGED_AGAIN);
+        let mut before = None;
+        let mut logged = 0;
         for wal_status in statuses {
             let danger = Danger::of_wal_status("orders", wal_status, None);
             logged += usize::from(news(before, danger.clone(), &mut limit).is_some());

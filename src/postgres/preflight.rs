@@ -158,7 +158,8 @@ pub async fn preflight(
     settings: &Settings,
     reading: Reading,
 ) -> Result<(Preflight, Option<SqlSession>), Failure> {
-    let (router, mut preflight) = (Router::new(config), Preflight::default());
+    let router = Router::new(config);
+    let mut preflight = Preflight::default();
     // The name must not look like a relay's, which is how the holder of a slot is recognized.
     let session = match client::connect(settings, "pgoutbox check").await {
         Ok(session) => {

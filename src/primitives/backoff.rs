@@ -40,7 +40,8 @@ mod tests {
     fn pauses_double_up_to_the_longest_with_jitter_below() {
         let pauses = Pauses { first: Duration::from_millis(250), longest: Duration::from_secs(2) };
         for (tries, most) in [(0, 250), (1, 500), (2, 1000), (9, 2000), (u32::MAX, 2000)] {
-            let (most, pause) = (Duration::from_millis(most), pauses.after(tries));
+            let most = Duration::from_millis(most);
+            let pause = pauses.after(tries);
             assert_eq!(pauses.whole(tries), most);
             assert!(most / 2 <= pause && pause < most, "{tries}: {pause:?}");
         }

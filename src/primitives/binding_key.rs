@@ -3,8 +3,10 @@
 
 /// Whether a message with `routing_key` goes by a binding with `pattern`.
 pub fn matches(pattern: &str, routing_key: &str) -> bool {
-    let (pattern, words) = (words(pattern), words(routing_key));
-    let (mut at, mut word) = (0, 0);
+    let pattern = words(pattern);
+    let words = words(routing_key);
+    let mut at = 0;
+    let mut word = 0;
     // Where to go on if what follows the last `#` does not fit: it takes a word more.
     let mut retry = None;
     loop {
@@ -25,7 +27,8 @@ pub fn matches(pattern: &str, routing_key: &str) -> bool {
         match retry {
             Some((after, taken)) if taken < words.len() => {
                 retry = Some((after, taken + 1));
-                (at, word) = (after, taken + 1);
+                at = after;
+                word = taken + 1;
             }
             _ => return false,
         }

@@ -50,7 +50,8 @@ mod tests {
 
     #[test]
     fn a_line_says_how_many_were_held_back_before_it() {
-        let (mut limit, now) = (LogLimit::new(EVERY), Instant::now());
+        let mut limit = LogLimit::new(EVERY);
+        let now = Instant::now();
         assert_eq!(limit.admit(now), Some(0));
         assert_eq!((limit.admit(now), limit.admit(now + EVERY / 2)), (None, None));
         assert_eq!(limit.admit(now + EVERY), Some(2));
@@ -59,7 +60,8 @@ mod tests {
 
     #[test]
     fn a_thousand_lines_at_once_are_two() {
-        let (mut limit, now) = (LogLimit::new(EVERY), Instant::now());
+        let mut limit = LogLimit::new(EVERY);
+        let now = Instant::now();
         let admitted = (0..1000).filter(|_| limit.admit(now).is_some()).count();
         assert_eq!(admitted, 1);
         assert_eq!(limit.rest(now + EVERY / 2), None);

@@ -25,7 +25,8 @@ impl TraceParent {
         let (fixed, rest) = text.split_first_chunk::<55>()?;
         let hex = |range| {
             fixed.get(range).and_then(|digits: &[u8]| {
-                let (mut number, mut is_valid) = (0_u128, true);
+                let mut number = 0_u128;
+                let mut is_valid = true;
                 // IDs are random, so a branch per digit would mostly be mispredicted.
                 for digit in digits {
                     is_valid &= digit.is_ascii_digit() | (digit.wrapping_sub(b'a') < 6);
@@ -34,8 +35,10 @@ impl TraceParent {
                 is_valid.then_some(number)
             })
         };
-        let (version, trace_id, span_id, flags) =
-            (hex(0..2)?, hex(3..35)?, hex(36..52)?.try_into().ok()?, hex(53..55)?);
+        let version = hex(0..2)?;
+        let trace_id = hex(3..35)?;
+        let span_id = hex(36..52)?.try_into().ok()?;
+        let flags = hex(53..55)?;
         // A later version may add fields.
         let is_complete = rest.is_empty() || version > 0 && rest.starts_with(b"-");
         let is_valid = [fixed[2], fixed[35], fixed[52]] == *b"---"

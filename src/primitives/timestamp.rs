@@ -41,7 +41,8 @@ impl Timestamp {
 
     /// `10:41 UTC`, or `2026-01-02 10:41 UTC` if that was not on the day of `now`.
     pub fn clock(self, now: Self) -> String {
-        let (time, now) = (self.to_string(), now.to_string());
+        let time = self.to_string();
+        let now = now.to_string();
         let Some((day, clock)) = time.split_once('T') else { return time };
         let minute = clock.get(..5).unwrap_or(clock);
         let is_today = now.split_once('T').is_some_and(|(today, _)| today == day);
@@ -127,7 +128,8 @@ mod tests {
 
     #[test]
     fn an_age_is_never_negative() {
-        let (early, late) = (Timestamp::from_micros(1_000_000), Timestamp::from_micros(3_500_000));
+        let early = Timestamp::from_micros(1_000_000);
+        let late = Timestamp::from_micros(3_500_000);
         assert!((late.seconds_since(early) - 2.5).abs() < f64::EPSILON);
         assert!(early.seconds_since(late).abs() < f64::EPSILON);
     }

@@ -27,7 +27,9 @@ const SIZE_UNITS: [(&str, u64); 9] = [
 
 /// `250ms`, `1min`, `1.5h`, `1m30s`: numbers with units, from the largest to the smallest.
 pub fn parse_duration(text: &str) -> Option<Duration> {
-    let (mut units, mut millis, mut rest) = (TIME_UNITS.iter(), 0_u64, text);
+    let mut units = TIME_UNITS.iter();
+    let mut millis = 0_u64;
+    let mut rest = text;
     loop {
         let (number, tail) = leading(rest, is_numeric);
         let (unit, tail) = leading(tail, |c| c.is_ascii_alphabetic());
@@ -89,7 +91,8 @@ pub fn show_bytes(bytes: f64) -> String {
 
 /// `duration` in its two largest units: `1h30m`, `5m`, `2s`, `250ms`.
 pub fn show_duration(duration: Duration) -> String {
-    let (seconds, millis) = (duration.as_secs(), duration.subsec_millis());
+    let seconds = duration.as_secs();
+    let millis = duration.subsec_millis();
     let pair = |major: u64, unit: &str, minor: u64, smaller: &str| match minor {
         0 => format!("{major}{unit}"),
         _ => format!("{major}{unit}{minor}{smaller}"),

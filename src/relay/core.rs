@@ -368,7 +368,9 @@ impl<'a> Core<'a> {
 
     fn confirm(&mut self, effects: &mut Effects) {
         self.cx.marks.advance();
-        let (settled, is_draining, now) = (self.settled(), !self.is_running(), self.cx.now.instant);
+        let settled = self.settled();
+        let is_draining = !self.is_running();
+        let now = self.cx.now.instant;
         effects.confirm =
             self.cx.receipts.advance(settled, is_draining, now, &mut effects.store_jobs);
 

@@ -199,7 +199,8 @@ impl<'a, S: Source> Driver<'a, S> {
     /// Confirms the final position and closes the source.
     async fn finish(mut self, reopens: bool) {
         let has_gap = self.source.health().gap.is_some();
-        let (again, is_idle) = (self.core.redeliveries(), self.core.is_idle());
+        let again = self.core.redeliveries();
+        let is_idle = self.core.is_idle();
         let last = self.source.close().await.unwrap_or_default();
         drop(timeout(FINAL_POSITION_TIMEOUT, self.confirm_up_to(last)).await);
         drop(self.batches);

@@ -128,8 +128,8 @@ impl ReceiptKey {
     }
 
     pub fn to_bytes(self) -> [u8; Self::BYTES] {
-        let ([a, b, c, d, e, f, g, h], [i, j]) =
-            (self.id.to_be_bytes(), self.version.to_be_bytes());
+        let [a, b, c, d, e, f, g, h] = self.id.to_be_bytes();
+        let [i, j] = self.version.to_be_bytes();
         [a, b, c, d, e, f, g, h, i, j]
     }
 
@@ -224,7 +224,8 @@ impl Receipts {
         if let Some(batch) = self.open.get(&name).filter(|batch| self.has_room(**batch)) {
             return *batch;
         }
-        let ((schema, table), batch) = (name.clone(), self.batches.len());
+        let (schema, table) = name.clone();
+        let batch = self.batches.len();
         self.batches.push(ReceiptBatch { schema, table, settled_from, ..ReceiptBatch::default() });
         self.indexes.push(foldhash::HashMap::default());
         self.open.insert(name, batch);

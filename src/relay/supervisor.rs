@@ -129,7 +129,8 @@ impl<B: Backend> Relay<B> {
     ///
     /// What prevented the start; or, with `on_halt: exit`, what halted the relay.
     pub async fn run(mut self, mut stop: Stop) -> Result<(), Failure> {
-        let (mut attempts, liveness) = (0, self.liveness.clone());
+        let mut attempts = 0;
+        let liveness = self.liveness.clone();
         let mut pipeline = loop {
             let started = tokio::select! {
                 () = stop.requested() => return Ok(()),
@@ -156,7 +157,8 @@ impl<B: Backend> Relay<B> {
         pipeline: &mut Pipeline,
         mut stop: Stop,
     ) -> Result<(), Failure> {
-        let (mut attempts, liveness) = (0, self.liveness.clone());
+        let mut attempts = 0;
+        let liveness = self.liveness.clone();
         loop {
             let opened = tokio::select! {
                 () = stop.requested() => return Ok(()),
@@ -208,12 +210,14 @@ impl<B: Backend> Relay<B> {
         }
         let Self { config, backend, metrics, journal, publisher, readiness, .. } = self;
         let (waiting, states) = watch::channel(State::default());
-        let (window, has_setback) = (pipeline.window(), pipeline.setback.is_some());
+        let window = pipeline.window();
+        let has_setback = pipeline.setback.is_some();
         let context =
             OpenContext { config, window, metrics, journal, has_setback, waiting: &waiting };
         let publish = |state: State| {
             publisher.update(|status| {
-                (status.state, status.sinks) = (state, pipeline.dispatch.statuses());
+                status.state = state;
+                status.sinks = pipeline.dispatch.statuses();
             });
         };
         tokio::select! {

@@ -69,7 +69,8 @@ impl Finding {
 
     /// An error. A message that begins with the subject does not repeat it.
     pub fn from_failure(subject: impl Into<String>, failure: &Failure) -> Self {
-        let (subject, message) = (subject.into(), failure.to_string());
+        let subject = subject.into();
+        let message = failure.to_string();
         let rest = message.strip_prefix(&*subject).map(|rest| rest.trim_start_matches([' ', ':']));
         let message = rest.unwrap_or(&message).to_owned();
         let fix = failure.known_fix().map(str::to_owned);
@@ -90,7 +91,8 @@ impl Finding {
     }
 
     fn new(severity: Level, subject: impl Into<String>, message: impl Into<String>) -> Self {
-        let (subject, message) = (subject.into(), message.into());
+        let subject = subject.into();
+        let message = message.into();
         Self { severity, subject, message, fix: None, remedy: None, class: Class::Fixable }
     }
 
@@ -130,8 +132,10 @@ impl Finding {
 /// `fix` for a terminal: each command and each SQL statement has a line of its own, indented by `indent`
 /// columns.
 pub fn command_by_line(fix: &str, indent: usize) -> String {
-    let (line, fix) = (format!("\n{:indent$}", ""), escape_lines(fix));
-    let (mut text, mut rest) = (String::new(), &*fix);
+    let line = format!("\n{:indent$}", "");
+    let fix = escape_lines(fix);
+    let mut text = String::new();
+    let mut rest = &*fix;
     while let Some((prose, code, after)) = next_code_span(rest) {
         text.extend([prose, "`", &statement_by_line(code, &line), "`"]);
         rest = after;
@@ -156,7 +160,8 @@ fn next_code_span(text: &str) -> Option<(&str, &str, &str)> {
 
 /// Whether the start of a shell command or SQL statement ends inside a quoted string.
 fn ends_in_quotes(code: &str) -> bool {
-    let (mut open, mut chars) = (None, code.chars());
+    let mut open = None;
+    let mut chars = code.chars();
     while let Some(char) = chars.next() {
         match (open, char) {
             (None, '\\') => _ = chars.next(),

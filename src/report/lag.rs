@@ -33,7 +33,8 @@ pub struct UnreadStatus {
 impl UnreadStatus {
     /// The problem in words, and its fix.
     pub fn problem(&self) -> Option<Advice> {
-        let (buckets, example) = (counted(self.buckets, "bucket"), self.example.as_ref()?);
+        let buckets = counted(self.buckets, "bucket");
+        let example = self.example.as_ref()?;
         let fix = format!(
             "correct the writers or the configuration; `{AUDIT}` lists the rows, and `{AUDIT} --resend` delivers them"
         );

@@ -46,7 +46,8 @@ pub(super) enum Data<'a> {
 impl CloudEvents {
     pub(super) fn bind(config: &CloudEventsConfig, shape: &Shape, first_header: u8) -> Self {
         let attribute = |AttributeConfig { name, value, is_required }: &AttributeConfig| {
-            let (value, is_required) = (Template::bind(value, shape), *is_required);
+            let value = Template::bind(value, shape);
+            let is_required = *is_required;
             // A row can be older than a column that only an extension shows.
             let is_there = is_required || !value.lacks_a_column();
             is_there.then(|| Attribute { name: name.clone(), value, is_required })

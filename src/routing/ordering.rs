@@ -68,7 +68,8 @@ impl Ordering {
     }
 
     pub fn columns(&self) -> KeyColumns {
-        let (mut parts, mut needed) = (Vec::new(), Some(Vec::new()));
+        let mut parts = Vec::new();
+        let mut needed = Some(Vec::new());
         for (source, makes_key) in &self.parts {
             let part = match source {
                 None | Some(ValueSource::Null(_)) => continue,
@@ -92,7 +93,8 @@ impl Ordering {
 
     /// What [`Ordering::of`] is the hash of: the parts in order, each `None` if it is NULL.
     pub(super) fn parts(&self, row: &Row<'_>) -> Result<Option<Vec<Option<Bytes>>>, Obstacle> {
-        let (mut parts, mut has_key) = (Vec::new(), false);
+        let mut parts = Vec::new();
+        let mut has_key = false;
         for (source, makes_key) in &self.parts {
             let value = part(row, source)?;
             has_key |= makes_key & value.is_some();

@@ -87,7 +87,8 @@ impl Route {
             .as_mut()
             .filter(|_| config.avro(RecordPart::Value).is_some())
         {
-            (it.keeps_nulls, it.keeps_empty_arrays) = (true, true);
+            it.keeps_nulls = true;
+            it.keeps_empty_arrays = true;
         }
         let mut message = MessageParts::bind(&message, shape, own_headers);
         let names = config.headers.iter().map(|(name, _)| name.as_str().into());

@@ -102,7 +102,8 @@ impl Router {
 
     pub fn route(&mut self, event: OutboxEvent, transaction: &Transaction) -> Routed {
         let mut plan = self.plans.of(&event.shape, &self.routes, &self.source);
-        let (names, max_size) = (&mut self.names, self.source.limits().max_event_size);
+        let names = &mut self.names;
+        let max_size = self.source.limits().max_event_size;
         let row = Row::new(&event, transaction);
         let made = make(&mut plan, &row, self.on_unmatched, names);
         let made = match (made, row.omitted()) {
@@ -312,7 +313,9 @@ fn make(
     }
     let route = taker?;
     let Some(target) = &route.target else { return Ok(Break(Some(route.index))) };
-    let (index, sink, transaction) = (route.index, route.sink, *row.transaction);
+    let index = route.index;
+    let sink = route.sink;
+    let transaction = *row.transaction;
     let destination = target.destination(row, names)?;
     let mut key = target.key(row)?;
     let mut headers = route.headers(row)?;

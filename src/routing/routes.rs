@@ -81,7 +81,8 @@ impl Index {
             return None;
         }
         let (source, _) = on(column).next()?;
-        let (mut by_value, mut has_regex) = (HashMap::default(), false);
+        let mut by_value = HashMap::default();
+        let mut has_regex = false;
         for (_, accepted) in on(column) {
             match accepted {
                 MatchConfig::Texts(texts) => by_value.extend(texts.iter().map(|text| {

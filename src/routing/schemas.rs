@@ -33,8 +33,8 @@ impl RouteSchemas {
     /// Appends the framing's headers to `header_names`.
     pub(super) fn bind(route: &RouteConfig, header_names: &mut Vec<Box<str>>) -> Self {
         let [key, value] = [RecordPart::Key, RecordPart::Value].map(|part| {
-            let (config, first_header) =
-                (route.avro(part)?.clone(), header_names.len().try_into().unwrap_or(u8::MAX));
+            let config = route.avro(part)?.clone();
+            let first_header = header_names.len().try_into().unwrap_or(u8::MAX);
             if config.framing == Framing::ApicurioHeaders {
                 header_names.extend(part.header_names(config.id_type).map(Box::from));
             }

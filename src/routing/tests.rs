@@ -574,7 +574,8 @@ fn a_known_exchange_and_routing_key_are_not_allocated_again() {
         to_exchange(r#"exchange: "${aggregate_type}", routing_key: "${event_type}""#).unwrap();
     let first = deliver(&mut router, order(|_| {}));
     let second = deliver(&mut router, order(|_| {}));
-    let ((exchange_one, key_one), (exchange_two, key_two)) = (exchange(&first), exchange(&second));
+    let (exchange_one, key_one) = exchange(&first);
+    let (exchange_two, key_two) = exchange(&second);
     assert!(Arc::ptr_eq(exchange_one, exchange_two) && Arc::ptr_eq(key_one, key_two));
 }
 

@@ -126,7 +126,8 @@ fn unescape(value: &str) -> Option<Cow<'_, str>> {
     if !value.contains('\\') {
         return Some(value.into());
     }
-    let (mut plain, mut rest) = (String::new(), value.chars());
+    let mut plain = String::new();
+    let mut rest = value.chars();
     while let Some(next) = rest.next() {
         plain.push(if next == '\\' { rest.next().filter(|it| !it.is_alphabetic())? } else { next });
     }

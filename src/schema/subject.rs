@@ -92,7 +92,8 @@ impl Subject {
         gains_versions: bool,
         loaded: Result<SchemaVersions, Failure>,
     ) -> Arc<Self> {
-        let (versions, failure) = (loaded.clone().unwrap_or_default(), loaded.err());
+        let versions = loaded.clone().unwrap_or_default();
+        let failure = loaded.err();
         let state = SubjectState { versions, failure, ..SubjectState::default() }.into();
         Arc::new(Self { name, gains_versions, last_use: AtomicU64::new(0), state })
     }
@@ -163,7 +164,8 @@ impl Subject {
 
     pub fn begin_refresh(&self, now: Instant) {
         let mut state = self.state.lock();
-        (state.is_refreshing, state.started_at) = (true, Some(now));
+        state.is_refreshing = true;
+        state.started_at = Some(now);
         state.unanswered_since.get_or_insert(now);
     }
 
@@ -184,11 +186,13 @@ impl Subject {
         }
         let is_answer = !added.as_ref().is_err_and(|it| it.class() == Class::Transient);
         state.is_refreshing &= state.started_at > Some(started_at);
-        (state.progress_at, state.failure) = (None, added.as_ref().err().cloned());
+        state.progress_at = None;
+        state.failure = added.as_ref().err().cloned();
         state.versions = with_added(&state.versions, added.unwrap_or_default());
         if is_answer {
-            (state.checked_at, state.unanswered_since, state.has_timed_out) =
-                (Some(started_at), None, false);
+            state.checked_at = Some(started_at);
+            state.unanswered_since = None;
+            state.has_timed_out = false;
         }
         is_answer
     }

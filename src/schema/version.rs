@@ -35,7 +35,8 @@ pub type SchemaVersions = Arc<[SchemaVersion]>;
 
 impl SchemaVersion {
     pub fn new(schema: Schema, id: u32, framing: Framing) -> Self {
-        let (prefix, headers) = (framing.prefix(id), framing.header_values(id));
+        let prefix = framing.prefix(id);
+        let headers = framing.header_values(id);
         let (subject, number) = Default::default();
         Self { schema, subject, number, id, prefix, headers, is_fallback: false }
     }
@@ -51,7 +52,8 @@ impl SchemaVersion {
 
 /// `added` are newest first.
 pub(super) fn with_added(known: &[SchemaVersion], added: Vec<SchemaVersion>) -> SchemaVersions {
-    let (first, others) = (known.first().cloned(), known.iter().skip(1).cloned());
+    let first = known.first().cloned();
+    let others = known.iter().skip(1).cloned();
     let added = added.into_iter().filter(|new| known.iter().all(|it| it.id != new.id));
     first.into_iter().chain(added).chain(others).take(1 + MAX_OTHER_VERSIONS).collect()
 }

@@ -51,9 +51,11 @@ impl Alerts {
         rule::take_over(&mut rules, latest.values_mut(), Moment::now());
         latest.values().for_each(|alert| set_gauge(alert, &metrics));
         let (sender, latest) = watch::channel(latest);
-        let (config, mut tasks) = (Arc::new(config.clone()), JoinSet::new());
+        let config = Arc::new(config.clone());
+        let mut tasks = JoinSet::new();
         for receiver in config.alerts.receivers.clone() {
-            let (config, metrics) = (Arc::clone(&config), Arc::clone(&metrics));
+            let config = Arc::clone(&config);
+            let metrics = Arc::clone(&metrics);
             tasks.spawn(receiver::serve(config, receiver, latest.clone(), metrics));
         }
         tasks.spawn(evaluate(rules, status, metrics, sender));
@@ -78,7 +80,8 @@ async fn evaluate(
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        let (now, is_active) = (Moment::now(), metrics.active.get() == 1);
+        let now = Moment::now();
+        let is_active = metrics.active.get() == 1;
         let readings = Readings {
             missing_partitions: metrics.cleaning.missing_partitions.get(),
             ..history.read(status.relay(), status.slots(), is_active, metrics.failures(), now)
@@ -111,7 +114,9 @@ fn set_gauge(alert: &Alert, metrics: &Metrics) {
 
 fn log(Alert { name, severity, annotations, ends_at, .. }: &Alert) {
     let text = |annotation| annotations.get(annotation).map_or("", String::as_str);
-    let (description, fix, runbook) = (text("description"), text("fix"), text("runbook_url"));
+    let description = text("description");
+    let fix = text("fix");
+    let runbook = text("runbook_url");
     let level = severity.name();
     match severity {
         _ if ends_at.is_some() => {
@@ -154,7 +159,8 @@ pub async fn send_test(config: &Config) -> Vec<(&ReceiverConfig, Result<(), Fail
 }
 
 fn test_alert(config: &Config) -> Alert {
-    let (name, severity) = ("PgoutboxTest", Severity::Info);
+    let name = "PgoutboxTest";
+    let severity = Severity::Info;
     let summary = format!("relay `{}`: test alert, no action required", config.name);
     let description = "sent by `pgoutbox alerts test`".to_owned();
     Alert {

@@ -27,8 +27,8 @@ impl Monitor {
             )),
             #[cfg(feature = "cassandra")]
             AnyBackend::Cassandra(it) => {
-                let ((sender, reports), mut task) =
-                    (watch::channel(SlotReport::default()), tokio::task::JoinSet::new());
+                let (sender, reports) = watch::channel(SlotReport::default());
+                let mut task = tokio::task::JoinSet::new();
                 let publish = move |lag| sender.send_modify(|report| report.lag = lag);
                 task.spawn(crate::cassandra::monitor::run(
                     it.config.clone(),

@@ -68,7 +68,8 @@ impl Service {
         mut asked: Asked,
     ) -> Result<(), Failure> {
         loop {
-            let (metrics, config) = (Arc::clone(&relay.metrics), relay.config.clone());
+            let metrics = Arc::clone(&relay.metrics);
+            let config = relay.config.clone();
             let listen = self.server.as_ref().and(config.http_listen);
             let previous = relay.status();
             let export = export_spans(&mut relay);
@@ -169,14 +170,18 @@ async fn run_one(
     listen: Option<SocketAddr>,
     asked: &mut Asked,
 ) -> Result<Option<Next>, Failure> {
-    let (metrics, journal) = (Arc::clone(&relay.metrics), relay.journal.clone());
+    let metrics = Arc::clone(&relay.metrics);
+    let journal = relay.journal.clone();
     let options = Options { is_reload: true, journal: journal.clone(), skip: relay.skip.clone() };
     let _tasks = relay.backend.start_tasks(config, Arc::clone(&metrics), relay.status());
     let prepare = || tokio::spawn(prepare(config.clone(), listen, options.clone()));
-    let (status, schemas) = (relay.status(), Arc::clone(&relay.schemas));
+    let status = relay.status();
+    let schemas = Arc::clone(&relay.schemas);
     let (ask, stop) = Stop::new();
     let mut relay = pin!(relay.run(stop));
-    let (mut trial, mut next, mut pause) = (None, None, LOOK);
+    let mut trial = None;
+    let mut next = None;
+    let mut pause = LOOK;
     loop {
         let is_steady = trial.is_none() && !*ask.borrow();
         tokio::select! {
@@ -224,7 +229,8 @@ async fn prepare(
     listen: Option<SocketAddr>,
     options: Options,
 ) -> Result<Next, Failure> {
-    let (name, file) = (&running.name, running.file.clone().unwrap_or_default());
+    let name = &running.name;
+    let file = running.file.clone().unwrap_or_default();
     info!(file = %file.display(), "reloading the configuration");
     let config = Config::load(&file, running.shard_flag)?;
     config.require_shard_index()?;

@@ -24,12 +24,14 @@ pub(super) async fn outdated(
         return std::future::pending().await;
     }
     let is_standby = || matches!(status.borrow().state, State::Standby { .. });
-    let (mut was_standby, mut load_time) = (false, Duration::ZERO);
+    let mut was_standby = false;
+    let mut load_time = Duration::ZERO;
     loop {
         was_standby |= is_standby();
         // Many subjects or a slow registry lengthen the interval.
         sleep(INTERVAL.min(sabotage::max_wait()) + load_time * 4).await;
-        let (began, stands_by) = (Instant::now(), is_standby());
+        let began = Instant::now();
+        let stands_by = is_standby();
         let Some(loaded) = loaded.get().filter(|_| was_standby || stands_by) else { continue };
         match Box::pin(registry::load(&mut config.routes.clone(), registry::LoadPurpose::Standby))
             .await
@@ -41,6 +43,7 @@ pub(super) async fn outdated(
             }
             Err(failure) => debug!(%failure, "cannot poll the schema registry"),
         }
-        (was_standby, load_time) = (stands_by, began.elapsed());
+        was_standby = stands_by;
+        load_time = began.elapsed();
     }
 }

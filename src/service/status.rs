@@ -127,7 +127,8 @@ impl Status {
     }
 
     pub fn answer(&self) -> StatusAnswer {
-        let (relay, monitor) = (self.relay(), self.slots());
+        let relay = self.relay();
+        let monitor = self.slots();
         let now = Timestamp::now();
         let alerts = self.alerts.borrow();
         let answer = StatusAnswer {
@@ -338,7 +339,8 @@ mod tests {
             (8500, 8500, monitor(9000, 8000), 500),
             (1000, 1500, SlotReport::default(), 500),
         ] {
-            let (confirmed, received) = (Lsn::new(confirmed), Lsn::new(received));
+            let confirmed = Lsn::new(confirmed);
+            let received = Lsn::new(received);
             let relay = RelayStatus {
                 confirmed: confirmed.into(),
                 received: received.into(),

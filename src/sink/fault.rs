@@ -27,7 +27,8 @@ impl<'a> SinkFault<'a> {
 
     /// Whether both are the same error for the same brokers and destination.
     pub fn is_same_as(&self, other: &Self) -> bool {
-        let (class, code) = (self.failure.class(), self.failure.peer_code());
+        let class = self.failure.class();
+        let code = self.failure.peer_code();
         // An error without a code comes from the client, so its settings identify it.
         let same_brokers = self.sink.has_same_servers(other.sink, code.is_none());
         // One outage yields different codes from one attempt to the next.
@@ -61,7 +62,8 @@ mod tests {
             })
         });
         let fault = |sink, topic: &str, code: &str, message: &str| {
-            let (mailbox, failure) = (Mailbox::default(), Failure::fixable(message).code(code));
+            let mailbox = Mailbox::default();
+            let failure = Failure::fixable(message).code(code);
             let destination = Some(topic.to_owned());
             mailbox.put(Report::Blocked { destination, failure: failure.clone() });
             SinkFault::new(sink, failure, &mailbox)

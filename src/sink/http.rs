@@ -49,7 +49,8 @@ impl Connection for HttpConnection {
 impl HttpConnection {
     async fn post(&self, event: &RoutedEvent, deduplication_id: &str) -> Reply {
         let HttpSinkConfig { endpoint, timeout: limit, .. } = &self.config;
-        let (address, mut was_sent) = (&endpoint.address, false);
+        let address = &endpoint.address;
+        let mut was_sent = false;
         loop {
             let request = match message::request(
                 &self.pool.client(),

@@ -132,7 +132,8 @@ mod tests {
 
     #[test]
     fn a_report_counts_as_taken_only_once_it_is() {
-        let (mailbox, mut number) = (Mailbox::default(), 0);
+        let mailbox = Mailbox::default();
+        let mut number = 0;
         mailbox.put(Report::Room);
         mailbox.take(&mut Vec::new());
         mailbox.put(Report::Room);

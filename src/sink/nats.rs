@@ -47,7 +47,8 @@ struct NatsConnection {
 
 impl Connection for NatsConnection {
     async fn send(&self, event: &RoutedEvent, deduplication_id: &str) -> Reply {
-        let (subject, sent_at) = (event.destination.name(), Instant::now());
+        let subject = event.destination.name();
+        let sent_at = Instant::now();
         let request = match message::request(event, deduplication_id) {
             Ok(request) => request.timeout(None),
             Err(failure) => return Reply::Failed(failure),

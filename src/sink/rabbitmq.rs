@@ -106,7 +106,8 @@ impl RabbitMqSink {
         if let Ok(link) = &link {
             let found = match &config.create {
                 Some(how) => {
-                    let (exchanges, queues) = (start.exchanges, start.queues);
+                    let exchanges = start.exchanges;
+                    let queues = start.queues;
                     link.broker.create_all(how, exchanges, queues, start.is_trial).await
                 }
                 None => link.broker.find_exchanges(start.exchanges).await.map(|()| Vec::new()),
@@ -131,7 +132,8 @@ impl RabbitMqSink {
             confirm_timeout: config.confirm_timeout,
             is_pipelined: config.max_unsettled_per_key > 1,
         };
-        let (destinations, now) = (Destinations::new(name, config.create.clone()), Instant::now());
+        let destinations = Destinations::new(name, config.create.clone());
+        let now = Instant::now();
         let mut state = PublishState::new(settings, limits, destinations, now);
         let link = link.map_err(|it| state.on_event(BrokerEvent::ConnectionLost(it), now)).ok();
         let handle =
@@ -165,7 +167,8 @@ impl SinkClient for RabbitMqSink {
     /// Takes one event if there is room, without waiting. What can never be a message is reported as
     /// rejected.
     fn enqueue(&mut self, id: DeliveryId, _: Lane, event: &RoutedEvent) -> bool {
-        let (batch, taken) = (self.gathered.len(), self.handle.mailbox.taken());
+        let batch = self.gathered.len();
+        let taken = self.handle.mailbox.taken();
         let Some(limits) = self.handle.state.lock().admit(batch, taken) else { return false };
         match AmqpMessage::new(id, event, &limits) {
             Ok(message) => {

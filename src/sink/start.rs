@@ -36,11 +36,13 @@ pub async fn start(
     let Some((name, sink)) = config.sinks.get(index) else {
         return Err(Failure::configuration("there is no such sink"));
     };
-    let (is_trial, needs_broker) = (mode == StartMode::Trial, mode != StartMode::Regardless);
+    let is_trial = mode == StartMode::Trial;
+    let needs_broker = mode != StartMode::Regardless;
     let is_polling = config.source.postgres().is_some_and(|it| it.mode == SourceMode::Table);
     let context =
         SinkContext { relay: &config.name, is_polling, is_trial, needs_broker, mailbox, metrics };
-    let (mailbox, metrics) = (mailbox.clone(), metrics.clone());
+    let mailbox = mailbox.clone();
+    let metrics = metrics.clone();
     let sink = match sink {
         SinkConfig::Kafka(kafka) => {
             let mut kafka = kafka.clone();

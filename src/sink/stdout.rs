@@ -66,7 +66,8 @@ impl StdoutSink {
         let (lines, taken) = mpsc::channel();
         let waiting = Arc::<AtomicUsize>::default();
         let (alive, writer) = oneshot::channel::<()>();
-        let (left, reports) = (Arc::clone(&waiting), mailbox.clone());
+        let left = Arc::clone(&waiting);
+        let reports = mailbox.clone();
         thread::Builder::new().name("stdout-sink".to_owned()).spawn(move || {
             write_lines(&taken, &left, output, &reports);
             drop(alive);

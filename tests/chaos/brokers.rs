@@ -99,7 +99,8 @@ impl Destination {
         partitions.add_partition_range(&name, 0, PARTITIONS - 1);
         partitions.set_all_offsets(Offset::Offset(0))?;
         consumer.assign(&partitions)?;
-        let (sink, route) = (json!({"kafka": {"brokers": address}}), json!({"topic": name}));
+        let sink = json!({"kafka": {"brokers": address}});
+        let route = json!({"topic": name});
         Ok(Self { proxy, sink, route, name, reader: Reader::Kafka { consumer, next: 0 } })
     }
 
@@ -190,7 +191,8 @@ impl Destination {
                 *next += records.len();
             }
             Reader::RabbitMq { channel, .. } => {
-                let (name, options) = (self.name.as_str(), BasicGetOptions { no_ack: true });
+                let name = self.name.as_str();
+                let options = BasicGetOptions { no_ack: true };
                 while let Some(message) = wait(channel.basic_get(name.into(), options))? {
                     let headers = message.properties.headers().iter().flat_map(FieldTable::inner);
                     let headers = headers.map(|(name, value)| {

@@ -92,8 +92,8 @@ impl Walk<'_> {
         if self.options.old_binary.is_some() {
             return json!([route]);
         }
-        let (mut checked, file) =
-            (route.clone(), self.logs.join(format!("schema-{}.json", self.generation)));
+        let mut checked = route.clone();
+        let file = self.logs.join(format!("schema-{}.json", self.generation));
         if !file.exists() {
             let schema = json!({"prefixItems": [{"exclusiveMaximum": self.generation}]});
             std::fs::write(&file, schema.to_string()).expect("the log directory is writable");
@@ -112,7 +112,8 @@ impl Walk<'_> {
         let mut configs = BTreeMap::new();
         for table in &self.tables {
             let name = if table.is_tenant() { "tenant_*.outbox" } else { &table.name };
-            let (mut config, column) = (json!({"table": name}), format!("mark_{relay}"));
+            let mut config = json!({"table": name});
+            let column = format!("mark_{relay}");
             match table.shape.mark {
                 Mark::None => {}
                 Mark::Timestamp => config["mark"] = json!(column),

@@ -57,7 +57,8 @@ impl Walk<'_> {
             let own = allowed.iter().filter(|(owed, _)| owed.0 == relay);
             let again =
                 own.clone().filter(|(owed, count)| self.delivery_count(*owed) > Some(*count));
-            let (again, all) = (Vec::from_iter(again.map(|it| it.0)), own.count());
+            let again = Vec::from_iter(again.map(|it| it.0));
+            let all = own.count();
             if again.len() >= FEW && 2 * again.len() > all {
                 self.reject(
                     &format!("redelivered: most of {all} events after `{action}`"),

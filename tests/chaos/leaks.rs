@@ -45,7 +45,8 @@ pub fn quote_rows(walk: &mut Walk, _: usize) -> Result<bool> {
         return Ok(false);
     }
     walk.end_all_faults()?;
-    let (name, sqlstate) = (walk.tables[0].name.clone(), walk.pick(&SQLSTATES).unwrap_or_default());
+    let name = walk.tables[0].name.clone();
+    let sqlstate = walk.pick(&SQLSTATES).unwrap_or_default();
     let constraint = (
         format!(
             "ALTER TABLE {name} ADD CONSTRAINT quoting CHECK (CASE current_user WHEN 'relay' THEN payload::int > 0 END) NOT VALID"

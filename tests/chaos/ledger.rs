@@ -165,7 +165,8 @@ impl Event {
 
     pub fn describe(&self) -> String {
         let Self { key, kind, outcome, id, .. } = self;
-        let (name, history) = (self.event_type(), self.history.join("; "));
+        let name = self.event_type();
+        let history = self.history.join("; ");
         format!("\n    {name} ({kind:?}, key {key}, id {id}, {outcome:?}): {history}")
     }
 }

@@ -65,7 +65,8 @@ fn main() -> Result<ExitCode> {
     let mut failed = failed.into_inner();
     failed.sort_unstable();
     totals.lock().print();
-    let (walks, seconds) = (options.seeds.len(), started.elapsed().as_secs());
+    let walks = options.seeds.len();
+    let seconds = started.elapsed().as_secs();
     println!("{} of {walks} walks passed in {seconds} s", walks - failed.len());
     if failed.is_empty() {
         return Ok(ExitCode::SUCCESS);

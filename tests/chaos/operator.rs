@@ -168,7 +168,8 @@ impl Walk<'_> {
             self.generation += 1;
         }
         for relay in self.live_relays() {
-            let (config, of) = (self.config(relay), self.relays[relay].shards);
+            let config = self.config(relay);
+            let of = self.relays[relay].shards;
             let is_outdated = |it: &Instance| it.shard.of == of && it.config != config;
             if self.relays[relay].instances.iter().any(is_outdated) {
                 self.stop(relay);
@@ -217,12 +218,15 @@ impl Walk<'_> {
     }
 
     pub fn await_delivery(&mut self) -> Result {
-        let (mut progressed, mut fewest) = (Instant::now(), usize::MAX);
-        let (mut next_visit, mut visits) = (progressed + Duration::from_millis(500), 0);
+        let mut progressed = Instant::now();
+        let mut fewest = usize::MAX;
+        let mut next_visit = progressed + Duration::from_millis(500);
+        let mut visits = 0;
         loop {
             pause(150);
             self.check()?;
-            let (pending, mut waiting) = (self.pending(), Vec::new());
+            let pending = self.pending();
+            let mut waiting = Vec::new();
             for relay in self.live_relays() {
                 if pending.iter().any(|owed| owed.0 == relay) || !self.is_healthy(relay)? {
                     waiting.push(relay);
@@ -230,7 +234,8 @@ impl Walk<'_> {
             }
             let Some(&first) = waiting.first() else { return Ok(()) };
             if pending.len() < fewest {
-                (progressed, fewest) = (Instant::now(), pending.len());
+                progressed = Instant::now();
+                fewest = pending.len();
             } else if progressed.elapsed() > self.options.timeout {
                 return self.reject_unsettled(first);
             }

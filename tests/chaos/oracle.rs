@@ -67,7 +67,8 @@ impl Walk<'_> {
     fn check_deleted_rows(&mut self) -> Result {
         // An event moves from its table to the parked table to the broker. Reading in that order
         // cannot miss one that is in transit.
-        let (pending, mut missing) = (self.pending(), Vec::new());
+        let pending = self.pending();
+        let mut missing = Vec::new();
         for table in 0..self.tables.len() {
             let mut needed = pending.clone();
             needed
@@ -138,7 +139,8 @@ impl Walk<'_> {
         // An array's own text form would escape the quotes in a payload.
         let sql = "SELECT substring(slot, '[0-9]+'), event_type, fate, \
                    array_to_string(column_values, ',') FROM pgoutbox.parked";
-        let (mut parked, now) = (BTreeMap::new(), self.now());
+        let mut parked = BTreeMap::new();
+        let now = self.now();
         for row in self.sql.rows(sql)? {
             let (Ok(relay), Some(number)) = (row[0].parse(), Event::number_in(&row[1])) else {
                 continue;

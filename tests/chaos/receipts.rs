@@ -141,7 +141,8 @@ impl Walk<'_> {
     fn trace_row(&mut self, relay: usize, number: usize) -> Result<Value> {
         let event = &self.events[number];
         let table = event.source.ok_or("a logical message has no row")?;
-        let (id, table) = (event.id.clone(), self.tables[table].name.clone());
+        let id = event.id.clone();
+        let table = self.tables[table].name.clone();
         self.json(relay, &["trace", "--json", &id, "--table", &table])
     }
 

@@ -203,7 +203,8 @@ impl Walk<'_> {
     }
 
     pub fn start_command(&mut self, relay: usize, args: &[&str]) -> Result<Instance> {
-        let (unused, set) = (free_ports(MAX_SHARDS), self.relays[relay].set());
+        let unused = free_ports(MAX_SHARDS);
+        let set = self.relays[relay].set();
         let port = |&shard: &Shard| self.relays[relay].streaming(shard).map_or(unused, |it| it.0);
         let ports: Vec<_> = set.iter().map(port).collect();
         let url = |(port, index)| format!("http://127.0.0.1:{}", port + index);
@@ -268,7 +269,8 @@ impl Walk<'_> {
             if missing.is_empty() {
                 continue;
             }
-            let (config, port) = (self.config(relay), free_ports(MAX_SHARDS));
+            let config = self.config(relay);
+            let port = free_ports(MAX_SHARDS);
             for shard in missing {
                 let index = shard.index.to_string();
                 let args: &[&str] =

@@ -137,7 +137,8 @@ impl Table {
     /// Makes a plain table, whose primary key is named `key`, the default partition of a new table with its name.
     pub fn conversion_sql(&self, key: &str) -> String {
         let Self { name, index, .. } = self;
-        let (old, new) = (self.converted(), self.child(1));
+        let old = self.converted();
+        let new = self.child(1);
         let new_key = Shape { layout: Layout::Partitioned, ..self.shape }.primary_key();
         format!(
             "ALTER TABLE {name} DROP CONSTRAINT {key}, ALTER part SET NOT NULL; \
@@ -160,7 +161,8 @@ impl Table {
     }
 
     pub fn next_child_sql(&self) -> String {
-        let (name, number) = (&self.name, self.children + 1);
+        let name = &self.name;
+        let number = self.children + 1;
         let child = self.child(number);
         if self.shape.layout == Layout::Partitioned {
             format!("CREATE TABLE {child} PARTITION OF {name} FOR VALUES IN ({number})")

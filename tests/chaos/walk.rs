@@ -188,7 +188,8 @@ impl<'a> Walk<'a> {
 
     fn set_up(&mut self) -> Result {
         self.begin_step(if self.runs_old_binary { "set up with the old binary" } else { "set up" });
-        let (polls, for_old_binary) = (self.scenario.polls, self.options.old_binary.is_some());
+        let polls = self.scenario.polls;
+        let for_old_binary = self.options.old_binary.is_some();
         for index in 0..=usize::from(self.scenario.tenants) {
             let mut shape = Shape::random(&mut self.rng, polls, for_old_binary);
             shape.xid |= self.scenario.is_recoverable;

@@ -73,7 +73,9 @@ impl Walk<'_> {
     }
 
     fn insert_sql(&mut self, event: &Event) -> String {
-        let (id, event_type, payload) = (&event.id, event.event_type(), event.payload());
+        let id = &event.id;
+        let event_type = event.event_type();
+        let payload = event.payload();
         let key = if event.kind == Kind::NullKey { "" } else { &event.key };
         let Some(table) = event.source.map(|table| &self.tables[table]) else {
             let content = json!({"id": id, "aggregate_type": "order", "aggregate_id": key,
@@ -101,7 +103,8 @@ impl Walk<'_> {
     }
 
     pub fn random_batch(&mut self) -> Batch {
-        let (mut batch, sources) = (Batch::default(), self.sources());
+        let mut batch = Batch::default();
+        let sources = self.sources();
         for _ in 0..self.rng.random_range(1..=4) {
             let source = self.pick(&sources).flatten();
             let unusual = [Kind::NullPayload, Kind::NullKey, Kind::Deleted];
@@ -149,7 +152,8 @@ impl Walk<'_> {
     }
 
     pub fn record_commit(&mut self, events: &[usize]) {
-        let (now, relays) = (self.now(), self.live_relays());
+        let now = self.now();
+        let relays = self.live_relays();
         for &number in events {
             let event = &mut self.events[number];
             event.outcome = Outcome::Committed;

@@ -50,7 +50,8 @@ impl Destination {
     /// Follows the file to which both relays append their standard output.
     pub fn stdout(path: &Path) -> Result<Self> {
         File::create(path)?;
-        let (mut file, deliveries) = (BufReader::new(File::open(path)?), Deliveries::default());
+        let mut file = BufReader::new(File::open(path)?);
+        let deliveries = Deliveries::default();
         let recorder = deliveries.clone();
         let consumer = Task::spawn(async move {
             let mut line = String::new();

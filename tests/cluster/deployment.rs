@@ -53,7 +53,8 @@ impl<'a> Deployment<'a> {
         let mut relays = [relay(1)?, relay(2)?];
         relays[0].init(cluster)?;
         relays.iter_mut().try_for_each(Relay::start)?;
-        let (first_event, load) = (next_number(), Load::start(cluster.primary().port));
+        let first_event = next_number();
+        let load = Load::start(cluster.primary().port);
         let deployment = Self { relays, load, destination, cluster, first_event };
         until("a synchronized slot", 90, || deployment.cluster.has_slot_copy())?;
         deployment.expect_health();

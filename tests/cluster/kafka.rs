@@ -34,7 +34,8 @@ pub struct Kafka {
 impl Brokers for Kafka {
     fn start() -> Result<Self> {
         let controller = format!("127.0.0.1:{}", free_port());
-        let (mut nodes, mut addresses) = (Vec::new(), Vec::new());
+        let mut nodes = Vec::new();
+        let mut addresses = Vec::new();
         for id in 1..=3 {
             let node = Server::new(format!("kafka{id}"));
             let address = format!("127.0.0.1:{}", free_port());
@@ -57,8 +58,8 @@ impl Brokers for Kafka {
     }
 
     fn destination(&self) -> Result<Destination> {
-        let (sink, route) =
-            (json!({"kafka": {"brokers": self.addresses}}), json!({"topic": TOPIC}));
+        let sink = json!({"kafka": {"brokers": self.addresses}});
+        let route = json!({"topic": TOPIC});
         let client = self.client();
         let (deliveries, consumer) = consume(client.clone())?;
         let reread: Option<Reread> = Some(Box::new(move || consume(client.clone())));

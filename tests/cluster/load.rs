@@ -75,7 +75,8 @@ impl Load {
 
     /// Moves the writer to this standby as soon as it is promoted, so that only the relay's delay is measured.
     pub fn follow(&self, standby: u16) -> Promotion {
-        let (port, (sender, result)) = (self.port.clone(), watch::channel(None));
+        let port = self.port.clone();
+        let (sender, result) = watch::channel(None);
         let watcher = Task::spawn(async move {
             while leave_recovery(standby).await.is_err() {
                 sleep(POLL).await;
@@ -102,8 +103,9 @@ pub struct Comparison {
 
 impl Comparison {
     pub fn of(rows: &BTreeSet<u64>, deliveries: impl IntoIterator<Item = u64>) -> Self {
-        let (mut result, mut seen, mut latest) =
-            (Self::default(), BTreeSet::new(), BTreeMap::new());
+        let mut result = Self::default();
+        let mut seen = BTreeSet::new();
+        let mut latest = BTreeMap::new();
         for number in deliveries {
             if !seen.insert(number) {
                 result.duplicates += 1;

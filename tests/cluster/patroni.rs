@@ -95,8 +95,11 @@ pub struct Member {
 
 impl Member {
     fn new(name: &str, etcd: &str, bin: &str, parameters: &Value) -> Result<Self> {
-        let (server, port, api_port) = (Server::new(name), free_port(), free_port());
-        let (address, api) = (format!("127.0.0.1:{port}"), format!("127.0.0.1:{api_port}"));
+        let server = Server::new(name);
+        let port = free_port();
+        let api_port = free_port();
+        let address = format!("127.0.0.1:{port}");
+        let api = format!("127.0.0.1:{api_port}");
         let config = json!({
             "scope": "shop",
             "name": name,
@@ -214,7 +217,8 @@ impl Drop for Member {
 }
 
 fn start_etcd() -> Result<(Server, String)> {
-    let (mut server, port) = (Server::new("etcd"), free_port());
+    let mut server = Server::new("etcd");
+    let port = free_port();
     let client = format!("http://127.0.0.1:{port}");
     let peer = format!("http://127.0.0.1:{}", free_port());
     let mut etcd = server.command(variable("CLUSTER_ETCD")?);

@@ -30,11 +30,13 @@ pub struct Rabbit {
 
 impl Brokers for Rabbit {
     fn start() -> Result<Self> {
-        let (home, cookie) = (variable("AMQP_HOME")?, uuid::Uuid::new_v4().simple().to_string());
+        let home = variable("AMQP_HOME")?;
+        let cookie = uuid::Uuid::new_v4().simple().to_string();
         let (epmd, epmd_port) = start_epmd(&home)?;
         let mut cluster = Self { nodes: Vec::new(), urls: Vec::new(), _epmd: epmd };
         for id in 1..=3 {
-            let (node, port) = (Server::new(format!("rabbit{id}")), free_port());
+            let node = Server::new(format!("rabbit{id}"));
+            let port = free_port();
             let environment = format!(
                 "AMQP_HOME='{home}'\nERL_EPMD_PORT={epmd_port}\n\
                  RABBITMQ_NODENAME=rabbit{id}@localhost\nRABBITMQ_DIST_PORT={}\n\
@@ -66,7 +68,8 @@ impl Brokers for Rabbit {
 
     fn destination(&self) -> Result<Destination> {
         let deliveries = Deliveries::default();
-        let (url, recorder) = (self.urls[2].clone(), deliveries.clone());
+        let url = self.urls[2].clone();
+        let recorder = deliveries.clone();
         let consumer = Task::spawn(async move {
             loop {
                 // The queue redelivers, in order, what a failed consumer did not acknowledge.
@@ -95,7 +98,8 @@ impl Brokers for Rabbit {
 
 /// Starts a private port mapper, because the one that a node would start outlives it.
 fn start_epmd(home: &str) -> Result<(Server, u16)> {
-    let (mut server, port) = (Server::new("epmd"), free_port());
+    let mut server = Server::new("epmd");
+    let port = free_port();
     let script = r#"exec "$0"/erlang/erts-*/bin/epmd -address 127.0.0.1 -port "$1""#;
     let mut epmd = server.command("sh");
     epmd.args(["-c", script, home, &port.to_string()]);
@@ -116,7 +120,8 @@ async fn declare(url: &str) -> lapin::Result<()> {
 async fn consume(url: &str, deliveries: &Deliveries) -> lapin::Result<()> {
     let connection = Connection::connect(url, ConnectionProperties::default()).await?;
     let channel = connection.create_channel().await?;
-    let (options, arguments) = (BasicConsumeOptions::default(), FieldTable::default());
+    let options = BasicConsumeOptions::default();
+    let arguments = FieldTable::default();
     let mut consumer = channel.basic_consume(QUEUE.into(), "".into(), options, arguments).await?;
     while let Some(message) = consumer.next().await {
         let message = message?;

@@ -25,7 +25,8 @@ pub struct Relay {
 impl Relay {
     /// Writes the configuration: the slot `orders` in `cluster`, and the keys of `config`.
     pub fn new(name: String, binary: &Path, cluster: &Patroni, mut config: Value) -> Result<Self> {
-        let (file, port) = (Path::new(LOGS).join(format!("{name}.yaml")), free_port());
+        let file = Path::new(LOGS).join(format!("{name}.yaml"));
+        let port = free_port();
         config["name"] = json!("orders");
         config["source"]["postgres"]["url"] = json!(cluster.relay_url());
         config["source"]["postgres"]["slot"] = json!("orders");
@@ -92,7 +93,8 @@ impl Relay {
 
     /// Succeeds if the relay is in one of `states`, and `/readyz` agrees.
     pub fn is_in(&self, states: &[&str]) -> Result {
-        let (status, (code, _)) = (self.status()?, self.get("/readyz")?);
+        let status = self.status()?;
+        let (code, _) = self.get("/readyz")?;
         let state = status["state"].as_str().unwrap_or_default();
         let is_ready = ["streaming", "standby"].contains(&state);
         let actual =

@@ -26,10 +26,8 @@ impl MockCollector {
 
     pub(crate) async fn answering(response: &'static str) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (url, requests) = (
-            format!("http://{}", listener.local_addr().unwrap()),
-            Arc::new(Mutex::new(Vec::new())),
-        );
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let requests = Arc::new(Mutex::new(Vec::new()));
         let kept = Arc::clone(&requests);
         let task = tokio::spawn(async move {
             let mut connections = JoinSet::new();

@@ -29,10 +29,8 @@ struct RegistryState {
 impl MockRegistry {
     pub(crate) async fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (url, state) = (
-            format!("http://{}", listener.local_addr().unwrap()),
-            Arc::new(Mutex::new(RegistryState::default())),
-        );
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let state = Arc::new(Mutex::new(RegistryState::default()));
         let served = Arc::clone(&state);
         let task = tokio::spawn(async move {
             while let Ok((socket, _)) = listener.accept().await {

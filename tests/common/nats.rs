@@ -22,7 +22,8 @@ pub(crate) struct NatsServer {
 impl NatsServer {
     /// `more` is appended to its configuration.
     pub(crate) fn start(more: &str) -> Self {
-        let (dir, port) = (server_directory(), free_port());
+        let dir = server_directory();
+        let port = free_port();
         let store = format!("store_dir: {:?}, max_file: 8G", dir.path());
         let file = dir.path().join("nats.conf");
         fs::write(

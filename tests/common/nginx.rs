@@ -16,7 +16,8 @@ pub(crate) struct Nginx {
 impl Nginx {
     /// `server` is the content of its `server` block.
     pub(crate) fn start(server: &str) -> Self {
-        let (dir, port) = (server_directory(), free_port());
+        let dir = server_directory();
+        let port = free_port();
         let ssl = if server.contains("ssl_certificate") { "ssl" } else { "" };
         let paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
             .map(|it| format!("{it}_temp_path {it};"))

@@ -138,7 +138,8 @@ impl Process {
 impl Drop for Process {
     fn drop(&mut self) {
         if let Some(path) = self.log.as_ref().filter(|_| thread::panicking()) {
-            let (text, state) = (log::read(path), self.state());
+            let text = log::read(path);
+            let state = self.state();
             let excerpt = log::excerpt(&text);
             eprintln!("server {} (state {state:?}), errors and last lines:\n{excerpt}", self.pid());
             self.save_log();
@@ -236,7 +237,8 @@ pub(crate) fn server_command(program: impl AsRef<OsStr>) -> Command {
 
 /// The same in a network namespace. Only root may enter one, so `nsenter` changes the account.
 pub(crate) fn server_command_in(namespace: &str, program: impl AsRef<OsStr>) -> Command {
-    let (inner, (uid, gid)) = (command(program), server_account().unwrap());
+    let inner = command(program);
+    let (uid, gid) = server_account().unwrap();
     let mut command = Command::new("nsenter");
     command.args([
         format!("--net=/run/netns/{namespace}"),

@@ -69,7 +69,8 @@ impl Proxy {
     }
 
     async fn new(ports: Ports) -> Self {
-        let (mode, resets) = (watch::Sender::new(Mode::Pass), watch::Sender::new(()));
+        let mode = watch::Sender::new(Mode::Pass);
+        let resets = watch::Sender::new(());
         let mut this = Self { ports, mode, resets, task: None };
         this.listen().await;
         this
@@ -123,8 +124,9 @@ impl Proxy {
 
     pub(crate) async fn listen(&mut self) {
         let listener = TcpListener::bind(("127.0.0.1", self.ports.own)).await.unwrap();
-        let (ports, mode, mut resets) =
-            (self.ports, self.mode.subscribe(), self.resets.subscribe());
+        let ports = self.ports;
+        let mode = self.mode.subscribe();
+        let mut resets = self.resets.subscribe();
         self.task = Some(tokio::spawn(async move {
             let mut connections = JoinSet::new();
             loop {
@@ -162,7 +164,8 @@ impl Link {
         self.until_open().await?;
         let mut server = TcpStream::connect(("127.0.0.1", self.ports.upstream)).await.ok()?;
         client.set_nodelay(true).and(server.set_nodelay(true)).ok()?;
-        let ((from_client, to_client), (from_server, to_server)) = (client.split(), server.split());
+        let (from_client, to_client) = client.split();
+        let (from_server, to_server) = server.split();
         let requests = self.clone().forward(from_client, to_server);
         tokio::join!(requests, self.forward(from_server, to_client)).0
     }

@@ -60,7 +60,8 @@ fn child<'a>(path: &'a str, prefix: &str) -> Option<&'a str> {
 /// Modules under `prefix` that are missing from `order`, or that use a later one.
 fn order_violations(prefix: &str, order: &[&str], sources: &[Source]) -> Vec<String> {
     let rank = |module: &str| order.iter().position(|name| *name == module);
-    let (mut found, absolute) = (Vec::new(), format!("crate/{prefix}"));
+    let mut found = Vec::new();
+    let absolute = format!("crate/{prefix}");
     for source in sources.iter().filter(|source| !["lib", "main"].contains(&&*source.path)) {
         let Some(own) = child(&source.path, prefix) else { continue };
         if rank(own).is_none() {
@@ -87,8 +88,8 @@ fn cycles(folder: &str, files: &[&str], sources: &[Source]) -> Vec<String> {
         members.keys().copied().rfind(|file| is_within(path, file))
     };
     let cycle_through = |start: &&str| {
-        let (mut pending, mut seen) =
-            (vec![(*start, format!("{folder}: {start}"))], BTreeSet::new());
+        let mut pending = vec![(*start, format!("{folder}: {start}"))];
+        let mut seen = BTreeSet::new();
         while let Some((file, trail)) = pending.pop() {
             let source =
                 members.get(file).unwrap_or_else(|| panic!("{prefix}{file}.rs is missing"));

@@ -7,7 +7,8 @@ use super::source::{ALL, PRODUCTION, Source};
 
 /// The types that a file defines at its top level.
 fn types(source: &Source) -> Vec<&str> {
-    let (mut found, mut depth) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut depth = 0;
     for at in 0..source.tokens.len() {
         match source.text(at) {
             "{" => depth += 1,

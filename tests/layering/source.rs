@@ -25,7 +25,8 @@ pub struct Source {
 
 impl Source {
     pub fn new(path: &str, mut text: &str) -> Self {
-        let (mut tokens, mut line) = (Vec::new(), 1);
+        let mut tokens = Vec::new();
+        let mut line = 1;
         while !text.is_empty() {
             let (token, rest) = text.split_at(token_length(text));
             if !(token.trim().is_empty() || token.starts_with("//") || token.starts_with("/*")) {
@@ -62,7 +63,8 @@ impl Source {
 
     /// Every path with its token index, such as `std/io` or `crate/sink/Lane`. Groups, `self` and `super` are resolved.
     pub fn paths(&self) -> Vec<(usize, String)> {
-        let (mut paths, mut at) = (Vec::new(), 0);
+        let mut paths = Vec::new();
+        let mut at = 0;
         let mut inline_modules = Vec::new();
         while at < self.tokens.len() {
             inline_modules.retain(|(_, end)| at < *end);
@@ -145,9 +147,11 @@ pub fn is_within(path: &str, module: &str) -> bool {
 
 /// Removes `#[cfg(test)]` items, and the files of the modules that they declare.
 fn without_tests(sources: &[Source]) -> Vec<Source> {
-    let (mut kept, mut test_modules) = (Vec::new(), Vec::new());
+    let mut kept = Vec::new();
+    let mut test_modules = Vec::new();
     for source in sources {
-        let (mut tokens, mut at) = (Vec::new(), 0);
+        let mut tokens = Vec::new();
+        let mut at = 0;
         while let Some(token) = source.tokens.get(at) {
             if source.matches(at, "# [ cfg ( test )") || source.matches(at, "# [ cfg ( all ( test")
             {
@@ -188,7 +192,8 @@ fn token_length(text: &str) -> usize {
         ('\'', Some('\\'), _) => through(3, "'"),
         ('\'', _, Some('\'')) => through(1, "'"),
         ('"', ..) => {
-            let (bytes, mut at) = (text.as_bytes(), 1);
+            let bytes = text.as_bytes();
+            let mut at = 1;
             while bytes[at] != b'"' {
                 at += if bytes[at] == b'\\' { 2 } else { 1 };
             }
@@ -201,7 +206,8 @@ fn token_length(text: &str) -> usize {
 
 fn read_all() -> Vec<Source> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-    let (mut folders, mut found) = (vec![root.clone()], Vec::new());
+    let mut folders = vec![root.clone()];
+    let mut found = Vec::new();
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(folder).unwrap() {
             let path = entry.unwrap().path();

@@ -148,8 +148,8 @@ impl World<'_> {
             }
             Observation::RejectedAsPoison(message) => {
                 self.trace(("rejected", message.event));
-                let (abandons, drops) =
-                    (self.abandons_poison(), self.has(Setting::Refused("drop")));
+                let abandons = self.abandons_poison();
+                let drops = self.has(Setting::Refused("drop"));
                 let discards = drops
                     || self.has(Setting::Refused("dead_letter"))
                     || self.has(Setting::DeadLetterTopic);
@@ -182,7 +182,8 @@ impl World<'_> {
         if let StoreJob::Ask(ParkedRequest::Skip { filter, .. }) = job {
             for id in &filter.ids {
                 let facts = &mut self.facts[id.parse::<usize>().unwrap()];
-                (facts.is_abandoned, facts.is_disposed) = (true, true);
+                facts.is_abandoned = true;
+                facts.is_disposed = true;
             }
         }
         self.observe_store();
@@ -223,7 +224,8 @@ impl World<'_> {
     fn check_message(&mut self, message: &Message) -> Checked {
         let id = message.event;
         ensure!(Delivery, id < self.facts.len(), "an event was delivered that was never committed");
-        let (event, facts) = (&self.wal.events[id], self.facts[id]);
+        let event = &self.wal.events[id];
+        let facts = self.facts[id];
         let is_intact = message.value == payload(event.kind)
             && message.topic.is_none_or(|topic| topic == event.topic)
             && (message.is_resent

@@ -50,7 +50,8 @@ cases! {
 }
 
 async fn an_event_is_loaded_as_it_was_parked(store: &mut impl Subject) {
-    let (before, event) = (store.open(0).await.barrier, rejected(1, 3));
+    let before = store.open(0).await.barrier;
+    let event = rejected(1, 3);
     let answer = store.call(StoreJob::Park(vec![event.clone()])).await;
     let StoreAnswer::Parked(Ok(receipt)) = answer else { panic!("{answer:?}") };
     assert!(receipt.missing.is_empty() && store.is_later(receipt.barrier, before));

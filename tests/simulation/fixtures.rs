@@ -47,7 +47,9 @@ pub fn routed_config(settings: &[Setting], routing: Routing) -> Rc<Config> {
 }
 
 fn parse(settings: &[Setting], routing: Routing) -> Config {
-    let (mut policy, mut rest, mut window) = ("refused: park".to_owned(), String::new(), 64);
+    let mut policy = "refused: park".to_owned();
+    let mut rest = String::new();
+    let mut window = 64;
     let mut parking = Vec::new();
     for setting in settings {
         match setting {
@@ -71,7 +73,8 @@ fn parse(settings: &[Setting], routing: Routing) -> Config {
     }
     rest += &format!("parking: {{{}}}\n", parking.join(", "));
     let route = |topic| {
-        let (name, sink) = (TOPIC_NAMES[topic], routing.sink_name(routing.broker(topic)?));
+        let name = TOPIC_NAMES[topic];
+        let sink = routing.sink_name(routing.broker(topic)?);
         let halts = settings.contains(&Setting::HaltingRoute(topic));
         let policy = if halts { "refused: halt" } else { &policy };
         Some(format!(
@@ -93,7 +96,8 @@ routes:
         route.json_schema = VALIDATING.with(|it| it.routes[0].json_schema.clone());
     }
     let SourceConfig::Postgres(source) = &mut config.source else { unreachable!() };
-    (source.limits.window_events, source.limits.window_bytes) = (window, window * 2048);
+    source.limits.window_events = window;
+    source.limits.window_bytes = window * 2048;
     if routing.has_short_key {
         source.tables[0].order_by = vec!["aggregate_id".to_owned()];
     }
@@ -121,7 +125,8 @@ pub fn row(id: usize, key: Key, topic: Topic, kind: Kind) -> OutboxEvent {
         Kind::Oversized => Value::Omitted(1 << 30),
         _ => Value::Text(payload(kind)),
     };
-    let (id, key_text) = (id.to_string(), [b'0' + key]);
+    let id = id.to_string();
+    let key_text = [b'0' + key];
     let values = [
         Value::Text(id.as_bytes()),
         Value::Text(b"order"),

@@ -169,8 +169,8 @@ fn kafka_round(rng: &mut SmallRng) -> Vec<Action> {
 impl Generator {
     /// Delivers some events, and resends them among other actions. The keys then fall idle, because a new event hides a rewind.
     fn resends(&mut self, weights: &WeightedIndex<u32>, length: usize) -> Vec<Action> {
-        let (events, idle_from) =
-            (self.rng.random_range(3..16), self.rng.random_range(0..length / 2));
+        let events = self.rng.random_range(3..16);
+        let idle_from = self.rng.random_range(0..length / 2);
         let mut actions = vec![Action::AcceptPoison(true)];
         actions.extend((0..events).flat_map(|_| [self.insert(), Action::Run]));
         actions.extend([Action::Run, Action::SavePosition, Action::AcceptPoison(false)]);
@@ -221,7 +221,8 @@ impl Generator {
     }
 
     fn outage(&mut self) -> Action {
-        let (broker, events) = (self.broker(), self.rng.random_range(1..12));
+        let broker = self.broker();
+        let events = self.rng.random_range(1..12);
         if self.rng.random() {
             Action::Outage(broker, events)
         } else {
@@ -236,7 +237,8 @@ impl Generator {
     }
 
     fn edit(&mut self) -> Edit {
-        let (moved, removed) = (Edit::MoveRoute(self.topic()), Edit::RemoveRoute(self.topic()));
+        let moved = Edit::MoveRoute(self.topic());
+        let removed = Edit::RemoveRoute(self.topic());
         pick(&mut self.rng, &[Edit::RenameSinks, Edit::ChangeKey, moved, removed, removed])
     }
 

@@ -11,7 +11,8 @@ use crate::world::World;
 impl World<'_> {
     /// A webhook discards a resent event that it has processed. The others must arrive in order.
     pub fn is_processed(&mut self, message: &Message) -> Checked<bool> {
-        let (id, key) = (message.event, self.wal.events[message.event].key);
+        let id = message.event;
+        let key = self.wal.events[message.event].key;
         if !message.is_resent || key == NO_KEY {
             return Ok(true);
         }

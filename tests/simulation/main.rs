@@ -92,7 +92,8 @@ fn explore<S: Situation>(run: impl Fn(u64, bool) -> Result<Coverage<S>, String> 
     let seeds = (first.unwrap_or(0)..).take(count as usize);
     let threads = thread::available_parallelism().map_or(1, usize::from);
     let run_share = |nth| {
-        let (mut coverage, mut failures) = (Coverage::default(), BTreeMap::new());
+        let mut coverage = Coverage::default();
+        let mut failures = BTreeMap::new();
         for seed in seeds.clone().skip(nth).step_by(threads) {
             match run(seed, count == 1) {
                 Ok(covered) => coverage.add(&covered),
@@ -106,7 +107,8 @@ fn explore<S: Situation>(run: impl Fn(u64, bool) -> Result<Coverage<S>, String> 
         }
         (coverage, failures)
     };
-    let (mut coverage, mut failures) = (Coverage::default(), BTreeMap::new());
+    let mut coverage = Coverage::default();
+    let mut failures = BTreeMap::new();
     thread::scope(|scope| {
         let workers: Vec<_> = (0..threads).map(|nth| scope.spawn(move || run_share(nth))).collect();
         for worker in workers {
@@ -133,7 +135,8 @@ fn a_seed_determines_the_trace() {
     let trace = |seed| world::run(&generate::history(seed)).unwrap().trace;
     let traces = move || (0..200).map(trace).collect::<Vec<_>>();
     // Another thread has other keys for the standard hasher.
-    let (there, here) = (thread::spawn(traces), traces());
+    let there = thread::spawn(traces);
+    let here = traces();
     assert_eq!(here, there.join().unwrap());
     assert!(HashSet::<u64>::from_iter(here).len() > 190);
 }

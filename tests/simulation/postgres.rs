@@ -40,7 +40,8 @@ fn generated_histories_publish_only_settled_rows() {
 fn a_seed_determines_the_trace() {
     let trace = |seed| world::run(&generate::history(seed), false).unwrap().trace;
     let traces = move || (0..50).map(trace).collect::<Vec<_>>();
-    let (there, here) = (thread::spawn(traces), traces());
+    let there = thread::spawn(traces);
+    let here = traces();
     assert_eq!(here, there.join().unwrap());
     assert!(HashSet::<u64>::from_iter(here).len() > 45);
 }

@@ -29,7 +29,8 @@ pub fn shrink_list<T: Clone>(
             let mut candidate = list.clone();
             candidate.drain(end.saturating_sub(chunk)..end);
             if let Some(found) = fails(&candidate).filter(|it| it.check == violation.check) {
-                (list, violation) = (candidate, found);
+                list = candidate;
+                violation = found;
             }
         }
         if chunk == 1 && list.len() == length {

@@ -292,7 +292,8 @@ impl Client {
         } else if let Some(failure) = self.partial_failure(&message) {
             self.complete(index, Outcome::Returned(failure));
         } else if self.is_poison(&message) {
-            let (id, lane) = (self.in_flight.remove(index).id, message.lane);
+            let id = self.in_flight.remove(index).id;
+            let lane = message.lane;
             self.reject(id, message);
             if self.broker == Broker::Kafka {
                 self.fail_producer(lane);

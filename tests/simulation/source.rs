@@ -90,7 +90,8 @@ impl Wal {
         let lsn = self.end + 1;
         self.entries.push((lsn, Entry::Begin));
         for (ordinal, (key, topic, kind)) in (0..).zip(self.uncommitted.drain(..)) {
-            let (id, place) = (self.events.len(), Place { commit_lsn: Lsn::new(lsn), ordinal });
+            let id = self.events.len();
+            let place = Place { commit_lsn: Lsn::new(lsn), ordinal };
             self.events.push(Event {
                 key,
                 topic,
@@ -151,7 +152,8 @@ impl Wal {
     }
 
     pub fn end_table_read(&mut self) {
-        (self.slot, self.table_read) = (Position::new(self.slot.lsn().as_u64() + 1, 0), None);
+        self.slot = Position::new(self.slot.lsn().as_u64() + 1, 0);
+        self.table_read = None;
     }
 
     /// The last position that the current source can send.

@@ -44,7 +44,8 @@ impl MemoryStore {
 
     /// Returns whether any row changed.
     pub fn reroute(&mut self, config: &Config) -> bool {
-        let (mut rerouter, mut has_changed) = (Rerouter::new(config), false);
+        let mut rerouter = Rerouter::new(config);
+        let mut has_changed = false;
         for row in self.rows.values_mut() {
             let assignment = rerouter.assign(row);
             has_changed |= assignment != Assignment::of(row);
@@ -200,8 +201,9 @@ impl MemoryStore {
         for rows in self.queues(|row| row.fate == Fate::Parked) {
             let ParkedEvent { place: first, event, id, sink, destination, key, refusal, .. } =
                 rows[0].clone();
-            let (schema, table, events) =
-                (event.shape.schema.clone(), event.shape.table.clone(), rows.len() as u64);
+            let schema = event.shape.schema.clone();
+            let table = event.shape.table.clone();
+            let events = rows.len() as u64;
             content.units.push(ParkedUnit {
                 sink,
                 schema,
@@ -244,7 +246,9 @@ pub fn is_waiting(row: &ParkedEvent) -> bool {
 }
 
 fn assign(row: &mut ParkedEvent, Assignment { sink, destination, key }: Assignment) {
-    (row.sink, row.destination, row.key) = (sink, destination, key);
+    row.sink = sink;
+    row.destination = destination;
+    row.key = key;
 }
 
 fn same_queue(a: &ParkedEvent, b: &ParkedEvent) -> bool {

@@ -132,7 +132,8 @@ impl<'h> World<'h> {
 
     /// Plays the supervisor's part, until the process ends or the history has drained.
     pub fn run_process(&mut self) -> Checked<Exit> {
-        let (journal, metrics) = (Journal::default(), METRICS.with(Arc::clone));
+        let journal = Journal::default();
+        let metrics = METRICS.with(Arc::clone);
         let clients = Broker::ALL.map(|broker| SharedClient::new(broker, self.conditions));
         let mut dispatch = Dispatch::new(self.config.max_rate, journal.clone(), 0);
         for (name, client) in

@@ -90,7 +90,8 @@ impl Scenario {
 
     /// Repeats until the JVMs of the broker and the worker have stopped getting faster.
     async fn warm_up(&self, stage: &Stage, workload: &Workload, contender: Contender) {
-        let (mut best, mut stable_runs) = (0.0_f64, 0);
+        let mut best = 0.0_f64;
+        let mut stable_runs = 0;
         while stable_runs < 2 {
             let rate = self.run(stage, workload, contender).await[0].2.unwrap();
             println!("# warm-up {}: rate {rate:.1}", contender.names().0);
@@ -114,7 +115,8 @@ impl Scenario {
     }
 
     async fn write(&self, stage: &Stage) -> Workload {
-        let (sql, table) = (stage.bench.database.sql(), new_slot());
+        let sql = stage.bench.database.sql();
+        let table = new_slot();
         sql.run(&create_table(&table)).await;
         create_slot(sql, &table, &table).await;
         self.fill(stage, &table, self.rows(stage)).await;
@@ -123,7 +125,8 @@ impl Scenario {
     }
 
     async fn run(&self, stage: &Stage, workload: &Workload, contender: Contender) -> Figures {
-        let (mut table, mut rows) = (workload.table.clone(), self.rows(stage));
+        let mut table = workload.table.clone();
+        let mut rows = self.rows(stage);
         if contender == Contender::Recvlogical {
             let run = drain::receive(&stage.bench, workload, Socket::Tcp).await;
             let seconds = stage.bench.rows as f64 / run.rows_a_second;
@@ -131,7 +134,8 @@ impl Scenario {
         }
         // The loop consumes its table, and is too slow for all rows.
         if contender == Contender::Loop {
-            (table, rows) = (new_slot(), (rows / 50_000).max(1) * 1000);
+            table = new_slot();
+            rows = (rows / 50_000).max(1) * 1000;
             stage.create_polled(&table).await;
             self.fill(stage, &table, rows).await;
         }
@@ -155,10 +159,12 @@ impl Scenario {
             }
             _ => (stage.reached(&job, count).await, stage.records(&job)),
         };
-        let ((begun, first), (ended, _)) = (progress(rows / 10).await, progress(rows).await);
+        let (begun, first) = progress(rows / 10).await;
+        let (ended, _) = progress(rows).await;
         let relay = usage::cpu_seconds(running.pid()).unwrap() - before;
-        let (peak, server, broker) =
-            (usage::peak_memory(running.pid()), server.finish(), broker.finish());
+        let peak = usage::peak_memory(running.pid());
+        let server = server.finish();
+        let broker = broker.finish();
         running.stop().await;
         stage.finish(job).await;
         let cpu = [

@@ -37,7 +37,8 @@ pub(super) async fn all(stage: &Stage, report: &Report, results: &mut Results) {
 }
 
 async fn run(stage: &Stage, contender: Contender, (rows, events): (u64, u64)) -> Figures {
-    let (bench, sql) = (&stage.bench, stage.bench.database.connect().await);
+    let bench = &stage.bench;
+    let sql = stage.bench.database.connect().await;
     sql.run(&format!("CREATE TABLE other AS SELECT n, repeat(md5(n::text), 4) AS text FROM generate_series(1, {rows}) AS n")).await;
     let job = job(stage, contender, LOCAL).await;
     let mut consumer = Client::start(
@@ -52,8 +53,8 @@ async fn run(stage: &Stage, contender: Contender, (rows, events): (u64, u64)) ->
     }
     consumer.say("begin");
     usage::restart_count(running.pid());
-    let (walsender, has_committed) =
-        (Meter::start(contender.server_processes(stage)), Cell::new(false));
+    let walsender = Meter::start(contender.server_processes(stage));
+    let has_committed = Cell::new(false);
     let bulk = async {
         sql.run(&format!(
             "UPDATE other SET n = n + 1;
@@ -70,7 +71,8 @@ async fn run(stage: &Stage, contender: Contender, (rows, events): (u64, u64)) ->
     };
     tokio::join!(bulk, live);
     stage.reached(&job, written + events).await;
-    let (walsender, memory) = (walsender.finish(), usage::peak_memory(running.pid()));
+    let walsender = walsender.finish();
+    let memory = usage::peak_memory(running.pid());
     let spilled = format!(
         "SELECT spill_bytes FROM pg_stat_replication_slots WHERE slot_name = '{}'",
         job.slot

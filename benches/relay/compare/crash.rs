@@ -77,7 +77,8 @@ async fn crash_loop(stage: &Stage, contender: Contender, job: &Job) -> Figures {
 }
 
 async fn run(stage: &Stage, contender: Contender, job: &Job) -> Figures {
-    let (bench, table) = (&stage.bench, &job.table);
+    let bench = &stage.bench;
+    let table = &job.table;
     let first =
         format!("INSERT INTO {table} VALUES (gen_random_uuid(), 'bench', '0', 'Happened', '0')");
     bench.database.sql().run(&first).await;

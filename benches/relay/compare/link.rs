@@ -60,7 +60,8 @@ pub(crate) async fn start(port: u16, target: u16) -> watch::Sender<Link> {
 async fn forward_requests(from: OwnedReadHalf, mut to: OwnedWriteHalf, link: Link) {
     let (sender, mut waiting) = mpsc::unbounded_channel();
     let read = async move {
-        let (mut from, mut due) = (BufReader::new(from), Instant::now());
+        let mut from = BufReader::new(from);
+        let mut due = Instant::now();
         while let Ok(length) = from.read_u32().await {
             let mut request = vec![0; 4 + length as usize];
             request[..4].copy_from_slice(&length.to_be_bytes());

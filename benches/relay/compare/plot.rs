@@ -19,7 +19,8 @@ const CHARTS: [(&str, &str, &[&str]); 4] = [
 ];
 
 pub(super) fn svg(results: &Results) -> String {
-    let (mut body, mut y) = (String::new(), 8.0);
+    let mut body = String::new();
+    let mut y = 8.0;
     for (title, prefix, figures) in CHARTS {
         let total = |row: &Row| figures.iter().filter_map(|it| row.median(it)).sum::<f64>();
         let groups = || results.scenarios().filter(|rows| rows[0].scenario.0.starts_with(prefix));
@@ -54,10 +55,12 @@ pub(super) fn svg(results: &Results) -> String {
 }
 
 fn bar(row: &Row, figures: &[&str], scale: f64, y: f64) -> String {
-    let (name, mut x) = (row.contender.names().1, LABELS);
+    let name = row.contender.names().1;
+    let mut x = LABELS;
     let mut bar = format!("<text x=\"{}\" y=\"{y}\" text-anchor=\"end\">{name}</text>", x - 6.0);
     for (figure, color) in figures.iter().zip(COLORS) {
-        let (width, top) = (row.median(figure).unwrap_or_default() * scale, y - 11.0);
+        let width = row.median(figure).unwrap_or_default() * scale;
+        let top = y - 11.0;
         bar += &format!(
             "<rect x=\"{x:.1}\" y=\"{top}\" width=\"{width:.1}\" height=\"13\" fill=\"{color}\"/>"
         );

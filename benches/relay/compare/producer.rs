@@ -48,12 +48,14 @@ pub(crate) fn run(arguments: &[String]) -> Value {
     for line in io::stdin().lines() {
         let numbers: Vec<u64> = line.unwrap().split(' ').map(|it| it.parse().unwrap()).collect();
         let [count, bytes, size, rate] = numbers[..] else { panic!("COUNT BYTES SIZE RATE") };
-        let (begun, text) = (Instant::now(), "0".repeat(usize::try_from(bytes).unwrap() - 48));
+        let begun = Instant::now();
+        let text = "0".repeat(usize::try_from(bytes).unwrap() - 48);
         for number in 0..count {
             let due = begun + Duration::from_micros(number / size * size * 1_000_000 / rate);
             thread::sleep(due.saturating_duration_since(Instant::now()));
             let payload = format!("{{\"n\": {number}, {WRITTEN}{}, \"text\": \"{text}\"}}", now());
-            let (key, id) = ((number * 7919 % 10_000).to_string(), format!("{number:036}"));
+            let key = (number * 7919 % 10_000).to_string();
+            let id = format!("{number:036}");
             let headers = OwnedHeaders::new().insert(Header { key: "id", value: Some(&id) });
             let partition = rand::random_range(0..partitions);
             let producer = &producers[usize::from(partition) % producers.len()];

@@ -118,7 +118,8 @@ impl Stage {
 
     /// Creates an outbox table for the polling loop.
     pub(super) async fn create_polled(&self, table: &str) {
-        let (sql, role) = (self.bench.database.sql(), self.bench.database.name());
+        let sql = self.bench.database.sql();
+        let role = self.bench.database.name();
         sql.run(&create_table_with(table, MARKS)).await;
         sql.run(&format!("CREATE INDEX ON {table} (created_at) WHERE processed_at IS NULL")).await;
         sql.run(&format!("GRANT ALL ON {table} TO {role}")).await;
@@ -254,8 +255,8 @@ async fn start_cluster() -> PrivateKafka {
 async fn warm_up(kafka: &PrivateKafka, replicas: u8) {
     let topics = Topics::new(&kafka.brokers(), "warm");
     topics.create("bench", 6, replicas.into(), &[]).await;
-    let (topic, seconds) =
-        (topics.name("bench"), variable("BENCH_WARM_UP_SECONDS", 40) * u64::from(replicas));
+    let topic = topics.name("bench");
+    let seconds = variable("BENCH_WARM_UP_SECONDS", 40) * u64::from(replicas);
     let consumer = Client::start("consume", &[topics.brokers(), &topic, "6", "beginning"]);
     let mut feed = Client::start("feed", &[topics.brokers(), &topic, "0", "6", "1"]);
     super::producer::request(&mut feed, 2000 * seconds, 400, 1, 2000);

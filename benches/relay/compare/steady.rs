@@ -129,7 +129,8 @@ pub(super) async fn all(stage: &Stage, report: &Report, results: &mut Results) {
 
 /// A job on an empty table, ready to start.
 pub(super) async fn job(stage: &Stage, contender: Contender, broker: Broker) -> Job {
-    let (sql, table) = (stage.bench.database.sql(), new_slot());
+    let sql = stage.bench.database.sql();
+    let table = new_slot();
     match contender {
         Contender::Loop => stage.create_polled(&table).await,
         _ => sql.run(&create_table(&table)).await,
@@ -142,7 +143,8 @@ pub(super) async fn job(stage: &Stage, contender: Contender, broker: Broker) -> 
 }
 
 async fn run(stage: &Stage, contender: Contender, job: &Job, rate: u64, size: u64) -> Figures {
-    let (bench, partitions) = (&stage.bench, job.partitions.to_string());
+    let bench = &stage.bench;
+    let partitions = job.partitions.to_string();
     let mut consumer = Client::start(
         "consume",
         &[job.topics.brokers(), &job.topic_names.join(","), &partitions, "beginning"],
@@ -170,7 +172,8 @@ async fn run(stage: &Stage, contender: Contender, job: &Job, rate: u64, size: u6
     tokio::time::sleep(Duration::from_millis(200)).await;
     consumer.say("begin");
     let meters = [contender.server_processes(stage), "kafka.Kafka".to_owned()].map(Meter::start);
-    let (before, begun) = (usage::cpu_seconds(pid).unwrap(), Instant::now());
+    let before = usage::cpu_seconds(pid).unwrap();
+    let begun = Instant::now();
     let idle = usage::idle_seconds();
     let written = load(variable("BENCH_SECONDS", 15)).await;
     // Per second of load, so that a contender gains nothing by falling behind.

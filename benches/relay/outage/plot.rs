@@ -7,8 +7,8 @@ const HEIGHT: f64 = 280.0;
 
 /// Each series has one sample per second, in MiB.
 pub(super) fn svg(series: &[(&str, Vec<f64>)]) -> String {
-    let (seconds, most) =
-        (series[0].1.len(), series.iter().flat_map(|it| &it.1).copied().fold(1.0, f64::max));
+    let seconds = series[0].1.len();
+    let most = series.iter().flat_map(|it| &it.1).copied().fold(1.0, f64::max);
     let x = |second: usize| LEFT + WIDTH * second as f64 / seconds as f64;
     let y = |mib: f64| BOTTOM - HEIGHT * mib / most;
     let mut body = String::new();

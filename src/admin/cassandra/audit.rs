@@ -51,7 +51,8 @@ impl GroupAudit {
 
     /// A resend of the oldest rows. `None` unless the relays have passed the offset of one.
     pub async fn plan(&self, only: bool) -> Result<Option<ResendPlan<ResendRequest>>, Failure> {
-        let (shards, mut minutes) = (self.resends.shards().await?, BTreeMap::<_, Vec<_>>::new());
+        let shards = self.resends.shards().await?;
+        let mut minutes = BTreeMap::<_, Vec<_>>::new();
         for (bucket, rows) in &self.found {
             let cursors = shards
                 .iter()

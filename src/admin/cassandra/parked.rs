@@ -49,8 +49,9 @@ impl ParkedEvents {
     }
 
     fn line(&self, (place, record): (Place, &Record)) -> ParkedLine {
-        let ((schema, table), refusal, skip) =
-            (self.0.table(), record.refusal(), record.skip.as_ref());
+        let (schema, table) = self.0.table();
+        let refusal = record.refusal();
+        let skip = record.skip.as_ref();
         let refusal = refusal.as_ref();
         ParkedLine {
             id: record.id.clone(),

@@ -94,8 +94,8 @@ impl GroupResends {
     ) -> Result<Vec<(StatePartition, Progress, Option<ResendRequest>)>, Failure> {
         let mut shards = Vec::new();
         for relay in self.connected.registry.relays(&self.connected.group) {
-            let (progress, request) =
-                (self.connected.lease(&relay).await?.progress, ResendRequest::read(&relay).await?);
+            let progress = self.connected.lease(&relay).await?.progress;
+            let request = ResendRequest::read(&relay).await?;
             shards.push((relay, progress, request));
         }
         Ok(shards)
@@ -140,7 +140,8 @@ impl ResendStore for GroupResends {
             ..ResendRequest::default()
         };
         let earliest = request.since.max(request.ids.iter().copied().min().map(Offset::time));
-        let (outbox, mut notes) = (&self.connected.outbox, Vec::new());
+        let outbox = &self.connected.outbox;
+        let mut notes = Vec::new();
         for name in
             outbox.config.topics.iter().filter(|name| topic.as_ref().is_none_or(|it| it == *name))
         {
@@ -231,7 +232,8 @@ impl ResendStore for GroupResends {
     }
 
     async fn cancel(&self, force: bool) -> Result<Option<String>, Failure> {
-        let (mut is_canceled, mut has_followers) = (false, false);
+        let mut is_canceled = false;
+        let mut has_followers = false;
         for (relay, progress, request) in self.shards().await? {
             if let Some((stored, open)) =
                 request.zip(ResendRequest::read_open(&relay, &progress).await?)

@@ -23,7 +23,8 @@ impl WrittenRows {
         config: &Config,
         cassandra: &CassandraConfig,
     ) -> Result<Self, Failure> {
-        let (time, connected) = (Timestamp::now(), Connected::open(cassandra).await?);
+        let time = Timestamp::now();
+        let connected = Connected::open(cassandra).await?;
         let shards = match config.shard_flag {
             Some(_) => vec![connected.relay()],
             None => connected.registry.relays(&connected.group),
@@ -34,7 +35,8 @@ impl WrittenRows {
 
 impl DeliveryTarget for WrittenRows {
     async fn obstacle(&mut self) -> Result<Option<String>, Failure> {
-        let (end, mut obstacle) = (Cursor::at(self.time), None);
+        let end = Cursor::at(self.time);
+        let mut obstacle = None;
         let cassandra = &self.connected.outbox.config;
         for relay in &self.shards {
             let topics = self.connected.lease(relay).await?.progress.topics;

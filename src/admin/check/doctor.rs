@@ -82,7 +82,8 @@ pub(super) async fn in_any_mode(context: &Context<'_>) -> Vec<Finding> {
 /// Whether the role may replicate is found by trying: `rolreplication` is not the only way to have that
 /// privilege.
 pub async fn replication_connection(context: &Context<'_>) -> Finding {
-    let (settings, timeout) = (context.settings.clone(), context.config.source.wal_sender_timeout);
+    let settings = context.settings.clone();
+    let timeout = context.config.source.wal_sender_timeout;
     let subject = "replication connection";
     // Pgpool-II, which answers this itself, takes part in everything but the stream.
     if context

@@ -51,8 +51,8 @@ async fn recent(
     source: &PostgresConfig,
     session: &SqlSession,
 ) -> Result<Vec<OutboxEvent>, Failure> {
-    let (tables, mut events) =
-        (Catalog::read(session, source, Vec::new()).await?.readable(source)?, Vec::new());
+    let tables = Catalog::read(session, source, Vec::new()).await?.readable(source)?;
+    let mut events = Vec::new();
     for table in tables.iter().take(RECENT_TABLES) {
         let read = async |order: String| {
             // The page needs distinct places, and numbering the rows would sort the whole table.

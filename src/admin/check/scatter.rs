@@ -58,7 +58,8 @@ fn within(key: &OrderingKey<'_>, route: &TableRoute<'_>) -> Vec<Finding> {
     else {
         return Vec::new();
     };
-    let (mut findings, subject) = (Vec::new(), format!("route {}", route.number));
+    let mut findings = Vec::new();
+    let subject = format!("route {}", route.number);
     // Events without an ordering key have no order to lose between topics or routes. `${STAGE}` has its own warning.
     if let Some(name) =
         route.unsteady(key, topic).filter(|name| !key.is_absent() && !is_variable_name(name))

@@ -35,7 +35,9 @@ pub(super) async fn check(
 }
 
 fn try_rows(config: &Config, rows: Vec<OutboxEvent>) -> Vec<Finding> {
-    let (mut router, mut valid, mut invalid) = (Router::new(config), 0, BTreeMap::new());
+    let mut router = Router::new(config);
+    let mut valid = 0;
+    let mut invalid = BTreeMap::new();
     for row in rows {
         match router.route(row, &Transaction::default()) {
             Routed::Deliver(it)

@@ -37,7 +37,8 @@ pub(super) async fn ask(config: &Config, sample: RowSample) -> Result<Vec<Findin
         findings.push(of_schema(schema).await);
     }
     findings.extend(super::schemas::check(config, sample.recent).await);
-    let (mut required, mut optional) = (Vec::new(), Vec::new());
+    let mut required = Vec::new();
+    let mut optional = Vec::new();
     for (index, destination) in sample.destinations {
         let Some(route) = config.routes.get(usize::from(index.0)) else { continue };
         let list = if route.drops_unroutable { &mut optional } else { &mut required };

@@ -139,8 +139,8 @@ impl AvroConverter<'_> {
     }
 
     fn subject(&self, router: &EventRouter<'_>) -> Mapping {
-        let (mut subject, variable) =
-            (Mapping::default(), format!("AVRO_{}_SUBJECT", self.part.to_uppercase()));
+        let mut subject = Mapping::default();
+        let variable = format!("AVRO_{}_SUBJECT", self.part.to_uppercase());
         let strategy = self
             .apicurio("artifact-resolver-strategy")
             .or(self.get(&format!("{}.subject.name.strategy", self.part)));

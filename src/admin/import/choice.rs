@@ -30,7 +30,8 @@ pub(super) fn connector(
     };
     let fitting: Vec<usize> = all.iter().enumerate().filter(fits).map(|(index, _)| index).collect();
     let [index] = fitting[..] else { return Err(ambiguous(&all, wanted, fitting.len())) };
-    let (count, mut chosen) = (all.len(), all.swap_remove(index));
+    let count = all.len();
+    let mut chosen = all.swap_remove(index);
     if wanted.is_none() {
         if count > 1 {
             chosen.assumptions.push(format!(

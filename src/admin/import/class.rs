@@ -67,7 +67,8 @@ pub(super) fn is_cloud(options: &Options) -> bool {
 /// Gives every known class its full name.
 pub(super) fn normalize(options: &mut Options) {
     for setting in &mut options.settings {
-        let (name, value) = (setting.name.as_str(), setting.value.as_str());
+        let name = setting.name.as_str();
+        let value = setting.value.as_str();
         let class = if name == CLASS {
             is_postgres(value).then_some(CONNECTOR)
         } else if CONVERTERS.contains(&name) {

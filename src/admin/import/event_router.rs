@@ -69,7 +69,9 @@ impl<'a> EventRouter<'a> {
         }
         let chain = connector.get("transforms");
         let names: Vec<&str> = chain.into_iter().flat_map(Setting::items).collect();
-        let (mut prefix, mut takes_messages, mut strangers) = (None, false, Vec::new());
+        let mut prefix = None;
+        let mut takes_messages = false;
+        let mut strangers = Vec::new();
         let mut rename = None;
         for name in names {
             if prefix.is_some() && rename.is_none() {

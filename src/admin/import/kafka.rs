@@ -45,7 +45,8 @@ impl<'a> Producer<'a> {
 
 pub(super) fn sink(connector: &DebeziumConnector) -> Result<Mapping, ConfigError> {
     let producer = Producer(connector);
-    let (mut kafka, mut properties) = (Mapping::default(), Mapping::default());
+    let mut kafka = Mapping::default();
+    let mut properties = Mapping::default();
     let brokers = brokers(producer);
     kafka.noted(brokers.notes, "brokers", brokers.text);
     for (java, ours) in SAME {
@@ -109,7 +110,8 @@ fn report_plugins(producer: Producer<'_>) {
 
 /// What Kafka Connect makes topics with.
 fn create_topics(connector: &DebeziumConnector) -> Option<Mapping> {
-    let (mut topics, mut config) = (Mapping::default(), Mapping::default());
+    let mut topics = Mapping::default();
+    let mut config = Mapping::default();
     for (name, setting) in connector.below("topic.creation.default.") {
         let Ours { text, notes } = plain(&setting.value, &variable_for("KAFKA_TOPIC", name));
         match name {

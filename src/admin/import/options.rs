@@ -29,7 +29,8 @@ pub(super) struct Setting {
 impl Setting {
     /// An option that is not in the file, and so is never reported as unused.
     pub(super) fn implied(name: &str, value: &str) -> Self {
-        let (name, value) = (name.to_owned(), value.trim().to_owned());
+        let name = name.to_owned();
+        let value = value.trim().to_owned();
         Self { written: name.clone(), name, value, location: NOWHERE, is_read: Cell::new(true) }
     }
 
@@ -75,7 +76,8 @@ pub(super) struct Options {
 impl Options {
     /// Of two settings with one name, the last wins, as in Java.
     pub(super) fn of(settings: impl IntoIterator<Item = Setting>) -> Result<Self, ConfigError> {
-        let (mut options, mut bytes) = (Self::default(), 0_usize);
+        let mut options = Self::default();
+        let mut bytes = 0_usize;
         for (index, setting) in settings.into_iter().enumerate() {
             bytes = bytes.saturating_add(setting.value.len());
             if index >= MAX_OPTIONS || bytes > MAX_BYTES {

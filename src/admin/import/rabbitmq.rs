@@ -117,7 +117,8 @@ fn set_tls(rabbitmq: &mut Mapping, connector: &DebeziumConnector) {
         ("trust", &[("ca_file", "rabbitmq-ca.pem")][..]),
         ("key", &[("cert_file", "rabbitmq.pem"), ("key_file", "rabbitmq.key")]),
     ];
-    let (mut tls, mut notes) = (Mapping::default(), Vec::new());
+    let mut tls = Mapping::default();
+    let mut notes = Vec::new();
     for (kind, files) in stores {
         let option = format!("{PREFIX}connection.ssl.{kind}.store");
         let Some(store) = connector.get(&option) else { continue };

@@ -105,18 +105,22 @@ fn translated(value: &str, variable: &str, literal: impl Fn(&str) -> Option<Stri
 
 /// Texts and references in turn. `$${` and `\${` are Debezium Server's notations for a literal `${`.
 fn parts(value: &str) -> Vec<ValuePart<'_>> {
-    let (mut parts, mut rest) = (Vec::new(), value);
-    let (mut searched, mut is_closed) = (0, true);
+    let mut parts = Vec::new();
+    let mut rest = value;
+    let mut searched = 0;
+    let mut is_closed = true;
     while let Some(at) = rest.get(searched..).and_then(|tail| tail.find('$')) {
         let (before, from) = rest.split_at(searched + at);
         let after = from.get(1..).unwrap_or_default();
         let escaped = before.strip_suffix(['$', '\\']).filter(|_| after.starts_with('{'));
         if let Some(before) = escaped {
             parts.push(ValuePart::Text(before));
-            (rest, searched) = (from, 1);
+            rest = from;
+            searched = 1;
         } else if let Some((reference, tail)) = is_closed.then(|| reference(after)).flatten() {
             parts.extend([ValuePart::Text(before), ValuePart::Reference(reference)]);
-            (rest, searched) = (tail, 0);
+            rest = tail;
+            searched = 0;
         } else {
             is_closed &= !after.starts_with('{');
             searched = before.len() + 1;

@@ -47,7 +47,8 @@ impl ImportRequest<'_> {
     fn merged(&self, workers: Option<Vec<Worker>>) -> Result<DebeziumConnector, ConfigError> {
         let mut found = Contents::of(self.input.text)?;
         let chosen = choice::connector(&mut found, self.input.text, self.connector)?;
-        let (mut options, mut summary) = (chosen.options, Summary::default());
+        let mut options = chosen.options;
+        let mut summary = Summary::default();
         chosen.assumptions.into_iter().for_each(|text| summary.assume(text));
         for name in &options.repeated {
             summary.assume(format!("`{name}` is set more than once. The last value is used."));

@@ -130,8 +130,8 @@ impl NotedRoute {
 }
 
 fn headers(connector: &DebeziumConnector, router: &EventRouter<'_>) -> Mapping {
-    let (mut headers, placements) =
-        (Mapping::default(), placed(connector, router, FieldPlace::Header, "id"));
+    let mut headers = Mapping::default();
+    let placements = placed(connector, router, FieldPlace::Header, "id");
     match placements.iter().position(|placement| placement.alias == "eventType") {
         None => headers.set("eventType", Node::Null),
         Some(0) => {}

@@ -128,7 +128,8 @@ fn set_messages(
         message.first("prefix", prefix.as_str());
         Node::Map(message)
     };
-    let (mut prefixes, mut notes) = (Vec::new(), Vec::new());
+    let mut prefixes = Vec::new();
+    let mut notes = Vec::new();
     match connector.get("message.prefix.include.list") {
         Some(list) => {
             for item in list.items() {
@@ -192,7 +193,8 @@ fn set_tables(
 
 /// What tables and logical messages have in common.
 fn fields(router: &EventRouter<'_>, is_by_key: bool) -> Mapping {
-    let (mut fields, mut columns) = (Mapping::default(), Mapping::default());
+    let mut fields = Mapping::default();
+    let mut columns = Mapping::default();
     for (role, column) in &router.columns {
         columns.set(role.name(), column.as_str());
     }

@@ -13,7 +13,9 @@ pub(super) fn listed(
     list: &Setting,
     suffix: &str,
 ) -> Result<Vec<String>, ConfigError> {
-    let (mut tables, mut known, mut count) = (Vec::new(), HashSet::new(), 0);
+    let mut tables = Vec::new();
+    let mut known = HashSet::new();
+    let mut count = 0;
     for item in list.items() {
         let of_item = expanded(connector, list, item, suffix).and_then(|tables| {
             count += tables.len();

@@ -173,8 +173,8 @@ fn a_broken_connector_gets_one_error_with_its_place() {
         text("{\"name\": \"a\", \"config\": {}}"),
     ];
     let placement = "transforms.outbox.table.fields.additional.placement";
-    let (regex, replacement) =
-        ("transforms.outbox.route.topic.regex", "transforms.outbox.route.topic.replacement");
+    let regex = "transforms.outbox.route.topic.regex";
+    let replacement = "transforms.outbox.route.topic.replacement";
     let wrong = [
         ("connector.class", "io.debezium.connector.mysql.MySqlConnector"),
         ("transforms", "unwrap"),
@@ -221,7 +221,8 @@ fn a_login_by_token_becomes_ours() {
         let SinkConfig::Kafka(kafka) = config.unwrap().sinks.remove(0).1 else { panic!("{yaml}") };
         kafka.tokens.unwrap()
     };
-    let (protocol, mechanism) = (("security.protocol", "SASL_SSL"), "sasl.mechanism");
+    let protocol = ("security.protocol", "SASL_SSL");
+    let mechanism = "sasl.mechanism";
     let oauth = [protocol, (mechanism, "OAUTHBEARER"), ("sasl.jaas.config", jaas)];
     let url = ("sasl.oauthbearer.token.endpoint.url", "https://login.example.com/token");
     let tokens = of(&[&oauth[..], &[url]].concat());

@@ -87,7 +87,8 @@ pub(super) fn topic(router: &EventRouter<'_>) -> Result<TopicOf, ConfigError> {
 
 /// `None` if a route cannot express the transform.
 fn renamed(from: &str, router: &RegexRouter<'_>) -> Option<Mapping> {
-    let (groups, parts) = (groups(router.regex).ok()?, parts(router.replacement));
+    let groups = groups(router.regex).ok()?;
+    let parts = parts(router.replacement);
     let is_unknown = |part: &NamePart| matches!(part, NamePart::Group(name) if !groups.contains(name) && reference::ours(name).is_none());
     let mut name = Mapping::of("from", from);
     name.set("regex", router.regex);
@@ -124,7 +125,9 @@ fn groups(regex: &str) -> Result<Vec<String>, String> {
 
 /// Java's `$1` and `${name}`. Debezium Server needs `$${name}`, or a backslash before the dollar.
 fn parts(replacement: &str) -> Vec<NamePart> {
-    let (mut parts, mut text, mut rest) = (Vec::new(), String::new(), replacement);
+    let mut parts = Vec::new();
+    let mut text = String::new();
+    let mut rest = replacement;
     while let Some(at) = rest.find('$') {
         let (before, from) = rest.split_at(at);
         text.push_str(before.trim_end_matches('\\'));

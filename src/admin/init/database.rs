@@ -49,7 +49,8 @@ pub(super) async fn prepare(
     if server.severity == Level::Error {
         return Err(server.failure());
     }
-    let (user, role) = (&settings.user, escape_identifier(&settings.user));
+    let user = &settings.user;
+    let role = escape_identifier(&settings.user);
     let Some(RelayRole { is_current, may_replicate }) = live::role(session, user).await? else {
         return Err(Failure::fixable(format!("role `{user}` does not exist"))
             .fix(format!("`CREATE ROLE {role} LOGIN REPLICATION PASSWORD '…'`")));
@@ -184,7 +185,8 @@ impl Init<'_> {
 
     async fn publication(&mut self) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
-        let (source, name) = (&config.source, &config.source.publication);
+        let source = &config.source;
+        let name = &config.source.publication;
         if publication::exists(session, name).await? {
             self.may_share(name).await?;
             self.say("exists", &format!("publication {name}"))?;

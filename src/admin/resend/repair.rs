@@ -31,7 +31,8 @@ impl ResendOptions {
             match to {
                 Some(ResendTarget::Topic(topic)) => options.topic = Some(topic),
                 Some(ResendTarget::Exchange(exchange, key)) => {
-                    (options.exchange, options.routing_key) = (Some(exchange), key);
+                    options.exchange = Some(exchange);
+                    options.routing_key = key;
                 }
                 None => {}
             }

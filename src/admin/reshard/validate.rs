@@ -14,8 +14,11 @@ const OTHER_PUBLICATION: &str = "set a different `source.postgres.publication`";
 impl ReshardPlan<'_> {
     /// Returns what would delay the handover now.
     pub(super) async fn validate(&self) -> Result<Option<String>, Failure> {
-        let (session, source, old) = (&self.session, &self.config.source, self.sources(self.from));
-        let (to, streams) = (self.options.to, source.mode == SourceMode::Wal);
+        let session = &self.session;
+        let source = &self.config.source;
+        let old = self.sources(self.from);
+        let to = self.options.to;
+        let streams = source.mode == SourceMode::Wal;
         if let Some(obstacle) = source.obstacle_to_shards() {
             return Err(Failure::configuration(obstacle));
         }
@@ -44,8 +47,8 @@ impl ReshardPlan<'_> {
     }
 
     async fn validate_tables(&self, new: &PostgresConfig) -> Result<(), Failure> {
-        let (catalog, publication) =
-            (Catalog::read(&self.session, new, Vec::new()).await?, &new.publication);
+        let catalog = Catalog::read(&self.session, new, Vec::new()).await?;
+        let publication = &new.publication;
         catalog.require_named(new)?;
         for table in catalog.tables.values() {
             table.shard_key.clone().transpose()?;

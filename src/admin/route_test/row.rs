@@ -20,7 +20,8 @@ const TYPE_ALIASES: [(&str, &str); 7] = [
 ];
 
 pub(super) fn event(source: &SourceConfig, test: &RouteTest) -> Result<OutboxEvent, ConfigError> {
-    let (mut columns, mut texts) = (Vec::new(), Vec::new());
+    let mut columns = Vec::new();
+    let mut texts = Vec::new();
     for sample in &test.row {
         let type_oid = type_of(sample, &test.types)?;
         let invalid = |must| {
@@ -106,10 +107,8 @@ fn output_form(text: &str, type_oid: u32) -> Result<String, &'static str> {
             let time = time
                 .or_else(|| serde_json::from_value(text.into()).ok())
                 .ok_or("a time, as in `2026-01-31T12:00:00Z`")?;
-            let (time, zone) = (
-                time.to_string().replace('T', " "),
-                if type_oid == types::TIMESTAMPTZ { "+00" } else { "" },
-            );
+            let time = time.to_string().replace('T', " ");
+            let zone = if type_oid == types::TIMESTAMPTZ { "+00" } else { "" };
             format!("{}{zone}", time.trim_end_matches(['Z', '0']).trim_end_matches('.'))
         }
         _ => text.to_owned(),

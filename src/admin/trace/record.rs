@@ -114,7 +114,8 @@ fn id_headers(routes: &[RouteConfig]) -> impl Iterator<Item = &str> {
 
 /// `None` if the header may have the ID in a binary encoding, as for `bytea` and `numeric`.
 fn is_same_id(id: &str, header: &[u8]) -> Option<bool> {
-    let (own, found) = (bare_id(id.as_bytes()), bare_id(header));
+    let own = bare_id(id.as_bytes());
+    let found = bare_id(header);
     let is_same = own.trim_ascii_end() == found.trim_ascii_end();
     let is_number = |text: &[u8]| text.iter().all(|it| it.is_ascii_digit() || b"-.".contains(it));
     let may_be_encoded = id.starts_with("\\x") || is_number(&own) && !is_number(&found);

@@ -237,7 +237,10 @@ impl ComparedEvents {
         if new.is_none() {
             return Met::Copy;
         }
-        (event.first, event.lane, event.recorded, event.is_late) = (offset, lane, time, is_again);
+        event.first = offset;
+        event.lane = lane;
+        event.recorded = time;
+        event.is_late = is_again;
         Met::First
     }
 

@@ -103,7 +103,8 @@ pub(super) fn is_json(bytes: &[u8]) -> bool {
 /// JSON with `space` after each colon and comma, and no other whitespace outside strings.
 pub(super) fn respaced(json: &[u8], space: &[u8]) -> Vec<u8> {
     let mut text = Vec::with_capacity(json.len());
-    let (mut is_quoted, mut is_escaped) = (false, false);
+    let mut is_quoted = false;
+    let mut is_escaped = false;
     for &byte in json {
         if is_quoted || !byte.is_ascii_whitespace() {
             text.push(byte);

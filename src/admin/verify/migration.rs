@@ -59,7 +59,8 @@ pub async fn compare(
     let millis = async |text| {
         parse_time(&session, text).await.map(|time| time.map(|it| it.as_micros() / 1000))
     };
-    let (since, until) = (millis(request.since).await?, millis(request.until).await?);
+    let since = millis(request.since).await?;
+    let until = millis(request.until).await?;
     let clusters = Cluster::all(config).await?;
     let mut config = config.clone();
     registry::ask(&mut config.routes, registry::LoadPurpose::Command).await?;
@@ -155,7 +156,8 @@ impl Migration<'_> {
         others.truncate(SEARCHED_TOPICS);
         let range = SampleRange { count: SEARCHED_RECORDS, ..self.range };
         let mut batches = cluster.logs.sample(others.clone(), range);
-        let (mut found, mut possible) = (BTreeSet::new(), BTreeSet::new());
+        let mut found = BTreeSet::new();
+        let mut possible = BTreeSet::new();
         while let Some((topic, records)) = batches.recv().await {
             (self.tell)("searching other topics", share(&others, &topic));
             // The role need not have access to unrelated topics.

@@ -47,7 +47,8 @@ impl Comparison<'_> {
         let what = format!("reading topic `{}`", topic.name);
         let length =
             |span: &PartitionSpan| u64::try_from(span.end - span.start).unwrap_or_default();
-        let (all, mut done) = (spans.iter().map(length).sum::<u64>(), 0);
+        let all = spans.iter().map(length).sum::<u64>();
+        let mut done = 0;
         let mut records = logs.read(&topic.name, &spans, &self.headers);
         while let Some(batch) = records.recv().await {
             for record in batch? {
@@ -70,7 +71,8 @@ impl Comparison<'_> {
             record.id = Some(id);
         }
         let [again, target] = [0, 1].map(|mark| record.marks.get(mark).cloned().flatten());
-        let (is_again, time) = (again.is_some(), record.time.unwrap_or_default());
+        let is_again = again.is_some();
+        let time = record.time.unwrap_or_default();
         let known_as = |topic_name: &str| {
             let id = record.id.as_deref()?;
             Some(identity(topic.sink, topic_name, record.key.as_deref(), id))

@@ -108,7 +108,8 @@ impl RelayNotes {
             });
             let earlier =
                 origin.map_or("false".to_owned(), |it| format!("NOT {}", it.unpublished(table)));
-            let (waits, events) = (state.unsent(table), state.events(table));
+            let waits = state.unsent(table);
+            let events = state.events(table);
             let doing = match state.mark(table) {
                 Some(_) => format!("CASE WHEN {waits} THEN 'w' WHEN {earlier} THEN 'e' END"),
                 None => format!("CASE WHEN {earlier} THEN 'e' WHEN {waits} THEN 'w' END"),
@@ -158,7 +159,8 @@ impl ComparedTable {
         has_id_index: bool,
         [since, until]: [Option<Timestamp>; 2],
     ) -> Self {
-        let (shape, order) = (&table.shape, &table.order);
+        let shape = &table.shape;
+        let order = &table.order;
         let name = |index: usize| {
             escape_identifier(shape.columns.get(index).map_or("", |column| &column.name))
         };
@@ -182,7 +184,8 @@ impl ComparedTable {
         let values = values.map(Expression::from_sql).collect();
         let time = shape.created_at.map(name);
         let bound = |moment: Option<Timestamp>, comparison: &str| {
-            let (time, moment) = (time.as_ref()?, moment?);
+            let time = time.as_ref()?;
+            let moment = moment?;
             Some(Condition::from_sql(format!(
                 "{time} {comparison} {}",
                 literal(&moment.to_string())
@@ -276,8 +279,9 @@ impl ComparedTable {
         if ids.is_empty() {
             return Ok(Vec::new());
         }
-        let (name, values, ids) =
-            (&self.table.name, Expression::list(&self.values), ids.join(", "));
+        let name = &self.table.name;
+        let values = Expression::list(&self.values);
+        let ids = ids.join(", ");
         let id = escape_identifier(&id);
         let sql = format!("SELECT {values} FROM {} WHERE {id} IN ({ids})", name.sql());
         let found = session

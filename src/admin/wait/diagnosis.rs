@@ -23,7 +23,8 @@ pub async fn diagnose(config: &Config) -> Vec<Failure> {
 }
 
 async fn of_database(config: &Config<PostgresConfig>) -> Option<Failure> {
-    let (source, settings) = (&config.source, Settings::of(config).ok()?);
+    let source = &config.source;
+    let settings = Settings::of(config).ok()?;
     let (report, session) = preflight(config, &settings, Reading::Old).await.ok()?;
     if let Some(failure) = report.first_error() {
         return Some(failure);

@@ -45,7 +45,8 @@ pub async fn settle(
     bucket: &StrayBucket,
     offsets: &[Offset],
 ) -> Result<(), Failure> {
-    let (topic, mut rows) = (settled_topic(bucket).into(), SentRows::default());
+    let topic = settled_topic(bucket).into();
+    let mut rows = SentRows::default();
     for offset in offsets {
         rows.add(&topic, minute_of(offset.time()), [RowId::new(*offset, bucket.partition)]);
     }
@@ -54,7 +55,8 @@ pub async fn settle(
 
 impl<'a> GroupRecords<'a> {
     pub(super) async fn read(connected: &'a Connected) -> Result<Self, Failure> {
-        let (Connected { outbox, registry, group }, mut shards) = (connected, Vec::new());
+        let Connected { outbox, registry, group } = connected;
+        let mut shards = Vec::new();
         for relay in registry.relays(group) {
             shards.push((
                 SentLog::new(&relay, &outbox.config),
@@ -74,8 +76,8 @@ impl<'a> GroupRecords<'a> {
         bucket: &StrayBucket,
         mode: AuditMode,
     ) -> Result<UnreadRows, Failure> {
-        let (has_invalid_offsets, mut offsets) =
-            (self.has_invalid_offsets(bucket).await?, Vec::new());
+        let has_invalid_offsets = self.has_invalid_offsets(bucket).await?;
+        let mut offsets = Vec::new();
         let mut reader = MergeReader::new(self.outbox, &bucket.topic, Projection::Offsets);
         reader.open(
             [BucketRange { bucket: bucket.to_bucket(), after: Offset::MIN, until: Offset::MAX }],

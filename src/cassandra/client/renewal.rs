@@ -23,7 +23,8 @@ pub(super) struct RenewingSession {
 
 impl RenewingSession {
     pub(super) async fn open(config: &CassandraConfig) -> Result<Self, Failure> {
-        let (loaded, mut task) = (tls_files(config), JoinSet::new());
+        let loaded = tls_files(config);
+        let mut task = JoinSet::new();
         let (sender, current) = watch::channel(open(config).await?);
         if !loaded.is_empty() {
             task.spawn(renew(config.clone(), loaded, sender));

@@ -94,8 +94,9 @@ fn topics(config: &CassandraConfig, heads: &[Head], own: &[&Head]) -> Option<Che
 
 fn partitions(config: &CassandraConfig, heads: &[&Head], current: &[&Head]) -> Option<Check> {
     let numbers = || heads.iter().map(|head| head.partition);
-    let (lowest, highest, count) =
-        (numbers().min()?, numbers().max()?, i64::from(config.partitions));
+    let lowest = numbers().min()?;
+    let highest = numbers().max()?;
+    let count = i64::from(config.partitions);
     if highest >= count {
         let failure = Failure::fixable(format!(
             "the table has rows in partition {highest}, but only {count} partitions are configured"
@@ -134,7 +135,8 @@ fn buckets(config: &CassandraConfig, heads: &[&Head], current: &[&Head]) -> Opti
         |head: &Head| head.offset.is_some_and(|it| is_in_place(&config.buckets, &head.bucket, it));
     let wrong: Vec<_> = heads.iter().filter(|head| !fits(head)).collect();
     let newest = wrong.iter().max_by_key(|head| head.offset)?;
-    let (time, is_pool) = (newest.offset?.time(), matches!(config.buckets, Buckets::Pool(_)));
+    let time = newest.offset?.time();
+    let is_pool = matches!(config.buckets, Buckets::Pool(_));
     let failure = Failure::fixable(format!(
         "{} of {} sampled buckets do not match the configuration: a row of {time} is in `{}` instead of `{}`",
         wrong.len(),
@@ -160,7 +162,8 @@ fn shift(format: &MinuteFormat, bucket: &str, offset: Offset) -> Option<i64> {
 
 /// The setting that would explain the bucket, as YAML.
 fn suggestion(configured: &Buckets, head: &Head) -> Option<String> {
-    let (bucket, offset) = (&head.bucket, head.offset?);
+    let bucket = &head.bucket;
+    let offset = head.offset?;
     let own = match configured {
         Buckets::Minutes(MinuteFormat::Pattern { pattern, .. }) => Some(pattern.as_str()),
         _ => None,
@@ -168,8 +171,8 @@ fn suggestion(configured: &Buckets, head: &Head) -> Option<String> {
     let by_pattern = own.into_iter().chain(PATTERNS).find_map(|pattern| {
         let zone =
             shift(&MinuteFormat::Pattern { pattern: pattern.to_owned(), zone: 0 }, bucket, offset)?;
-        let (sign, size) =
-            (if zone < 0 { '-' } else { '+' }, zone.checked_abs().filter(|it| *it <= 18 * 60)?);
+        let sign = if zone < 0 { '-' } else { '+' };
+        let size = zone.checked_abs().filter(|it| *it <= 18 * 60)?;
         let pattern = pattern.replace('\'', "''");
         Some(format!(
             "{{minutes: '{pattern}', time_zone: '{sign}{:02}:{:02}'}}",

@@ -61,7 +61,8 @@ impl Consumers {
         Connected { outbox, registry, .. }: &Connected,
         topic: &str,
     ) -> Result<Self, Failure> {
-        let (mut relays, config) = (Vec::new(), &outbox.config);
+        let mut relays = Vec::new();
+        let config = &outbox.config;
         for group in registry.groups().await? {
             // The configured group needs a topic that it has yet to register.
             let unregistered = (group.name == config.group).then(Start::default);
@@ -86,7 +87,8 @@ impl Consumers {
                 });
             }
         }
-        let (locks, mut others) = (LockTable::new(outbox), BTreeMap::<_, OtherNeeds>::new());
+        let locks = LockTable::new(outbox);
+        let mut others = BTreeMap::<_, OtherNeeds>::new();
         for lock in locks.all().await? {
             if lock.topic == topic && relays.iter().all(|relay| relay.group != lock.group) {
                 others.entry(lock.group).or_default().offsets.insert(lock.partition, lock.offset);

@@ -59,7 +59,9 @@ impl Skipper {
         } else {
             self.candidates(reader, partitions.len().max(1), period.clone()).await?
         };
-        let (outbox, mut probed, mut queries) = (&reader.outbox, Vec::new(), Vec::new());
+        let outbox = &reader.outbox;
+        let mut probed = Vec::new();
+        let mut queries = Vec::new();
         for minute in minutes {
             for it in ranges(outbox, partitions, minute, end) {
                 queries.push(outbox.select(
@@ -98,7 +100,8 @@ impl Skipper {
         partitions: usize,
         period: Range<i64>,
     ) -> Result<(Vec<i64>, i64), Failure> {
-        let (longest, end) = ((STEP_PROBES / partitions).max(1), period.end);
+        let longest = (STEP_PROBES / partitions).max(1);
+        let end = period.end;
         let probes = end.abs_diff(period.start).saturating_mul(partitions as u64);
         self.stride = self.stride.min(longest);
         let shared = || {

@@ -44,10 +44,11 @@ impl Feed {
     /// Sends the first rows, up to a quarter of the window, and returns their number.
     async fn send_page(&mut self, topic: &str, rows: &[(&Row, Option<&[u8]>)]) -> usize {
         let commit_lsn = Lsn::new(self.progress.position);
-        let (mut changes, mut bytes) = (Vec::with_capacity(2 * rows.len() + 1), 0);
+        let mut changes = Vec::with_capacity(2 * rows.len() + 1);
+        let mut bytes = 0;
         for (ordinal, (row, headers)) in (0..).zip(rows) {
-            let (event, commit_time_micros) =
-                (self.outbox.event(topic, row, *headers), row.id.offset.time().as_micros());
+            let event = self.outbox.event(topic, row, *headers);
+            let commit_time_micros = row.id.offset.time().as_micros();
             bytes += event.tuple.size();
             changes.push(Change::Begin(
                 Transaction { xid: 0, commit_lsn, commit_time_micros },

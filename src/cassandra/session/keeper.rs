@@ -80,7 +80,8 @@ impl Keeper {
         let began = Instant::now();
         self.lease.lock().await.save(&progress).await?;
         let mut ledger = self.ledger.lock();
-        (ledger.stored, ledger.renewed_at) = (progress, began);
+        ledger.stored = progress;
+        ledger.renewed_at = began;
         Ok(())
     }
 }

@@ -108,8 +108,8 @@ impl Entry {
 impl Failures {
     pub(super) fn note(&mut self, failure: Option<Failure>) {
         let was_recurring = self.recurring().is_some();
-        (self.count, self.last) =
-            (failure.as_ref().map_or(0, |_| self.count.saturating_add(1)), failure);
+        self.count = failure.as_ref().map_or(0, |_| self.count.saturating_add(1));
+        self.last = failure;
         match (was_recurring, self.recurring()) {
             (false, Some(failure)) => {
                 warn!(%failure, fix = failure.known_fix(), "waiting for Cassandra");

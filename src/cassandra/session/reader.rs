@@ -107,9 +107,11 @@ impl Reader {
     }
 
     async fn read_live(&mut self) -> Result<bool, Failure> {
-        let (feed, mut is_behind) = (&mut self.feed, false);
+        let feed = &mut self.feed;
+        let mut is_behind = false;
         for (scan, due) in self.topics.iter_mut().filter(|(_, due)| *due <= Instant::now()) {
-            let (began, to) = (Instant::now(), Cursor::at(ago(feed.outbox.config.delay)));
+            let began = Instant::now();
+            let to = Cursor::at(ago(feed.outbox.config.delay));
             let chunk = scan.next(to).await?;
             feed.send(scan.topic(), chunk.rows.iter().map(|row| (row, None)).collect()).await;
             let mut sent = SentRows::default();

@@ -110,8 +110,8 @@ impl Redirect {
             return Ok(false);
         }
         let failure = keys.settle(page);
-        (page.reports, page.retry_at) =
-            (None, Instant::now() + RETRY * u32::from(failure.is_some()));
+        page.reports = None;
+        page.retry_at = Instant::now() + RETRY * u32::from(failure.is_some());
         failure.map_or(Ok(page.events.is_empty()), Err)
     }
 
@@ -122,8 +122,8 @@ impl Redirect {
     ) -> Result<(), Failure> {
         let ordering_keys: Vec<_> = page.events.iter().filter_map(|it| it.key).collect();
         // The core refuses an event that would overtake a parked one. Only a watch tells which keys have one.
-        let ((reply, watched), (reports, receiver)) =
-            (oneshot::channel(), mpsc::channel(MAX_REPORTS));
+        let (reply, watched) = oneshot::channel();
+        let (reports, receiver) = mpsc::channel(MAX_REPORTS);
         let watch =
             WatchRequest { keys: ordering_keys.clone(), incomplete: Vec::new(), reports, reply };
         self.orders.send(ResendOrder::Watch(watch)).await.map_err(|_| ending())?;
@@ -146,7 +146,8 @@ impl Redirect {
                 is_omitted: omission(it).is_some(),
             }
         });
-        let (asked_at, to) = (request.asked_at.to_string(), request.extension.to.clone());
+        let asked_at = request.asked_at.to_string();
+        let to = request.extension.to.clone();
         let order = ResendPage {
             asked_at,
             to,
@@ -162,10 +163,12 @@ impl Redirect {
 impl RedirectedKeys {
     /// Keeps each key's events from its first unacknowledged one on. Returns a failure that requires a retry.
     fn settle(&mut self, page: &mut RedirectedPage) -> Option<Failure> {
-        let (results, progress, now) =
-            (std::mem::take(&mut page.results), &mut page.progress, Instant::now());
+        let results = std::mem::take(&mut page.results);
+        let progress = &mut page.progress;
+        let now = Instant::now();
         let failing = results.values().filter(|it| matches!(it, ResendResult::Failed(_))).count();
-        let (mut retried, mut failure) = (HashSet::new(), None);
+        let mut retried = HashSet::new();
+        let mut failure = None;
         for (mut event, result) in
             std::mem::take(&mut page.events).into_iter().zip(results.into_values())
         {

@@ -43,7 +43,9 @@ impl Resender {
             .zip(request.as_ref())
             .is_some_and(|(old, new)| old.asked_at == new.asked_at && old.from == new.from);
         if !continues {
-            (self.current, self.resume_at, self.in_flight) = (None, None, None);
+            self.current = None;
+            self.resume_at = None;
+            self.in_flight = None;
             self.redirect.keys = None;
         }
         self.request = request.map(Arc::new);
@@ -145,7 +147,8 @@ impl Resender {
             || selection.is_exhausted(request, scan.cursor(), may_start)
         {
             state.done.push(topic.to_owned());
-            (state.current, self.current) = (None, None);
+            state.current = None;
+            self.current = None;
         }
         Ok(rows)
     }

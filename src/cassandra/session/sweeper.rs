@@ -56,8 +56,9 @@ impl Sweeper {
         self.schedule(feed);
         self.pass = self.pass.take().or_else(|| self.begin(feed));
         let Some(pass) = &mut self.pass else { return Ok(false) };
-        let (topic, from, projection) =
-            (Arc::clone(pass.scan.topic()), pass.scan.cursor(), pass.scan.reader.projection);
+        let topic = Arc::clone(pass.scan.topic());
+        let from = pass.scan.cursor();
+        let projection = pass.scan.reader.projection;
         let is_searching = from < pass.target;
         let chunk =
             pass.scan.next(if is_searching { pass.target } else { feed.cursor(&topic) }).await?;
@@ -101,7 +102,8 @@ impl Sweeper {
             let recorded = ledger.stored.topics.get(name).map(|it| it.cursor).unwrap_or_default();
             for (sweep, age) in topic.sweeps.iter_mut().zip(&feed.outbox.config.sweeps) {
                 if !sweep.is_open() && sweep.done < recorded {
-                    (sweep.target, sweep.due) = (recorded, in_future(*age));
+                    sweep.target = recorded;
+                    sweep.due = in_future(*age);
                 }
             }
         }
@@ -144,7 +146,8 @@ impl Pass {
         let now = Timestamp::now().to_string();
         let sweep = feed.outbox.config.marks_repeats.then_some((SWEEP, Some(now.as_bytes())));
         let header = pairs::encode(&[&[(LATE, Some(&b"true"[..]))], sweep.as_slice()].concat());
-        let (repeat, mut rows) = (sweep.map(|it| pairs::encode(&[it])), Vec::new());
+        let repeat = sweep.map(|it| pairs::encode(&[it]));
+        let mut rows = Vec::new();
         for row in &chunk.rows {
             let key = feed.outbox.key(row);
             if late.contains(&row.id) {

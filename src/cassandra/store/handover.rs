@@ -39,8 +39,8 @@ impl Handover {
         config: &CassandraConfig,
         topic: &str,
     ) -> Result<Self, Failure> {
-        let ((rows, name), CassandraConfig { table, group, lock_table, .. }) =
-            (row(client, config, topic), config);
+        let (rows, name) = row(client, config, topic);
+        let CassandraConfig { table, group, lock_table, .. } = config;
         loop {
             let new = Self { table: table.clone(), rewinds: BTreeMap::new() };
             match rows.get::<Self>(KIND, &name).await? {
@@ -72,8 +72,8 @@ impl Handover {
             else {
                 continue;
             };
-            let (committed, swept) =
-                (progress.cursor.offset(), unswept_from(&relay, topic, progress).await?.offset());
+            let committed = progress.cursor.offset();
+            let swept = unswept_from(&relay, topic, progress).await?.offset();
             let partitions =
                 start.of((0..config.partitions).filter(|it| it % group.shards == shard));
             rewinds.extend(partitions.into_iter().map(|(partition, floor)| {

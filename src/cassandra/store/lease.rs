@@ -45,7 +45,8 @@ impl LeaseRow {
         let query = rows.select("owner, version, meta", KIND, "");
         let found = rows.client.run(&rows.table, &query, Consistency::Quorum).await?;
         let Some(row) = found.rows.first() else { return Ok(None) };
-        let (owner, version) = (row.text(0).map(str::to_owned), row.int(1).unwrap_or_default());
+        let owner = row.text(0).map(str::to_owned);
+        let version = row.int(1).unwrap_or_default();
         Ok(Some(Self { owner, version, progress: rows.parse(row.text(2))? }))
     }
 
@@ -111,8 +112,8 @@ impl Lease {
 
     /// Deletes the relay's state, which fences any holder.
     pub async fn destroy(mut self) -> Result<(), Failure> {
-        let (rows, text) =
-            (&self.rows, format!("DELETE FROM {} WHERE relay = ?", self.rows.table.cql()));
+        let rows = &self.rows;
+        let text = format!("DELETE FROM {} WHERE relay = ?", self.rows.table.cql());
         // The partition's tombstone also covers the update, which has the same timestamp.
         let batch =
             [self.condition("meta = null", Vec::new()), Query::new(text, [(*rows.key).into()])];

@@ -75,7 +75,8 @@ impl LockTable {
         let query = Query::new(format!("SELECT {columns} FROM {}", self.name.cql()), []);
         let rows = self.client.pages(&self.name, query, Consistency::Quorum).all().await?;
         let locks = rows.iter().filter_map(|row| {
-            let (group, topic) = (row.text(0)?.to_owned(), row.text(1)?.to_owned());
+            let group = row.text(0)?.to_owned();
+            let topic = row.text(1)?.to_owned();
             let partition = row.int(2)?.try_into().ok()?;
             Some(Lock {
                 group,
@@ -156,7 +157,8 @@ impl LockTable {
             self.row
         )
         .into();
-        let (mut locks, mut queries) = (Vec::new(), Vec::new());
+        let mut locks = Vec::new();
+        let mut queries = Vec::new();
         for topic in topics {
             for partition in (0..*partitions).filter(|it| sharding.own.has(*it)) {
                 queries.push(Query::new(
@@ -176,8 +178,8 @@ impl LockTable {
         for (lock, row) in
             locks.iter_mut().zip(&results).filter_map(|(lock, it)| Some((lock, it.rows.first()?)))
         {
-            (lock.offset, lock.until) =
-                (row.offset(0).map(|it| self.order.convert(it)), row.int(1));
+            lock.offset = row.offset(0).map(|it| self.order.convert(it));
+            lock.until = row.int(1);
         }
         Ok(locks)
     }

@@ -54,8 +54,8 @@ impl Registry {
     }
 
     pub async fn groups(&self) -> Result<Vec<Group>, Failure> {
-        let (stored, topics) =
-            (self.rows.list(GROUP).await?, self.rows.list::<Start>(TOPIC).await?);
+        let stored = self.rows.list(GROUP).await?;
+        let topics = self.rows.list::<Start>(TOPIC).await?;
         let group = |(name, StoredGroup { format, shards, generation }): (String, StoredGroup)| {
             if format > FORMAT || shards == 0 {
                 return Err(Failure::definite(format!(

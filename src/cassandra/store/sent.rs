@@ -75,7 +75,8 @@ impl SentLog {
         )
         .into();
         while let Some(entry) = rows.0.first_entry() {
-            let ((topic, minute), mut inserts) = (entry.key(), Vec::new());
+            let (topic, minute) = entry.key();
+            let mut inserts = Vec::new();
             for (second, records) in entry.get() {
                 inserts.extend(records.chunks(RECORD).map(|record| {
                     let numbers = [*minute, *second, rand::random()].map(Param::Int);

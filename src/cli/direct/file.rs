@@ -30,7 +30,9 @@ impl Direct {
     pub(in crate::cli) fn file(&self) -> String {
         let server = &self.server;
         let tls = server.tls.as_deref().unwrap_or("no TLS");
-        let (version, level, place) = (&server.version, &server.wal_level, &self.place);
+        let version = &server.version;
+        let level = &server.wal_level;
+        let place = &self.place;
         let found = format!("PostgreSQL {version} at {place}: wal_level {level}, {tls}.");
         let commands =
             COMMANDS.replace("$more", if self.lacks_table() { " --create-table" } else { "" });
@@ -41,8 +43,8 @@ impl Direct {
     fn content(&self, kafka: Option<&str>) -> String {
         let source = render(&Mapping::of("source", Mapping::of("postgres", self.postgres())));
         let fallback = DirectSink::kafka(kafka.unwrap_or_default());
-        let (sink, has_sink) =
-            (self.sink.as_ref().unwrap_or(&fallback), self.sink.is_some() || kafka.is_some());
+        let sink = self.sink.as_ref().unwrap_or(&fallback);
+        let has_sink = self.sink.is_some() || kafka.is_some();
         let route = match &self.layout {
             Layout::Guessed(guess) => mapping::route(guess, sink),
             _ if !has_sink => return source,
@@ -63,7 +65,8 @@ impl Direct {
     }
 
     fn postgres(&self) -> Mapping {
-        let (options, mut postgres) = (&self.options, Mapping::default());
+        let options = &self.options;
+        let mut postgres = Mapping::default();
         postgres.set("url", &*self.database.url);
         if self.database.password.is_some() {
             postgres.set("password", format!("${{env:{}}}", self.database.variable));
@@ -93,7 +96,8 @@ impl Direct {
 
     /// The entry of `tables`, and the comments above it.
     fn table_entry(&self) -> (Vec<String>, Node) {
-        let (name, columns) = (literal(&self.table), self.columns.join(", "));
+        let name = literal(&self.table);
+        let columns = self.columns.join(", ");
         let note = match &self.layout {
             // As it was typed, which may be with a variable.
             Layout::Unknown => return (Vec::new(), Node::from(&*self.table)),

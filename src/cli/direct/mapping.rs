@@ -8,7 +8,8 @@ use crate::outbox::Role;
 
 /// The entry of `tables`; `name` is already escaped.
 pub(super) fn table(guess: &Guess, name: &str) -> Mapping {
-    let (mut table, mut columns) = (Mapping::of("table", name), Mapping::default());
+    let mut table = Mapping::of("table", name);
+    let mut columns = Mapping::default();
     for (role, column) in &guess.roles {
         columns.set(role.name(), literal(column));
     }

@@ -41,8 +41,8 @@ impl DirectSink {
     pub(super) fn of(options: &DirectArgs) -> Result<Option<Self>, Failure> {
         Ok(if let Some(url) = &options.rabbitmq {
             let url = BareUrl::of_rabbitmq(url)?;
-            let (assignment, secret) =
-                (url.password_assignment(), url.password.map(|it| (url.variable, it)));
+            let assignment = url.password_assignment();
+            let secret = url.password.map(|it| (url.variable, it));
             Some(Self { assignment, secret, ..Self::new(SinkOption::RabbitMq, &url.url) })
         } else if let Some(url) = &options.nats {
             if url.expose().contains('@') {

@@ -58,7 +58,8 @@ impl Direct {
             }
         };
         if !outbox.is_usual() && has_default_columns(outbox, &STANDARD) {
-            let (name, columns) = (&outbox.name, outbox.columns.join(", "));
+            let name = &outbox.name;
+            let columns = outbox.columns.join(", ");
             say("found", &format!("table {name}, detected from its columns: {columns}"));
         }
         if let Some(publication) = catalog.publication(&outbox.name).await? {
@@ -69,7 +70,8 @@ impl Direct {
     }
 
     fn choose(&mut self, table: &FoundOutbox) {
-        (self.table, self.columns) = (configured(&table.name), table.columns.clone());
+        self.table = configured(&table.name);
+        self.columns = table.columns.clone();
         self.payload_warning = large_object_payload(table);
         // RabbitMQ's default route has no key.
         let is_needed = |role: &Role| {
@@ -98,7 +100,8 @@ impl Direct {
     /// Fails unless the table can be relayed without a configuration file. A guess needs the user's consent: an
     /// answer, or `--table`.
     pub(super) fn accept_table(&self, creates_table: bool) -> Result<(), Failure> {
-        let (table, file) = (&self.table, self.example_command());
+        let table = &self.table;
+        let file = self.example_command();
         // Any other trial previews a table that polling would update.
         let is_lasting = self.sink.is_some() || self.options.slot.is_some();
         let nonstandard = || {

@@ -121,8 +121,8 @@ fn column(ParkedColumn { name, value, omitted_bytes }: &ParkedColumn) -> StatusL
 fn ways_out(event: &ParkedLine) -> Vec<(&'static str, String)> {
     let table = qualified_name(&event.schema, &event.table);
     let selection = ["--table", &table, "--id", &event.id];
-    let (retry, skip) =
-        (PARKED_RETRY.with(selection), PARKED_SKIP.with(selection) + " --reason 'WHY'");
+    let retry = PARKED_RETRY.with(selection);
+    let skip = PARKED_SKIP.with(selection) + " --reason 'WHY'";
     match event.fate {
         Fate::Parked | Fate::Halted if !event.may_be_skipped() => vec![("to retry it now:", retry)],
         Fate::Parked | Fate::Halted => vec![("to retry it now:", retry), ("to skip it:", skip)],
@@ -188,7 +188,8 @@ mod tests {
         waiting     behind an earlier event with the same ordering key
         ");
         let by = Some("ann".to_owned());
-        let (at, why) = (Some(event().parked_at), Some("test order".to_owned()));
+        let at = Some(event().parked_at);
+        let why = Some("test order".to_owned());
         let gone = ParkedLine { skipped_by: by, skipped_at: at, skip_reason: why, ..none };
         let gone = ParkedLine { fate: Fate::Skipped, ..gone };
         insta::assert_snapshot!(text(&block(&gone, false)), @r"

@@ -67,7 +67,8 @@ impl RelayLine {
         &self,
         request: &ParkedRequest,
     ) -> Result<ParkedAnswer, Failure> {
-        let (mut sum, mut failures) = (ParkedAnswer::default(), Vec::new());
+        let mut sum = ParkedAnswer::default();
+        let mut failures = Vec::new();
         for peer in &self.peers {
             match self.ask_one(peer, request).await {
                 Ok(it) => {
@@ -79,7 +80,8 @@ impl RelayLine {
                 Err(failure) => failures.push(failure),
             }
         }
-        let (failed, all) = (failures.len(), self.peers.len());
+        let failed = failures.len();
+        let all = self.peers.len();
         match failures.into_iter().next() {
             None => Ok(sum),
             Some(failure) if failed == all => Err(failure),

@@ -104,7 +104,8 @@ fn table(rows: impl Iterator<Item = [String; 5]>) -> Vec<StatusLine> {
 
 /// The reason and fix of the oldest event for each code and destination.
 fn causes<'a>(events: impl Iterator<Item = &'a ParkedLine>) -> Vec<StatusLine> {
-    let (mut seen, mut lines) = (HashSet::new(), Vec::new());
+    let mut seen = HashSet::new();
+    let mut lines = Vec::new();
     for ParkedLine { code, sink, destination, reason, fix, .. } in events {
         let Some(reason) = reason else { continue };
         if seen.insert((code, sink, destination)) && seen.len() <= EXPLAINED {

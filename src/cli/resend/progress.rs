@@ -35,9 +35,12 @@ pub(super) async fn follow<F: Future<Output = Result<(), Failure>>>(
     let is_terminal = io::stdout().is_terminal();
     let every = if is_terminal { 1 } else { LINE };
     // What is done in a moment needs one line.
-    let (mut screen, mut looks) = (Screen::new(true), u32::from(every > 1));
+    let mut screen = Screen::new(true);
+    let mut looks = u32::from(every > 1);
     let began = Timestamp::now();
-    let (mut before, mut last, mut still) = (None, None, 0);
+    let mut before = None;
+    let mut last = None;
+    let mut still = 0;
     loop {
         let job = jobs.latest().await?;
         let before = *before.get_or_insert(job.progress.sent);

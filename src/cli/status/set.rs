@@ -74,12 +74,13 @@ impl SetAnswer {
         let is_in_force = set.of == config.source.sharding.own.of;
         let expected = ExpectedRelay::of(&config.generic());
         let of_shard = async |(shard, parked_events): (Config<PostgresConfig>, u64)| {
-            let (index, answer) = (shard.source.sharding.own.index, async {
+            let index = shard.source.sharding.own.index;
+            let answer = async {
                 let peer = configured(&shard.generic())?;
                 let (document, status) = ask(&peer).await?;
                 expected.refuse_other_relay(&peer.url, &document)?;
                 Ok::<_, Failure>((document, status))
-            });
+            };
             let (status, relay) = answer.await.ok().unzip();
             let running = is_in_force && !set.inactive.contains(&index);
             let slot = slots.iter().find(|it| shard.source.slot.as_ref() == Some(&it.name));

@@ -95,7 +95,8 @@ impl<'a> Seen<'a> {
     /// A block for people.
     pub(super) fn lines(&self) -> Vec<StatusLine> {
         let of = |role| self.row.text(role).map_or(Cow::Borrowed("-"), String::from_utf8_lossy);
-        let (event_type, id) = (of(Role::EventType), of(Role::Id));
+        let event_type = of(Role::EventType);
+        let id = of(Role::Id);
         let event = format!("{event_type} {id}, committed {}", self.committed());
         let mut lines = vec![StatusLine::new("event", event)];
         match &self.routed {

@@ -107,7 +107,8 @@ fn compared(report: &VerifyReport) -> String {
         [topic] => format!("topic `{topic}`"),
         topics => counted(topics.len() as u64, "topic"),
     };
-    let (events, records) = (counted(report.events, "event"), counted(report.records, "record"));
+    let events = counted(report.events, "event");
+    let records = counted(report.records, "record");
     format!("{events} with {records} in {topics}")
 }
 
@@ -186,7 +187,8 @@ mod tests {
             first_line(&report),
             "partly verified: 9 events found in Kafka, some checks skipped; 27 events are parked"
         );
-        (report.missing.count, report.stale.count) = (2, 1);
+        report.missing.count = 2;
+        report.stale.count = 1;
         assert_eq!(first_line(&report), "failed: 2 missing events, 1 stale key");
     }
 }

@@ -152,7 +152,8 @@ fn credentials_of_url(field: &Field<'_>, login: &str) -> Result<Credentials, Con
 
 /// Whether `url` asks for TLS, and the host and port to connect to; `None` if these are not valid.
 pub(crate) fn http_address(url: &Uri) -> Option<(bool, &str, u16)> {
-    let (authority, host) = (url.authority()?, url.host()?);
+    let authority = url.authority()?;
+    let host = url.host()?;
     let is_tls = url.scheme_str() == Some("https");
     let port = match url.port_u16() {
         Some(port) => port,

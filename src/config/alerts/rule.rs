@@ -186,7 +186,8 @@ fn rule(
             .or_else(|| default?.runbook_url.clone()),
     };
     if let Some(other) = defaults.iter().find(|it| it.name == rule.name && it.metric != metric) {
-        let (name, checked) = (&rule.name, other.metric.name());
+        let name = &rule.name;
+        let checked = other.metric.name();
         let message = format!("`{name}` is the name of the default rule for `{checked}`");
         return Err(ConfigError::invalid(field.key_location, message));
     }

@@ -44,7 +44,8 @@ fn all_closed_maps(node: &Value) -> BTreeSet<BTreeSet<String>> {
 
 fn compare(schema: &Value, nodes: &[&Value], field: &Field<'_>) {
     let nodes = Vec::from_iter(nodes.iter().flat_map(|it| alternatives(schema, it)));
-    let (notes, path) = (&field.expander.notes, &field.path);
+    let notes = &field.expander.notes;
+    let path = &field.path;
     if let Some(keys) = notes.keys.borrow().get(path) {
         assert_eq!(
             nodes.iter().find_map(|it| closed_keys(it)),

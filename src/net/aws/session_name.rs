@@ -53,7 +53,8 @@ fn web_identity(profiles: &ProfileSet) -> Option<String> {
     // These characters could end a value in a profile file.
     let variable =
         |name| std::env::var(name).ok().filter(|it| !it.contains(['\n', '\r', '#', ';']));
-    let (role, file) = (variable("AWS_ROLE_ARN")?, variable("AWS_WEB_IDENTITY_TOKEN_FILE")?);
+    let role = variable("AWS_ROLE_ARN")?;
+    let file = variable("AWS_WEB_IDENTITY_TOKEN_FILE")?;
     Some(section(selected, &format!("role_arn = {role}\nweb_identity_token_file = {file}\n")))
 }
 

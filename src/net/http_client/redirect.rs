@@ -18,11 +18,13 @@ pub struct RefusedRedirect {
 /// `has_credentials` includes a client certificate, which cannot be withheld from one origin as a header can.
 pub(super) fn policy(is_get: bool, has_credentials: bool) -> Policy {
     Policy::custom(move |attempt| {
-        let (status, next) = (attempt.status(), attempt.url());
+        let status = attempt.status();
+        let next = attempt.url();
         match objection(is_get, has_credentials, status, attempt.previous(), next) {
             None => attempt.follow(),
             Some(reason) => {
-                let (status, origin) = (status.as_u16(), next.origin().ascii_serialization());
+                let status = status.as_u16();
+                let origin = next.origin().ascii_serialization();
                 attempt.error(RefusedRedirect { status, origin, reason })
             }
         }

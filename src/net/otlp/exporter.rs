@@ -43,13 +43,16 @@ pub(super) fn spawn(
         variable("OTEL_TRACES_SAMPLER_ARG").as_deref(),
     );
     let queue = SpanQueue { sender, sampler: Arc::new(sampler), metrics: metrics.clone() };
-    let (metrics, log_context) = (metrics.clone(), tracing::Span::current());
+    let metrics = metrics.clone();
+    let log_context = tracing::Span::current();
     let export = move || -> std::io::Result<()> {
-        let (_done, _entered) = (done, log_context.enter());
+        let _done = done;
+        let _entered = log_context.enter();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let mut warnings = LogLimit::new(Duration::from_secs(60));
         while let Some(batch) = next_batch(&spans) {
-            let (count, result) = (batch.len(), runtime.block_on(exporter.export(batch)));
+            let count = batch.len();
+            let result = runtime.block_on(exporter.export(batch));
             let (failed, error) = match (result, client.last_problem.lock().take()) {
                 (Ok(()), None) => (0, None),
                 (Ok(()), Some(ExportProblem { rejected, message })) => {

@@ -94,7 +94,8 @@ impl<'a> RegistryClient<'a> {
         version: Option<impl ToString>,
     ) -> Result<T, Failure> {
         let number = version.map_or_else(|| "latest".to_owned(), |it| it.to_string());
-        let (name, segment) = (path_segment(subject), path_segment(&number));
+        let name = path_segment(subject);
+        let segment = path_segment(&number);
         let path = match self.group.map(path_segment) {
             None => format!("/subjects/{name}/versions/{segment}"),
             Some(group) if number == "latest" => format!("/groups/{group}/artifacts/{name}/meta"),
@@ -139,8 +140,8 @@ impl<'a> RegistryClient<'a> {
             Failure::fixable(format!("`{name}` is not a usable schema: {reason}"))
                 .fix("register a corrected version")
         };
-        let (mut texts, mut pending) =
-            (SchemaTexts::default(), root.references.unwrap_or_default());
+        let mut texts = SchemaTexts::default();
+        let mut pending = root.references.unwrap_or_default();
         texts.add(&path_segment(name), &root.schema).map_err(unusable)?;
         while let Some(SchemaReference { name, group_id, subject, version }) = pending.pop() {
             if !texts.contains(&name) {
@@ -188,7 +189,8 @@ impl<'a> RegistryClient<'a> {
             tls,
         };
         let answer = peer.get(path).await.map_err(|error| no_answer(address, error))?;
-        let (status, registry) = (answer.status(), format!("schema registry `{address}`"));
+        let status = answer.status();
+        let registry = format!("schema registry `{address}`");
         let failure = match status {
             StatusCode::OK => return Ok(answer.into_body()),
             // A wrong base URL gives a 404 without this JSON.

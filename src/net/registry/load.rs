@@ -97,7 +97,8 @@ impl SchemaLoader {
         config: &AvroConfig,
         target: &TargetConfig,
     ) -> Result<Subjects, Failure> {
-        let (subjects, source) = (source.client.subjects().await?, source.proven());
+        let subjects = source.client.subjects().await?;
+        let source = source.proven();
         let is_wanted = |name: &&str| matches!(target, TargetConfig::Topic { topic, .. } if may_produce(topic, name));
         let mut topics = Vec::from_iter(
             subjects.iter().filter_map(|it| config.part.topic(it)).filter(is_wanted),

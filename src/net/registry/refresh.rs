@@ -29,15 +29,18 @@ pub struct RefreshReport {
 /// Runs until it is cancelled. The schemas of `routes` must be loaded.
 pub async fn refresh(routes: &[RouteConfig], mut report: impl FnMut(RefreshReport)) {
     let sources = Vec::from_iter(routes.iter().flat_map(VersionSource::loaded));
-    let (mut tick, mut running, loaded_at) =
-        (interval(TICK), FuturesUnordered::new(), Instant::now());
+    let mut tick = interval(TICK);
+    let mut running = FuturesUnordered::new();
+    let loaded_at = Instant::now();
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {
             Some(()) = running.next() => continue,
             _ = tick.tick() => {}
         }
-        let (now, mut due, mut found) = (Instant::now(), Vec::new(), RefreshReport::default());
+        let now = Instant::now();
+        let mut due = Vec::new();
+        let mut found = RefreshReport::default();
         for &(source, subjects) in &sources {
             found.fallbacks += subjects.take_fallbacks();
             for subject in subjects.in_use() {

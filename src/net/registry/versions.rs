@@ -160,7 +160,8 @@ impl<'a> VersionSource<'a> {
                 return Ok(found);
             }
         }
-        let (part, subject) = (config.part.name(), first.subject);
+        let part = config.part.name();
+        let subject = first.subject;
         Err(Failure::fixable(format!(
             "`avro.{part}.file` differs from the schema of subject `{subject}`"
         ))
@@ -190,7 +191,8 @@ impl<'a> VersionSource<'a> {
         found: RegisteredSchema,
     ) -> Result<SchemaVersion, Failure> {
         self.refreshed.inspect(|it| it.on_progress(Instant::now()));
-        let (id, number) = (found.id, found.version.clone());
+        let id = found.id;
+        let number = found.version.clone();
         let (schema, framing) = match (self.kind, found.kind.as_deref().unwrap_or("AVRO")) {
             (SchemaKind::Avro(config), "AVRO") => {
                 let schema = self.client.compile(subject, found, AvroSchema::compile).await?;

@@ -45,7 +45,8 @@ impl UncomparedTables {
         owner: &Owner,
         catalog: &Catalog,
     ) -> Result<Self, Failure> {
-        let (mut this, parked) = (Self::default(), owner.holder.tables_with_queues(session).await?);
+        let mut this = Self::default();
+        let parked = owner.holder.tables_with_queues(session).await?;
         for table in catalog.tables.values().filter(|it| parked.contains(&it.name)) {
             match compare(session, &config.source, &owner.holder, owner.state(), table, false).await
             {

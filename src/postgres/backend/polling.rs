@@ -27,7 +27,8 @@ impl Postgres {
         context: OpenContext<'_, PostgresConfig>,
         action: Action,
     ) -> Result<Opened<PostgresSource>, Failure> {
-        let (config, mode) = (context.config, context.config.source.mode);
+        let config = context.config;
+        let mode = context.config.source.mode;
         let application_name = format!("pgoutbox:{}", config.name);
         let session = client::connect(&self.settings, &application_name).await?;
         if mode == SourceMode::Wal && action == Action::Poll {
@@ -73,7 +74,8 @@ async fn positions(
     owner: &Owner,
     action: Action,
 ) -> Result<(Position, Lsn), Failure> {
-    let (position, never) = (owner.state().checkpoint.position, Lsn::new(u64::MAX));
+    let position = owner.state().checkpoint.position;
+    let never = Lsn::new(u64::MAX);
     if action == Action::Poll {
         let parked = owner.holder.last_place(session, never).await?.unwrap_or_default();
         return Ok((position.max(parked.commit_lsn).plus(1).into(), never));
@@ -95,7 +97,8 @@ async fn dispose_of_slot(
     owner: &mut Owner,
     mode: SourceMode,
 ) -> Result<(), Failure> {
-    let (name, checkpoint) = (&owner.holder.slot, &owner.state().checkpoint);
+    let name = &owner.holder.slot;
+    let checkpoint = &owner.state().checkpoint;
     let is_obsolete = |slot: &SlotInfo| match mode {
         SourceMode::Wal => checkpoint.discards_slot || slot.is_lost(),
         SourceMode::Table => checkpoint.owns_slot,
@@ -122,8 +125,8 @@ async fn dispose_of_slot(
     }
     owner
         .update(session, |state| {
-            (state.checkpoint.owns_slot, state.checkpoint.discards_slot) =
-                (mode == SourceMode::Wal, false);
+            state.checkpoint.owns_slot = mode == SourceMode::Wal;
+            state.checkpoint.discards_slot = false;
         })
         .await
 }

@@ -97,7 +97,8 @@ impl Postgres {
             budget: SlotBudget::new(config, report.view.as_ref().map(|it| &it.stored)),
             drain,
         };
-        let (window, metrics) = (context.window.clone(), Arc::clone(context.metrics));
+        let window = context.window.clone();
+        let metrics = Arc::clone(context.metrics);
         let started = Wal::start(subscription, resume, window, metrics).await;
         let (mut wal, batches) = match started {
             Ok(started) => started,
@@ -182,7 +183,8 @@ impl Postgres {
         let settled = self.overlap.digests.lock().iter().copied().collect();
         let mut overlap = BackfillOverlap::new(settled, overlap_until);
         if start.lsn() < overlap_until {
-            let (source, before) = (&context.config.source, position.max(start.lsn()));
+            let source = &context.config.source;
+            let before = position.max(start.lsn());
             let add = |it: &_| overlap.add_stored(it, &mut taken.start.repeated_keys);
             taken.owner.holder.each_before(session, source, before, add).await?;
         }
@@ -196,7 +198,8 @@ impl Postgres {
         journal: &Journal,
     ) {
         let Some(lost) = &mut self.lost else { return };
-        let (settings, known) = (self.settings.clone(), lost.clone());
+        let settings = self.settings.clone();
+        let known = lost.clone();
         match spawn_blocking(move || known.overtook(&settings, now)).await {
             Ok(Ok(Some(span))) => {
                 lost.left.eventful = Lsn::ZERO;
@@ -242,7 +245,8 @@ async fn drain_until(
     config: &Config<PostgresConfig>,
     view: &View,
 ) -> Result<WalSnapshot, Failure> {
-    let (slot, prefixes) = (&view.stored.row.slot, &view.state.registry.prefixes);
+    let slot = &view.stored.row.slot;
+    let prefixes = &view.state.registry.prefixes;
     let (now, _) = read_snapshot(session, "true").await?;
     if !prefixes.is_empty()
         && slot::count_events(session, &config.source, prefixes, false).await? > 0

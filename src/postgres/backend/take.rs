@@ -99,14 +99,16 @@ impl Postgres {
             );
         }
         owner.holder.streams = action == Action::Stream;
-        let (epoch, incarnation) = (owner.holder.epoch, &owner.holder.incarnation);
+        let epoch = owner.holder.epoch;
+        let incarnation = &owner.holder.incarnation;
         let continues_overlap = self.overlap.session.replace((epoch, incarnation.clone()))
             == Some((epoch - 1, incarnation.clone()))
             && has_overlap;
         if !continues_overlap {
             self.overlap.digests = Arc::default();
         }
-        let (config, catalog) = (context.config, view.catalog);
+        let config = context.config;
+        let catalog = view.catalog;
         announce_loading(context, session, name).await?;
         parked::reroute(session, &owner.holder, config).await?;
         let uncompared =

@@ -40,7 +40,9 @@ mod tests {
             &vec![text.clone()],
         ];
         let types: Vec<_> = typed(&parameters).into_iter().map(|(_, kind)| kind).collect();
-        let (text, texts, int8) = (Type::TEXT, Type::TEXT_ARRAY, Type::INT8);
+        let text = Type::TEXT;
+        let texts = Type::TEXT_ARRAY;
+        let int8 = Type::INT8;
         let expected = [
             text.clone(),
             text,

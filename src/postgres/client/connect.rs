@@ -23,7 +23,8 @@ const HEAD_START: Duration = Duration::from_secs(3);
 /// `settings.connect_timeout`. A failure names the server, never the password.
 pub async fn connect(settings: &Settings, application_name: &str) -> Result<SqlSession, Failure> {
     let renewed = &password::renewed(settings).await?;
-    let (mut servers, mut attempts) = (Servers::of(renewed), FuturesUnordered::new());
+    let mut servers = Servers::of(renewed);
+    let mut attempts = FuturesUnordered::new();
     let mut refusal = None;
     loop {
         // A later server's refusal does not count while an earlier one may still answer.

@@ -25,8 +25,8 @@ pub async fn now(session: &SqlSession) -> Result<String, Failure> {
 
 /// The end of the WAL. Not for polling: some servers refuse the WAL functions.
 pub async fn wal_end(session: &SqlSession) -> Result<Lsn, Failure> {
-    let (doing, sql) =
-        ("reading the current WAL position", "SELECT pg_current_wal_insert_lsn()::text");
+    let doing = "reading the current WAL position";
+    let sql = "SELECT pg_current_wal_insert_lsn()::text";
     let end = session.query_one(doing, sql, &[]).await?.get::<_, &str>(0).parse();
     end.map_err(|_| Failure::transient(format!("{doing}: unexpected query result")))
 }

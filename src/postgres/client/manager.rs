@@ -65,7 +65,8 @@ impl Managed {
             Manager::Rds | Manager::CloudSql | Manager::Azure => (name, in_megabytes(value)),
             _ => (name, value.to_owned()),
         };
-        let (cluster, assignment) = (&self.cluster, format!("{name}={value}"));
+        let cluster = &self.cluster;
+        let assignment = format!("{name}={value}");
         let command = |fixed: &str, arguments: &[&str]| {
             format!("`{}`", shell::command(fixed.split(' ').chain(arguments.iter().copied())))
         };

@@ -64,7 +64,8 @@ pub(super) fn find(text: &str, settings: &Settings) -> Option<Secret> {
 
 /// The five fields of a line, or fewer; `\` stands before a `:` or `\` that belongs to a field.
 fn fields(line: &str) -> Vec<String> {
-    let (mut fields, mut field) = (Vec::new(), String::new());
+    let mut fields = Vec::new();
+    let mut field = String::new();
     let mut chars = line.chars();
     while let Some(char) = chars.next() {
         match char {

@@ -104,7 +104,8 @@ impl<'a> ServerError<'a> {
             (Disclosure::MessageOnly, _) => (self.message.to_owned(), None),
             (Disclosure::Nothing, _) => {
                 let place = self.application_function().map(|it| format!(" in {it}"));
-                let (condition, place) = (condition_name(self.sqlstate), place.unwrap_or_default());
+                let condition = condition_name(self.sqlstate);
+                let place = place.unwrap_or_default();
                 let text = format!(
                     "{condition}{place}; the message can quote a row, so only PostgreSQL's log has it"
                 );

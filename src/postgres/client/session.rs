@@ -57,7 +57,8 @@ impl SqlSession {
         client: Client,
         connection: impl Future<Output = Result<(), Error>> + Send + 'static,
     ) -> Self {
-        let (closed, mut tasks) = (watch::Sender::new(None), JoinSet::new());
+        let closed = watch::Sender::new(None);
+        let mut tasks = JoinSet::new();
         let ended = closed.clone();
         tasks.spawn(async move {
             let mut given_up = ended.subscribe();
@@ -127,8 +128,8 @@ impl SqlSession {
         Box::pin(async move {
             let Some(preamble) = preamble else { return query.await };
             let begin = format!("BEGIN; {preamble}");
-            let (begin, commit) =
-                (self.client.batch_execute(&begin), self.client.batch_execute("COMMIT"));
+            let begin = self.client.batch_execute(&begin);
+            let commit = self.client.batch_execute("COMMIT");
             let (begun, answer, committed) = join3(begin, query, commit).await;
             begun.and(answer).and_then(|answer| committed.map(|()| answer))
         })
@@ -137,8 +138,10 @@ impl SqlSession {
     /// Makes the session on `server` end once another server of `cluster` is found to be the primary.
     pub(super) fn following(mut self, cluster: &Settings, server: &Settings) -> Self {
         if cluster.follows_primary() {
-            let (history, closed) = (cluster.history.clone(), self.closed.clone());
-            let (address, name) = ((server.host.clone(), server.port), server.to_string());
+            let history = cluster.history.clone();
+            let closed = self.closed.clone();
+            let address = (server.host.clone(), server.port);
+            let name = server.to_string();
             self.tasks.spawn(async move {
                 history.moved_from(&address).await;
                 close(&closed, Failure::transient(format!("`{name}` is no longer the primary")));

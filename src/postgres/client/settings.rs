@@ -127,7 +127,8 @@ impl Settings {
         let user = required("user")?;
         let target = value("target_session_attrs").map(SessionTarget::parse).transpose()?;
         let usual = SessionTarget::usual(!others.is_empty());
-        let (encryption, warnings) = (Encryption::parse(value)?, Warnings::default());
+        let encryption = Encryption::parse(value)?;
+        let warnings = Warnings::default();
         ignored.into_values().chain(encryption.warning()).for_each(|it| warnings.add(it));
         Ok(Self {
             host,

@@ -105,7 +105,8 @@ mod tests {
 
     #[test]
     fn progress_spans_all_tables_and_ends_with_the_slot() {
-        let (mut meter, start) = (BackfillMeter::default(), Instant::now());
+        let mut meter = BackfillMeter::default();
+        let start = Instant::now();
         let mut at = |seconds, tables: &[(u32, TableProgress)], awaits_slot| {
             let now = start + Duration::from_secs(seconds);
             meter

@@ -55,7 +55,8 @@ impl Exhaustion {
     }
 
     pub(super) fn add_sample(&mut self, now: Duration, look: &Look) {
-        let (end, [slot, other_slot, archiver]) = (look.report.wal_position, look.retained_from());
+        let end = look.report.wal_position;
+        let [slot, other_slot, archiver] = look.retained_from();
         self.slot.look(
             now,
             end,
@@ -116,10 +117,8 @@ impl Exhaustion {
             .is_none_or(|limit| limit + look.max_wal_size >= wal.saturating_add(free));
         let archiver = look.archiver.as_ref().filter(|it| it.is_behind(report.wal_position));
         let other_slot = look.oldest_other_slot.as_ref().filter(|(_, position)| {
-            let (retained, budget) = (
-                report.wal_position.bytes_since(*position),
-                look.wal_budget.filter(|_| look.is_other_slot_a_shard),
-            );
+            let retained = report.wal_position.bytes_since(*position);
+            let budget = look.wal_budget.filter(|_| look.is_other_slot_a_shard);
             slots_can_fill
                 && !budget.is_some_and(|it| parking_releases_slot(report, Some(retained), room, it))
         });

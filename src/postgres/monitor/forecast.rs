@@ -75,7 +75,8 @@ impl Growth {
 
     /// Bytes a second, smoothed; `None` before the second look.
     pub(super) fn bytes_per_second(&self) -> Option<f64> {
-        let (first, last) = (self.samples.front()?, self.samples.back()?);
+        let first = self.samples.front()?;
+        let last = self.samples.back()?;
         let seconds = last.at.saturating_sub(first.at).as_secs_f64();
         (seconds > 0.0).then(|| last.position.bytes_since(first.position) as f64 / seconds)
     }
@@ -93,7 +94,8 @@ impl Growth {
 
     /// The share of the WAL's growth that adds to what is kept, from 0 to 1.
     fn share_kept(&self) -> Option<f64> {
-        let (first, last) = (self.samples.front()?, self.samples.back()?);
+        let first = self.samples.front()?;
+        let last = self.samples.back()?;
         last.kept_from?;
         let span = last.at.saturating_sub(first.at);
         let is_read = last.confirmed.is_none() || last.confirmed != first.confirmed;
@@ -111,7 +113,8 @@ impl Growth {
             let half = self.samples.iter().filter(move |sample| (sample.at >= middle) == later);
             half.min_by_key(|sample| sample.kept())
         };
-        let (before, after) = (low(false)?, low(true)?);
+        let before = low(false)?;
+        let after = low(true)?;
         let grown = after.position.bytes_since(before.position);
         if span < self.span(WINDOW) * 2 / 3 || grown == 0 {
             return Some(0.0);

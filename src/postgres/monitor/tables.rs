@@ -46,7 +46,8 @@ impl TableMonitor {
         config: &Config<PostgresConfig>,
         role: &str,
     ) -> Result<(Vec<TableGap>, Option<Backlog>), Failure> {
-        let (source, polls) = (&config.source, config.source.mode == SourceMode::Table);
+        let source = &config.source;
+        let polls = config.source.mode == SourceMode::Table;
         let Some(slot) = &source.slot else { return Ok((Vec::new(), None)) };
         self.schedules = ScheduleStatus::read_all(session, source, &self.schedules).await;
         let Some(stored) = Stored::read(session, slot).await? else {

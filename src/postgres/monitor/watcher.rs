@@ -71,7 +71,8 @@ impl Watcher {
     /// Remembers the look's positions. Gives one if the WAL's files must be looked at too, for the age of
     /// that position.
     pub(super) fn remember(&mut self, now: Duration, look: &Look) -> Option<Lsn> {
-        let (position, slot) = (look.report.wal_position, look.report.slot.as_ref());
+        let position = look.report.wal_position;
+        let slot = look.report.slot.as_ref();
         let confirmed = slot.and_then(|slot| slot.confirmed_flush_lsn);
         self.ages.look(now, position);
         self.exhaustion.add_sample(now, look);

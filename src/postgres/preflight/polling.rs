@@ -22,9 +22,11 @@ pub async fn ask(
     preflight: &mut Preflight,
 ) -> Result<(), Failure> {
     let Context { config, session, .. } = context;
-    let (source, name) = (&config.source, config.source.slot.as_deref().unwrap_or_default());
+    let source = &config.source;
+    let name = config.source.slot.as_deref().unwrap_or_default();
     StateFormat::require_current(session, name).await?;
-    let (unusable, mut relays) = (slot::own_tables(context).await?, Vec::new());
+    let unusable = slot::own_tables(context).await?;
+    let mut relays = Vec::new();
     if unusable.is_none() {
         preflight.view = View::read(session, source).await?;
         // A relay of a newer format does not keep this one from starting.
@@ -80,7 +82,8 @@ async fn of_table(
     filter: Option<&String>,
     relays: &[Stored],
 ) -> Result<Vec<Finding>, Failure> {
-    let (subject, role) = (table::subject(&table.config), &context.settings.user);
+    let subject = table::subject(&table.config);
+    let role = &context.settings.user;
     let mark = match table
         .polling_mark()
         .and_then(|mark| Ok(router.check_columns(&table.shape).map(|()| mark)?))
@@ -156,7 +159,8 @@ async fn may_mark(
     mark: &Mark,
     relays: &[Stored],
 ) -> Result<Option<Finding>, Failure> {
-    let (subject, role) = (table::subject(&table.config), &context.settings.user);
+    let subject = table::subject(&table.config);
+    let role = &context.settings.user;
     let slot = context.config.source.slot.as_deref().unwrap_or_default();
     if let Some(conflict) = relays::mark_conflict(relays, slot, table, filter, mark) {
         return Ok(Some(Finding::from_failure(subject, &conflict)));
@@ -175,7 +179,9 @@ async fn may_mark(
 
 /// What keeps the relay from marking the rows of tables that it reads from the WAL. Their events are sent all the same.
 pub async fn marks(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
-    let (session, source, mut findings) = (context.session, &context.config.source, Vec::new());
+    let session = context.session;
+    let source = &context.config.source;
+    let mut findings = Vec::new();
     let relays = Stored::all(session).await.unwrap_or_default();
     for table in Catalog::read(session, source, Vec::new())
         .await?

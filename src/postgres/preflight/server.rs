@@ -106,7 +106,8 @@ pub async fn settings(
     }
     // A temporary slot, or one that `init` would create.
     if slot.is_none() {
-        let (limit, used) = (row.get(2), row.get(3));
+        let limit = row.get(2);
+        let used = row.get(3);
         findings.extend(used_up("max_replication_slots", limit, used, "pg_replication_slots"));
     }
     if let Some(name) = &config.source.slot {

@@ -55,8 +55,8 @@ pub async fn ask(
         && recovery::is_invalidated(view)
         && slot.as_ref().is_some_and(|it| wrong_kind(name, it, &settings.dbname).is_none())
     {
-        let (obstacle, lost) =
-            (recovery::obstacle(session, settings, view).await?, Finding::of(lost));
+        let obstacle = recovery::obstacle(session, settings, view).await?;
+        let lost = Finding::of(lost);
         *recovers_slot = obstacle.is_none();
         findings.push(match obstacle {
             Some(why) => Finding {

@@ -36,7 +36,8 @@ pub async fn ask(
     preflight: &mut Preflight,
 ) -> Result<(), Failure> {
     let Context { config, session, .. } = context;
-    let (source, findings) = (&config.source, &mut preflight.findings);
+    let source = &config.source;
+    let findings = &mut preflight.findings;
     let tables = publication::tables(session, source).await?;
     let catalog = Catalog::read(session, source, Vec::new()).await?;
     let mut columns_needed = Vec::new();
@@ -76,7 +77,8 @@ pub async fn coverage(
     session: &SqlSession,
     config: &Config<PostgresConfig>,
 ) -> Result<Coverage, Failure> {
-    let (router, mut published) = (Router::new(config), Vec::new());
+    let router = Router::new(config);
+    let mut published = Vec::new();
     let tables = publication::tables(session, &config.source).await?;
     let catalog = Catalog::read(session, &config.source, Vec::new()).await?;
     for table in &tables {

@@ -156,7 +156,8 @@ mod tests {
         let (mut client, mut socket, mut server) = connected();
         server.write_all(b"whole").unwrap();
         socket.set_nonblocking(true).unwrap();
-        let (mut sent, mut buffer) = (Vec::new(), [0; 16]);
+        let mut sent = Vec::new();
+        let mut buffer = [0; 16];
         socket.read_to_end(&mut sent).unwrap_err();
         let (most, mut last) = sent.split_at(sent.len() - 1);
         let late = client.read(&mut most.chain(&socket), &mut buffer).unwrap_err();

@@ -101,7 +101,8 @@ mod tests {
 
     #[test]
     fn an_answer_without_an_end_is_given_up() {
-        let (ok, empty_row) = (b"R\0\0\0\x08\0\0\0\0", b"D\0\0\0\x06\0\0");
+        let ok = b"R\0\0\0\x08\0\0\0\0";
+        let empty_row = b"D\0\0\0\x06\0\0";
         let (_server, transport) = said(&[&ok[..], &empty_row.repeat(101)].concat());
         let settings = Settings::parse("host=db user=relay", None).unwrap();
         let deadline = Instant::now() + NO_WAIT;

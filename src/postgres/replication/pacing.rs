@@ -145,18 +145,22 @@ mod tests {
 
     /// The bytes per microsecond of a walsender that sends 30 into an open window and 100 into `send_buffer`.
     fn rate(send_buffer: usize) -> usize {
-        let (mut pacer, start) = (Pacer::new(false), Instant::now());
+        let mut pacer = Pacer::new(false);
+        let start = Instant::now();
         pacer.fill_window(Duration::from_micros(100));
         pacer.set_gathering(Gathering::Backlog);
-        let (mut now, mut queued, mut total) = (start, 0, 0);
+        let mut now = start;
+        let mut queued = 0;
+        let mut total = 0;
         while now < start + Duration::from_secs(60) {
             let micros = pacer.pause(now).as_micros() as usize + 1;
             let open = micros.min(MIN_WINDOW.saturating_sub(queued) / 30);
             queued = (queued + open * 30 + (micros - open) * 100).min(MIN_WINDOW + send_buffer);
             let read = queued.min(MIN_WINDOW);
             pacer.on_read(read, MIN_WINDOW);
-            (now, queued, total) =
-                (now + Duration::from_micros(micros as u64), queued - read, total + read);
+            now = now + Duration::from_micros(micros as u64);
+            queued = queued - read;
+            total = total + read;
         }
         total / 60_000_000
     }

@@ -226,7 +226,8 @@ pub fn create_on(
     let pid = connection.query(&doing, "SELECT pg_catalog.pg_backend_pid()")?.concat();
     let pid = pid.into_iter().flatten().next().and_then(|pid| pid.parse().ok()).unwrap_or_default();
     connection.query(&doing, &Limits::INHERITED.with_lock(PATIENCE).session_sql())?;
-    let (settings, watcher_name) = (settings.clone(), application_name.to_owned());
+    let settings = settings.clone();
+    let watcher_name = application_name.to_owned();
     let slot = name.to_owned();
     let watching = runtime.spawn(async move {
         let mut looks = interval_at(Instant::now() + NAME_EVERY, NAME_EVERY);

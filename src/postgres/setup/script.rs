@@ -43,7 +43,8 @@ pub fn script(
     settings: &Settings,
     options: &ScriptOptions,
 ) -> String {
-    let (source, role) = (&config.source, escape_identifier(&settings.user));
+    let source = &config.source;
+    let role = escape_identifier(&settings.user);
     let mut script = comment(&format!(
         "Setup for relay `{}` in database `{}`. Run it there as a superuser, or as a role with REPLICATION",
         config.name, settings.dbname
@@ -164,7 +165,8 @@ fn polling(
     };
     script.push_str(limit);
     let index = |table: &TableConfig| {
-        let (name, table) = (escape_identifier(&index_name(&table.table)), qualified(table));
+        let name = escape_identifier(&index_name(&table.table));
+        let table = qualified(table);
         format!("CREATE INDEX{how} IF NOT EXISTS {name} ON {table} (xid, seq);\n")
     };
     script.extend(source.tables.iter().map(index));
@@ -206,7 +208,8 @@ fn partitions(tables: &[TableConfig], settings: &Settings) -> String {
     let of_table = |table: &TableConfig| {
         let grants = partition_grants(table, settings).into_iter();
         let grants: String = grants.map(|(grant, _)| grant + ";\n").collect();
-        let (functions, name) = (partitions_sql(table), qualified(table));
+        let functions = partitions_sql(table);
+        let name = qualified(table);
         format!("\n{functions}{grants}SELECT pgoutbox.make_partitions(NULL::{name}, {AHEAD});\n")
     };
     tables.iter().map(of_table).collect()

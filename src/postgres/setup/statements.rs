@@ -48,7 +48,8 @@ pub fn partitions_sql(table: &TableConfig) -> String {
 
 /// What lets the relay call them: it drops partitions only where it may delete rows.
 pub fn partition_grants(table: &TableConfig, settings: &Settings) -> Vec<(String, String)> {
-    let (name, role) = (qualified(table), escape_identifier(&settings.user));
+    let name = qualified(table);
+    let role = escape_identifier(&settings.user);
     let make = format!("pgoutbox.make_partitions({name}, integer)");
     let drop = table.retention.as_ref().map(|_| drop_function(&name));
     let grant = |function: String| {
@@ -69,7 +70,8 @@ pub fn grants(
     tables: &[TableConfig],
     settings: &Settings,
 ) -> Vec<(String, String)> {
-    let (user, role) = (literal(&settings.user), escape_identifier(&settings.user));
+    let user = literal(&settings.user);
+    let role = escape_identifier(&settings.user);
     let grant = |privileges: &str, kind: &str, name: String, object: &str| {
         let test = format!(
             "SELECT bool_and(has_{kind}_privilege({user}, {}, privilege)) \

@@ -189,7 +189,9 @@ impl Tracker {
     }
 
     fn on_failure(&mut self, now: Instant, failure: Failure, effects: &mut Effects) {
-        (self.check, self.schedule, effects.query) = (None, Schedule::default(), None);
+        self.check = None;
+        self.schedule = Schedule::default();
+        effects.query = None;
         if Owner::is_fenced(&failure) {
             self.permit.fenced = Some(failure);
             return;
@@ -205,7 +207,8 @@ impl Tracker {
         }
         let is_lasting = failure.class() != Class::Transient || now >= since + TRANSIENT_GRACE;
         self.permit.state_error = (is_recurring && is_lasting).then(|| failure.clone());
-        (self.permit.is_unwritable, self.permit.failure) = (self.failures > 1, Some(failure));
+        self.permit.is_unwritable = self.failures > 1;
+        self.permit.failure = Some(failure);
     }
 }
 
@@ -220,7 +223,8 @@ mod tests {
         let source = Config::parse(text, None, &|_| None).unwrap().postgres().unwrap().source;
         let config =
             TrackerConfig { source, role: String::new(), interval: Duration::ZERO, drain: None };
-        let (mut tracker, start) = (Tracker::new(config, Some(OwnedState::none())), Instant::now());
+        let mut tracker = Tracker::new(config, Some(OwnedState::none()));
+        let start = Instant::now();
         let is_reported = |seconds| {
             let input = Input::Failed(Failure::transient("too many connections"));
             tracker.step(start + Duration::from_secs(seconds), input, &mut Effects::default());

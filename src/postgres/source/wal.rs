@@ -214,7 +214,8 @@ impl Wal {
         if let Some((owner, ..)) = &owned {
             self.link.discarded.get_or_init(|| owner.discarded.clone());
         }
-        let (subscription, link) = (Arc::clone(&self.subscription), Arc::clone(&self.link));
+        let subscription = Arc::clone(&self.subscription);
+        let link = Arc::clone(&self.link);
         let guard = Guard::new(subscription, link, self.confirmed.subscribe(), owned);
         let (close, closing) = oneshot::channel();
         self.close = Some(close);
@@ -302,7 +303,8 @@ impl Wal {
         drop(self.outcome().await);
         let written = self.epoch.zip(Some(self.link.permit.borrow().stored));
         let report = self.link.report.lock().take();
-        let (heard, eventful) = (report.received, report.last_event_end);
+        let heard = report.received;
+        let eventful = report.last_event_end;
         Remains {
             server: self.server,
             written,

@@ -39,7 +39,8 @@ impl CommittedRows {
         if state.pending_repeat(table.oid).is_some() {
             return Ok(true);
         }
-        let (progress, then) = (state.progress(table.oid), &self.then);
+        let progress = state.progress(table.oid);
+        let then = &self.then;
         // Only the horizon covers rows with a NULL `xid`.
         if state.mark(table).is_none()
             && progress.snapshot.covers(&then.snapshot)

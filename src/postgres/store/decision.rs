@@ -59,7 +59,9 @@ pub async fn judge(
 
 /// `accepted` are the rows that `recover --accept` would leave to send.
 fn copied(stored: &Stored, unsent: &Unsent, accepted: &Unsent) -> Failure {
-    let (name, theirs, ours) = (&stored.row.slot, &stored.row.system_identifier, &stored.system);
+    let name = &stored.row.slot;
+    let theirs = &stored.row.system_identifier;
+    let ours = &stored.system;
     let (cause, harmless) = match stored.has_moved() {
         true => (
             format!("was created on system {theirs}, but this is system {ours}: a copy of the database or a different server"),

@@ -35,7 +35,8 @@ impl State {
         catalog: &Catalog,
         role: &str,
     ) -> Vec<TableGap> {
-        let (began, mut gaps) = (Instant::now(), Vec::from_iter(self.replaced_slot()));
+        let began = Instant::now();
+        let mut gaps = Vec::from_iter(self.replaced_slot());
         for (oid, entry) in &self.registry.tables {
             let Some((pin, table)) = entry.pin.as_ref().zip(catalog.get(*oid)) else { continue };
             let rows = match began.elapsed() < BUDGET {

@@ -218,7 +218,8 @@ impl RelayRow {
 impl PolledRound {
     /// Excludes the rows that the round has settled. It read the tables by name, and missed NULL values.
     fn unread(&self, table: &Table) -> Option<Selection> {
-        let (name, order) = (table.name.sql(), table.order_sql()?);
+        let name = table.name.sql();
+        let order = table.order_sql()?;
         let mut condition = match self.after {
             _ if name > self.table => return None,
             Some(after) if name == self.table => format!("{order} IS NULL OR {order} > {after}"),

@@ -184,8 +184,8 @@ pub async fn read(session: &SqlSession, set: &str) -> Result<Vec<IncompleteEntry
     let Some(text) = row.as_ref().and_then(|row| row.get(0)) else { return Ok(Vec::new()) };
     let mut list: Vec<IncompleteEntry> =
         serde_json::from_str(text).map_err(|error| Failure::definite(DOING).cause(error))?;
-    let (database, oids) =
-        (database_id(session).await?, BTreeSet::from_iter(list.iter().map(|it| i64::from(it.oid))));
+    let database = database_id(session).await?;
+    let oids = BTreeSet::from_iter(list.iter().map(|it| i64::from(it.oid)));
     let sql = "SELECT known.oid, nspname::text, relname::text
                FROM unnest($1::bigint[]::oid[]) AS known (oid)
                JOIN pg_class AS class ON class.oid IN (known.oid, pg_partition_root(known.oid)::oid)

@@ -31,8 +31,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The other process that holds the lease of the relay `name`. One that has ended on this machine does not count.
 pub async fn other_holder(session: &SqlSession, name: &str) -> Result<Option<String>, Failure> {
     let sql = "SELECT held_by FROM pgoutbox.relay WHERE slot = $1 AND held_by IS NOT NULL AND held_until > clock_timestamp()";
-    let (me, row) =
-        (ThisProcess::new(), session.query_opt("reading the polling lease", sql, &[&name]).await?);
+    let me = ThisProcess::new();
+    let row = session.query_opt("reading the polling lease", sql, &[&name]).await?;
     let mut holders = row.iter().flat_map(|row| row.get::<_, &str>(0).split(AND));
     let holder = holders.find(|it| *it != me.name && !me.knows_ended(it));
     Ok(holder.and_then(|it| it.split(NUMBERS).next()).map(str::to_owned))
@@ -63,8 +63,8 @@ impl LeaseRenewal {
         holder: &ParkingHolder,
         leased_at: Now,
     ) -> Self {
-        let (owned_until, mut task) =
-            (watch::Sender::new(leased_at + (LEASE - MARGIN)), JoinSet::new());
+        let owned_until = watch::Sender::new(leased_at + (LEASE - MARGIN));
+        let mut task = JoinSet::new();
         let sql = format!(
             "SET LOCAL synchronous_commit = local;
              UPDATE pgoutbox.relay SET held_until = clock_timestamp() + interval '{} seconds'

@@ -93,7 +93,8 @@ impl Members {
 impl SetStatus {
     /// The inactive shards in words, with the fix.
     pub fn inactivity(&self) -> Option<Advice> {
-        let (first, of) = (self.inactive.first()?, self.of);
+        let first = self.inactive.first()?;
+        let of = self.of;
         let indexes: Vec<_> = self.inactive.iter().map(u32::to_string).collect();
         Some(Advice {
             cause: format!("no relay is running for shard {} of {of}", indexes.join(", ")),
@@ -103,7 +104,8 @@ impl SetStatus {
 
     /// The same for an unfinished reshard.
     pub fn unfinished_reshard(&self) -> Option<Advice> {
-        let (to, of) = (self.resharding_to?, self.of);
+        let to = self.resharding_to?;
+        let of = self.of;
         let cancel = format!(", or cancel it with `{RESHARD} --url ADMIN --to {of}`");
         Some(Advice {
             cause: format!("the reshard to {to} is unfinished, so unused slots may retain WAL"),

@@ -101,7 +101,8 @@ impl Owner {
             match save.run(session, &state).await? {
                 Some(writer) => {
                     self.renewal.iter().for_each(|renewal| renewal.renewed(began));
-                    (self.state, self.writer) = (state, writer);
+                    self.state = state;
+                    self.writer = writer;
                     self.discarded.remove(&exemptions);
                     self.transactions.remember(writer.unsigned_abs());
                     return Ok(());

@@ -117,7 +117,8 @@ pub struct TableLayout {
 impl SelectedRow {
     /// An SQL condition for those of `rows` that are in `table`.
     pub fn condition(rows: &[Self], table: &Table) -> String {
-        let (name, column) = (table.name.to_string(), table.creation_time());
+        let name = table.name.to_string();
+        let column = table.creation_time();
         let own = rows.iter().filter(|it| it.table == name);
         let time = |row: &Self| row.created_at.map_or("NULL".to_owned(), |it| format!("'{it}'"));
         let values: Vec<_> =
@@ -179,7 +180,8 @@ impl ResendJob {
     #[must_use]
     pub fn merge(self, other: Self) -> Self {
         let progress = self.progress.merge(other.progress);
-        let (events, keys) = (self.events + other.events, self.keys + other.keys);
+        let events = self.events + other.events;
+        let keys = self.keys + other.keys;
         Self { events, keys, is_canceled: self.is_canceled || other.is_canceled, progress, ..self }
     }
 }

@@ -94,7 +94,8 @@ fn verify_key(table: &Table, stored: Option<ShardKey>) -> Result<(), Failure> {
     let Some((wanted, stored)) = keys.filter(|(wanted, stored)| !stored.agrees_with(wanted)) else {
         return Ok(());
     };
-    let (name, column) = (&table.name, &stored.column);
+    let name = &table.name;
+    let column = &stored.column;
     let (change, undo) = match *column == wanted.column {
         true => {
             ("that column was replaced or converted".to_owned(), "undo that migration".to_owned())
@@ -112,7 +113,8 @@ fn verify_key(table: &Table, stored: Option<ShardKey>) -> Result<(), Failure> {
 
 /// The failure for a shard whose state does not exist. Unlike an ordinary relay, it never adopts a slot.
 pub fn no_state(source: &PostgresConfig) -> Failure {
-    let (Shard { index, of }, set) = (source.sharding.own, source.sharding.set.as_deref());
+    let Shard { index, of } = source.sharding.own;
+    let set = source.sharding.set.as_deref();
     Failure::fixable(format!(
         "shard {index} of {of} of `{}` has no relay state",
         set.unwrap_or_default()

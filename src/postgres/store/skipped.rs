@@ -60,8 +60,10 @@ impl SkipNotice {
         skipped: &[SkippedRows<'_>],
         reason: &str,
     ) -> Option<Self> {
-        let (began, mut counts) = (Instant::now(), Vec::new());
-        let (mut backfills, mut resent) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
+        let began = Instant::now();
+        let mut counts = Vec::new();
+        let mut backfills = BTreeMap::<_, Vec<_>>::new();
+        let mut resent = Vec::new();
         for rows in skipped {
             let found = if began.elapsed() < BUDGET { rows.measure(session).await } else { None };
             let found = found.unwrap_or_default();

@@ -94,7 +94,9 @@ impl State {
             if pin.reason == observe::RENAMED {
                 reason.clone_into(&mut pin.reason);
             }
-            (pin.repair, pin.target, entry.progress) = (pin.repair.max(repair), None, progress);
+            pin.repair = pin.repair.max(repair);
+            pin.target = None;
+            entry.progress = progress;
         });
         self.drop_cursors(oid);
     }
@@ -139,7 +141,8 @@ impl State {
     /// A pinned table has been read up to `progress`, and the source delivers everything after that.
     pub fn rejoin(&mut self, oid: u32, progress: &Progress) {
         self.edit(oid, |entry| {
-            (entry.progress, entry.pin) = (entry.progress.max(progress), None);
+            entry.progress = entry.progress.max(progress);
+            entry.pin = None;
             entry.partitions.clear();
         });
     }
@@ -149,7 +152,8 @@ impl State {
         let source = self.checkpoint.source;
         self.checkpoint.backfill.take_if(|cursor| cursor.oid == oid);
         self.edit(oid, |entry| {
-            (entry.progress, entry.mark) = (entry.progress.max(progress), None);
+            entry.progress = entry.progress.max(progress);
+            entry.mark = None;
             entry.partitions.clear();
             entry.unmarked.clear();
             // Every row that a partition's baseline could match is published now.
@@ -170,15 +174,17 @@ impl State {
         self.interrupt_overlap();
         let checkpoint = &mut self.checkpoint;
         checkpoint.position = position.max(checkpoint.position.plus(2));
-        (checkpoint.source, checkpoint.round, checkpoint.discards_slot) =
-            (Source::Slot, None, false);
+        checkpoint.source = Source::Slot;
+        checkpoint.round = None;
+        checkpoint.discards_slot = false;
     }
 
     /// Switches to the tables, and schedules the slot for dropping.
     pub fn detach_slot(&mut self) {
         let checkpoint = &mut self.checkpoint;
-        (checkpoint.source, checkpoint.owns_slot, checkpoint.discards_slot) =
-            (Source::Tables, true, true);
+        checkpoint.source = Source::Tables;
+        checkpoint.owns_slot = true;
+        checkpoint.discards_slot = true;
         self.end_overlap();
     }
 
@@ -193,8 +199,9 @@ impl State {
     pub fn recover_invalidated_slot(&mut self, wal_end: Lsn, now: Timestamp) {
         self.abandon_slot("PostgreSQL invalidated the slot");
         let checkpoint = &mut self.checkpoint;
-        (checkpoint.position, checkpoint.replaced_at, checkpoint.was_invalidated) =
-            (wal_end, Some(now), true);
+        checkpoint.position = wal_end;
+        checkpoint.replaced_at = Some(now);
+        checkpoint.was_invalidated = true;
     }
 
     /// While the table's backfill replaces a slot: the position before which parked events are in commit order, and final.

@@ -201,7 +201,8 @@ pub async fn tables_with_event(
     view: &View,
     id: &str,
 ) -> Result<Vec<u32>, Failure> {
-    let (mut found, mut unsendable) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut unsendable = Vec::new();
     for table in
         view.catalog.tables.values().filter(|it| it.may_select() && it.check_shape().is_ok())
     {

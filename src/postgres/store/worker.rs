@@ -145,7 +145,8 @@ impl Work {
             StoreJob::Park(events) => self.park(&events).await,
             StoreJob::Load(firsts, rows) => {
                 let loaded = async {
-                    let (slot, source) = (self.holder.slot.clone(), self.source.clone());
+                    let slot = self.holder.slot.clone();
+                    let source = self.source.clone();
                     let session = self.session.get().await?;
                     parked::load(session, &slot, &source, &firsts, rows, BYTES).await
                 };
@@ -257,7 +258,8 @@ impl Work {
     }
 
     async fn ask(&mut self, request: ParkedRequest) -> Result<(Vec<Place>, StoreContent), Failure> {
-        let (holder, position) = (self.holder.clone(), self.position);
+        let holder = self.holder.clone();
+        let position = self.position;
         let session = self.session.get().await?;
         let places = match request {
             ParkedRequest::Refresh | ParkedRequest::Resend | ParkedRequest::Locate(_) => Vec::new(),

@@ -133,7 +133,8 @@ impl<'a> Edit<'a> {
     where
         'a: 'b,
     {
-        let (session, incarnation) = (self.session, self.incarnation.clone());
+        let session = self.session;
+        let incarnation = self.incarnation.clone();
         session.query(WRITING, LOCK, &[&slot]).await?;
         Ok(Edit { session, slot, incarnation, holder: None })
     }

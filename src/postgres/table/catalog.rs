@@ -109,7 +109,8 @@ impl Catalog {
         source: &PostgresConfig,
         shape: &Shape,
     ) -> Result<Arc<Shape>, Failure> {
-        let (schema, table) = (shape.schema.clone(), shape.table.clone());
+        let schema = shape.schema.clone();
+        let table = shape.table.clone();
         let name = TableConfig { schema, table, ..TableConfig::default() };
         let mut current = Self::table(session, source, &name).await?;
         // Logical messages have no schema.

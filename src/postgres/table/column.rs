@@ -75,8 +75,8 @@ impl TableColumn {
             Self { category: 'D' | 'S', .. } => return Ok(()),
             _ => "cannot hold a timestamp",
         };
-        let (column, quoted) =
-            (escape_identifier(&self.name), serde_json::Value::from(&*self.name));
+        let column = escape_identifier(&self.name);
+        let quoted = serde_json::Value::from(&*self.name);
         let values = |values: &str| {
             format!(
                 "in the settings of table `{table}`, name its values: `mark: {{column: {quoted}, {values}}}`"

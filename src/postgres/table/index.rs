@@ -38,7 +38,8 @@ impl Table {
         // All shards use one index.
         let filter = self.filter.as_ref().filter(|_| self.shard_key.is_none());
         let filter = filter.map(|it| format!(" AND {it}")).unwrap_or_default();
-        let (order, is_unsent) = (self.mark_index_order(), mark.is_unsent());
+        let order = self.mark_index_order();
+        let is_unsent = mark.is_unsent();
         let keys = format!("({order}) WHERE {is_unsent}{filter}");
         Some(Index { column: mark.column.clone(), keys })
     }

@@ -42,7 +42,8 @@ impl OtherStatus {
     pub fn of(table: &Table) -> Option<Self> {
         let Mark { column, values } = Mark::of(table).ok()??;
         let [unsent, sent] = values?.map(|value| literal(&value));
-        let (table, column) = (table.name.sql(), escape_identifier(&column));
+        let table = table.name.sql();
+        let column = escape_identifier(&column);
         Some(Self { table, column, unsent, sent, reset: Vec::new() })
     }
 

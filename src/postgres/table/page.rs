@@ -110,7 +110,9 @@ impl PageQuery {
         let changed =
             || Failure::transient(format!("{doing}: its columns have changed")).code(CHANGED);
         // Rows are converted while the server sends the next ones. The checks come last.
-        let (mut page, mut checks, mut is_valid) = (RowPage::default(), None, true);
+        let mut page = RowPage::default();
+        let mut checks = None;
+        let mut is_valid = true;
         let take = |row: &SimpleQueryRow| {
             if row.len() == CHECK_COLUMNS {
                 checks = Some([0, 1].map(|column| row.get(column) == Some("t")));

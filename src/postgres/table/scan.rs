@@ -111,7 +111,8 @@ impl BlockScan {
 
     fn of(table: &Arc<Table>, segments: Vec<ScanSegment>, limits: ScanLimits) -> Self {
         let total_bytes = segments.iter().flat_map(|it| &it.files).map(|it| it.bytes).sum();
-        let (table, segments) = (Arc::clone(table), segments.into());
+        let table = Arc::clone(table);
+        let segments = segments.into();
         let mut scan =
             Self { table, limits, segments, start: 0, length: 0, step_began: None, total_bytes };
         scan.set_length(FIRST_BLOCKS);
@@ -147,7 +148,8 @@ impl BlockScan {
 
     /// The selected rows of the current range.
     pub fn current_rows(&self) -> Condition {
-        let (start, end) = (self.start, self.start + self.length);
+        let start = self.start;
+        let end = self.start + self.length;
         let range = Condition::from_sql(format!("ctid >= '({start},0)' AND ctid < '({end},0)'"));
         Condition::any(self.segments.front().map(|it| range.and(&it.rows)))
     }
@@ -160,7 +162,8 @@ impl BlockScan {
         take: impl FnMut(&SimpleQueryRow) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         self.step_began.get_or_insert_with(Instant::now);
-        let (name, columns) = (&self.table.name, Expression::list(columns));
+        let name = &self.table.name;
+        let columns = Expression::list(columns);
         let sql = format!("SELECT {columns} FROM {} WHERE {}", name.sql(), self.current_rows());
         session.each_text(&format!("reading `{name}`"), self.statement_limits(), &sql, take).await
     }

@@ -36,7 +36,8 @@ impl ShardKey {
                 Some(RoleSource::Missing) | None => shape.column(name),
             }
         };
-        let (wanted, table) = (sharding.column_of(config), TableName::from(config));
+        let wanted = sharding.column_of(config);
+        let table = TableName::from(config);
         let refuse = |problem: &str| {
             Failure::fixable(format!("shard column `{wanted}` of table `{table}` {problem}")).fix(
                 "set `shard.column` to a text, uuid or integer column of the table's ordering key \
@@ -65,7 +66,8 @@ impl ShardKey {
 
     /// An SQL condition that holds for exactly one shard. The mask avoids negative remainders; NULL belongs to shard 0.
     pub fn predicate(&self, Shard { index, of }: Shard) -> String {
-        let (function, column) = (&self.function, escape_identifier(&self.column));
+        let function = &self.function;
+        let column = escape_identifier(&self.column);
         format!("(COALESCE({function}({column}, 0), 0) & 2147483647) % {of} = {index}")
     }
 

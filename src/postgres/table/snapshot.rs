@@ -89,7 +89,9 @@ impl FromStr for PgSnapshot {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let parsed = || {
             let mut parts = text.split(':');
-            let (_xmin, xmax, running) = (parts.next()?, parts.next()?, parts.next()?);
+            let _xmin = parts.next()?;
+            let xmax = parts.next()?;
+            let running = parts.next()?;
             let running = running.split(',').filter(|xid| !xid.is_empty()).map(str::parse);
             let running = running.collect::<Result<_, _>>().ok()?;
             Some(Self { xmax: xmax.parse().ok()?, running })

@@ -6,6 +6,7 @@ use crate::postgres::replication::quote::TableName;
 
 /// Lets `role` update the status column.
 pub fn mark_grant_sql(table: &TableName, column: &str, role: &str) -> String {
-    let (column, role) = (escape_identifier(column), escape_identifier(role));
+    let column = escape_identifier(column);
+    let role = escape_identifier(role);
     format!("GRANT UPDATE ({column}) ON {} TO {role}", table.sql())
 }

@@ -11,7 +11,8 @@ pub struct Delays([u64; BUCKETS]);
 impl Delays {
     /// From a histogram's cumulative counts.
     pub(super) fn of(cumulative: impl Iterator<Item = u64>, total: u64) -> Self {
-        let (mut counts, mut before) = ([0; BUCKETS], 0);
+        let mut counts = [0; BUCKETS];
+        let mut before = 0;
         for (count, cumulative) in counts.iter_mut().zip(cumulative.chain([total])) {
             *count = cumulative.saturating_sub(before);
             before = cumulative;
@@ -53,7 +54,8 @@ impl Delays {
     /// The seconds that this share of the deliveries did not exceed, taken to be spread evenly within a bucket; `None`
     /// if there were none.
     pub fn quantile(&self, share: f64) -> Option<f64> {
-        let (wanted, mut passed) = (self.count() as f64 * share, 0.0);
+        let wanted = self.count() as f64 * share;
+        let mut passed = 0.0;
         let lower = [0.0].into_iter().chain(DELIVERY_SECONDS);
         // What is past the last bound has no upper end.
         let upper = DELIVERY_SECONDS.into_iter().chain(DELIVERY_SECONDS.last().copied());

@@ -42,7 +42,8 @@ mod tests {
 
     #[test]
     fn time_and_successes_refill_it_up_to_the_burst() {
-        let (mut budget, start) = (RetryBudget::new(Duration::from_secs(1), 5), Instant::now());
+        let mut budget = RetryBudget::new(Duration::from_secs(1), 5);
+        let start = Instant::now();
         let drain = |budget: &mut RetryBudget, seconds| {
             (0..100).filter(|_| budget.take(start + Duration::from_secs(seconds))).count()
         };

@@ -69,7 +69,8 @@ mod tests {
     #[test]
     fn no_event_is_lost_when_the_set_overflows() {
         let place = |ordinal| Place { ordinal, ..Place::default() };
-        let (mut doubts, last) = (Doubts::default(), 3 * u32::try_from(MAX_EXACT).unwrap());
+        let mut doubts = Doubts::default();
+        let last = 3 * u32::try_from(MAX_EXACT).unwrap();
         (1..=last).for_each(|ordinal| doubts.add_place(place(ordinal)));
         assert!(doubts.exact.len() <= MAX_EXACT);
         assert!((1..=last).all(|ordinal| doubts.contains(place(ordinal))));

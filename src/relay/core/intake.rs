@@ -65,7 +65,8 @@ impl Intake {
     pub(super) fn start_lookahead(&mut self, cx: &Context<'_>) {
         if self.lookahead.is_none() && self.halt.is_none() && !self.needs_reopen {
             info!("the window is full during an outage; reading ahead to probe other destinations");
-            (self.lookahead, self.has_discarded) = (Some(Lookahead::new(cx)), true);
+            self.lookahead = Some(Lookahead::new(cx));
+            self.has_discarded = true;
         }
     }
 
@@ -100,7 +101,8 @@ impl Intake {
             }
             match change {
                 Change::Begin(transaction, ordinal, read_from) => {
-                    (self.transaction, self.ordinal) = (transaction, ordinal);
+                    self.transaction = transaction;
+                    self.ordinal = ordinal;
                     let committed = Timestamp::from_micros(transaction.commit_time_micros);
                     let is_late = cx.now.wall.seconds_since(committed) > LATE.as_secs_f64();
                     self.late_at = is_late.then_some(cx.now.instant);
@@ -113,7 +115,8 @@ impl Intake {
                     if is_backfilled && !cx.pipeline.repeated.contains(key) {
                         self.ordinal += 1;
                     } else if is_backfilled && parker.has_skipped() {
-                        (self.needs_reopen, self.has_discarded) = (true, true);
+                        self.needs_reopen = true;
+                        self.has_discarded = true;
                     } else {
                         cx.pipeline.repeated.insert(key);
                         self.route(cx, parker, event, &batch.share);
@@ -142,7 +145,8 @@ impl Intake {
         for change in batch.changes {
             match change {
                 Change::Begin(transaction, ordinal, _) => {
-                    (self.transaction, self.ordinal) = (transaction, ordinal);
+                    self.transaction = transaction;
+                    self.ordinal = ordinal;
                 }
                 Change::Overlap { is_backfilled: true, .. } => self.ordinal += 1,
                 Change::Event(event) | Change::Overlap { event, .. } => {

@@ -242,13 +242,15 @@ impl<E> Order<E> {
 
     /// Takes out what is not with the sink and is `wanted`, in order; the flag says whether its lane is closed.
     pub fn take_if(&mut self, now: Instant, mut wanted: impl FnMut(&E, bool) -> bool) -> Vec<E> {
-        let (mut taken, mut lanes) = (Vec::new(), BTreeSet::new());
+        let mut taken = Vec::new();
+        let mut lanes = BTreeSet::new();
         for id in self.ids() {
             let Some(delivery) = self.get(DeliveryId(id)).filter(|it| it.stage != Stage::Out)
             else {
                 continue;
             };
-            let (lane, stage) = (delivery.lane, delivery.stage);
+            let lane = delivery.lane;
+            let stage = delivery.stage;
             let is_closed = self.lanes.get(&lane).is_some_and(|lane| lane.closed);
             if !wanted(&delivery.event, is_closed) {
                 continue;

@@ -202,7 +202,8 @@ impl Parker {
     /// Holds a live or held event in `group`, or sends it if there is none.
     fn hold_or_send(&mut self, cx: &mut Context<'_>, event: Unsettled, group: Option<GroupId>) {
         let Some((group, number)) = group.zip(event.origin.number()) else { return cx.send(event) };
-        let (id, RoutedEvent { event: row, destination, .. }) = (event.queue(), &event.event);
+        let id = event.queue();
+        let RoutedEvent { event: row, destination, .. } = &event.event;
         cx.pipeline.journal.see(row, &destination.name(), SeenOutcome::Waits, "");
         self.queues.on_recalled(event.origin, event.place);
         self.queues.hold_behind(id, convert::held(cx, event, number, None, Fate::Parked), group);

@@ -91,7 +91,9 @@ impl WalPressure {
 
     /// Nothing is parked until the next [`WalPressure::update`].
     pub(super) fn pause(&mut self) {
-        (self.status, self.allowance, self.fits_cap) = (None, 0, false);
+        self.status = None;
+        self.allowance = 0;
+        self.fits_cap = false;
     }
 
     /// Ends the pressure if its destination has recovered since the given time. A lower lag does not end it: the slot releases
@@ -116,10 +118,8 @@ impl WalPressure {
             return;
         };
         let (_, since) = self.waiting.get_or_insert_with(|| (event.id.clone(), now));
-        let (lag, has_waited) = (
-            log.end.distance_from(confirmed),
-            known.max(now - *since) >= MIN_WAIT.min(sabotage::max_wait()),
-        );
+        let lag = log.end.distance_from(confirmed);
+        let has_waited = known.max(now - *since) >= MIN_WAIT.min(sabotage::max_wait());
         if lag > log.budget && has_waited && !sabotage::active(Fault::IgnoreWalBudget) {
             warn!(
                 lag,
@@ -144,7 +144,8 @@ impl WalPressure {
     pub(super) fn update(&mut self, log: RetainedLog, demand: Option<ParkingDemand>) {
         let status =
             self.status.insert(BudgetStatus { bytes: log.budget, ..BudgetStatus::default() });
-        (self.allowance, self.fits_cap) = (0, false);
+        self.allowance = 0;
+        self.fits_cap = false;
         let Some(ParkingDemand { confirmed, unsettled, read_to, room, obstacle }) = demand else {
             return;
         };

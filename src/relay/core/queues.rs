@@ -130,7 +130,8 @@ impl Queues {
 
     /// Holds an event that was rejected or cannot be routed, which blocks its key.
     pub fn hold_rejected(&mut self, id: QueueId, event: HeldEvent, cause: Cause, now: Instant) {
-        let (backoff, group) = (self.backoff(&cause, now), self.groups.record_failure(cause, now));
+        let backoff = self.backoff(&cause, now);
+        let group = self.groups.record_failure(cause, now);
         if let Some(key) = self.keys.get(&id).copied() {
             let is_first = key.stored == 0 && Some(event.place) < self.head(id);
             match key.state {
@@ -185,7 +186,9 @@ impl Queues {
     fn set_state(&mut self, id: QueueId, group: GroupId, state: KeyState, backoff: KeyBackoff) {
         if let Some(key) = self.keys.get_mut(&id) {
             self.groups.get_mut(key.group).keys -= 1;
-            (key.group, key.state, key.backoff) = (group, state, backoff);
+            key.group = group;
+            key.state = state;
+            key.backoff = backoff;
         } else {
             self.keys.insert(
                 id,

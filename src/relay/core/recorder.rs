@@ -154,7 +154,8 @@ impl Recorder {
         id: &str,
         includes: impl Fn(&str, &str) -> bool,
     ) -> usize {
-        let (wanted, batches) = (ReceiptKey::new(id.as_bytes(), None), self.unrecorded());
+        let wanted = ReceiptKey::new(id.as_bytes(), None);
+        let batches = self.unrecorded();
         let batches = batches.filter(|it| includes(&it.schema, &it.table));
         batches.flat_map(|it| ReceiptKey::unpack(&it.keys)).filter(|it| it.matches(wanted)).count()
     }
@@ -173,9 +174,10 @@ mod tests {
 
     /// The milliseconds at which receipts are written if this many arrive in each.
     fn writes(rate: usize, millis: u64) -> Vec<u64> {
-        let (start, position) = (Instant::now(), Position::default());
-        let (mut recorder, key) =
-            (Recorder::new(true, position, start), ReceiptKey::new(b"1", None));
+        let start = Instant::now();
+        let position = Position::default();
+        let mut recorder = Recorder::new(true, position, start);
+        let key = ReceiptKey::new(b"1", None);
         Vec::from_iter((0..millis).filter(|at| {
             for _ in 0..rate {
                 recorder.pending.add_key(

@@ -93,7 +93,8 @@ fn route(cx: &mut Context<'_>, parker: &Parker, page: &ResendPage, event: Resent
         {
             let attempt =
                 FailedAttempt { failure: event.reason, healthy_at: None, is_blocked: false };
-            let (result, destination) = (ResendResult::Failed(attempt), None);
+            let result = ResendResult::Failed(attempt);
+            let destination = None;
             let outcome =
                 ResendOutcome { result, destination, may_have_arrived: false, pauses_key: true };
             return cx.resending.reporter.on_outcome(ticket, key, outcome);
@@ -111,10 +112,8 @@ fn route(cx: &mut Context<'_>, parker: &Parker, page: &ResendPage, event: Resent
             )
         }
     };
-    let (result, pauses_key) = (
-        ResendResult::Rejected(rejection, failure),
-        !is_omitted && resent::may_deduplicate(cx, None),
-    );
+    let result = ResendResult::Rejected(rejection, failure);
+    let pauses_key = !is_omitted && resent::may_deduplicate(cx, None);
     cx.resending.reporter.on_outcome(
         ticket,
         key,
@@ -123,7 +122,8 @@ fn route(cx: &mut Context<'_>, parker: &Parker, page: &ResendPage, event: Resent
 }
 
 fn send(cx: &mut Context<'_>, parker: &Parker, ticket: ResendTicket, event: Unsettled) {
-    let (groups, routed) = (&parker.queues().groups, &event.event);
+    let groups = &parker.queues().groups;
+    let routed = &event.event;
     if let Some(cause) =
         groups.blocking(routed.sink, &routed.destination).and_then(|it| groups.cause(it))
     {

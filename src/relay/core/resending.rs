@@ -69,7 +69,8 @@ impl Resending {
 
     /// Replaces the watched keys, and returns the events that were held. A key that stays watched keeps its noted events.
     pub fn watch(&mut self, keys: Vec<u64>) -> Vec<Unsettled> {
-        let (held, mut earlier) = (self.release_all(), std::mem::take(&mut self.watched));
+        let held = self.release_all();
+        let mut earlier = std::mem::take(&mut self.watched);
         if std::mem::take(&mut self.has_overflowed) {
             earlier.clear();
         }

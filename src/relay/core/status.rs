@@ -61,8 +61,10 @@ impl StatusView<'_> {
     }
 
     pub(super) fn snapshot(&self) -> SessionSnapshot {
-        let (pipeline, queues) = (&self.cx.pipeline, self.parker.queues());
-        let (unsettled, confirmed) = (self.parker.unsettled(self.cx), self.cx.marks.confirmed());
+        let pipeline = &self.cx.pipeline;
+        let queues = self.parker.queues();
+        let unsettled = self.parker.unsettled(self.cx);
+        let confirmed = self.cx.marks.confirmed();
         debug!(unsettled, %confirmed, "tick");
         let gap = |gap: &Failure| {
             PublicationGap::new(gap.to_string(), gap.known_fix().map(str::to_owned))
@@ -142,7 +144,8 @@ impl StatusView<'_> {
 
     /// The state if the window is full of events that can be neither sent nor parked.
     fn window_stalled(&self) -> Option<State> {
-        let (pipeline, queues) = (&self.cx.pipeline, self.parker.queues());
+        let pipeline = &self.cx.pipeline;
+        let queues = self.parker.queues();
         if !self.parker.is_window_full(self.cx) || queues.held_count() == 0 {
             return None;
         }
@@ -165,7 +168,8 @@ impl StatusView<'_> {
     }
 
     fn oldest_unsettled(&self) -> Option<HoldsBack> {
-        let (number, dispatch) = (self.cx.marks.oldest()?, &self.cx.pipeline.dispatch);
+        let number = self.cx.marks.oldest()?;
+        let dispatch = &self.cx.pipeline.dispatch;
         if let Some(event) = dispatch.sinks().find_map(|sink| sink.holds_back(number)) {
             return Some(event);
         }

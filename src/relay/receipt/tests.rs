@@ -24,8 +24,8 @@ fn a_reused_id_matches_only_without_a_creation_time() {
 
 #[test]
 fn a_batch_has_one_table_and_a_bounded_size() {
-    let (mut receipts, accepted) =
-        (Receipts::default(), Disposition::new(FinalOutcome::Accepted, None, None));
+    let mut receipts = Receipts::default();
+    let accepted = Disposition::new(FinalOutcome::Accepted, None, None);
     for table in std::iter::repeat_n("a", BATCH_EVENTS).chain(["b", "a"]) {
         receipts.add_key(("public", table), ReceiptKey::new(b"1", None), None, &accepted, time(0));
     }

@@ -39,7 +39,8 @@ struct BoardRow {
 
 impl Board {
     pub fn new(journal: Journal, now: Instant) -> Self {
-        let (all, rows) = (BoardRow::default(), Vec::new());
+        let all = BoardRow::default();
+        let rows = Vec::new();
         Self { journal, is_watched: false, all, rows, began: [now; 2] }
     }
 
@@ -122,7 +123,8 @@ impl Board {
 
     fn count<'a>(&mut self, unsettled: impl Iterator<Item = &'a RoutedEvent>) {
         for row in self.rows.iter_mut().map(|(_, row)| row).chain([&mut self.all]) {
-            (row.waiting, row.oldest) = (0, None);
+            row.waiting = 0;
+            row.oldest = None;
         }
         for event in unsettled {
             let committed = event.transaction.commit_time_micros;

@@ -133,7 +133,9 @@ impl Journal {
 
     /// Writes down what happened.
     pub fn note(&self, tone: Tone, text: impl Into<String>) {
-        let (number, at, text) = (self.number(), Timestamp::now(), shortened(text.into()));
+        let number = self.number();
+        let at = Timestamp::now();
+        let text = shortened(text.into());
         push(&self.0.happenings, Happening { number, at, tone, text }, HAPPENINGS);
     }
 

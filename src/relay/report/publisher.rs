@@ -38,14 +38,16 @@ impl Publisher {
 
     pub fn update(&self, change: impl FnOnce(&mut RelayStatus)) {
         self.status.send_modify(|status| {
-            let (before, sinks) = (status.state.clone(), status.sinks.clone());
+            let before = status.state.clone();
+            let sinks = status.sinks.clone();
             change(status);
             self.note_sinks(&sinks, &status.sinks);
             note_rejection(&sinks, status);
             if status.state == before {
                 return;
             }
-            let (name, reason) = (status.state.name(), status.state.reason().unwrap_or(""));
+            let name = status.state.name();
+            let reason = status.state.reason().unwrap_or("");
             let reason = reason.to_owned();
             info!(state = name, reason, "state");
             // The client's error changes with every attempt during an outage.

@@ -251,7 +251,9 @@ impl RelayStatus {
 
     /// Removes what only a running session keeps current.
     pub fn clear_session(&mut self) {
-        (self.window_full, self.state_error, self.wal_budget) = (false, None, None);
+        self.window_full = false;
+        self.state_error = None;
+        self.wal_budget = None;
         self.can_deliver = false;
         self.parked.catch_up_seconds_left = None;
         self.parked.retry_failure = None;

@@ -38,7 +38,8 @@ impl Attempts {
         now: Instant,
     ) -> bool {
         let FailedAttempt { failure, healthy_at, is_blocked } = attempt;
-        let (is_rare, is_healthy) = (failing <= FEW_FAILURES, *healthy_at >= Some(self.since));
+        let is_rare = failing <= FEW_FAILURES;
+        let is_healthy = *healthy_at >= Some(self.since);
         let is_own = match failure.retry_after() {
             _ if *is_blocked => is_healthy,
             _ if failure.scope() != FailureScope::Unknown => false,

@@ -13,8 +13,9 @@ use crate::relay::report::state::StaleSchemas;
 impl<B> Relay<B> {
     /// The task ends when the result is dropped.
     pub(super) fn refresh_schemas(&self) -> JoinSet<()> {
-        let (routes, metrics, publisher) =
-            (self.config.routes.clone(), Arc::clone(&self.metrics), self.publisher.clone());
+        let routes = self.config.routes.clone();
+        let metrics = Arc::clone(&self.metrics);
+        let publisher = self.publisher.clone();
         let mut published = None;
         let publish = move |RefreshReport { failures, fallbacks }| {
             metrics.schema_fallbacks.inc_by(fallbacks);

@@ -47,9 +47,10 @@ impl<B: Backend> Relay<B> {
         previous.sinks.iter_mut().for_each(|sink| sink.delivered = 0);
         if previous.sinks.iter().any(|sink| sink.outage().is_some()) {
             self.publisher.update(|status| {
-                (status.sinks, status.parked) = (previous.sinks, previous.parked);
-                (status.window_events, status.oldest_unacknowledged) =
-                    (previous.window_events, previous.oldest_unacknowledged);
+                status.sinks = previous.sinks;
+                status.parked = previous.parked;
+                status.window_events = previous.window_events;
+                status.oldest_unacknowledged = previous.oldest_unacknowledged;
             });
         }
     }

@@ -54,7 +54,8 @@ mod tests {
 
     #[test]
     fn only_a_leading_function_call_counts_as_zero() {
-        let (number, text) = (ConnectType::Integer(64), ConnectType::String);
+        let number = ConnectType::Integer(64);
+        let text = ConnectType::String;
         for (expression, kind, expected) in [
             ("txid_current()", &number, Some("0")),
             ("(txid_current() + 1)", &number, Some("0")),

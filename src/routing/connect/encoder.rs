@@ -76,7 +76,8 @@ impl Encoder {
                     datum.map(|it| it.into_text(*converter).into_owned().into())
                 }),
             Self::Converted(Converter::JsonWithSchema, Node(content)) => {
-                let (mut json, mut document) = (String::new(), r#"{"schema":{"#.to_owned());
+                let mut json = String::new();
+                let mut document = r#"{"schema":{"#.to_owned();
                 content.write(row, &mut json, Some(&mut document))?;
                 document.extend([r#"},"payload":"#, &json, "}"]);
                 Ok(Some(document.into()))

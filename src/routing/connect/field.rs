@@ -27,7 +27,8 @@ pub(super) struct Field {
 
 impl Field {
     pub(super) fn bind(text: &TemplateText, shape: &Shape, config: &ConvertersConfig) -> Self {
-        let (template, undeclared) = (Template::bind(text, shape), Declaration::default());
+        let template = Template::bind(text, shape);
+        let undeclared = Declaration::default();
         let (type_oid, declared) = match template.only() {
             Some(ValueSource::Column { index, type_oid }) => {
                 (*type_oid, shape.declarations.get(*index).unwrap_or(&undeclared))

@@ -68,7 +68,8 @@ impl Router {
             None => return Ok(Placed::Nowhere),
         };
         let Some(target) = &route.target else { return Ok(Placed::Dropped) };
-        let (destination, mut key) = (target.destination(row, &mut self.names)?, target.key(row)?);
+        let destination = target.destination(row, &mut self.names)?;
+        let mut key = target.key(row)?;
         route.schemas.key.iter().try_for_each(|it| it.encode(&mut key, &destination, None))?;
         Ok(Placed::At(EventPlace {
             id: row.id().ok_or(Obstacle::NoId)?,

@@ -101,7 +101,8 @@ impl Layout {
         shape: &Shape,
         routes: &'r [RouteConfig],
     ) -> (Self, Vec<(RouteIndex, &'r RouteConfig)>) {
-        let (name, routes) = (table_name(shape), (0..u16::MAX).map(RouteIndex).zip(routes));
+        let name = table_name(shape);
+        let routes = (0..u16::MAX).map(RouteIndex).zip(routes);
         let accepting: Vec<_> = routes.filter(|(_, route)| route.takes_table(&name)).collect();
         // Only converters use declarations.
         let is_declared = accepting.iter().any(|(_, route)| route.message.converters.is_used());

@@ -153,7 +153,8 @@ fn the_key_of_a_message_that_cannot_be_read_may_be_any() {
     };
     let row = LogicalMessages::new(&config.source.postgres().unwrap().messages)
         .event(&message, &transaction());
-    let (mut router, row) = (Router::new(&config), row.unwrap());
+    let mut router = Router::new(&config);
+    let row = row.unwrap();
     assert_eq!(router.key_parts(&row, &transaction()), Some(Vec::new()));
     let poison = poison(&mut router, row);
     assert_eq!((poison.word, poison.ordering_key, poison.is_unread), ("no_payload", None, true));

@@ -24,7 +24,9 @@ pub(super) fn compile(texts: &SchemaTexts) -> Result<AvroSchema, String> {
         compiler.define(document, "");
     }
     let root = compiler.resolve(documents.first().map_or(&Value::Null, |it| &it.1), "")?;
-    let (root, mut types, mut names) = (compiler.index(root), Vec::new(), Vec::new());
+    let root = compiler.index(root);
+    let mut types = Vec::new();
+    let mut names = Vec::new();
     while let Some(next) = compiler.found.get(types.len()).cloned() {
         types.push(compiler.convert(&next)?);
         names.push(next.names());

@@ -100,7 +100,8 @@ impl<'s> Encoder<'s> {
         json: &str,
         out: &mut Vec<u8>,
     ) -> Result<(), Violation> {
-        let (members, mut used) = (Members::parse(json)?, 0);
+        let members = Members::parse(json)?;
+        let mut used = 0;
         for RecordField { name, kind, default } in fields {
             let written = match (
                 members.get(name).inspect(|_| used += 1).filter(|it| !self.omits(Some(*kind), it)),

@@ -30,7 +30,8 @@ impl Resolution<'_> {
     }
 
     fn resolves(&mut self, reads: TypeIndex, wrote: TypeIndex) -> bool {
-        let (reader, writer) = (self.reader, self.writer);
+        let reader = self.reader;
+        let writer = self.writer;
         let Some((names, written)) = reader.names.get(reads.0).zip(writer.names.get(wrote.0))
         else {
             return false;

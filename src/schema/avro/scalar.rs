@@ -225,7 +225,8 @@ fn uuid(text: &str) -> Option<[u8; 16]> {
     if text.len() != 36 || HYPHENS.iter().any(|at| text.as_bytes().get(*at) != Some(&b'-')) {
         return None;
     }
-    let (mut bytes, mut digits) = ([0; 16], text.bytes().filter(|it| *it != b'-'));
+    let mut bytes = [0; 16];
+    let mut digits = text.bytes().filter(|it| *it != b'-');
     for byte in &mut bytes {
         *byte = parse_hex([digits.next()?, digits.next()?])?;
     }

@@ -40,7 +40,8 @@ fn logical(base: &str, name: &str) -> Value {
 /// A schema that depends only on `seed`, and a random value of it as JSON and as the reference decoder must return it.
 fn generate(seed: u64, depth: u32, rng: &mut SmallRng) -> (Value, Value, Avro) {
     let mut shape = SmallRng::seed_from_u64(seed);
-    let (name, inner) = (format!("n{seed}"), shape.random());
+    let name = format!("n{seed}");
+    let inner = shape.random();
     let long = rng.random::<i64>() >> rng.random_range(0..64);
     let text: String = (0..rng.random_range(0..5))
         .map(|_| if rng.random() { rng.random() } else { rng.random_range('\0'..'z') })
@@ -72,7 +73,8 @@ fn generate(seed: u64, depth: u32, rng: &mut SmallRng) -> (Value, Value, Avro) {
         ),
         9 => {
             let mut schema = logical(if shape.random() { "bytes" } else { "fixed" }, "decimal");
-            (schema["name"], schema["size"]) = (json!(name), json!(10));
+            schema["name"] = json!(name);
+            schema["size"] = json!(10);
             let text = format!(
                 "{}{}.{:02}",
                 if long < 0 { "-" } else { "" },
@@ -130,7 +132,8 @@ fn generate(seed: u64, depth: u32, rng: &mut SmallRng) -> (Value, Value, Avro) {
         },
         _ => {
             let mut fields = vec![json!({"name": "z", "type": "bytes", "default": "ÿ"})];
-            let (mut json, mut avro) = (json!({}), vec![("z".to_owned(), Avro::Bytes(vec![255]))]);
+            let mut json = json!({});
+            let mut avro = vec![("z".to_owned(), Avro::Bytes(vec![255]))];
             for name in ["c", "aa", "b"] {
                 let field = generate(shape.random(), depth + 1, rng);
                 fields.push(json!({"name": name, "type": field.0}));
@@ -146,10 +149,8 @@ fn generate(seed: u64, depth: u32, rng: &mut SmallRng) -> (Value, Value, Avro) {
 fn an_independent_decoder_reads_random_values_of_random_schemas() {
     for seed in 0..2000 {
         let (schema, json, expected) = generate(seed, 0, &mut SmallRng::seed_from_u64(!seed));
-        let (theirs, ours) = (
-            apache_avro::Schema::parse_str(&schema.to_string()).unwrap(),
-            compile(&[schema]).unwrap(),
-        );
+        let theirs = apache_avro::Schema::parse_str(&schema.to_string()).unwrap();
+        let ours = compile(&[schema]).unwrap();
         let data = ours.encode(format!("{json:#}").as_bytes()).unwrap();
         let mut rest = &data[..];
         let decoded =
@@ -325,7 +326,8 @@ fn schemas_load_as_registries_hold_them() {
     ] {
         texts.add("test", text).unwrap();
     }
-    let (schema, json) = (AvroSchema::compile(&texts).unwrap(), r#"{"beløp//":{"in":"€"}}"#);
+    let schema = AvroSchema::compile(&texts).unwrap();
+    let json = r#"{"beløp//":{"in":"€"}}"#;
     assert_eq!(schema.decode(&schema.encode(json.as_bytes()).unwrap()).unwrap(), json);
     for (schema, reason) in [
         (json!({"type": "array", "items": "Tax"}), "type `Tax` is not defined"),

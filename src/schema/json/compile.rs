@@ -67,7 +67,8 @@ pub(super) fn compile(
 ) -> Result<(Validator<MeteredJson>, bool), String> {
     let parsed = texts.parsed(str::to_owned)?;
     let (root_name, root) = parsed.first().ok_or("it is empty")?;
-    let (documents, base) = (documents(&parsed), url(root_name));
+    let documents = documents(&parsed);
+    let base = url(root_name);
     let options = || {
         options(checks_formats)
             .with_retriever(documents.clone())

@@ -77,7 +77,8 @@ fn backtracking_is_limited_for_one_text_and_for_all_together() {
     let price = json!({"pattern": r"(?<!-)\b[0-9]+$"});
     check(price.clone(), json!("EUR 19")).unwrap();
     assert_eq!(check(price, json!("-19")).unwrap_err().to_string(), "`$` fails `pattern` of `a#`");
-    let (pattern, text) = (r"^(a|aa)+\1(?<!a)$", |length| "a".repeat(length));
+    let pattern = r"^(a|aa)+\1(?<!a)$";
+    let text = |length| "a".repeat(length);
     let not_matching = json!({"items": {"not": {"pattern": pattern}}});
     check(not_matching.clone(), json!([text(16)])).unwrap();
     for (schema, payload) in [
@@ -113,7 +114,8 @@ fn multiples_are_decimal() {
     let of = |divisor: &str| {
         compile(&[("a", &format!(r#"{{"format": "double", "multipleOf": {divisor}}}"#))])
     };
-    let (cents, nickels) = (of("0.01").unwrap(), of("0.05").unwrap());
+    let cents = of("0.01").unwrap();
+    let nickels = of("0.05").unwrap();
     for (n, zeros) in (0..2000).zip((0..20).cycle()) {
         let price = format!("-{}.{:02}{}", n / 100, n % 100, "0".repeat(zeros));
         assert!(cents.validate(price.as_bytes()).is_ok(), "{price}");

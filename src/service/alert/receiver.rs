@@ -37,11 +37,13 @@ pub(super) async fn serve(
     mut latest: watch::Receiver<Latest>,
     metrics: Arc<Metrics>,
 ) {
-    let (kind, address) = (receiver.kind.name(), &receiver.address);
+    let kind = receiver.kind.name();
+    let address = &receiver.address;
     let repeat = config.alerts.repeat;
     let mut next_round = Instant::now() + repeat;
     let mut sent = Latest::new();
-    let (mut tries, mut last_error) = (0, String::new());
+    let mut tries = 0;
+    let mut last_error = String::new();
     loop {
         let is_round = Instant::now() >= next_round;
         let current = latest.borrow_and_update().clone();
@@ -62,7 +64,8 @@ pub(super) async fn serve(
             metrics.alerts.sent.with_label_values(&[kind]).inc();
             if tries > 0 {
                 info!(receiver = kind, address, "alert delivery has recovered");
-                (tries, last_error) = (0, String::new());
+                tries = 0;
+                last_error = String::new();
             }
             sent = current;
         }

@@ -126,7 +126,8 @@ impl RuleState {
             None => (threshold, wait),
             Some(_) => (clear, clear_after),
         };
-        (self.value, self.condition) = (readings.rule_value(metric), None);
+        self.value = readings.rule_value(metric);
+        self.condition = None;
         let past = self.value.filter(|value| bound.is_past(*value, limit));
         if let (Some(starts_at), Some(value)) = (fires_since, past) {
             // As long as it is not over, it says how things are now.
@@ -142,7 +143,8 @@ impl RuleState {
         if now.instant.saturating_duration_since(since.instant) < duration {
             return None;
         }
-        (self.turning_since, self.is_inherited) = (None, false);
+        self.turning_since = None;
+        self.is_inherited = false;
         if let Some(alert) = self.alert.take() {
             return Some(Alert { ends_at: Some(now.time), ..alert });
         }
@@ -153,7 +155,8 @@ impl RuleState {
     fn describe(&mut self, value: f64, readings: &Readings, starts_at: Timestamp) -> Alert {
         let AlertRule { name, metric, severity, labels, runbook_url, .. } = &self.rule;
         let Explanation { headline, details, fix } = readings.explain(*metric);
-        let (cause, mut summary) = (details.join("; "), headline.clone());
+        let cause = details.join("; ");
+        let mut summary = headline.clone();
         summary.get_mut(..1).into_iter().for_each(str::make_ascii_uppercase);
         let relay = labels.get("relay").map_or("", String::as_str);
         let colon = if cause.is_empty() { "" } else { ": " };

@@ -41,7 +41,8 @@ impl Counts {
     /// The figures since the last look; `None` at the first one.
     fn step(&mut self, status: &Status, answer: &StatusAnswer) -> Option<HourPoint> {
         let sum = |sinks: &[SinkStatus]| sinks.iter().map(|sink| sink.delivered).sum();
-        let (at, delays) = (Timestamp::now(), status.metrics.delays());
+        let at = Timestamp::now();
+        let delays = status.metrics.delays();
         let now = Self { at, delivered: sum(&answer.relay.sinks), delays };
         let before = std::mem::replace(self, now);
         if before.at == Timestamp::default() {

@@ -246,7 +246,8 @@ mod tests {
 
     #[test]
     fn with_a_token_everybody_who_has_it_is_let_in() {
-        let (here, there) = ("127.0.0.1", "10.0.0.7");
+        let here = "127.0.0.1";
+        let there = "10.0.0.7";
         let right = ("authorization", "Bearer s3cret");
         check(&[right, JSON_TYPE], there, Some("s3cret"), 200);
         check(&[HOME, JSON_TYPE], here, Some("s3cret"), 401);

@@ -127,7 +127,8 @@ fn is_unmistakable(host: &str) -> bool {
 fn answer(query: &str, served: &Served) -> PageAnswer {
     let status = served.status.borrow().clone();
     let journal = &status.journal;
-    let (now, answer) = (Timestamp::now(), status.answer());
+    let now = Timestamp::now();
+    let answer = status.answer();
     journal.look();
     let asked = |name: &str| query.split('&').find_map(|part| part.strip_prefix(name));
     let after = asked("after=").and_then(|number| number.parse().ok()).unwrap_or(0);

@@ -140,7 +140,8 @@ fn unsettled(status: &StatusAnswer) -> StatusLine {
         let drained = drained(status).map_or_else(String::new, |drained| format!("; {drained}"));
         return StatusLine::new("unsettled", format!("none{drained}"));
     }
-    let (events, bytes) = (counted(window_events, "event"), show_bytes(window_bytes as f64));
+    let events = counted(window_events, "event");
+    let bytes = show_bytes(window_bytes as f64);
     // The retry of a parked event has no age.
     let age = status
         .oldest_unacknowledged_seconds

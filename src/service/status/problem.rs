@@ -129,7 +129,8 @@ impl Problem {
 
     /// Never an error: the exit code of `check` says whether a relay can start.
     pub fn finding(&self) -> Finding {
-        let (subject, Self { cause, effect, .. }) = ("running relay", self);
+        let subject = "running relay";
+        let Self { cause, effect, .. } = self;
         let message = format!(
             "{cause} ({} since {}); {effect}",
             self.severity.name(),

@@ -90,8 +90,8 @@ async fn test_tunnel(address: &str, peer: &str, mut socket: TcpStream) -> Result
     let request = format!(
         "CONNECT {target} HTTP/1.1\r\nHost: {target}\r\nUser-Agent: {USER_AGENT}\r\n{login}\r\n"
     );
-    let (mut line, lost) =
-        ([0; "HTTP/1.1 200".len()], |error: std::io::Error| unreachable(peer, &error.to_string()));
+    let mut line = [0; "HTTP/1.1 200".len()];
+    let lost = |error: std::io::Error| unreachable(peer, &error.to_string());
     socket.write_all(request.as_bytes()).await.map_err(lost)?;
     socket.read_exact(&mut line).await.map_err(lost)?;
     if matches!(line, [.., b'2', _, _]) {

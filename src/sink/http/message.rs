@@ -22,8 +22,8 @@ pub(super) fn request(
     let path = event.destination.name();
     let url = join(config.endpoint.url.expose(), if path == "/" { "" } else { &path });
     let url = url.map_err(|error| Failure::fixable(error.to_string()))?;
-    let (body, now) =
-        (event.value.clone().unwrap_or_default(), Timestamp::now().as_micros() / 1_000_000);
+    let body = event.value.clone().unwrap_or_default();
+    let now = Timestamp::now().as_micros() / 1_000_000;
     let mut request = client
         .post(url)
         .headers(headers(config, event)?)

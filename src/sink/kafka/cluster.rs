@@ -84,7 +84,8 @@ pub struct FoundTopic {
 /// If a property is wrong, or there is no token to log in with.
 pub async fn brokers(config: &KafkaConfig, client_id: &str) -> Result<Vec<Broker>, Failure> {
     let properties = properties::client(config, client_id, true);
-    let (token, mut attempts) = (token::get(config).await?, JoinSet::new());
+    let token = token::get(config).await?;
+    let mut attempts = JoinSet::new();
     for (id, address) in blocking(move || learn(properties, token)).await? {
         attempts.spawn(async move {
             let obstacle = connect(&address).await.err().map(|error| error.to_string());
@@ -107,7 +108,8 @@ pub async fn cluster(
     topics: Vec<String>,
 ) -> Result<Cluster, Failure> {
     let properties = properties::client(config, client_id, true);
-    let (runtime, create_topics) = (Handle::current(), config.create_topics.clone());
+    let runtime = Handle::current();
+    let create_topics = config.create_topics.clone();
     let site = ErrorContext::of(config);
     let token = token::get(config).await?;
     blocking(move || {

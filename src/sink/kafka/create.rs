@@ -64,8 +64,8 @@ impl Admin {
 
     /// Kafka refuses to create a topic whose name differs from another only in `.` and `_`.
     fn collision(&self, topic: &str) -> Option<Failure> {
-        let (names, unified) =
-            (self.topic_names.get_or_init(|| self.list_topics()), topic.replace('.', "_"));
+        let names = self.topic_names.get_or_init(|| self.list_topics());
+        let unified = topic.replace('.', "_");
         let other = names.iter().find(|it| *it != topic && it.replace('.', "_") == unified)?;
         let message = format!(
             "topic `{topic}` cannot be created: its name collides with `{other}`, which differs only in `.` and `_`"

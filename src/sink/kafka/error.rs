@@ -238,8 +238,8 @@ impl ErrorContext {
             ),
             // An event keeps its commit's time, so an old one is refused until the topic takes it.
             Code::InvalidTimestamp => {
-                let (before, after) =
-                    ("message.timestamp.before.max.ms", "message.timestamp.after.max.ms");
+                let before = "message.timestamp.before.max.ms";
+                let after = "message.timestamp.after.max.ms";
                 let most = i64::MAX;
                 (
                     format!(
@@ -399,7 +399,9 @@ mod tests {
             let alter = "--alter --entity-type topics --entity-name @ --add-config";
             let large = site.too_large(name, 8, &SizeLimit::default(), 8);
             runs(large, "configs", &format!("{alter} max.message.bytes=1033"));
-            let (id, lane, code) = (DeliveryId(0), Lane(0), Code::InvalidRecord);
+            let id = DeliveryId(0);
+            let lane = Lane(0);
+            let code = Code::InvalidRecord;
             let keyless = Failed { id, lane, code, size: 8, has_key: false, may_be_written: false };
             assert!(
                 site.refuses_all(name, &Failed { has_key: true, ..keyless }).known_fix().is_none()

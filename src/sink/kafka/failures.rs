@@ -143,7 +143,8 @@ mod tests {
     use super::*;
 
     fn failed(id: u64, partition: u32, code: Code) -> Failed {
-        let (id, lane) = (DeliveryId(id), partition::lane(0, partition));
+        let id = DeliveryId(id);
+        let lane = partition::lane(0, partition);
         Failed { id, lane, code, size: 100, has_key: true, may_be_written: false }
     }
 

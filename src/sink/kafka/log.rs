@@ -137,7 +137,8 @@ impl TopicLogs {
         topic: &str,
         since: Option<i64>,
     ) -> Result<Vec<PartitionSpan>, Failure> {
-        let (this, topic) = (self.clone(), topic.to_owned());
+        let this = self.clone();
+        let topic = topic.to_owned();
         blocking(move || {
             let client = consumer(&this.properties)?;
             let spans = this.ask_spans(&client, &topic, since);
@@ -175,7 +176,9 @@ impl TopicLogs {
         headers: &WantedHeaders,
     ) -> mpsc::Receiver<Result<Vec<TopicRecord>, Failure>> {
         let (records_to, records) = mpsc::channel(4);
-        let (this, topic, headers) = (self.clone(), topic.to_owned(), headers.clone());
+        let this = self.clone();
+        let topic = topic.to_owned();
+        let headers = headers.clone();
         let spans = spans.to_vec();
         spawn_blocking(move || {
             let to = |batch| records_to.blocking_send(Ok(batch)).is_ok();

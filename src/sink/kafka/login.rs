@@ -58,7 +58,8 @@ impl Renewal {
     /// `None`: the sink's login stays as it is.
     pub(super) fn start(config: &KafkaConfig, sink: &str) -> Option<Self> {
         let (sender, newest) = watch::channel(Newest::default());
-        let (config, sink) = (config.clone(), sink.to_owned());
+        let config = config.clone();
+        let sink = sink.to_owned();
         let task = match (&config.tokens, &config.password_file) {
             (Some(_), _) => tokio::spawn(renew(config, sink, sender)),
             (None, Some(file)) => tokio::spawn(follow(file.clone(), config, sink, sender)),

@@ -55,8 +55,8 @@ impl Producers {
         let properties = properties::paced(&properties, pace, batch_size);
         let limits = ClientLimits::of(&properties);
         let create = || producer::create(shared, properties.clone(), &deliveries);
-        let (first, others) =
-            (Arc::new(create()?), (1..size).map(|_| create()).collect::<Result<_, _>>()?);
+        let first = Arc::new(create()?);
+        let others = (1..size).map(|_| create()).collect::<Result<_, _>>()?;
         Ok(Self {
             shared: Arc::clone(shared),
             first,
@@ -167,7 +167,8 @@ impl Producers {
         let count =
             || self.iter().filter(|it| is_awaited(it)).map(Producer::in_flight_count).sum::<i32>();
         let start = Instant::now();
-        let (mut in_flight, mut progress_at) = (count(), start);
+        let mut in_flight = count();
+        let mut progress_at = start;
         while in_flight > 0 && start.elapsed() < timeout && progress_at.elapsed() < silence {
             thread::park_timeout(DRAIN_POLL_INTERVAL);
             self.poll();

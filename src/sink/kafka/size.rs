@@ -203,7 +203,8 @@ mod tests {
 
     #[test]
     fn a_rejection_is_blamed_on_the_settings_below_the_size_or_else_by_its_code() {
-        let (mut limit, now) = (SizeLimit::default(), Instant::now());
+        let mut limit = SizeLimit::default();
+        let now = Instant::now();
         limit.refuse(3000, SEGMENT_BYTES, now);
         assert_eq!(limit.culprits(3000), (vec![SEGMENT_BYTES], None));
         limit.learn(SizeSettings::new(Some(8000), Some(2000)));
@@ -224,7 +225,8 @@ mod tests {
 
     #[test]
     fn what_is_above_the_limit_is_never_sent() {
-        let (mut limit, now) = (SizeLimit::default(), Instant::now());
+        let mut limit = SizeLimit::default();
+        let now = Instant::now();
         assert_eq!(limit.judge(usize::MAX, false, now), Fit::Fits, "nothing is known");
         limit.learn(SizeSettings::new(Some(2000), None));
         assert_eq!(limit.judge(2000, false, now), Fit::Fits);
@@ -246,7 +248,8 @@ mod tests {
 
     #[test]
     fn large_events_are_kept_back_for_a_while_after_one_was_not_answered() {
-        let (mut limit, now) = (SizeLimit::default(), Instant::now());
+        let mut limit = SizeLimit::default();
+        let now = Instant::now();
         assert_eq!(limit.judge(MAX_REQUEST, false, now), Fit::Fits);
         limit.on_large_event_stalled(now);
         limit.learn(SizeSettings::new(Some(2_000_000), None));
@@ -259,7 +262,8 @@ mod tests {
 
     #[test]
     fn where_events_are_compressed_the_broker_decides_now_and_then() {
-        let (mut limit, now) = (SizeLimit::default(), Instant::now());
+        let mut limit = SizeLimit::default();
+        let now = Instant::now();
         limit.learn(SizeSettings::new(Some(2000), None));
         assert_eq!(limit.judge(9000, true, now), Fit::Fits);
         limit.refuse(9000, MAX_MESSAGE_BYTES, now);

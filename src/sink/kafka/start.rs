@@ -91,8 +91,10 @@ impl KafkaSink {
             unconfirmed_age: Mutex::default(),
             client_failure: Mutex::default(),
         });
-        let (connecting, topics) = (Arc::clone(&shared), start.topics.to_vec());
-        let (is_trial, needs_broker) = (start.is_trial, start.needs_broker);
+        let connecting = Arc::clone(&shared);
+        let topics = start.topics.to_vec();
+        let is_trial = start.is_trial;
+        let needs_broker = start.needs_broker;
         let min_producers = start.config.min_producers;
         let connect = move || connect(&connecting, &topics, is_trial, needs_broker, min_producers);
         let connected = tokio::task::spawn_blocking(connect).await;
@@ -156,7 +158,8 @@ fn connect(
             None => find_topic(shared, &producers.first, name, &would_create),
         };
         found.inspect_err(|failure| {
-            let (destination, failure) = (Some(name.clone()), failure.clone());
+            let destination = Some(name.clone());
+            let failure = failure.clone();
             shared.mailbox.put(Report::Blocked { destination, failure });
         })?;
     }

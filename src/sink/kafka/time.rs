@@ -52,7 +52,8 @@ mod tests {
         let settings = |all: &[(&str, &str)]| {
             all.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
         };
-        let (now, never) = (Instant::now(), i64::MAX.to_string());
+        let now = Instant::now();
+        let never = i64::MAX.to_string();
         let ahead = [
             ("message.timestamp.before.max.ms", &*never),
             ("message.timestamp.after.max.ms", "50"),

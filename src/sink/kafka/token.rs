@@ -97,7 +97,8 @@ impl Token {
     /// Reads a token endpoint's answer, or a bare token. An error goes on after what the text is.
     fn read(text: &str) -> Result<Self, &'static str> {
         let answer = EndpointAnswer::read(text)?;
-        let (lifetime, value) = (answer.lifetime(), answer.access_token);
+        let lifetime = answer.lifetime();
+        let value = answer.access_token;
         if value.is_empty() || !value.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err("is not a valid token");
         }
@@ -167,7 +168,8 @@ mod tests {
             let before = SystemTime::now();
             let token =
                 Token::read(&format!(r#"{{"access_token":"abc","expires_in":{lifetime}}}"#));
-            let (token, left) = (token.unwrap(), Duration::from_secs(seconds));
+            let token = token.unwrap();
+            let left = Duration::from_secs(seconds);
             assert_eq!(token.value.expose(), "abc");
             assert!(
                 (before + left..=SystemTime::now() + left).contains(&token.expires),

@@ -94,7 +94,8 @@ impl PublishChannel {
         first: Option<Confirm>,
         events: &mut Vec<BrokerEvent>,
     ) -> Result<(), Error> {
-        let (start, mut failed) = (events.len(), None);
+        let start = events.len();
+        let mut failed = None;
         let ready = std::iter::from_fn(|| self.confirms.next().now_or_never().flatten());
         for (tag, result) in first.into_iter().chain(ready) {
             match result {
@@ -141,7 +142,8 @@ impl PublishChannel {
         };
         // What was acknowledged need not be sent again.
         self.collect_confirms(None, events).ok();
-        let (code, broker) = (error::reply_code(&error), &self.link.broker);
+        let code = error::reply_code(&error);
+        let broker = &self.link.broker;
         if let Some(code) = code {
             metrics.failed(&code.to_string());
         }

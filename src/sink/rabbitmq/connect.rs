@@ -108,7 +108,8 @@ impl Connector {
             self.not_offered(site, &tap)
                 .unwrap_or_else(|| site.login(&error, tap.greeting().is_some()))
         })?;
-        let (configuration, greeting) = (connection.configuration(), tap.greeting());
+        let configuration = connection.configuration();
+        let greeting = tap.greeting();
         tracing::info!(
             server = site.server,
             version = greeting.map(|greeting| &*greeting.version),

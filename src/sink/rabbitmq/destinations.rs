@@ -209,7 +209,8 @@ impl Destinations {
 
 fn name(envelope: &Envelope) -> Arc<str> {
     let Envelope { exchange, routing_key, .. } = envelope;
-    let (exchange, routing_key) = (Arc::clone(exchange), Arc::clone(routing_key));
+    let exchange = Arc::clone(exchange);
+    let routing_key = Arc::clone(routing_key);
     Destination::Exchange { exchange, routing_key }.name().into()
 }
 
@@ -222,13 +223,16 @@ mod tests {
     use crate::primitives::failure::Failure;
 
     fn to(routing_key: &str) -> Envelope {
-        let (exchange, routing_key) = (Arc::from("x"), Arc::from(routing_key));
+        let exchange = Arc::from("x");
+        let routing_key = Arc::from(routing_key);
         Envelope { exchange, routing_key, message_id: Bytes::new() }
     }
 
     #[tokio::test(start_paused = true)]
     async fn while_one_is_in_doubt_the_others_must_have_confirmed() {
-        let (mut destinations, now, id) = (Destinations::default(), Instant::now(), DeliveryId(1));
+        let mut destinations = Destinations::default();
+        let now = Instant::now();
+        let id = DeliveryId(1);
         let way = |it: &Destinations, key, may_try| it.way(id, &to(key), may_try, now);
         assert!(matches!(way(&destinations, "stuck", true), Way::Open));
 
@@ -256,7 +260,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn while_an_exchange_fails_each_other_is_probed_once() {
-        let (mut destinations, now, id) = (Destinations::default(), Instant::now(), DeliveryId(1));
+        let mut destinations = Destinations::default();
+        let now = Instant::now();
+        let id = DeliveryId(1);
         let missing = Envelope { exchange: "missing".into(), ..to("k") };
         destinations.tried(id, &missing, Probed::Refuses(Failure::fixable("missing")), now);
         assert!(matches!(destinations.way(id, &to("k"), true, now), Way::Try(0)));
@@ -269,8 +275,9 @@ mod tests {
         let text = "{source: {postgres: {url: x, slot: s}}, sinks: {s: {rabbitmq: {url: amqp://h, create: {}}}}}";
         let mut config = Config::parse(text, None, &|_| None).unwrap();
         let (_, SinkConfig::RabbitMq(sink)) = config.sinks.remove(0) else { panic!() };
-        let (mut destinations, now, id) =
-            (Destinations::new("s", sink.create), Instant::now(), DeliveryId(1));
+        let mut destinations = Destinations::new("s", sink.create);
+        let now = Instant::now();
+        let id = DeliveryId(1);
         let way = |it: &Destinations, may_try| it.way(id, &to("k"), may_try, now);
         assert!(matches!(way(&destinations, true), Way::Try(0)));
         assert!(matches!(way(&destinations, false), Way::Wait));
@@ -283,7 +290,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn what_was_out_when_a_channel_was_closed_is_tried_alone() {
-        let (mut destinations, now) = (Destinations::default(), Instant::now());
+        let mut destinations = Destinations::default();
+        let now = Instant::now();
         let sent = |id| Unconfirmed { id: DeliveryId(id), envelope: to("k"), at: now };
         let way = |it: &Destinations, id| it.way(DeliveryId(id), &to("k"), true, now);
         destinations.suspect(true, &[sent(1), sent(2)], now);

@@ -73,7 +73,8 @@ impl Driver {
         let handle = Arc::clone(&self.handle);
         handle.mailbox.set_connected(link.is_some());
         let mut channel = link.map(PublishChannel::new);
-        let (mut events, mut actions) = (Vec::new(), Vec::new());
+        let mut events = Vec::new();
+        let mut actions = Vec::new();
         'running: loop {
             let deadline = handle.update(|state, now| {
                 events.drain(..).for_each(|event| state.on_event(event, now));

@@ -91,7 +91,8 @@ impl Site {
 
     /// The command that sets the user's permissions, each a regular expression.
     pub(super) fn permit(&self, configure: &str, write: &str, read: &str) -> String {
-        let (vhost, user) = (&self.vhost, &self.username);
+        let vhost = &self.vhost;
+        let user = &self.username;
         shell::command([
             "rabbitmqctl",
             "set_permissions",
@@ -219,7 +220,8 @@ impl Site {
             return "route the events to an exchange that is not internal".to_owned();
         }
         if reply.contains("access to topic") {
-            let (verb, user) = ("set_topic_permissions", &self.username);
+            let verb = "set_topic_permissions";
+            let user = &self.username;
             let words = ["rabbitmqctl", verb, "-p", &self.vhost, user, exchange, ".*", ""];
             return format!("`{}` (this allows every routing key)", shell::command(words));
         }
@@ -315,7 +317,8 @@ mod tests {
     use crate::sink::pasted::{AWKWARD_NAMES, paste};
 
     fn site(name: &str) -> Site {
-        let (vhost, username) = (name.to_owned(), name.to_owned());
+        let vhost = name.to_owned();
+        let username = name.to_owned();
         Site { server: "mq:5672".to_owned(), vhost, username, management: None, create: None }
     }
 

@@ -122,7 +122,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_closed_exchange_is_tried_less_and_less_often() {
         let mut gates = Gates::default();
-        let (name, mut now) = (Arc::from("x"), Instant::now());
+        let name = Arc::from("x");
+        let mut now = Instant::now();
         let mut pauses = Vec::new();
         for _ in 0..7 {
             gates.close(&name, Failure::fixable("missing"), now);

@@ -139,7 +139,8 @@ impl BrokerConnection {
             let name = ShortString::try_new(exchange).ok().filter(|name| !name.is_empty());
             let Some(name) = name else { continue };
             let options = ExchangeDeclareOptions { passive: true, ..Default::default() };
-            let (kind, arguments) = (ExchangeKind::Direct, FieldTable::default());
+            let kind = ExchangeKind::Direct;
+            let arguments = FieldTable::default();
             answered(channel.exchange_declare(name, kind, options, arguments)).await.map_err(
                 |error| (Some(exchange.clone()), self.site.exchange(exchange, None, &error)),
             )?;
@@ -187,7 +188,8 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let (client, server) = tokio::join!(TcpStream::connect(address), listener.accept());
-        let (mut client, _silent) = (client.unwrap(), server.unwrap());
+        let mut client = client.unwrap();
+        let _silent = server.unwrap();
         let cut = Cut(SockRef::from(&client).try_clone().unwrap());
         let waiting = tokio::spawn(async move { client.read(&mut [0; 16]).await });
         tokio::task::yield_now().await;

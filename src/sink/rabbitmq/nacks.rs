@@ -81,7 +81,8 @@ mod tests {
 
     #[test]
     fn a_destination_that_nacks_gets_one_message_per_interval_until_it_acks() {
-        let (mut nacks, start) = (Nacks::default(), Instant::now());
+        let mut nacks = Nacks::default();
+        let start = Instant::now();
         nacks.on_nack(&to("full"), start);
         let times = (0..10_000).map(|millis| start + Duration::from_millis(millis));
         assert_eq!(times.filter(|now| nacks.admit(&to("full"), *now)).count(), 13);

@@ -32,8 +32,10 @@ pub(super) async fn probe(
     message: AmqpMessage,
     tries: u32,
 ) -> Probed {
-    let (envelope, size) = (message.envelope.clone(), message.body.len());
-    let (site, exchange) = (&broker.site, &envelope.exchange);
+    let envelope = message.envelope.clone();
+    let size = message.body.len();
+    let site = &broker.site;
+    let exchange = &envelope.exchange;
     if let Some(how) = &site.create
         && let Err(failure) = broker.create(how, exchange, &envelope.routing_key, false).await
     {

@@ -260,7 +260,9 @@ impl PublishState {
 
     /// Returns the message if it must wait for the current probe.
     fn route(&mut self, message: AmqpMessage, now: Instant) -> Option<AmqpMessage> {
-        let (id, envelope, may_probe) = (message.id, &message.envelope, self.probe.is_none());
+        let id = message.id;
+        let envelope = &message.envelope;
+        let may_probe = self.probe.is_none();
         if self.settings.is_pipelined && !may_probe && self.destinations.has_suspects() {
             return Some(message);
         }
@@ -318,7 +320,8 @@ impl PublishState {
     }
 
     fn stop_accepting(&mut self, phase: Phase) {
-        (self.phase, self.opened_by) = (phase, None);
+        self.phase = phase;
+        self.opened_by = None;
         self.accepted.clear();
         self.awaiting_probe.clear();
     }

@@ -41,7 +41,9 @@ pub(super) type OnRead = Box<dyn FnMut(&[u8]) + Send>;
 impl Tap {
     /// Reads what the server sends, in whatever pieces it comes.
     pub(super) fn reader(self: &Arc<Self>) -> OnRead {
-        let (tap, mut bytes, mut returned) = (Arc::clone(self), Vec::new(), HashMap::new());
+        let tap = Arc::clone(self);
+        let mut bytes = Vec::new();
+        let mut returned = HashMap::new();
         Box::new(move |read| {
             bytes.extend_from_slice(read);
             let mut rest = bytes.as_slice();

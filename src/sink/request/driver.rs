@@ -61,8 +61,10 @@ impl<C: Connector> RequestDriver<C> {
 
     /// Before a reconnect it awaits the requests in flight, so that none can arrive after its retry.
     async fn serve(&self, connection: &C::Connection) {
-        let (mut in_flight, mut is_interrupted) = (FuturesUnordered::new(), false);
-        let (mut closed, mut reports) = (pin!(connection.closed()), Vec::new());
+        let mut in_flight = FuturesUnordered::new();
+        let mut is_interrupted = false;
+        let mut closed = pin!(connection.closed());
+        let mut reports = Vec::new();
         loop {
             if !is_interrupted {
                 let events = self.inbox.take(self.connector.concurrency() - in_flight.len());

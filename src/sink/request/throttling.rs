@@ -43,7 +43,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_pause_applies_only_to_its_event() {
-        let (events, pause) = (ThrottledEvents::default(), Duration::from_secs(20));
+        let events = ThrottledEvents::default();
+        let pause = Duration::from_secs(20);
         events.record("a", Reply::Failed(Failure::transient("busy").with_retry_after(pause)));
         assert!(events.pending("a").is_some() && events.pending("b").is_none());
         tokio::time::advance(pause).await;

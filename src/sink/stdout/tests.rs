@@ -218,7 +218,8 @@ async fn stopping_does_not_wait_for_a_reader_beyond_the_grace_period() {
     let (gate, permits, _chunks) = Gate::new();
     let mut sink = StdoutSink::start(gate, Mailbox::default()).unwrap();
     sink.enqueue(DeliveryId(0), Lane(0), &event(JSONB, None));
-    let (began, grace) = (tokio::time::Instant::now(), Duration::from_secs(60));
+    let began = tokio::time::Instant::now();
+    let grace = Duration::from_secs(60);
     tokio::time::timeout(grace * 2, Box::new(sink).stop(grace)).await.expect("the stop hangs");
     assert!(began.elapsed() >= grace, "the reader got no grace period");
     drop(permits);

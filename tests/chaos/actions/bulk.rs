@@ -15,7 +15,8 @@ pub fn bulk_job(walk: &mut Walk, _: usize) -> Result<bool> {
     }
     let mut batch =
         || if walk.rng.random_bool(0.3) { walk.random_batch() } else { Batch::default() };
-    let (undone, Batch { sql, events }) = (batch().sql, batch());
+    let undone = batch().sql;
+    let Batch { sql, events } = batch();
     let rollback =
         (!undone.is_empty()).then(|| format!("SAVEPOINT a; {undone} {BULK} ROLLBACK TO a;"));
     leave_open(

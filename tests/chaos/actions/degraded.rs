@@ -11,7 +11,8 @@ use crate::ledger::Kind;
 use crate::walk::Walk;
 
 pub fn slow_sink(walk: &mut Walk, relay: usize) -> Result<bool> {
-    let (link, delay) = (walk.relays[relay].sink, walk.rng.random_range(50..400));
+    let link = walk.relays[relay].sink;
+    let delay = walk.rng.random_range(50..400);
     walk.link(link).slow_down(Duration::from_millis(delay));
     walk.hold(Fault::Stalled { link });
     Ok(true)
@@ -26,7 +27,8 @@ pub fn throttle(walk: &mut Walk, relay: usize) -> Result<bool> {
 
 /// Half of the events or all of them fail or hang at every attempt, which blocks their keys.
 pub fn fail_events(walk: &mut Walk, relay: usize) -> Result<bool> {
-    let (sink, every) = (walk.relays[relay].sink, walk.rng.random_range(1..=2));
+    let sink = walk.relays[relay].sink;
+    let every = walk.rng.random_range(1..=2);
     let status = [500, 503, HANG][walk.rng.random_range(0..3)];
     let Some(server) = walk.destinations[sink].webhook_server() else { return Ok(false) };
     server.respond_with(move |it| {

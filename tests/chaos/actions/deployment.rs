@@ -85,7 +85,8 @@ pub fn rolling_restart(walk: &mut Walk, relay: usize) -> Result<bool> {
 
 /// A relay may reject a reload, so the next settle point restarts it if the configuration changed.
 pub fn reload(walk: &mut Walk, relay: usize) -> Result<bool> {
-    let (config, mut signalled) = (walk.config(relay), false);
+    let config = walk.config(relay);
+    let mut signalled = false;
     for instance in &mut walk.relays[relay].instances {
         signalled |= instance.reload(&config)?;
         if instance.config != config {
@@ -116,7 +117,8 @@ pub fn second_relay(walk: &mut Walk, _: usize) -> Result<bool> {
         return Ok(false);
     }
     let polls = walk.rng.random() && walk.make_pollable()?;
-    let (sink, send) = (walk.rng.random_range(0..2), walk.rng.random());
+    let sink = walk.rng.random_range(0..2);
+    let send = walk.rng.random();
     walk.add_relay(polls, sink, send)?;
     Ok(true)
 }

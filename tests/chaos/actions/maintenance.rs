@@ -19,7 +19,8 @@ const REPACK_VERSION: &str = "19";
 /// Repacks an outbox or the `pgoutbox` schema, online or with `VACUUM FULL`.
 pub fn repack(walk: &mut Walk, _: usize) -> Result<bool> {
     let Some(table) = walk.pick_table(|_| true) else { return Ok(false) };
-    let (is_state, is_online) = (walk.rng.random(), walk.rng.random_bool(0.75));
+    let is_state = walk.rng.random();
+    let is_online = walk.rng.random_bool(0.75);
     walk.harmless(table, |walk| {
         let name = &walk.tables[table].name;
         let condition = if is_state {
@@ -70,7 +71,8 @@ fn pg_repack(walk: &mut Walk, tables: &[String]) -> Result<bool> {
 pub fn rewrite(walk: &mut Walk, _: usize) -> Result<bool> {
     let Some(table) = walk.pick_table(|_| true) else { return Ok(false) };
     walk.harmless(table, |walk| {
-        let (writer, migration) = (walk.server.connect()?, walk.server.connect()?);
+        let writer = walk.server.connect()?;
+        let migration = walk.server.connect()?;
         let mut batch = Batch::default();
         for _ in 0..3 {
             walk.append(&mut batch, Some(table), Kind::Plain);
@@ -145,13 +147,15 @@ pub fn convert_to_partitions(walk: &mut Walk, _: usize) -> Result<bool> {
              WHERE prrelid = '{name}'::regclass"
         ))?;
         for row in publications {
-            let (alter, old) = (format!("ALTER PUBLICATION {}", row[0]), walk.tables[table].converted());
+            let alter = format!("ALTER PUBLICATION {}", row[0]);
+            let old = walk.tables[table].converted();
             sql += &format!("; {alter} DROP TABLE {old}; {alter} ADD TABLE {name}{}", row[1]);
         }
         if !walk.alter(&sql)? {
             return Ok(false);
         }
-        (walk.tables[table].shape.layout, walk.tables[table].children) = (Layout::Partitioned, 1);
+        walk.tables[table].shape.layout = Layout::Partitioned;
+        walk.tables[table].children = 1;
         for relay in walk.live_relays() {
             walk.expose(relay, Some(table), Exposure::TableRead);
         }
@@ -168,15 +172,16 @@ pub fn detach_partition(walk: &mut Walk, _: usize) -> Result<bool> {
         is_polled && it.is_tenant() && is_partitioned && it.shape.mark == Mark::None
     };
     let Some(table) = walk.pick_table(suits) else { return Ok(false) };
-    let (name, child) =
-        (walk.tables[table].name.clone(), walk.tables[table].child(walk.tables[table].children));
+    let name = walk.tables[table].name.clone();
+    let child = walk.tables[table].child(walk.tables[table].children);
     if !walk.alter(&format!(
         "CREATE SCHEMA tenant_detached; ALTER TABLE {child} RENAME TO outbox; \
          ALTER TABLE outbox SET SCHEMA tenant_detached"
     ))? {
         return Ok(false);
     }
-    let (migration, mut history) = (walk.server.connect_as_application()?, Vec::new());
+    let migration = walk.server.connect_as_application()?;
+    let mut history = Vec::new();
     walk.harmless(table, |walk| {
         let rows = walk.sql.rows(&format!("SELECT event_type FROM {PARTITION}"))?;
         history = walk.delivery_counts(rows.iter().filter_map(|row| Event::number_in(&row[0])));

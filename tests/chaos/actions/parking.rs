@@ -9,7 +9,8 @@ impl Walk<'_> {
     pub fn skip_event(&mut self, relay: usize, number: usize, milliseconds: u64) -> Result<bool> {
         let event = &mut self.events[number];
         event.duties.entry(relay).or_default().skip_requested = true;
-        let (id, key) = (event.id.clone(), event.key.clone());
+        let id = event.id.clone();
+        let key = event.key.clone();
         let args = ["parked", "skip", "--id", &id, "--key", &key, "--reason", "chaos"];
         Ok(self.cli(relay, &args, milliseconds)?.code == Some(0))
     }

@@ -124,8 +124,8 @@ fn apply_catch_up_disturbance(walk: &mut Walk, relay: usize) -> Result<&'static 
 
 fn release_slots(walk: &mut Walk, relay: usize) -> Result {
     (0..6).try_for_each(|_| walk.write().map(drop))?;
-    let (end, slots) =
-        (walk.sql.rows(OTHER_WAL)?.concat().concat(), walk.slots(relay).join("', '"));
+    let end = walk.sql.rows(OTHER_WAL)?.concat().concat();
+    let slots = walk.slots(relay).join("', '");
     let behind = format!(
         "SELECT 1 FROM pg_replication_slots WHERE slot_name IN ('{slots}') AND confirmed_flush_lsn < '{end}'"
     );

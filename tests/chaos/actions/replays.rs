@@ -45,7 +45,8 @@ pub fn long_backfill(walk: &mut Walk, relay: usize) -> Result<bool> {
 
 /// A webhook rejects an event, and its dead letter waits until the webhook would accept both.
 pub fn dead_letter(walk: &mut Walk, relay: usize) -> Result<bool> {
-    let (sink, table) = (walk.relays[relay].sink, walk.pick_table(|_| true));
+    let sink = walk.relays[relay].sink;
+    let table = walk.pick_table(|_| true);
     if walk.destinations[sink].webhook_server().is_none()
         || table.is_none()
         || walk.live_relays().len() > 1
@@ -56,7 +57,8 @@ pub fn dead_letter(walk: &mut Walk, relay: usize) -> Result<bool> {
     walk.settle()?;
     walk.destinations[sink].route["dead_letter"] = serde_json::json!({"path": "/dead"});
     walk.settle()?;
-    let (number, status) = (walk.events.len(), [404, 503][walk.rng.random_range(0..2)]);
+    let number = walk.events.len();
+    let status = [404, 503][walk.rng.random_range(0..2)];
     walk.begin_step(&format!("event {number} is rejected, and its dead letter gets {status}"));
     walk.destinations[sink].webhook_server().ok_or("no webhook")?.respond_with(
         move |it| match &*it.destination {
@@ -105,7 +107,8 @@ pub fn cancel_resend(walk: &mut Walk, relay: usize) -> Result<bool> {
 
 /// A webhook rejects the resent copy of a key's newest event. The key must be reported until it is repaired.
 pub fn rejected_resend(walk: &mut Walk, relay: usize) -> Result<bool> {
-    let (sink, table) = (walk.relays[relay].sink, walk.pick_table(|it| it.shape.seq));
+    let sink = walk.relays[relay].sink;
+    let table = walk.pick_table(|it| it.shape.seq);
     if walk.destinations[sink].webhook_server().is_none() || table.is_none() {
         return Ok(false);
     }

@@ -38,7 +38,8 @@ impl Walk<'_> {
 
     /// A second move of a row would violate the outbox's primary key, and leave the row here.
     pub fn await_empty_schedule(&mut self) -> Result {
-        let (began, sql) = (Instant::now(), format!("SELECT event_type, error FROM {SCHEDULE}"));
+        let began = Instant::now();
+        let sql = format!("SELECT event_type, error FROM {SCHEDULE}");
         while self.has_schedule()
             && let [row, ..] = &*self.sql.rows(&sql)?
         {

@@ -28,7 +28,8 @@ pub fn evolve(walk: &mut Walk, _: usize) -> Result<bool> {
     } else if walk.schema_versions < MAX_VERSIONS {
         walk.schema_versions = register_version(&walk.registry, walk.schema_versions + 1);
     }
-    let (newest, earlier) = (walk.schema_versions, walk.rng.random_range(1..walk.schema_versions));
+    let newest = walk.schema_versions;
+    let earlier = walk.rng.random_range(1..walk.schema_versions);
     walk.note(format!("versions {newest} and {earlier}"));
     for kind in [Kind::Versioned(newest), Kind::Versioned(earlier), Kind::Plain] {
         walk.write_to(table, kind, 2)?;

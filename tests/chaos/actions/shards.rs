@@ -34,7 +34,8 @@ impl Walk<'_> {
 
     /// Repeats `reshard` until it succeeds, while the operator resolves what it waits for.
     fn await_reshard(&mut self, relay: usize, to: u16, mut command: Instance) -> Result {
-        let (started, mut visit) = (Instant::now(), 0);
+        let started = Instant::now();
+        let mut visit = 0;
         loop {
             visit += 1;
             self.write()?;
@@ -70,7 +71,8 @@ impl Walk<'_> {
         self.relays[relay].exit_message.clear();
         let sql =
             format!("SELECT slot_name FROM pg_replication_slots WHERE slot_name ~ '^r{relay}'");
-        let (mut left, current) = (self.sql.rows(&sql)?.concat(), self.slots(relay));
+        let mut left = self.sql.rows(&sql)?.concat();
+        let current = self.slots(relay);
         left.retain(|slot| !current.contains(slot));
         if left.is_empty() { Ok(()) } else { Err(format!("leaked: slots {left:?}").into()) }
     }

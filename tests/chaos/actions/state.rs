@@ -44,7 +44,8 @@ pub fn lock_state(walk: &mut Walk, relay: usize) -> Result<bool> {
     let Some(tables) = pick_state_tables(walk)? else { return Ok(false) };
     let mode = if walk.rng.random() { "SHARE" } else { "ACCESS EXCLUSIVE" };
     walk.with_state_fault(relay, |walk| {
-        let (session, lock) = (walk.server.connect()?, format!("LOCK {tables} IN {mode} MODE"));
+        let session = walk.server.connect()?;
+        let lock = format!("LOCK {tables} IN {mode} MODE");
         if !session.attempt(&format!("BEGIN; {lock}"))? {
             return Ok(false);
         }
@@ -76,7 +77,8 @@ impl Walk<'_> {
     ) -> Result<bool> {
         self.end_all_faults()?;
         let Some(table) = self.pick_table(|_| true) else { return Ok(false) };
-        let (action, outlasts_retries) = (self.action, self.rng.random_bool(0.8));
+        let action = self.action;
+        let outlasts_retries = self.rng.random_bool(0.8);
         self.settle()?;
         let rows = self.present(table)?;
         self.await_stored_progress()?;

@@ -56,7 +56,8 @@ impl Walk<'_> {
 
     /// Fills a table that no relay reads yet.
     pub fn write_existing_rows(&mut self, table: usize) -> Result {
-        let (first, count) = (self.events.len(), self.rng.random_range(0..8));
+        let first = self.events.len();
+        let count = self.rng.random_range(0..8);
         self.write_to(Some(table), Kind::Plain, count)?;
         let Table { name, shape, .. } = &self.tables[table];
         if shape.nulls && shape.xid {
@@ -85,7 +86,8 @@ impl Walk<'_> {
                 return Ok(false);
             }
             let shape = &mut self.tables[table].shape;
-            (shape.xid, shape.seq) = (true, true);
+            shape.xid = true;
+            shape.seq = true;
         }
         Ok(true)
     }
@@ -173,7 +175,8 @@ pub fn lock_table(walk: &mut Walk, _: usize) -> Result<bool> {
 /// Renames a tenant within its pattern, or a table together with its configuration.
 pub fn rename_table(walk: &mut Walk, _: usize) -> Result<bool> {
     let Some(table) = walk.pick_table(|_| true) else { return Ok(false) };
-    let (old, suffix) = (&walk.tables[table].name, format!("{table}_{}", walk.step));
+    let old = &walk.tables[table].name;
+    let suffix = format!("{table}_{}", walk.step);
     let (sql, name) = match old.strip_suffix(".outbox") {
         Some(schema) => (
             format!("ALTER SCHEMA {schema} RENAME TO tenant_{suffix}"),

@@ -26,7 +26,8 @@ pub fn open_transaction(walk: &mut Walk, _: usize) -> Result<bool> {
 }
 
 pub fn savepoint(walk: &mut Walk, _: usize) -> Result<bool> {
-    let (undone, Batch { sql, events }) = (walk.random_batch().sql, walk.random_batch());
+    let undone = walk.random_batch().sql;
+    let Batch { sql, events } = walk.random_batch();
     let sql = format!("SAVEPOINT a; {undone} ROLLBACK TO a; SAVEPOINT b; {sql} RELEASE b");
     Ok(!events.is_empty() && leave_open(walk, Batch { sql, events })?)
 }
@@ -59,7 +60,8 @@ pub fn read_and_write(walk: &mut Walk, _: usize) -> Result<bool> {
 fn pick_rows(walk: &mut Walk) -> Option<(String, String)> {
     let table = walk.pick_table(|_| true)?;
     let recent = Vec::from_iter(walk.present(table).ok()?.into_iter().rev().take(8));
-    let (first, second) = (walk.pick(&recent)?, walk.pick(&recent)?);
+    let first = walk.pick(&recent)?;
+    let second = walk.pick(&recent)?;
     Some((walk.tables[table].name.clone(), format!("event_type ~ '-({first}|{second})$'")))
 }
 

@@ -48,8 +48,8 @@ async fn every_command_is_harmless(server: Server) {
         "ALTER ROLE {name} SUPERUSER; ALTER DATABASE {name} SET default_transaction_isolation = 'serializable'"
     );
     database.sql().run(&format!("{TABLES}; {defaults}")).await;
-    let (pooler, topics) =
-        (PrivatePooler::start(&database).await, Topics::new(&kafka_brokers(), "harmless"));
+    let pooler = PrivatePooler::start(&database).await;
+    let topics = Topics::new(&kafka_brokers(), "harmless");
     topics.create("order", 1, 1, &[]).await;
     let pooled = database.relay_url_at(pooler.port());
     let table = json!({"table": "public.outbox", "retention": {"keep": "1h"}});
@@ -132,7 +132,8 @@ impl Application {
 
     /// Keeps a writing transaction open until something waits for it, and then inserts behind that. Repeats this until `is_done`.
     async fn write_until(&self, mut is_done: impl AsyncFnMut() -> bool) {
-        let (open, mut has_ended) = (self.database.connect().await, false);
+        let open = self.database.connect().await;
+        let mut has_ended = false;
         let is_waited_for = "SELECT 1 FROM pg_locks WHERE NOT granted";
         // The insert outlasts the command's lock timeout, so every second transaction ends without it.
         let mut inserts = false;

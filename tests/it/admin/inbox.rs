@@ -31,9 +31,11 @@ fn init(arguments: &[&str]) -> Command {
 /// The service's role owns nothing, and is told what to do about that.
 async fn a_service_gets_its_inbox_from_an_administrator(server: Server) {
     let database = Database::create(server, "inbox").await;
-    let (own, admin) = (database.relay_url(), database.admin_url());
+    let own = database.relay_url();
+    let admin = database.admin_url();
     let Output { status, stderr, .. } = init(&["--url", &own]).output().unwrap();
-    let (error, role) = (String::from_utf8(stderr).unwrap(), database.name());
+    let error = String::from_utf8(stderr).unwrap();
+    let role = database.name();
     let fix = format!("`pgoutbox init --inbox --url ADMIN --role {role}`");
     assert!(status.code() == Some(1) && error.contains(&fix), "{error}");
     let said = [0, 1].map(|_| create_inbox(&["--url", &admin, "--role", role]));
@@ -141,7 +143,8 @@ async fn the_page_says_when_an_event_can_be_read_where_it_was_written(server: Se
     assert!(init.status.success());
     let standby = postgres.start_standby(&[]).await;
     let mut relay = Relay::streaming(&settings).await;
-    let (sql, there) = (database.sql(), standby.cluster().connect(database.name()).await);
+    let sql = database.sql();
+    let there = standby.cluster().connect(database.name()).await;
 
     sql.set("synchronous_standby_names", "nobody").await;
     // The server takes a moment to wait for it.

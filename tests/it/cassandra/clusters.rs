@@ -54,8 +54,8 @@ async fn one_of_three_replicas_is_killed_and_restarted_under_load() {
         })
         .await;
     };
-    let (mut written, mut ticks) =
-        (HashSet::new(), tokio::time::interval(Duration::from_millis(sized(50, 20))));
+    let mut written = HashSet::new();
+    let mut ticks = tokio::time::interval(Duration::from_millis(sized(50, 20)));
     let load = async {
         for n in 0..u32::MAX {
             ticks.tick().await;
@@ -124,7 +124,8 @@ async fn rows_written_while_a_data_center_is_down_arrive_after_it_returns() {
 #[tokio::test(flavor = "multi_thread")]
 async fn logins_permissions_and_tls_fail_with_fixes_that_work() {
     let certificates = Certificates::new("tests", "127.0.0.1");
-    let (identity, other) = (certificates.identity(), Certificates::new("other", "127.0.0.1"));
+    let identity = certificates.identity();
+    let other = Certificates::new("other", "127.0.0.1");
     let mut node = PrivateCassandra::start(&format!(
         "authenticator: PasswordAuthenticator\nauthorizer: CassandraAuthorizer\npermissions_validity: 0ms\n\
          client_encryption_options:\n  enabled: true\n  optional: false\n  keystore: {}\n  \

@@ -64,7 +64,8 @@ async fn monitoring_excludes_the_delay_and_mentions_no_slot() {
     let visible = browser.evaluate("document.body.innerText").await;
     has_words(&page, &["1 event"]);
     let postgres = Regex::new(r"(?i).*(slot|\bwal\b|_wal_|lsn|postgres|publication).*").unwrap();
-    let (metrics, lines) = (relay.get("/metrics").await.unwrap().1, command(&settings, "status").1);
+    let metrics = relay.get("/metrics").await.unwrap().1;
+    let lines = command(&settings, "status").1;
     let texts = [
         format!("{status:#}"),
         visible.as_str().unwrap().to_owned(),

@@ -21,7 +21,8 @@ fn rabbit() -> Rabbit {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rows_are_routed_by_version_and_header_to_both_brokers() {
-    let (mut scene, rabbit) = (Scene::new().await, rabbit());
+    let mut scene = Scene::new().await;
+    let rabbit = rabbit();
     let routes = json!([
         {"match": {"payload_version": "0"}, "drop": true},
         {"match": {"headers.kind": "task"}, "sink": "tasks", "exchange": EXCHANGE, "routing_key": "${topic}"},
@@ -37,7 +38,8 @@ async fn rows_are_routed_by_version_and_header_to_both_brokers() {
         .keyspace
         .insert(OutboxRow { headers: vec![("kind", "task")], ..OutboxRow::new(2, 1) })
         .await;
-    let (value, headers) = (Some(vec![0xFF, 0, 3]), vec![("trace", "é")]);
+    let value = Some(vec![0xFF, 0, 3]);
+    let headers = vec![("trace", "é")];
     let row = scene
         .keyspace
         .insert(OutboxRow { value, version: 7, headers, ..OutboxRow::new(3, 2) })
@@ -63,7 +65,8 @@ async fn rows_are_routed_by_version_and_header_to_both_brokers() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_offset_is_committed_only_after_the_acknowledgement() {
-    let (scene, rabbit) = (Scene::new().await, rabbit());
+    let scene = Scene::new().await;
+    let rabbit = rabbit();
     let url = rabbit.relay_url();
     let port = url.rsplit(':').next().unwrap().split('/').next().unwrap().parse().unwrap();
     let proxy = Proxy::start(port).await;
@@ -183,7 +186,8 @@ async fn a_backlog_of_many_pages_and_minutes_keeps_its_order() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nats_does_not_deduplicate_the_rows_that_follow_a_late_row() {
-    let (mut scene, server) = (Scene::new().await, NatsServer::start(""));
+    let mut scene = Scene::new().await;
+    let server = NatsServer::start("");
     let streams = server.streams().await;
     streams
         .create("orders", json!({"duplicate_window": Duration::from_secs(3600).as_nanos()}))
@@ -192,7 +196,8 @@ async fn nats_does_not_deduplicate_the_rows_that_follow_a_late_row() {
         .settings
         .with("sinks", json!({"out": {"nats": {"servers": server.url()}}}))
         .with("routes", json!([{"subject": "orders"}]));
-    let (late, last) = (OutboxRow::aged(1, 0, 90), scene.insert(2, 0).await);
+    let late = OutboxRow::aged(1, 0, 90);
+    let last = scene.insert(2, 0).await;
     let mut relay = Relay::streaming(&scene.with("sweeps", "1h")).await;
     scene.wait_committed("billing", &last).await;
     relay.terminate().await;

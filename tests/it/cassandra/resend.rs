@@ -49,7 +49,8 @@ async fn a_resend_can_omit_later_rows_use_another_topic_and_stop() {
     succeeds(&scene.settings, "init");
     let _relay = Relay::streaming(&scene.settings).await;
     succeeds(&scene.settings, "wait --timeout 5m");
-    let (resend, rebuild) = (format!("resend --id {}", first.id()), scene.topics.name("rebuild"));
+    let resend = format!("resend --id {}", first.id());
+    let rebuild = scene.topics.name("rebuild");
     has_words(&succeeds(&scene.settings, &format!("{resend} --dry-run")), &["299 later events"]);
     succeeds(&scene.settings, &format!("{resend} --only"));
     assert_eq!(scene.resent(), [0]);

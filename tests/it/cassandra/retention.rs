@@ -23,7 +23,8 @@ async fn rows_stay_until_every_group_has_consumed_them() {
     let first = scene.keyspace.insert(OutboxRow::aged(1, 0, 900)).await;
     scene.keyspace.insert(OutboxRow::aged(2, 0, 600)).await;
     let last = scene.insert(3, 0).await;
-    let (billing, audit) = (&scene.settings, &scene.with("group", "audit"));
+    let billing = &scene.settings;
+    let audit = &scene.with("group", "audit");
     succeeds(billing, "init");
     succeeds(audit, "init");
     let legacy = format!(
@@ -68,7 +69,8 @@ async fn rows_stay_until_every_group_has_consumed_them() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_row_that_the_sweeps_have_missed_is_delivered_before_it_is_deleted() {
     let mut scene = Scene::new().await;
-    let (last, settings) = (scene.insert(1, 0).await, scene.with("sweeps", "1h"));
+    let last = scene.insert(1, 0).await;
+    let settings = scene.with("sweeps", "1h");
     consume(&scene, &settings, "billing", &last).await;
     scene.keyspace.insert(OutboxRow::aged(2, 1, 900)).await;
     fails(&settings, "drop", &["1 undelivered late row"]);
@@ -103,7 +105,8 @@ async fn a_row_that_the_sweeps_have_missed_is_delivered_before_it_is_deleted() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dropped_group_or_pruned_topic_resumes_where_its_sweeps_were() {
     let mut scene = Scene::new().await;
-    let (first, settings) = (scene.insert(1, 0).await, scene.settings.clone());
+    let first = scene.insert(1, 0).await;
+    let settings = scene.settings.clone();
     let mut relay = Relay::streaming(&settings).await;
     scene.wait_committed("billing", &first).await;
     fails(&settings, "drop --shard 0", &["removes all shards", "is in use by pid"]);

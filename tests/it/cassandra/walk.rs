@@ -59,7 +59,8 @@ async fn holder(relays: &mut [Relay; 2]) -> usize {
 #[tokio::test(flavor = "multi_thread")]
 async fn kills_freezes_a_node_restart_and_late_writers_lose_nothing() {
     let seed = std::env::var("CHAOS_SEED").ok().and_then(|it| it.parse().ok()).unwrap_or(1);
-    let (mut rng, mut node) = (StdRng::seed_from_u64(seed), PrivateCassandra::start("").await);
+    let mut rng = StdRng::seed_from_u64(seed);
+    let mut node = PrivateCassandra::start("").await;
     let mut scene =
         Scene::on(Keyspace::create_on(&node.address(), "'dc1': 1", SessionBuilder::new()).await)
             .await;
@@ -69,8 +70,8 @@ async fn kills_freezes_a_node_restart_and_late_writers_lose_nothing() {
         .with("source.cassandra.lease", "2s");
     succeeds(&scene.settings, "init --create-table");
     let settings = [scene.settings.clone(), scene.settings.clone().with_free_http_port()];
-    let (mut relays, stop) =
-        (settings.each_ref().map(Relay::start), Arc::new(AtomicBool::new(false)));
+    let mut relays = settings.each_ref().map(Relay::start);
+    let stop = Arc::new(AtomicBool::new(false));
     let writer =
         tokio::spawn(write(scene.keyspace.clone(), StdRng::seed_from_u64(seed), Arc::clone(&stop)));
 
@@ -110,7 +111,8 @@ async fn kills_freezes_a_node_restart_and_late_writers_lose_nothing() {
             .map(|(n, _)| n)
             .collect()
     };
-    let (owed, punctual) = (within(DELAY + LAST_SWEEP), within(DELAY));
+    let owed = within(DELAY + LAST_SWEEP);
+    let punctual = within(DELAY);
     let mut missing = owed.clone();
     let mut seen = 0;
     let records = scene.reader.read_until(&format!("every row of seed {seed}"), |records| {
@@ -120,7 +122,8 @@ async fn kills_freezes_a_node_restart_and_late_writers_lose_nothing() {
         seen = records.len();
         missing.is_empty()
     });
-    let (numbers, mut newest) = (first_numbers(records), HashMap::new());
+    let numbers = first_numbers(records);
+    let mut newest = HashMap::new();
     for n in numbers.iter().filter(|n| punctual.contains(n)) {
         let before = newest.insert(n % KEYS, n);
         assert!(before < Some(n), "seed {seed}: event {n} came after {before:?}");

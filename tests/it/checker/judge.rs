@@ -69,7 +69,8 @@ pub(crate) fn judge(
 ) -> Report {
     let mut report = Report { written: history.len(), ..Report::default() };
     let mut first: HashMap<(&str, Uuid), &Delivery> = HashMap::new();
-    let (mut order, mut ends) = (Order::default(), Ends::default());
+    let mut order = Order::default();
+    let mut ends = Ends::default();
     for delivery in deliveries {
         let Some(event) = delivery.id.and_then(|id| history.get(&id)) else {
             report.unexpected.push(describe(history, delivery));
@@ -161,7 +162,8 @@ impl<'a> Ends<'a> {
     fn pass(&mut self, event: &'a Event, delivery: &'a Delivery) {
         let key = (&delivery.lane, event.aggregate_type.as_str(), event.aggregate_id.as_str());
         let (newest, last) = self.0.entry(key).or_insert((event.n, event));
-        (*newest, *last) = (event.n.max(*newest), event);
+        *newest = event.n.max(*newest);
+        *last = event;
     }
 
     fn stale(self) -> Vec<Uuid> {

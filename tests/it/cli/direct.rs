@@ -158,7 +158,8 @@ async fn other_drivers_connection_strings_connect(server: Server) {
     let url = database.admin_url();
     let (login, place) = url.split_once("://").unwrap().1.split_once('@').unwrap();
     let (user, password) = login.split_once(':').unwrap();
-    let (host, name) = (place.split_once('/').unwrap().0, database.name());
+    let host = place.split_once('/').unwrap().0;
+    let name = database.name();
     for text in [
         format!("jdbc:postgresql://{host}/{name}?user={user}&password={password}&currentSchema=a"),
         format!("postgresql+psycopg://{login}@{host}/{name}"),
@@ -204,7 +205,8 @@ async fn a_fresh_rabbitmq_gets_what_the_events_need() {
     database.sql().run(OUTBOX).await;
     let rabbit = Rabbit::create(RabbitVersion::Newest, "direct");
     rabbit.allow_everything();
-    let (from, to) = (database.admin_url(), rabbit.relay_url());
+    let from = database.admin_url();
+    let to = rabbit.relay_url();
     let mut relay = Relay::typed(&format!("pgoutbox run --url '{from}' --rabbitmq '{to}'"));
     relay.wait_for_log(&["reading"]).await;
     insert(&database, "sent").await;

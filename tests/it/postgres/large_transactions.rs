@@ -52,7 +52,8 @@ async fn an_unrelated_transaction_is_discarded_and_one_with_an_event_is_read_aga
     let (_postgres, database, settings) = start(server).await;
     // With the server's short timeout, a pause of 4 s would make the relay reconnect.
     let settings = settings.with("source.postgres.wal_sender_timeout", "60s");
-    let (mut relay, sql) = (start_relay(&database, &streaming(&settings)).await, database.sql());
+    let mut relay = start_relay(&database, &streaming(&settings)).await;
+    let sql = database.sql();
     for round in 0..2 {
         sql.run("SELECT pg_stat_reset_replication_slot(NULL)").await;
         sql.run(&format!("{BULK}; CREATE SCHEMA unrelated{round}; {BULK}")).await;
@@ -89,7 +90,8 @@ async fn an_unrelated_transaction_is_discarded_and_one_with_an_event_is_read_aga
 async fn spill_files_are_shown_with_the_setting_that_avoids_them(server: Server) {
     let (_postgres, database, settings) = start(server).await;
     database.sql().run(&format!("GRANT pg_monitor TO {}", database.name())).await;
-    let (mut relay, job) = (start_relay(&database, &settings).await, database.connect().await);
+    let mut relay = start_relay(&database, &settings).await;
+    let job = database.connect().await;
     job.run(&format!("BEGIN; {BULK}")).await;
     database.insert("order", "a", 1).await;
     relay

@@ -83,7 +83,8 @@ impl Scene {
     fn event(&self, at: Place, key: Option<&str>) -> ParkedEvent {
         let names = ["id", "aggregate_type", "aggregate_id", "type", "payload"];
         let payload = format!("{{\"at\": \"{at}\"}}");
-        let (id, text) = (format!("e-{at}"), |text| Value::Text(str::as_bytes(text)));
+        let id = format!("e-{at}");
+        let text = |text| Value::Text(str::as_bytes(text));
         let key_value = key.map_or(Value::Null, text);
         let values = [text(&id), text("order"), key_value, text("Placed"), text(&payload)];
         let event = self.row("public", "outbox", &names, values);
@@ -190,7 +191,8 @@ async fn a_key_is_read_in_order_and_in_pages(server: Server) {
     let first = &units[0];
     assert_eq!(first.key, events[0].key);
     assert_eq!((&*first.id, &*first.destination), ("e-0/7:3", "refund"));
-    let (got, given) = (first.refusal.clone().unwrap(), refusal("29"));
+    let got = first.refusal.clone().unwrap();
+    let given = refusal("29");
     assert_eq!(format!("{got:?}"), format!("{given:?}"));
     assert_eq!(got.failure.to_string(), "topic `refund`: not authorized (29)");
 

@@ -58,7 +58,8 @@ const HISTORY: &str = r#"
 async fn servers_are_recorded() {
     for server in Server::BOTH {
         let database = Database::create(server, "recorded").await;
-        let (sql, name) = (database.sql(), database.name());
+        let sql = database.sql();
+        let name = database.name();
         sql.run(&format!("CREATE PUBLICATION {name} FOR ALL TABLES")).await;
         sql.value(&format!("SELECT pg_create_logical_replication_slot('{name}', 'pgoutput')"))
             .await;
@@ -107,12 +108,14 @@ fn record(port: u16) -> (u16, JoinHandle<Vec<u8>>) {
     let said = thread::spawn(move || {
         let (mut client, _) = listener.accept().unwrap();
         let mut server = TcpStream::connect(("127.0.0.1", port)).unwrap();
-        let (mut asks, mut asked) = (client.try_clone().unwrap(), server.try_clone().unwrap());
+        let mut asks = client.try_clone().unwrap();
+        let mut asked = server.try_clone().unwrap();
         thread::spawn(move || {
             io::copy(&mut asks, &mut asked).ok();
             asked.shutdown(Shutdown::Both).ok();
         });
-        let (mut said, mut buffer) = (Vec::new(), [0; 4096]);
+        let mut said = Vec::new();
+        let mut buffer = [0; 4096];
         while let Ok(length @ 1..) = server.read(&mut buffer) {
             said.extend(&buffer[..length]);
             client.write_all(&buffer[..length]).ok();

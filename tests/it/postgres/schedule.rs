@@ -137,10 +137,8 @@ async fn a_polled_event_gets_fresh_values(server: Server) {
             created_at timestamp NOT NULL, status state NOT NULL, error int, size int GENERATED ALWAYS AS (length(event_type)) STORED)";
     for setup in ["", marked] {
         let it = Schedule::new(server, setup, |settings| {
-            let (settings, mark) = (
-                settings.with("source.postgres.mode", "table"),
-                json!({"column": "status", "unsent": "new", "sent": "sent"}),
-            );
+            let settings = settings.with("source.postgres.mode", "table");
+            let mark = json!({"column": "status", "unsent": "new", "sent": "sent"});
             if setup.is_empty() {
                 settings
             } else {
@@ -163,7 +161,8 @@ async fn rows_behind_dead_index_entries_are_found(server: Server) {
     let it = Schedule::on(&postgres).await;
     it.init().unwrap();
     it.add("locked", "-2 hours").await;
-    let (dump, application) = (it.database.connect().await, it.database.connect().await);
+    let dump = it.database.connect().await;
+    let application = it.database.connect().await;
     dump.run("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1").await;
     it.add(&["cancelled"; 50_000].join(","), "-1 hour").await;
     it.run(&format!("DELETE FROM {TABLE} WHERE event_type = 'cancelled'")).await;

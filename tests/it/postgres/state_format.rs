@@ -86,7 +86,9 @@ async fn run_skip_skips_only_undeliverable_events(server: Server) {
     database.insert("unrouted", "c", 3).await;
     database.insert("order", "d", 4).await;
 
-    let (parked, live, valid) = (database.id(1).await, database.id(3).await, database.id(4).await);
+    let parked = database.id(1).await;
+    let live = database.id(3).await;
+    let valid = database.id(4).await;
     let mut relay =
         Relay::start_with(&settings, &["--skip", &parked, "--skip", &live, "--skip", &valid], &[]);
     assert_eq!(relay.wait_printed(1).await[0]["id"], valid);

@@ -90,7 +90,8 @@ impl Scene {
         let topic = self.topics.name(word);
         let numbers: Vec<u32> = numbers.into_iter().collect();
         let what = format!("{} events of {topic}", numbers.len());
-        let (mut seen, mut ids) = (0, HashSet::new());
+        let mut seen = 0;
+        let mut ids = HashSet::new();
         let records = self.reader.read_until(&what, |all| {
             let new = all[seen..].iter().filter(|record| record.topic == topic);
             ids.extend(new.map(|record| record.header("id").unwrap().to_owned()));

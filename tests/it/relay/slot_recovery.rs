@@ -81,7 +81,8 @@ async fn a_start_recovers_only_an_existing_slot_whose_tables_can_be_backfilled()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unreachable_sink_does_not_keep_the_backfill_from_ending() {
-    let (sink, source) = (OutageSink::proxied_kafka().await, json!({"on_slot_lost": "recover"}));
+    let sink = OutageSink::proxied_kafka().await;
+    let source = json!({"on_slot_lost": "recover"});
     let mut scene = OutageScene::new(Server::Newest, sink, source).await;
     scene.sink.stop().await;
     scene.write(10, 2, 0).await;

@@ -66,7 +66,8 @@ fn links_between_installed_documents_lead_somewhere() {
 #[ignore = "make test-dist"]
 async fn a_bare_debian_with_the_package_prints_an_event() {
     for release in RELEASES {
-        let ((database, settings), machine) = (outbox().await, Machine::boot(release).await);
+        let (database, settings) = outbox().await;
+        let machine = Machine::boot(release).await;
         let version = machine.run("pgoutbox --version");
         assert!(version.stdout.starts_with(b"pgoutbox "), "{version:?}");
         let units = "pgoutbox.service pgoutbox.path pgoutbox@orders.service pgoutbox@orders.path";

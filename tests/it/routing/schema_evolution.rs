@@ -40,7 +40,8 @@ async fn write(database: &Database, kind: &str, numbers: std::ops::Range<u8>, me
 
 /// The schema ID of each event's number, which must be below 64. It checks the order of each key.
 fn read(topics: &Topics, count: usize) -> HashMap<u8, u32> {
-    let (mut ids, mut newest) = (HashMap::new(), HashMap::new());
+    let mut ids = HashMap::new();
+    let mut newest = HashMap::new();
     for record in Reader::new(topics).read_count(count) {
         let [0, a, b, c, d, number, 2, 2] = record.value.as_deref().unwrap()[..] else {
             panic!("{record:?}")
@@ -91,8 +92,8 @@ pub(super) async fn a_rolling_deployment_rejects_nothing(
 }
 
 async fn invalid_events_are_dropped_after_a_refresh_or_a_timeout(server: Server) {
-    let (registry, topics) =
-        (MockRegistry::start().await, Topics::new(&kafka_brokers(), "invalid"));
+    let registry = MockRegistry::start().await;
+    let topics = Topics::new(&kafka_brokers(), "invalid");
     topics.create("order", 1, 1, &[]).await;
     registry.register("order", "AVRO", &record("fax"));
     let database = outbox(server).await;
@@ -120,7 +121,8 @@ async fn invalid_events_are_dropped_after_a_refresh_or_a_timeout(server: Server)
 }
 
 async fn a_new_version_delivers_parked_events_and_an_old_json_schema_is_not_used(server: Server) {
-    let (registry, database) = (MockRegistry::start().await, outbox(server).await);
+    let registry = MockRegistry::start().await;
+    let database = outbox(server).await;
     let register =
         |most| registry.register("order", "JSON", &json!({"properties": {"n": {"maximum": most}}}));
     register(100);
@@ -148,7 +150,8 @@ async fn a_new_version_delivers_parked_events_and_an_old_json_schema_is_not_used
 }
 
 async fn deleting_an_incompatible_version_restores_the_fallbacks(server: Server) {
-    let (registry, database) = (MockRegistry::start().await, outbox(server).await);
+    let registry = MockRegistry::start().await;
+    let database = outbox(server).await;
     for schema in [record("fax"), record("mail"), json!({"type": "array", "items": "int"})] {
         registry.register("order", "AVRO", &schema);
     }
@@ -162,8 +165,8 @@ async fn deleting_an_incompatible_version_restores_the_fallbacks(server: Server)
 }
 
 async fn subjects_load_at_first_use_among_thousands(server: Server) {
-    let (registry, topics) =
-        (MockRegistry::start().await, Topics::new(&kafka_brokers(), "subjects"));
+    let registry = MockRegistry::start().await;
+    let topics = Topics::new(&kafka_brokers(), "subjects");
     topics.create("refund", 1, 1, &[]).await;
     for team in 0..5000 {
         registry.register(&topics.name(&format!("team{team}-value")), "AVRO", &json!("string"));

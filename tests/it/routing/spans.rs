@@ -45,8 +45,8 @@ async fn the_writer_the_relay_and_the_consumer_share_one_trace(server: Server) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "it needs Go: make test-collector"]
 async fn the_collectors_receiver_accepts_the_spans() {
-    let (address, log) =
-        (format!("127.0.0.1:{}", free_port()), tempfile::NamedTempFile::new().unwrap());
+    let address = format!("127.0.0.1:{}", free_port());
+    let log = tempfile::NamedTempFile::new().unwrap();
     let mut program = command(concat!(env!("CARGO_MANIFEST_DIR"), "/target/collector"));
     program.arg(&address);
     let mut collector = Process::start(program, log.path());
@@ -102,8 +102,8 @@ async fn a_span_is_named_without_its_key_and_counted_if_rejected(server: Server)
 }
 
 async fn set_up(server: Server) -> (Database, Topics, Settings) {
-    let (database, topics) =
-        (Database::create(server, "spans").await, Topics::new(&kafka_brokers(), "spans"));
+    let database = Database::create(server, "spans").await;
+    let topics = Topics::new(&kafka_brokers(), "spans");
     database.create_outbox().await;
     database.sql().run("ALTER TABLE outbox ADD trace text").await;
     topics.create("order", 1, 1, &[]).await;
@@ -119,12 +119,10 @@ async fn relay_traced_events(
     compression: &str,
 ) -> (SpanContext, Relay, Database) {
     let (database, topics, settings) = set_up(server).await;
-    let (tracer, propagator) =
-        (SdkTracerProvider::builder().build().tracer("shop"), TraceContextPropagator::new());
-    let (writer, mut carrier) = (
-        Context::new().with_span(tracer.start("write")),
-        HashMap::from([("baggage".to_owned(), "a=1".to_owned())]),
-    );
+    let tracer = SdkTracerProvider::builder().build().tracer("shop");
+    let propagator = TraceContextPropagator::new();
+    let writer = Context::new().with_span(tracer.start("write"));
+    let mut carrier = HashMap::from([("baggage".to_owned(), "a=1".to_owned())]);
     propagator.inject_context(&writer, &mut carrier);
     database
         .sql()

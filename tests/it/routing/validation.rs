@@ -14,8 +14,8 @@ quick!(
 );
 
 async fn an_invalid_event_is_delivered_in_order_after_the_schema_is_corrected(server: Server) {
-    let (database, schema) =
-        (Database::create(server, "validation").await, NamedTempFile::new().unwrap());
+    let database = Database::create(server, "validation").await;
+    let schema = NamedTempFile::new().unwrap();
     database.create_outbox().await;
     fs::write(&schema, r#"{"properties": {"n": {"maximum": 9}}}"#).unwrap();
     let settings = Settings::stdout(&database)
@@ -41,8 +41,8 @@ async fn an_invalid_event_is_delivered_in_order_after_the_schema_is_corrected(se
 }
 
 fn config_test_applies_local_schemas_offline() {
-    let (folder, file) =
-        (concat!(env!("CARGO_MANIFEST_DIR"), "/tests/schemas"), NamedTempFile::new().unwrap());
+    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/schemas");
+    let file = NamedTempFile::new().unwrap();
     let case = |payload, expect| json!({"name": "case", "row": {"id": 1, "aggregate_type": "a", "aggregate_id": "k", "payload": payload}, "expect": expect});
     let tests = [
         case(json!({"n": 1}), json!({"value": {"n": 1, "total": null}})),

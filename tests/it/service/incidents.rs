@@ -72,7 +72,8 @@ pairs! {
 }
 
 async fn run(begin: [Incident; 2], end: [Incident; 2]) {
-    let (mut scene, mut browser) = (Scene::new(&begin).await, Browser::start().await);
+    let mut scene = Scene::new(&begin).await;
+    let mut browser = Browser::start().await;
     let mut current = BTreeSet::new();
     browser.open(&format!("http://127.0.0.1:{}/", scene.settings.http_port())).await;
     if begin[0] != Backfill {

@@ -26,7 +26,8 @@ async fn printed(words: &[&str], receiver: &str, environment: &[(&str, &str)]) -
 #[tokio::test]
 async fn requests_use_the_proxy_unless_the_host_is_exempt() {
     let accept = |_: &str| (200, String::new());
-    let (server, proxy) = (HttpMock::start(accept).await, HttpMock::start(accept).await);
+    let server = HttpMock::start(accept).await;
+    let proxy = HttpMock::start(accept).await;
     let receiver = format!("{}/am?tenant=a", server.url);
     let through = ("http_proxy", &*proxy.url);
 

@@ -71,10 +71,8 @@ fn port(url: &str) -> u16 {
 }
 
 async fn kafka() -> Setup {
-    let (topics, proxy) = (
-        Topics::new(&kafka_brokers(), "conformance"),
-        Proxy::start_for_broker(port(&kafka_brokers())).await,
-    );
+    let topics = Topics::new(&kafka_brokers(), "conformance");
+    let proxy = Proxy::start_for_broker(port(&kafka_brokers())).await;
     topics.create("order", 1, 1, &[("max.message.bytes", &LIMIT.to_string())]).await;
     let properties = json!({"compression.type": "none", "batch.size": LIMIT / 2});
     let sink = json!({"brokers": format!("127.0.0.1:{}", proxy.port()), "properties": properties});
@@ -127,7 +125,8 @@ async fn nats() -> Setup {
 async fn nothing_is_lost_or_reordered_by_outages_and_crashes(
     (outbox, mut proxy, mut receiver): Setup,
 ) {
-    let (mut relay, database) = (Relay::streaming(&outbox.settings).await, &outbox.database);
+    let mut relay = Relay::streaming(&outbox.settings).await;
+    let database = &outbox.database;
     outbox.insert_many(0..100).await;
     outbox.settle([]).await;
 
@@ -157,7 +156,8 @@ async fn nothing_is_lost_or_reordered_by_outages_and_crashes(
 async fn a_rejected_event_parks_only_its_key_and_commands_work(
     (outbox, _proxy, mut receiver): Setup,
 ) {
-    let (settings, database) = (&outbox.settings, &outbox.database);
+    let settings = &outbox.settings;
+    let database = &outbox.database;
     let (passed, output) = run(settings, "check", &[]);
     assert!(passed, "{output}");
     let _relay = Relay::streaming(settings).await;
@@ -183,7 +183,8 @@ async fn a_rejected_event_parks_only_its_key_and_commands_work(
 async fn a_slow_sink_is_backpressure_and_a_hanging_one_gives_up_the_window(
     (outbox, proxy, mut receiver): Setup,
 ) {
-    let (mut route, database) = (outbox.route.clone(), &outbox.database);
+    let mut route = outbox.route.clone();
+    let database = &outbox.database;
     route["sink"] = "out".into();
     let mut settings = outbox
         .settings

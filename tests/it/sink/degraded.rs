@@ -73,7 +73,8 @@ async fn a_stop_under_load_confirms_the_events_that_it_parks() {
     let end = outbox.database.wal_end().await;
     wait_until("the healthy events", async || (server.read(0).len() == 9).then_some(())).await;
     // The lock makes a new event precede the stop's write in the WAL.
-    let (locker, sql) = (outbox.database.connect().await, outbox.database.sql());
+    let locker = outbox.database.connect().await;
+    let sql = outbox.database.sql();
     outbox.insert_many(10..11).await;
     wait_until("the next event", async || (server.read(0).len() == 10).then_some(())).await;
     locker.run("BEGIN; LOCK pgoutbox.parked IN SHARE MODE").await;

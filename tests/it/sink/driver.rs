@@ -60,10 +60,8 @@ impl SinkDriver {
         policy: Policy,
         start: impl FnOnce(Mailbox, SinkMetrics) -> F,
     ) -> Result<Self, Failure> {
-        let (mailbox, metrics) = (
-            Mailbox::default(),
-            Metrics::new("test", ["sink"]).unwrap().sink("sink").unwrap().clone(),
-        );
+        let mailbox = Mailbox::default();
+        let metrics = Metrics::new("test", ["sink"]).unwrap().sink("sink").unwrap().clone();
         let sink = Box::new(start(mailbox.clone(), metrics.clone()).await?);
         let (events, parked, blocked, acked, poison, returned, withdrawn) = Default::default();
         Ok(Self {
@@ -165,7 +163,8 @@ impl SinkDriver {
     async fn step(&mut self) {
         let due = self.order.next_due().unwrap_or(Instant::now() + Duration::from_secs(3600));
         timeout_at(due, self.mailbox.arrived()).await.ok();
-        let (mut reports, now) = (Vec::new(), Instant::now());
+        let mut reports = Vec::new();
+        let now = Instant::now();
         self.mailbox.take(&mut reports);
         for report in reports {
             match report {
@@ -217,7 +216,8 @@ impl SinkDriver {
     }
 
     fn schedule(&mut self, numbers: impl IntoIterator<Item = u64>) {
-        let (event, now) = (|n: u64| &self.events[n as usize], Instant::now());
+        let event = |n: u64| &self.events[n as usize];
+        let now = Instant::now();
         for number in numbers {
             let (lane, is_open) = self.sink.lane(event(number));
             self.order.push(number, lane, is_open, now);

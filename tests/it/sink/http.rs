@@ -102,7 +102,8 @@ async fn only_2xx_is_delivery_and_no_secret_is_shown() {
 #[tokio::test(flavor = "multi_thread")]
 async fn mutual_tls_basic_login_and_structured_cloudevents() {
     let files = Certificates::new("hooks", "127.0.0.1");
-    let (ca, (certificate, key)) = (files.authority(), files.client("relay"));
+    let ca = files.authority();
+    let (certificate, key) = files.client("relay");
     let identity = format!(
         "ssl_certificate {:?}; ssl_certificate_key {:?};",
         files.certificate(),
@@ -158,7 +159,8 @@ async fn silent_slow_and_endless_responses_are_cut_off() {
 async fn run_with_a_url_posts_to_a_webhook() {
     let nginx = Nginx::start("location = /hunter2 { return 204; }");
     let database = SinkOutbox::create(json!({"stdout": {}}), json!({})).await.database;
-    let (url, port) = (database.admin_url(), nginx.port);
+    let url = database.admin_url();
+    let port = nginx.port;
     let mut relay = Relay::typed(&format!(
         "pgoutbox run --url '{url}' --webhook http://127.0.0.1:{port}/hunter2"
     ));
@@ -264,8 +266,8 @@ async fn a_polled_text_row_without_a_time_has_a_charset_and_keeps_its_id() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refused_tunnel_and_unusable_certificates_are_explained() {
-    let (own, receiver) =
-        (Certificates::new("own", "127.0.0.1"), Certificates::new("hook", "127.0.0.1"));
+    let own = Certificates::new("own", "127.0.0.1");
+    let receiver = Certificates::new("hook", "127.0.0.1");
     own.spoil("127.0.0.1", |it| it.not_after = rcgen::date_time_ymd(2020, 1, 1));
     receiver.spoil("127.0.0.1", |it| {
         it.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);

@@ -43,12 +43,13 @@ async fn write_until(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn it_grows_for_a_distant_broker_and_shrinks_when_idle_without_duplicates() {
-    let (topics, (_proxy, brokers)) =
-        (Topics::new(&kafka_brokers(), "pool"), distant_broker().await);
+    let topics = Topics::new(&kafka_brokers(), "pool");
+    let (_proxy, brokers) = distant_broker().await;
     topics.create("order", 40, 1, &[]).await;
     let sink = json!({"kafka": {"brokers": brokers, "max_producers": 3}});
     let outbox = SinkOutbox::create(sink, json!({"topic": topics.name("order")})).await;
-    let (relay, mut written) = (Relay::streaming(&outbox.settings).await, 0);
+    let relay = Relay::streaming(&outbox.settings).await;
+    let mut written = 0;
     let has_size = async |size| {
         (relay.metric("pgoutbox_kafka_producers", &[]).await == Some(size)).then_some(())
     };
@@ -67,8 +68,8 @@ async fn it_grows_for_a_distant_broker_and_shrinks_when_idle_without_duplicates(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_passes_the_rejected_first_batch_of_a_new_producer() {
-    let (topics, (_proxy, brokers)) =
-        (Topics::new(&kafka_brokers(), "first"), distant_broker().await);
+    let topics = Topics::new(&kafka_brokers(), "first");
+    let (_proxy, brokers) = distant_broker().await;
     // Only the broker knows that it rejects a null key.
     topics.create("order", 1, 1, &[("cleanup.policy", "compact")]).await;
     let sink = json!({"kafka": {"brokers": brokers, "properties": {"batch.num.messages": 1}}});
@@ -110,7 +111,9 @@ async fn resizes_keep_the_order_through_token_refreshes_and_kills() {
     let sink = json!({"kafka": {"brokers": kafka.brokers_of(KafkaListener::Token), "properties": properties}});
     let outbox = SinkOutbox::create(sink, json!({"topic": topics.name("order")})).await;
     let settings = outbox.settings.clone().with_forced_resizes();
-    let (mut relay, mut written, first) = (Relay::streaming(&settings).await, 0, server.given());
+    let mut relay = Relay::streaming(&settings).await;
+    let mut written = 0;
+    let first = server.given();
     write_until(&outbox, &mut written, "an expired token", || server.given() >= first + 2).await;
     let before = resizes(&relay);
     write_until(&outbox, &mut written, "each size", || resizes(&relay) > before.max(3)).await;
@@ -128,8 +131,8 @@ async fn resizes_keep_the_order_through_token_refreshes_and_kills() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn it_falls_back_to_one_producer_at_a_connection_limit() {
-    let (topics, (proxy, brokers)) =
-        (Topics::new(&kafka_brokers(), "limit"), distant_broker().await);
+    let topics = Topics::new(&kafka_brokers(), "limit");
+    let (proxy, brokers) = distant_broker().await;
     topics.create("order", 16, 1, &[]).await;
     let outbox = SinkOutbox::create(
         json!({"kafka": {"brokers": brokers}}),

@@ -139,7 +139,8 @@ fn first_occurrences(records: Vec<(String, Vec<u8>)>) -> BTreeMap<String, Vec<u6
     for (key, value) in records {
         let text = String::from_utf8(value).expect("text");
         let number = text.split('|').next().and_then(|number| number.parse().ok());
-        let (number, seen) = (number.expect("a number"), found.entry(key).or_default());
+        let number = number.expect("a number");
+        let seen = found.entry(key).or_default();
         if !seen.contains(&number) {
             seen.push(number);
         }
@@ -183,7 +184,8 @@ async fn a_topic_is_created_once_and_what_keeps_it_from_that_is_told() {
     let creating = |create| KafkaConfig { create_topics: Some(create), ..broker.config() };
     let settings = [("retention.ms", "1000"), ("retention.mss", "5")];
     let settings = settings.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-    let (topic, usual) = (broker.name(), CreateTopics::default());
+    let topic = broker.name();
+    let usual = CreateTopics::default();
     for (create, code, fix) in [
         (
             CreateTopics { replication_factor: Some(3), ..usual.clone() },
@@ -203,7 +205,8 @@ async fn a_topic_is_created_once_and_what_keeps_it_from_that_is_told() {
         assert_eq!(names_it, code == "INVALID_CONFIG", "{failure}");
     }
 
-    let (config, topics) = (creating(usual), [&topic]);
+    let config = creating(usual);
+    let topics = [&topic];
     let (one, two) = tokio::join!(setup::with(&config, &topics), setup::with(&config, &topics));
     for mut relay in [one.expect("the first"), two.expect("the second")] {
         relay.push([event(&topic, "k", vec![1])]);

@@ -116,8 +116,9 @@ async fn a_redelivery_is_deduplicated_but_a_reused_id_is_not() {
 #[tokio::test(flavor = "multi_thread")]
 async fn logins_work_over_mutual_tls() {
     let files = Certificates::new("nats", "127.0.0.1");
-    let (ca, (certificate, key), user) =
-        (files.authority(), files.client("relay"), nkeys::KeyPair::new_user());
+    let ca = files.authority();
+    let (certificate, key) = files.client("relay");
+    let user = nkeys::KeyPair::new_user();
     let tls = json!({"cert_file": files.certificate(), "key_file": files.key(), "ca_file": ca, "verify": true});
     let outbox = SinkOutbox::create(json!({"stdout": {}}), json!({})).await;
     for (accepted, mut sink, secret) in [
@@ -162,7 +163,8 @@ async fn a_resend_never_takes_a_path_for_a_subject() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dead_letters_tail_and_the_web_ui_work_beside_a_webhook() {
-    let (server, nginx) = (NatsServer::start(""), Nginx::start("return 204;"));
+    let server = NatsServer::start("");
+    let nginx = Nginx::start("return 204;");
     let streams = server.streams().await;
     streams.create("S", json!({"subjects": ["shop.>"], "max_msg_size": 1000})).await;
     streams.create("dead", json!({})).await;

@@ -80,7 +80,8 @@ pub(super) fn number(body: &[u8]) -> u32 {
 
 /// The events of [`SinkOutbox::insert_many`] are all there, and their first deliveries are in order for each key.
 pub(super) fn assert_complete_and_ordered(numbers: &[u32], count: u32) {
-    let (mut seen, mut newest) = (BTreeSet::new(), BTreeMap::new());
+    let mut seen = BTreeSet::new();
+    let mut newest = BTreeMap::new();
     for n in numbers.iter().filter(|n| seen.insert(**n)) {
         assert!(newest.insert(n % KEYS, n) < Some(n), "{n} was overtaken");
     }

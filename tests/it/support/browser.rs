@@ -61,7 +61,8 @@ impl Browser {
                 sender.blocking_send(serde_json::from_slice(&answer).unwrap()).ok();
             }
         });
-        let (session, last) = (None, 0);
+        let session = None;
+        let last = 0;
         let mut browser =
             Self { requests, answers: received, session, last, _process: process, _dir: dir };
         let page = browser.call("Target.createTarget", json!({"url": "about:blank"})).await;

@@ -109,7 +109,8 @@ impl Database {
 
     /// A new connection in place of one that a restart of the server has cut.
     pub(crate) async fn reconnect(&mut self) {
-        let (cluster, name) = (&self.cluster, &self.name);
+        let cluster = &self.cluster;
+        let name = &self.name;
         self.sql = wait_until("a connection", async || cluster.try_connect(name).await.ok()).await;
     }
 
@@ -270,7 +271,8 @@ impl Drop for Database {
         if !self.shared {
             return;
         }
-        let (cluster, name) = (self.cluster.clone(), self.name.clone());
+        let cluster = self.cluster.clone();
+        let name = self.name.clone();
         // A runtime of its own: the test's may be at its end already.
         let cleaning = thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();

@@ -36,7 +36,8 @@ impl KafkaConnect {
         java: &[&str],
         flush_ms: u32,
     ) -> Self {
-        let (dir, port) = (server_directory(), free_port());
+        let dir = server_directory();
+        let port = free_port();
         let write = |name: &str, text: String| {
             let file = dir.path().join(name);
             fs::write(&file, text).unwrap();
@@ -75,7 +76,8 @@ impl KafkaConnect {
                 let body = answer.map(|(_, body)| body).unwrap_or_default();
                 serde_json::from_str(&body).unwrap_or_default()
             };
-            let (status, offsets) = (ask("status").await, ask("offsets").await);
+            let status = ask("status").await;
+            let offsets = ask("offsets").await;
             if let Some(trace) = failure(&status) {
                 return Ok(Some(trace));
             }

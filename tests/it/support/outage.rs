@@ -138,7 +138,8 @@ impl OutageScene {
 
     /// Makes PostgreSQL invalidate the slot, and lifts the limit again.
     pub(crate) async fn invalidate_slot(&self) {
-        let (sql, holder) = (self.database.sql(), self.database.connect().await);
+        let sql = self.database.sql();
+        let holder = self.database.connect().await;
         holder.run("BEGIN; SELECT pg_logical_emit_message(true, 'other', '')").await;
         sql.set("max_slot_wal_keep_size", "1MB").await;
         wait_until("the slot to be invalidated", async || {

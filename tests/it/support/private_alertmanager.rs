@@ -34,7 +34,8 @@ pub(crate) struct PrivateAlertmanager {
 impl PrivateAlertmanager {
     /// Starts one.
     pub(crate) async fn start() -> Self {
-        let (dir, port) = (server_directory(), free_port());
+        let dir = server_directory();
+        let port = free_port();
         let file = dir.path().join("alertmanager.yml");
         fs::write(&file, CONFIGURATION).unwrap();
         give_away(&file);
@@ -45,7 +46,8 @@ impl PrivateAlertmanager {
 
     /// Starts one that listens with TLS as `localhost`, and lets in [`USER`] with [`PASSWORD`].
     pub(crate) async fn start_with_tls(certificates: &Certificates) -> Self {
-        let (dir, port) = (server_directory(), free_port());
+        let dir = server_directory();
+        let port = free_port();
         let web = format!(
             "tls_server_config: {{cert_file: {}, key_file: {}}}\nbasic_auth_users: {{{USER}: {HASH}}}\n",
             certificates.certificate().display(),

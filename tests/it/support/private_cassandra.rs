@@ -57,7 +57,8 @@ impl PrivateCassandra {
 
     pub(crate) async fn restart(&mut self) {
         self.stop().await;
-        let (mut command, number) = (server_command("bash"), self.number);
+        let mut command = server_command("bash");
+        let number = self.number;
         command.args(["-c", NODE, "cassandra-node"]).arg(self.dir.path());
         command
             .args([format!("127.0.0.{number}"), self.datacenter.to_owned()])

@@ -400,7 +400,8 @@ fn properties(
         ("replica.lag.time.max.ms", "2000".to_owned()),
     ];
     let mut protocols = "CONTROLLER:PLAINTEXT".to_owned();
-    let (mut addresses, mut advertised) = (Vec::new(), Vec::new());
+    let mut addresses = Vec::new();
+    let mut advertised = Vec::new();
     for (listener, port) in listeners {
         let (name, protocol) = listener.name();
         protocols.push_str(&format!(",{name}:{protocol}"));

@@ -22,8 +22,10 @@ impl PrivatePooler {
 
     /// Starts one before the server of `database`, for its role.
     pub(crate) async fn start(database: &Database) -> Self {
-        let (dir, port) = (server_directory(), free_port());
-        let (role, server) = (database.name(), database.cluster().port());
+        let dir = server_directory();
+        let port = free_port();
+        let role = database.name();
+        let server = database.cluster().port();
         let users = dir.path().join("users.txt");
         let settings = format!(
             "[databases]\n* = host=127.0.0.1 port={server}\n[pgbouncer]\nlisten_addr = 127.0.0.1\n\

@@ -96,8 +96,8 @@ impl PrivatePostgres {
     }
 
     async fn clear_column_options(&self) {
-        let (cluster, query) =
-            (self.cluster(), "SELECT datname FROM pg_database WHERE datallowconn");
+        let cluster = self.cluster();
+        let query = "SELECT datname FROM pg_database WHERE datallowconn";
         for row in cluster.connect("postgres").await.rows(query).await {
             let sql = cluster.connect(row[0].as_ref().unwrap()).await;
             sql.run(CLEAR_COLUMN_OPTIONS).await;
@@ -159,7 +159,8 @@ impl PrivatePostgres {
 
     /// Keeps the data of a server that is stopped, as a snapshot of its storage would.
     pub(crate) fn take_snapshot(&self) {
-        let (data, snapshot) = (self.data_directory(), self.files.directory().join("snapshot"));
+        let data = self.data_directory();
+        let snapshot = self.files.directory().join("snapshot");
         let copied = self.files.as_owner("cp").arg("-a").args([data, snapshot]).status().unwrap();
         assert!(copied.success());
     }

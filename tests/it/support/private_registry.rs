@@ -21,7 +21,8 @@ pub(crate) struct PrivateRegistry {
 
 impl PrivateRegistry {
     pub(crate) async fn start() -> Self {
-        let (dir, port) = (server_directory(), free_port());
+        let dir = server_directory();
+        let port = free_port();
         let mut command = server_command(java());
         command
             .arg(format!("-Dquarkus.http.port={port}"))

@@ -22,7 +22,8 @@ impl Refusal {
         let [error] = errors.collect::<Vec<_>>()[..] else { panic!("one error line in:\n{log}") };
         let fix = log.lines().skip_while(|line| !line.starts_with("  fix: "));
         let fix: Vec<&str> = fix.take_while(|line| line.starts_with("  ")).collect();
-        let (code, fix) = (status.code().expect("an exit code"), fix.join("\n"));
+        let code = status.code().expect("an exit code");
+        let fix = fix.join("\n");
         Self { code, error: error.to_owned(), fix }
     }
 

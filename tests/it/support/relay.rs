@@ -170,7 +170,8 @@ impl Relay {
 
     /// Waits for a line that holds all of the words.
     pub(crate) async fn wait_for_log(&mut self, words: &[&str]) -> String {
-        let (lines, mut searched) = (Arc::clone(&self.lines), 0);
+        let lines = Arc::clone(&self.lines);
+        let mut searched = 0;
         self.wait(&format!("a log line with {words:?}"), async || {
             let lines = lines.lock().unwrap();
             let new = &lines[std::mem::replace(&mut searched, lines.len())..];

@@ -34,7 +34,8 @@ impl Drop for TokenServer {
 
 impl TokenServer {
     pub(crate) async fn start(lifetime: Duration) -> Self {
-        let (algorithm, random) = (&ECDSA_P256_SHA256_FIXED_SIGNING, SystemRandom::new());
+        let algorithm = &ECDSA_P256_SHA256_FIXED_SIGNING;
+        let random = SystemRandom::new();
         let key = EcdsaKeyPair::generate_pkcs8(algorithm, &random).unwrap();
         let key = EcdsaKeyPair::from_pkcs8(algorithm, key.as_ref(), &random).unwrap();
         let signer = Arc::new(Signer { key, lifetime, given: AtomicUsize::new(0) });

@@ -101,7 +101,8 @@ impl Topics {
 
     /// A topic with these brokers for each partition.
     pub(crate) async fn create_on(&self, word: &str, replicas: &[&[i32]]) {
-        let (name, partitions) = (self.name(word), replicas.len().try_into().unwrap());
+        let name = self.name(word);
+        let partitions = replicas.len().try_into().unwrap();
         let topic = NewTopic::new(&name, partitions, TopicReplication::Variable(replicas));
         let results = self.admin().create_topics([&topic], &options()).await.unwrap();
         results.into_iter().for_each(|result| drop(result.unwrap()));

@@ -100,7 +100,8 @@ impl<'a, S: PartialEq + Debug> Patience<'a, S> {
     pub(crate) fn pause_after(&mut self, seen: S) -> Duration {
         let what = self.what;
         if self.seen.as_ref() != Some(&seen) {
-            (self.still, self.moved) = (Duration::ZERO, Instant::now());
+            self.still = Duration::ZERO;
+            self.moved = Instant::now();
         }
         let is_patient = self.still < PATIENCE && self.moved.elapsed() < LIMIT;
         assert!(is_patient, "waited for {what}; nothing moves any more, seen: {seen:?}");

@@ -70,7 +70,8 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>) {
 
 async fn answer(stream: TcpStream, shared: &Shared) -> std::io::Result<()> {
     let mut stream = BufReader::new(stream);
-    let (mut head, mut length) = (String::new(), 0);
+    let mut head = String::new();
+    let mut length = 0;
     loop {
         let mut line = String::new();
         stream.read_line(&mut line).await?;

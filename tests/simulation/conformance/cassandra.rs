@@ -32,7 +32,8 @@ impl Cassandra {
         else {
             unreachable!()
         };
-        let (client, table) = (Client::connect(&config).await.unwrap(), schema::state(&config));
+        let client = Client::connect(&config).await.unwrap();
+        let table = schema::state(&config);
         let create = async || {
             for statement in [KEYSPACE, &table.ddl()] {
                 client.create(&table.name, statement).await.unwrap();

@@ -63,8 +63,10 @@ impl Backfill {
         else {
             return Vec::new();
         };
-        let (oid, id, target, table) =
-            (table.oid, TableId::of(table.oid), target.clone(), Arc::clone(table));
+        let oid = table.oid;
+        let id = TableId::of(table.oid);
+        let target = target.clone();
+        let table = Arc::clone(table);
         let definition = world.server.data.tables[id as usize];
         self.has_failed |= !self.fence.holds(&world.server)
             || definition.lacks_column
@@ -89,7 +91,8 @@ impl Backfill {
         }
         match rows.get(limit - 1).filter(|_| id.is_ordered()) {
             Some(last) => {
-                let (phase, after) = (Phase::Ordered, Some(*last as i128));
+                let phase = Phase::Ordered;
+                let after = Some(*last as i128);
                 self.state.checkpoint.backfill =
                     Some(BackfillCursor { oid, phase, after, files: String::new(), rows: None });
             }
@@ -98,8 +101,8 @@ impl Backfill {
         rows.retain(|row| !(self.parked.contains(row) && unsent.contains(row)));
         world.print(("backfilled", &rows, self.position));
         world.coverage.mark_if(Reached::Backfilled, !rows.is_empty());
-        let (first, events) =
-            (self.position.next_row(), rows.iter().map(|row| world.server.event(*row, &table)));
+        let first = self.position.next_row();
+        let events = rows.iter().map(|row| world.server.event(*row, &table));
         let events: Vec<_> = events.collect();
         self.position =
             Position::new(first.commit_lsn.as_u64(), u64::from(first.ordinal) + rows.len() as u64);
@@ -170,11 +173,13 @@ pub fn release_copies(
     if !state.backfills(source, table) || store.rows.is_empty() {
         return;
     }
-    let (id, range) = (TableId::of(table.oid), state.target(source, table).and_then(|it| it.range));
+    let id = TableId::of(table.oid);
+    let range = state.target(source, table).and_then(|it| it.range);
     let mut will_be_read = pending(&world.server, state, id);
     will_be_read
         .retain(|row| range.is_none_or(|(first, last)| (first..=last).contains(&(*row as i64))));
-    let (mut ended, mut released) = (Vec::new(), Vec::new());
+    let mut ended = Vec::new();
+    let mut released = Vec::new();
     for event in store.rows.values().rev().filter(|it| world.server.rows[row_id(it)].table == id) {
         let is_copy = will_be_read.contains(&row_id(event));
         if is_copy && !ended.contains(&&event.key) {

@@ -30,7 +30,8 @@ pub fn row_id(event: &ParkedEvent) -> RowId {
 impl World<'_> {
     /// No row counts as published before it is settled, and the audit raises no false alarm.
     pub fn check_published(&self) -> Checked {
-        let (server, state) = (&self.server, self.stored_state());
+        let server = &self.server;
+        let state = self.stored_state();
         let is_parked = |id| {
             server.data.parked.rows.values().any(|it| it.fate == Fate::Parked && row_id(it) == id)
         };
@@ -42,8 +43,8 @@ impl World<'_> {
                 if server.rows[id].kind == RowKind::Filtered || is_parked(id) {
                     continue;
                 }
-                let (is_delivered, is_kept) =
-                    (self.facts[id].is_delivered, self.lacks_receipt(&state, row));
+                let is_delivered = self.facts[id].is_delivered;
+                let is_kept = self.lacks_receipt(&state, row);
                 ensure!(
                     Deleted,
                     is_delivered || is_kept,
@@ -113,9 +114,11 @@ impl World<'_> {
 
     /// Each key ends on its newest event. A receiver that deduplicates sees only the first deliveries, whose order is checked above.
     fn check_last_records(&self) -> Checked {
-        let (rows, data) = (&self.server.rows, &self.server.data);
+        let rows = &self.server.rows;
+        let data = &self.server.data;
         for &last in self.last_records.values() {
-            let (table, key) = (rows[last].table, rows[last].key);
+            let table = rows[last].table;
+            let key = rows[last].key;
             let is_committed =
                 data.deleted.contains(&last) || data.rows.iter().any(|it| it.0 == last);
             let is_ordered = |id: RowId| table.is_ordered() || !self.facts[id].is_unordered;

@@ -77,7 +77,8 @@ pub fn history(seed: u64) -> Vec<Action> {
         kinds: [subset(&mut rng, &kinds), vec![RowKind::Event; 2]].concat(),
         rng,
     };
-    let (mut actions, gaps) = (Vec::new(), pick(&mut generator.rng, &[0.0, 0.01, 0.04]));
+    let mut actions = Vec::new();
+    let gaps = pick(&mut generator.rng, &[0.0, 0.01, 0.04]);
     // The script is interleaved with random actions.
     let mut script = Vec::new();
     while actions.len() < length {
@@ -100,7 +101,8 @@ impl Generator {
         let table = self.table();
         let mut writes =
             |count| (0..count).map(|_| Write(table, self.key(), self.kind())).collect::<Vec<_>>();
-        let (missed, streamed) = (writes(2), writes(1));
+        let missed = writes(2);
+        let streamed = writes(1);
         let survey = [Read(50), Wait(300), Check, Survey, Survey, Wait(2500), Check, Wait(10)];
         [
             &[Unpublish(table)],

@@ -46,7 +46,8 @@ impl Fence {
 }
 
 pub fn snapshot(world: &World<'_>) -> WalSnapshot {
-    let (progress, wal_end) = (world.server.progress(), world.server.wal_end());
+    let progress = world.server.progress();
+    let wal_end = world.server.wal_end();
     // The length of the WAL serves as the server's time.
     WalSnapshot { progress, wal_end, at: Some(wal_end.to_string()) }
 }
@@ -58,8 +59,8 @@ impl Guard {
         owned: OwnedState,
         drain: Option<WalSnapshot>,
     ) -> Self {
-        let (mut source, interval) =
-            (world.settings.config().source.postgres().unwrap().clone(), Duration::from_secs(10));
+        let mut source = world.settings.config().source.postgres().unwrap().clone();
+        let interval = Duration::from_secs(10);
         source.streams_large_transactions &= drain.is_none();
         let protocol = if source.streams_large_transactions { Protocol::V2 } else { Protocol::V1 };
         let config = TrackerConfig { source, role: "relay".to_owned(), interval, drain };
@@ -146,7 +147,8 @@ impl Guard {
     }
 
     fn execute(&mut self, world: &mut World<'_>, query: Query) -> Result<Response, Failure> {
-        let (server, settings) = (&world.server, world.settings);
+        let server = &world.server;
+        let settings = world.settings;
         Ok(match query {
             Query::Snapshot | Query::Write(_) if !self.fence.holds(server) => {
                 return Err(Failure::transient("fenced").code(OTHER_HOLDER));
@@ -165,7 +167,8 @@ impl Guard {
                 Response::Coverage((!settings.is_covered(&server.data.tables)).then(gap))
             }
             Query::Write(change) => {
-                let (legacy, mut state) = (TableId::Legacy.oid(), server.data.state.clone());
+                let legacy = TableId::Legacy.oid();
+                let mut state = server.data.state.clone();
                 let was_pinned = state.pin_of(legacy).is_some();
                 change.apply(&mut state);
                 world.add_exemptions(&mut state);
@@ -183,7 +186,8 @@ impl Guard {
                 Response::Written { state, own_transactions: self.own_transactions.clone() }
             }
             Query::Slot => {
-                let (next_xid, confirmed) = (server.next_xid, server.slot.last().copied());
+                let next_xid = server.next_xid;
+                let confirmed = server.slot.last().copied();
                 Response::Slot(SlotSample {
                     next_xid,
                     wal_end: server.wal_end(),

@@ -54,7 +54,8 @@ impl World<'_> {
 
     /// `Owner::update`: completes the state that is about to be written.
     pub fn add_exemptions(&self, next: &mut State) {
-        let (pending, stored) = (self.discarded.pending(), &self.server.data.state);
+        let pending = self.discarded.pending();
+        let stored = &self.server.data.state;
         pending.apply(stored, next, self.horizon());
         self.discarded.remove(&pending);
     }
@@ -64,10 +65,8 @@ impl World<'_> {
         if !self.has_discarded {
             return;
         }
-        let (mut state, loss) = (
-            self.server.data.state.clone(),
-            ReceiptLoss::at(LossCause::WriteFailure, self.now.wall),
-        );
+        let mut state = self.server.data.state.clone();
+        let loss = ReceiptLoss::at(LossCause::WriteFailure, self.now.wall);
         for id in places.iter().filter_map(|it| self.server.data.parked.rows.get(it)).map(row_id) {
             state.exempt_parked(
                 self.server.rows[id].table.oid(),
@@ -81,7 +80,8 @@ impl World<'_> {
 
     /// `State::needs_receipt`, which is SQL, for a row without a receipt.
     pub fn lacks_receipt(&self, state: &State, (id, xmin): (RowId, u64)) -> bool {
-        let (server, table) = (&self.server, self.server.rows[id].table);
+        let server = &self.server;
+        let table = self.server.rows[id].table;
         let is_later = |horizon: Horizon| {
             created(id) >= horizon.time
                 && (xmin >= horizon.xid || server.progress().snapshot.xmax < horizon.xid)

@@ -21,13 +21,16 @@ fn a_table_that_is_renamed_before_its_gap_is_detected_holds_its_backlog() {
 
 #[test]
 fn an_earlier_rename_does_not_hide_a_replaced_slot() {
-    let (row, rename, query) = (Write(Orders, 1, Event), Rename(Orders), Query(Complete));
+    let row = Write(Orders, 1, Event);
+    let rename = Rename(Orders);
+    let query = Query(Complete);
     replay(&[row, rename, Check, ReplaceSlot, rename, rename, row, query, query, query, rename]);
 }
 
 #[test]
 fn a_new_table_that_is_renamed_and_renamed_back_keeps_its_order() {
-    let (first, second) = (Write(Tenant, 0, Poison), Write(Tenant, 0, Event));
+    let first = Write(Tenant, 0, Poison);
+    let second = Write(Tenant, 0, Event);
     replay(&[Publish(Tenant), Run, Rename(Tenant), first, Rename(Tenant), second, Run]);
 }
 

@@ -53,7 +53,8 @@ fn rule_3_the_horizon_covers_rows_without_an_xid() {
 
 #[test]
 fn rule_4_a_snapshot_is_not_stored_on_a_promoted_standby() {
-    let (row, filtered) = (Write(Tenant, 0, Event), Write(Tenant, 1, Filtered));
+    let row = Write(Tenant, 0, Event);
+    let filtered = Write(Tenant, 1, Filtered);
     is_caught(
         Fault::IgnoreIncarnation,
         Deleted,

@@ -156,7 +156,8 @@ impl Server {
 
     /// The negation of `Progress::unpublished`, which is SQL.
     pub fn is_published(&self, progress: &Progress, (id, xmin): (RowId, u64)) -> bool {
-        let (row, horizon) = (&self.rows[id], progress.effective_horizon());
+        let row = &self.rows[id];
+        let horizon = progress.effective_horizon();
         let has_xid = row.table.is_ordered() && row.kind != RowKind::WithoutXid;
         let is_recent = horizon == 0 || (horizon..self.xmax).contains(&xmin);
         has_xid && progress.snapshot.sees(row.writer) || !is_recent
@@ -267,7 +268,8 @@ impl Server {
     pub fn start_commit(&mut self, connection: Connection) {
         if let Some(open) = self.open[connection].as_mut().filter(|it| !it.has_commit_record) {
             open.has_commit_record = true;
-            let (xid, rows) = (open.xid, open.rows.clone());
+            let xid = open.xid;
+            let rows = open.rows.clone();
             self.append(xid, Change::Inserts(rows));
         }
     }
@@ -357,7 +359,9 @@ impl Data {
                     .for_each(|(_, xmin)| *xmin = *xid);
             }
             Change::State(state, epoch) => {
-                (self.state, self.epoch, self.is_copy) = (state.clone(), *epoch, false);
+                self.state = state.clone();
+                self.epoch = *epoch;
+                self.is_copy = false;
             }
             Change::Parked(store) => self.parked = Rc::clone(store),
             Change::Restore => {

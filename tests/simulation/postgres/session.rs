@@ -105,7 +105,8 @@ impl Session<'_, '_> {
     }
 
     fn apply(&mut self, action: Action) -> Checked<Option<Exit>> {
-        let (wal_length, restarts) = (self.world.server.wal.len(), self.world.server.restarts);
+        let wal_length = self.world.server.wal.len();
+        let restarts = self.world.server.restarts;
         if let Some(exit) = self.world.apply(action) {
             return Ok(Some(exit));
         }
@@ -297,7 +298,8 @@ impl Session<'_, '_> {
         if is_idle && pin.is_some_and(|pin| pin.repair != Repair::Requested) {
             self.world.recover();
         }
-        let (server, state) = (&self.world.server, &self.world.server.data.state);
+        let server = &self.world.server;
+        let state = &self.world.server.data.state;
         let reasons = [
             (!is_idle, "the relay keeps writing"),
             (
@@ -344,7 +346,8 @@ impl Session<'_, '_> {
             self.world.coverage.mark_if(Reached::CarriedReceipts, !unrecorded.is_empty());
             self.world.store_receipts(&unrecorded)?;
             if let Source::Stream(stream) = &self.source {
-                let (epoch, stored) = (self.fence.epoch, stream.guard.permit.stored);
+                let epoch = self.fence.epoch;
+                let stored = stream.guard.permit.stored;
                 self.process.resume =
                     Some(Resume { timeline: stream.timeline, epoch, stored, position });
             }

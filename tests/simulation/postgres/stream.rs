@@ -190,7 +190,8 @@ impl Stream {
             self.messages.extend(messages.into_iter().map(Message::Streamed));
             self.messages.push_back(Message::Keepalive(lsn(self.next_record)));
         } else if let Some(record) = server.wal.get(self.next_record) {
-            let (xid, commit_lsn) = (record.xid as u32, lsn(self.next_record));
+            let xid = record.xid as u32;
+            let commit_lsn = lsn(self.next_record);
             self.next_record += 1;
             let ids = if let server::Change::Inserts(ids) = &record.change { &**ids } else { &[] };
             for id in ids.iter().copied().filter(|id| server.rows[*id].is_streamed()) {
@@ -258,7 +259,8 @@ impl Stream {
 
     fn insert(&mut self, world: &mut World<'_>, id: RowId, changes: &mut Vec<Change>) -> bool {
         let server::Row { table, definition, .. } = world.server.rows[id];
-        let (current, oid) = (world.server.data.tables[table as usize], table.oid());
+        let current = world.server.data.tables[table as usize];
+        let oid = table.oid();
         if !world.settings.reads(table, definition) && !world.settings.reads(table, current) {
             // The reader skips a published table that it is not configured for, unless that is a renamed outbox.
             self.is_halted = table == TableId::Orders || current.published_by.is_none();
@@ -269,8 +271,8 @@ impl Stream {
             return true;
         }
         let known = self.tables.iter().find(|it| it.oid == oid).cloned();
-        let (is_new, table) =
-            (known.is_none(), known.unwrap_or_else(|| table.describe(definition)));
+        let is_new = known.is_none();
+        let table = known.unwrap_or_else(|| table.describe(definition));
         let (transaction, ordinal, has_events) = self.open.as_mut().unwrap();
         let event = world.server.event(id, &table);
         if self.progress.is_gated(oid, &event, transaction) {

@@ -29,10 +29,11 @@ impl Surveys {
         state: &State,
         wanted: Vec<(Arc<Table>, Goal)>,
     ) -> Vec<(Arc<Table>, Outcome)> {
-        let (mut earlier, mut outcomes) = (std::mem::take(&mut self.0), Vec::new());
+        let mut earlier = std::mem::take(&mut self.0);
+        let mut outcomes = Vec::new();
         for (table, goal) in wanted {
-            let (progress, request) =
-                (state.progress(table.oid), SurveyRequest::new(state, table, goal));
+            let progress = state.progress(table.oid);
+            let request = SurveyRequest::new(state, table, goal);
             let known = earlier.extract_if(.., |job| job.request.answers(&request)).next();
             let outcome = known.as_ref().map_or(Outcome::Running, |job| job.outcome.clone());
             outcomes.push((Arc::clone(&request.table), outcome));
@@ -51,7 +52,8 @@ impl Surveys {
     pub fn step(&mut self, world: &mut World<'_>, is_same_server: bool) -> bool {
         let mut was_running = false;
         for job in self.0.iter_mut().filter(|job| !job.outcome.is_final()) {
-            let (table, now) = (&job.request.table, world.now.instant);
+            let table = &job.request.table;
+            let now = world.now.instant;
             let current = TableId::of(table.oid)
                 .describe(world.server.data.tables[TableId::of(table.oid) as usize]);
             job.outcome = match is_same_server && current.name == table.name {
@@ -72,9 +74,11 @@ impl Surveys {
 
 impl Job {
     fn step(&mut self, world: &World<'_>) -> Outcome {
-        let (server, table) = (&world.server, &self.request.table);
+        let server = &world.server;
+        let table = &self.request.table;
         let id = TableId::of(table.oid);
-        let (rows, progress) = (server.unsent(id, &self.progress), server.progress());
+        let rows = server.unsent(id, &self.progress);
+        let progress = server.progress();
         match self.survey.step(world.now.instant, &self.request, &server.writers()) {
             SurveyStep::Wait(outcome) => outcome,
             SurveyStep::Measure => {

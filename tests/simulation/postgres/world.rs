@@ -146,15 +146,17 @@ impl<'h> World<'h> {
     /// Plays the supervisor's part, until the process ends or the history has drained.
     fn run_process(&mut self) -> Checked<Exit> {
         (self.discarded, self.has_discarded) = Default::default();
-        let (config, journal, metrics) =
-            (self.settings.config(), Journal::default(), METRICS.with(Arc::clone));
+        let config = self.settings.config();
+        let journal = Journal::default();
+        let metrics = METRICS.with(Arc::clone);
         let client = SharedClient::new(Broker::RabbitMq, self.conditions);
         let (sink, mailbox) = (Box::new(client.clone()) as Sink, client.0.lock().mailbox.clone());
         let mut dispatch = Dispatch::new(None, journal.clone(), 0);
         let sink_metrics = metrics.sink("rabbitmq").unwrap().clone();
         dispatch.add_sink("rabbitmq".to_owned(), sink, mailbox, sink_metrics, self.now.instant);
         let mut pipeline = Pipeline::new(&config, dispatch, metrics, journal, Vec::new());
-        let (mut process, settings) = (Process::default(), self.settings);
+        let mut process = Process::default();
+        let settings = self.settings;
         loop {
             self.repair_slot();
             if self.settings != settings {
@@ -177,7 +179,8 @@ impl<'h> World<'h> {
 
     /// Applies an action of the application, the server or the operator. Returns what that ends.
     pub fn apply(&mut self, action: Action) -> Option<Exit> {
-        let (server, settings) = (&mut self.server, self.settings);
+        let server = &mut self.server;
+        let settings = self.settings;
         match action {
             Action::Insert(connection, table, key, kind) => {
                 server.insert(Some(connection), table, key, kind);

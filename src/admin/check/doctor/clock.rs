@@ -32,7 +32,8 @@ fn now() -> f64 {
 /// give or take half a round trip.
 fn judge([before, theirs, after]: [f64; 3]) -> Finding {
     let difference = theirs - f64::midpoint(before, after);
-    let (off, half_trip) = (difference.abs(), (after - before).abs() / 2.0);
+    let off = difference.abs();
+    let half_trip = (after - before).abs() / 2.0;
     if off - half_trip <= TOLERATED {
         let millis = ((off + half_trip) * 1000.0).ceil();
         let message = format!("differs from the server clock by at most {millis} ms");

@@ -29,7 +29,8 @@ pub(super) async fn blocks_tomorrow(
     };
     let [partition, key, since, until] = [0_usize, 1, 2, 3].map(|index| row.get::<_, &str>(index));
     // Through the parent, because the relay's role has no privileges on partitions.
-    let (since, until) = (literal(since), literal(until));
+    let since = literal(since);
+    let until = literal(until);
     let rows = format!("FROM {} WHERE {key} >= {since} AND {key} < {until}", table.sql());
     let count = session.query_one(&doing, &format!("SELECT count(*) {rows}"), &[]).await;
     let cause = match count.map(|row| row.get::<_, i64>(0).unsigned_abs()) {

@@ -83,7 +83,8 @@ fn split_brain(server: &StandbySlot) -> Option<Finding> {
 }
 
 fn of_copy(name: &str, standby: &StandbySlot) -> Finding {
-    let (subject, server) = (format!("slot `{name}`"), &standby.server);
+    let subject = format!("slot `{name}`");
+    let server = &standby.server;
     match (standby.problem(name), standby.copy) {
         (Some(Advice { cause, fix }), _) => {
             Finding::warning(subject, format!("is not synchronized: {cause}")).fix(fix)
@@ -155,7 +156,8 @@ fn not_copied(slot: &str, cluster: &str, has_failover_slots: bool) -> Finding {
 fn left_behind(settings: &Settings, name: &str) -> Finding {
     let (hosts, ports): (Vec<_>, Vec<_>) =
         settings.servers().map(|(host, port)| (host.to_string(), port.to_string())).unzip();
-    let (host, port) = (hosts.join(","), ports.join(","));
+    let host = hosts.join(",");
+    let port = ports.join(",");
     let target = if hosts.len() > 1 { " target_session_attrs=primary" } else { "" };
     let [host, user, dbname] =
         [&host, &settings.user, &settings.dbname].map(|it| conninfo_value(it));

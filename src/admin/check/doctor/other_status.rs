@@ -14,11 +14,13 @@ use crate::report::finding::Finding;
 const BUDGET: Duration = Duration::from_secs(1);
 
 pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
-    let (session, source) = (context.session, &context.config.source);
+    let session = context.session;
+    let source = &context.config.source;
     if source.kinds().all(|table| table.mark.is_none()) {
         return Ok(Vec::new());
     }
-    let (catalog, began) = (Catalog::read(session, source, Vec::new()).await?, Instant::now());
+    let catalog = Catalog::read(session, source, Vec::new()).await?;
+    let began = Instant::now();
     // Another check reports an unreadable state.
     let relays = Stored::all(session).await.unwrap_or_default();
     let mut findings = Vec::new();

@@ -35,7 +35,8 @@ pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> 
     }
     for table in &publication::tables(session, &config.source).await? {
         let Some(mark) = &table.mark else { continue };
-        let (name, column) = (TableName::from(table), &mark.column);
+        let name = TableName::from(table);
+        let column = &mark.column;
         let Some(parent) = partitioned_by(session, &name, column).await? else { continue };
         let message = format!(
             "has its status column `{column}` in the partition key of `{parent}`: a marked row \

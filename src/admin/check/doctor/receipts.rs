@@ -17,7 +17,8 @@ const SUBJECT: &str = "receipts";
 const MAX_NAMED: usize = 5;
 
 pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
-    let (session, source) = (context.session, &context.config.source);
+    let session = context.session;
+    let source = &context.config.source;
     let Some(slot) = source.slot.as_ref().filter(|_| schema::is_wanted(source)) else {
         return Ok(Vec::new());
     };

@@ -57,8 +57,10 @@ fn of_role(
     has_schedule: bool,
     expires_in: Option<f64>,
 ) -> Vec<Finding> {
-    let (role, database) = (escape_identifier(user), escape_identifier(dbname));
-    let (mut findings, subject) = (Vec::new(), format!("role `{user}`"));
+    let role = escape_identifier(user);
+    let database = escape_identifier(dbname);
+    let mut findings = Vec::new();
+    let subject = format!("role `{user}`");
     if !may_monitor {
         let message = "lacks `pg_monitor`: the slot monitor cannot see other sessions, so it \
                        cannot report walsender wait events or transactions that hold the slot \
@@ -124,7 +126,8 @@ fn of_tcp(timeout: Duration, settings: &Settings) -> Option<Finding> {
          connection after this timeout",
         show_duration(timeout)
     );
-    let (role, database) = (escape_identifier(&settings.user), escape_identifier(&settings.dbname));
+    let role = escape_identifier(&settings.user);
+    let database = escape_identifier(&settings.dbname);
     let fix = format!("`ALTER ROLE {role} IN DATABASE {database} SET tcp_user_timeout = 0`");
     let finding = Finding::warning("`tcp_user_timeout`", message).fix(fix);
     (!timeout.is_zero()).then_some(finding)

@@ -12,7 +12,8 @@ const SUBJECT: &str = "schedule";
 pub(super) async fn ask(
     Context { config, session, .. }: &Context<'_>,
 ) -> Result<Vec<Finding>, Failure> {
-    let (configured, mut findings) = (ScheduleTable::all(&config.source), Vec::new());
+    let configured = ScheduleTable::all(&config.source);
+    let mut findings = Vec::new();
     for table in &configured {
         let status = table.status(session).await?;
         let delay = status.delay().or_else(|| status.replication());

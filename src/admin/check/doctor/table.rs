@@ -37,7 +37,8 @@ WHERE schema.nspname = $1::text::name
   AND class.relname = $2::text::name";
 
 pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
-    let (mut findings, role) = (Vec::new(), &context.settings.user);
+    let mut findings = Vec::new();
+    let role = &context.settings.user;
     findings.extend(deleted_at_once(context).await?);
     for rows in
         Catalog::read(context.session, &context.config.source, Vec::new()).await?.tables.values()

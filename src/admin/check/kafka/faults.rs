@@ -107,7 +107,8 @@ fn copies(copies: usize, least: Option<usize>, size: usize) -> Option<TopicFault
 
 /// It ends by itself when a broker comes back.
 fn out_of_sync(topic: &FoundTopic, least: usize) -> Option<TopicFault> {
-    let (copies, (partition, in_sync)) = (topic.copies, topic.in_sync);
+    let copies = topic.copies;
+    let (partition, in_sync) = topic.in_sync;
     (in_sync < least.min(copies)).then(|| TopicFault {
         severity: Level::Error,
         message: format!(

@@ -16,8 +16,11 @@ pub(super) fn judge(
     destinations: &BTreeSet<(String, String)>,
     optional: &BTreeSet<(String, String)>,
 ) -> Vec<Finding> {
-    let (mut errors, mut unknown, mut dropped) = (Vec::new(), Vec::new(), Vec::new());
-    let (mut queues, mut routed) = (BTreeSet::new(), 0);
+    let mut errors = Vec::new();
+    let mut unknown = Vec::new();
+    let mut dropped = Vec::new();
+    let mut queues = BTreeSet::new();
+    let mut routed = 0;
     for destination @ (exchange, routing_key) in destinations {
         match topology.reach(exchange, routing_key) {
             Reach::Queues(found) => {

@@ -71,7 +71,8 @@ pub(super) async fn topology(
     };
     let mut topology = Topology::new(exchanges, queues, Vec::new(), policies);
     // The API does not page bindings, and a virtual host has at least one for each queue.
-    let (mut seen, mut waiting) = (BTreeSet::new(), targets);
+    let mut seen = BTreeSet::new();
+    let mut waiting = targets;
     while let Some(name) = waiting.pop() {
         if name.is_empty() || !topology.exchanges.contains_key(&name) || !seen.insert(name.clone())
         {

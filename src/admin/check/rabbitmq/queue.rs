@@ -86,7 +86,8 @@ const DEAD_LETTERS: &str = "declare the queue with an `x-dead-letter-exchange`, 
 impl Queue {
     /// One that is still to be created.
     pub(super) fn durable(name: &str, kind: &str) -> Self {
-        let (name, kind) = (name.to_owned(), kind.to_owned());
+        let name = name.to_owned();
+        let kind = kind.to_owned();
         Self { name, kind, durable: true, ..Self::default() }
     }
 
@@ -170,8 +171,8 @@ impl Queue {
         if let Some(policy) = operator_policy {
             return format!("add `\"delivery-limit\": -1` to the operator policy `{policy}`");
         }
-        let (policy, pattern) =
-            (format!("{name}-delivery-limit"), format!("^{}$", regex::escape(name)));
+        let policy = format!("{name}-delivery-limit");
+        let pattern = format!("^{}$", regex::escape(name));
         let set = shell::command([
             "rabbitmqctl",
             "set_operator_policy",

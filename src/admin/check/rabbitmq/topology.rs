@@ -157,9 +157,11 @@ impl Topology {
             Some(exchange) if exchange.internal => return Reach::Internal,
             _ => {}
         }
-        let (mut queues, mut unknown) = (BTreeSet::new(), None);
+        let mut queues = BTreeSet::new();
+        let mut unknown = None;
         // Exchanges may be bound in a circle, and each has its say once.
-        let (mut seen, mut waiting) = (BTreeSet::new(), vec![exchange]);
+        let mut seen = BTreeSet::new();
+        let mut waiting = vec![exchange];
         while let Some(name) = waiting.pop() {
             if !seen.insert(name) {
                 continue;

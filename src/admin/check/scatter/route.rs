@@ -30,7 +30,9 @@ impl<'a> TableRoute<'a> {
         number: usize,
         route: &'a RouteConfig,
     ) -> Option<Self> {
-        let (mut on_key, mut pinned, mut partial_by) = (BTreeMap::new(), BTreeMap::new(), None);
+        let mut on_key = BTreeMap::new();
+        let mut pinned = BTreeMap::new();
+        let mut partial_by = None;
         for condition in &route.matches {
             let meaning = key.meaning(&condition.column);
             let is_of_key = key.holds(&meaning);

@@ -16,14 +16,16 @@ pub(super) fn is_json(first: &str) -> bool {
 pub(super) fn read(found: &mut Contents, text: &str, line: u32) -> Result<(), ConfigError> {
     let text = strict(text);
     let mut values = serde_json::Deserializer::from_str(&text).into_iter::<IgnoredAny>();
-    let (mut start, mut first_line) = (0, line);
+    let mut start = 0;
+    let mut first_line = line;
     while let Some(value) = values.next() {
         value.map_err(|error| invalid(&error, line))?;
         let value = text.get(start..values.byte_offset()).unwrap_or_default();
         // Starting a parser costs as much as reading several values.
         found.count(10)?;
         tree::read(found, value, first_line)?;
-        (start, first_line) = (values.byte_offset(), line_after(value, first_line));
+        start = values.byte_offset();
+        first_line = line_after(value, first_line);
     }
     Ok(())
 }
@@ -31,7 +33,8 @@ pub(super) fn read(found: &mut Contents, text: &str, line: u32) -> Result<(), Co
 /// Outside of strings: removes comments and trailing commas, and quotes the `${PORT}` of a template.
 fn strict(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
-    let (mut chars, mut in_string) = (text.chars().peekable(), false);
+    let mut chars = text.chars().peekable();
+    let mut in_string = false;
     while let Some(c) = chars.next() {
         match c {
             '\\' if in_string => out.extend([c].into_iter().chain(chars.next())),

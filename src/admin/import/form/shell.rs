@@ -84,7 +84,9 @@ impl<'a> Lexer<'a> {
     }
 
     fn word(&mut self) {
-        let (line, start, mut text) = (self.line, self.rest, String::new());
+        let line = self.line;
+        let start = self.rest;
+        let mut text = String::new();
         while self.rest.starts_with(|c| !ends_word(c)) {
             match self.next() {
                 Some('\'') => {
@@ -114,7 +116,9 @@ impl<'a> Lexer<'a> {
     fn here_documents(&mut self) {
         for (quoted, command) in std::mem::take(&mut self.pending) {
             let delimiter = quoted.replace(['\'', '"', '\\'], "");
-            let (line, start, mut length) = (self.line, self.rest, 0);
+            let line = self.line;
+            let start = self.rest;
+            let mut length = 0;
             while !self.rest.is_empty() {
                 let is_last = self.take(|c| c != '\n').trim() == delimiter;
                 self.next();
@@ -123,7 +127,8 @@ impl<'a> Lexer<'a> {
                 }
                 length = start.len() - self.rest.len();
             }
-            let (body, mut text) = (start.get(..length).unwrap_or_default(), String::new());
+            let body = start.get(..length).unwrap_or_default();
+            let mut text = String::new();
             if delimiter == quoted {
                 let after = (std::mem::replace(&mut self.rest, body), self.line);
                 self.expanding(&mut text, None);

@@ -17,7 +17,8 @@ pub(super) fn set(producer: Producer<'_>, properties: &mut Mapping) {
     let kind = |store: &str| {
         producer.get(&format!("ssl.{store}.type")).map(|it| it.value.to_ascii_uppercase())
     };
-    let (trusted, own) = (kind("truststore"), kind("keystore"));
+    let trusted = kind("truststore");
+    let own = kind("keystore");
     let mut file = |name: &str, path: &str, conversion: Option<(&str, &str)>| match conversion {
         None => {
             let path =

@@ -98,15 +98,15 @@ impl Init<'_> {
         tables: Vec<Arc<Table>>,
         backfill: Option<bool>,
     ) -> Result<Existing, Failure> {
-        let (source, session) = (&self.context.config.source, self.context.session);
+        let source = &self.context.config.source;
+        let session = self.context.session;
         for table in tables.iter().filter(|table| table.may_select()) {
             self.other_status(table, backfill).await?;
         }
         let at = Some(functions::now(session).await?);
-        let (mut existing, mut found) = (
-            Existing { at, now: Progress::now(session).await?, ..Existing::default() },
-            Vec::new(),
-        );
+        let mut existing =
+            Existing { at, now: Progress::now(session).await?, ..Existing::default() };
+        let mut found = Vec::new();
         for table in tables {
             if source.mode == SourceMode::Table && self.leaves_to_mark(&table, backfill)? {
                 existing.tables.push((table, None));
@@ -166,7 +166,8 @@ impl Init<'_> {
 
     /// Offers to send the rows whose status is neither `unsent` nor `sent`, or else reports them.
     async fn other_status(&mut self, table: &Table, backfill: Option<bool>) -> Result<(), Failure> {
-        let (source, session) = (&self.context.config.source, self.context.session);
+        let source = &self.context.config.source;
+        let session = self.context.session;
         let Some(other) = OtherStatus::of(table) else { return Ok(()) };
         let Some(rows) = other.describe(session).await? else { return Ok(()) };
         let rows = format!("table {} has {rows}", table.name);
@@ -217,7 +218,8 @@ impl Init<'_> {
         existing: &Existing,
         has_new_slot: bool,
     ) -> Result<(), Failure> {
-        let (source, session) = (&self.context.config.source, self.context.session);
+        let source = &self.context.config.source;
+        let session = self.context.session;
         let (is_skipped, reason) = match (existing.sends, &self.options.existing_where) {
             (false, _) => ("true".to_owned(), " without `--existing send`"),
             (true, Some(it)) => {

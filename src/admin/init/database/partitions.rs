@@ -23,8 +23,9 @@ pub(super) fn has_room(table: &TableName) -> Result<(), Failure> {
 impl Init<'_> {
     /// For each table that is in daily partitions, or is to be.
     pub(super) async fn partitions(&mut self) -> Result<(), Failure> {
-        let (config, settings, session) =
-            (self.context.config, self.context.settings, self.context.session);
+        let config = self.context.config;
+        let settings = self.context.settings;
+        let session = self.context.session;
         for config in publication::tables(session, &config.source).await? {
             let table = TableName::from(&config);
             if Days::lacking(session, &table).await?.is_none() {

@@ -14,7 +14,8 @@ use crate::primitives::failure::Failure;
 
 impl Init<'_> {
     pub(super) async fn polling(&mut self) -> Result<(), Failure> {
-        let (config, session) = (self.context.config, self.context.session);
+        let config = self.context.config;
+        let session = self.context.session;
         for table in Catalog::read(session, &config.source, Vec::new()).await?.tables.values() {
             match table.polling_mark() {
                 Ok(mark) => self.index_and_mark(table, mark).await?,
@@ -48,7 +49,8 @@ impl Init<'_> {
 
     /// The same for tables that are read from the WAL, where the relay marks their rows.
     pub(super) async fn marked_tables(&mut self) -> Result<(), Failure> {
-        let (config, session) = (self.context.config, self.context.session);
+        let config = self.context.config;
+        let session = self.context.session;
         let catalog = Catalog::read(session, &config.source, Vec::new()).await?;
         for table in catalog.tables.values().filter(|it| it.config.mark.is_some()) {
             self.index_and_mark(table, Mark::of(table)?).await?;
@@ -58,7 +60,8 @@ impl Init<'_> {
 
     /// The index by which rows are found, and the privilege to mark them, if they get a mark.
     async fn index_and_mark(&mut self, polled: &Table, mark: Option<Mark>) -> Result<(), Failure> {
-        let (settings, session) = (self.context.settings, self.context.session);
+        let settings = self.context.settings;
+        let session = self.context.session;
         self.index(polled, polled.index(mark.as_ref())).await?;
         let Some(mark) = mark else { return Ok(()) };
         if !live::may_update(session, &settings.user, &polled.name, &mark.column).await? {
@@ -71,7 +74,8 @@ impl Init<'_> {
 
     /// Has each table tell the relay `name` of new rows.
     async fn triggers(&mut self, name: &str) -> Result<(), Failure> {
-        let (config, session) = (self.context.config, self.context.session);
+        let config = self.context.config;
+        let session = self.context.session;
         let trigger = WakeupTrigger::of(name);
         let there = trigger.tables(session).await?;
         live::create_notify_function(session).await?;

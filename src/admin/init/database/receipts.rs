@@ -24,8 +24,9 @@ impl Init<'_> {
     }
 
     async fn enable_receipts(&mut self) -> Result<(), Failure> {
-        let (source, session, role) =
-            (&self.context.config.source, self.context.session, &self.context.settings.user);
+        let source = &self.context.config.source;
+        let session = self.context.session;
+        let role = &self.context.settings.user;
         let access = ReceiptAccess::read(session, Some(role)).await?;
         // Even a relay without receipts must read those of the others for its retention.
         if !schema::is_wanted(source) && (access != ReceiptAccess::Denied || source.slot.is_none())
@@ -58,7 +59,8 @@ impl Init<'_> {
         state: &mut State,
         catalog: &Catalog,
     ) -> Result<(), Failure> {
-        let (source, session) = (&self.context.config.source, self.context.session);
+        let source = &self.context.config.source;
+        let session = self.context.session;
         state.expect_no_receipts();
         if source.origin == Origin::Any
             && schema::is_enabled(session, source, Some(&self.context.settings.user)).await?

@@ -95,7 +95,8 @@ impl Init<'_> {
 
     /// Describes the tables that `--prune` removes. Counting may fail, so it precedes the transaction.
     async fn removed_tables(&self, state: &State, catalog: &Catalog) -> Vec<String> {
-        let (Context { config, session, .. }, mut lines) = (self.context, Vec::new());
+        let Context { config, session, .. } = self.context;
+        let mut lines = Vec::new();
         let is_removed = |oid: &u32| self.options.prune && !catalog.tables.contains_key(oid);
         for (oid, entry) in state.registry.tables.iter().filter(|(oid, _)| is_removed(oid)) {
             let table = Vec::from_iter(catalog.others.get(oid).cloned());
@@ -184,7 +185,8 @@ impl Init<'_> {
                 &format!("slot {name}: `run` creates it, if possible after the backfill"),
             );
         }
-        let (position, session) = (self.create_slot(name).await?, self.context.session);
+        let position = self.create_slot(name).await?;
+        let session = self.context.session;
         let mut edit = Edit::begin(session, name).await?;
         let View { stored, mut state, catalog, .. } =
             View::require(session, &self.context.config.source).await?;
@@ -192,7 +194,8 @@ impl Init<'_> {
         if existing.sends || stored.row.epoch > 1 {
             state.attach_slot(position);
         } else {
-            (state.checkpoint.source, state.checkpoint.position) = (Source::Slot, position);
+            state.checkpoint.source = Source::Slot;
+            state.checkpoint.position = position;
             self.start_receipts(&mut state, &catalog).await?;
         }
         store::record_slot(session, name, position).await?;
@@ -246,7 +249,8 @@ impl Init<'_> {
         start: Start,
     ) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
-        let (source, mut state) = (&config.source, State::default());
+        let source = &config.source;
+        let mut state = State::default();
         state.registry_mut().shard = Membership::of(source, false).filter(|it| it.of > 1);
         state.registry_mut().deployment = Some(match start {
             Start::AdoptedSlot(_) => Deployment::of(config).on_adopted_slot(),
@@ -259,7 +263,8 @@ impl Init<'_> {
                 state.checkpoint.position = position;
             }
         }
-        (state.checkpoint.progress, state.checkpoint.at) = (origin.clone(), existing.at.clone());
+        state.checkpoint.progress = origin.clone();
+        state.checkpoint.at = existing.at.clone();
         existing.register(&mut state, false);
         let catalog = Catalog::read(session, source, state.oids()).await?;
         state.observe(source, &catalog);
@@ -280,7 +285,8 @@ impl Init<'_> {
                 store::set_timeline(session, name, functions::timeline(session).await?).await?;
             }
             SourceMode::Table => {
-                let (others, set) = (Stored::all(session).await?, source.sharding.set.as_deref());
+                let others = Stored::all(session).await?;
+                let set = source.sharding.set.as_deref();
                 for table in catalog.tables.values() {
                     let Ok(Some(mark)) = table.polling_mark() else { continue };
                     relays::mark_conflict(

@@ -21,7 +21,8 @@ use crate::primitives::lsn::Lsn;
 impl Init<'_> {
     pub(super) async fn set(&mut self) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
-        let (all, streams) = (config.all_shards(), config.source.mode == SourceMode::Wal);
+        let all = config.all_shards();
+        let streams = config.source.mode == SourceMode::Wal;
         let members = shards::verify_count(session, &config.source).await?;
         let (known, missing): (Vec<_>, Vec<_>) =
             all.iter().partition(|it| members.get(it.source.sharding.own).is_some());
@@ -96,7 +97,8 @@ impl Init<'_> {
     /// Starts the shard over unless it is prepared: nothing has been delivered from it.
     async fn pending_source(&mut self) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
-        let (source, name) = (&config.source, name(config));
+        let source = &config.source;
+        let name = name(config);
         let view = View::require(session, source).await?;
         if shards::is_prepared(source, &view) || !view.state.is_pending() {
             return Ok(());
@@ -129,7 +131,8 @@ pub(in crate::admin) async fn pending(
     session: &SqlSession,
     observer: &mut dyn InitObserver,
 ) -> Result<(), Failure> {
-    let (context, all) = (Context { config, settings, session }, config.all_shards());
+    let context = Context { config, settings, session };
+    let all = config.all_shards();
     let mut init = Init { context, admin, options, observer, answer: &Cell::default() };
     if let PendingStep::States = step {
         return init.pending_states(&all).await;

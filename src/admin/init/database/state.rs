@@ -9,7 +9,8 @@ use crate::primitives::failure::Failure;
 
 impl Init<'_> {
     pub(super) async fn own_tables(&mut self) -> Result<(), Failure> {
-        let (config, session) = (self.context.config, self.context.session);
+        let config = self.context.config;
+        let session = self.context.session;
         let states = store::table_states(session).await?;
         let is_ready = states.iter().all(|(_, state)| *state == TableState::Ready);
         // Even with IF NOT EXISTS the statements need DDL privileges.

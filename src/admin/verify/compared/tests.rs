@@ -133,7 +133,10 @@ fn events_that_look_alike_need_as_many_records() {
 #[test]
 fn more_events_than_fit_are_compared_key_by_key() {
     let keys: Vec<String> = (0..200).map(|key| format!("key {key}")).collect();
-    let (mut events, mut missing, mut found, mut shares) = (ComparedEvents::new(100), 0, 0, 0);
+    let mut events = ComparedEvents::new(100);
+    let mut missing = 0;
+    let mut found = 0;
+    let mut shares = 0;
     loop {
         for key in &keys {
             (1..=5).for_each(|n| assert!(events.add(event(key, n))));

@@ -145,7 +145,8 @@ impl<'a> Matcher<'a> {
             );
         }
         let mut outcome = self.pair(found, index, &ours, true);
-        let (theirs, expected) = (found.topic, ours.destination.name());
+        let theirs = found.topic;
+        let expected = ours.destination.name();
         if theirs != expected {
             let difference = Difference {
                 part: "topic",

@@ -39,7 +39,8 @@ type Cause = (String, Option<String>);
 
 impl<'p> Pair<'p, '_> {
     pub(super) fn compare(mut self) -> Outcome {
-        let (has_row, route) = (self.has_row, Some(self.index));
+        let has_row = self.has_row;
+        let route = Some(self.index);
         let mut outcome = Outcome { is_compared: true, has_row, route, ..Outcome::default() };
         let their_names = self.theirs.headers.iter().map(|(name, _)| name.as_str());
         let names: BTreeSet<&'p str> =
@@ -102,7 +103,8 @@ impl<'p> Pair<'p, '_> {
         if let Some(difference) = self.schema_id(part) {
             return vec![difference];
         }
-        let (theirs, ours) = (WireFormat::of(self.their(part)), WireFormat::of(part.of(self.ours)));
+        let theirs = WireFormat::of(self.their(part));
+        let ours = WireFormat::of(part.of(self.ours));
         let name = part.name();
         let message = if theirs == ours {
             format!("{name} has different content")
@@ -138,7 +140,8 @@ impl<'p> Pair<'p, '_> {
     }
 
     fn matches(&self, part: Part<'_>, event: &RoutedEvent) -> bool {
-        let (theirs, ours) = (self.their(part), part.of(event));
+        let theirs = self.their(part);
+        let ours = part.of(event);
         match (part, theirs, ours) {
             // Debezium starts a span of its own within the trace.
             (Part::Header("traceparent"), Some(theirs), Some(ours)) if self.has_row => {

@@ -50,7 +50,8 @@ fn router(
     let mut route = config.routes.get(index)?.clone();
     route.matches.clear();
     if let TargetConfig::Topic { topic, .. } = &mut route.target {
-        (topic.parts, topic.rename) = (vec![TemplatePart::Literal("any".to_owned())], None);
+        topic.parts = vec![TemplatePart::Literal("any".to_owned())];
+        topic.rename = None;
     }
     for change in changes {
         change.apply(&mut route.message);

@@ -54,8 +54,8 @@ impl ParkedIndex {
         let Self { rows, table, records } = self;
         let queries: Vec<_> =
             places.iter().map(|it| rows.select("body", KIND, &record::name(*it))).collect();
-        let (bodies, mut shape) =
-            (rows.client.run_all(&rows.table, &queries, Consistency::Quorum).await?, None);
+        let bodies = rows.client.run_all(&rows.table, &queries, Consistency::Quorum).await?;
+        let mut shape = None;
         let events = places.iter().zip(&bodies).map(|(place, body)| {
             records.get(place)?.event(table, *place, body.rows.first()?.bytes(0)?, &mut shape)
         });
@@ -66,7 +66,8 @@ impl ParkedIndex {
 
     /// `start` is where the session's source began.
     pub fn content(&self, start: Position) -> StoreContent {
-        let (mut content, (schema, table)) = (StoreContent::default(), self.table());
+        let mut content = StoreContent::default();
+        let (schema, table) = self.table();
         for queue in self.queues(|record| record.fate == Fate::Parked) {
             let Some(&(first, record)) = queue.first() else { continue };
             content.units.push(ParkedUnit {
@@ -114,7 +115,9 @@ impl ParkedIndex {
     /// Deletes the whole gap around each removed event. A tombstone per event would eventually make the partition
     /// unreadable, whereas a wider range replaces the narrower ones.
     pub(super) fn deletions(&self, removed: &BTreeSet<Place>) -> Vec<Query> {
-        let (mut deletions, mut after, mut has_gap) = (Vec::new(), String::new(), false);
+        let mut deletions = Vec::new();
+        let mut after = String::new();
+        let mut has_gap = false;
         for place in self.records.keys() {
             if removed.contains(place) {
                 has_gap = true;

@@ -124,14 +124,17 @@ impl Record {
         let encode = |parts: Vec<Option<Bytes>>| {
             parts.into_iter().map(|it| it.map(|it| STANDARD.encode(it))).collect()
         };
-        (self.sink, self.destination, self.key) = (sink, destination, key.map(encode));
+        self.sink = sink;
+        self.destination = destination;
+        self.key = key.map(encode);
     }
 
     pub(super) fn refuse(
         &mut self,
         Refusal { failure, attempts, first_at, last_at, letter }: &Refusal,
     ) {
-        let (text, code) = (failure.to_string(), failure.peer_code());
+        let text = failure.to_string();
+        let code = failure.peer_code();
         let reason =
             code.and_then(|code| text.strip_suffix(&format!(" ({code})"))).unwrap_or(&text);
         let class = CLASSES
@@ -149,7 +152,8 @@ impl Record {
             letter: letter.clone(),
         });
         if let Some(letter) = letter.as_ref().filter(|_| self.key.is_some() || *attempts == 0) {
-            (self.key, self.destination) = (None, letter.destination.clone());
+            self.key = None;
+            self.destination = letter.destination.clone();
         }
     }
 

@@ -86,7 +86,8 @@ impl ParkedStore {
 
     /// Gives every event its sink, destination and ordering key under this configuration.
     pub async fn reroute(&mut self, config: &Config) -> Result<(), Failure> {
-        let (mut rerouter, mut changes) = (Rerouter::new(config), Changes::default());
+        let mut rerouter = Rerouter::new(config);
+        let mut changes = Changes::default();
         let mut places = self.index.iter().peekable();
         while places.peek().is_some() {
             let page = take_page(&mut places, 1000, &mut 0);
@@ -157,7 +158,8 @@ impl ParkedStore {
     }
 
     async fn park(&mut self, events: &[ParkedEvent]) -> Result<ParkReceipt, WriteError> {
-        let (mut changes, mut missing) = (Changes::default(), Vec::<&ParkedEvent>::new());
+        let mut changes = Changes::default();
+        let mut missing = Vec::<&ParkedEvent>::new();
         for event in events {
             let follows = |it: &&ParkedEvent| {
                 event.key.is_some() && (&it.sink, &it.key) == (&event.sink, &event.key)
@@ -190,7 +192,8 @@ impl ParkedStore {
     }
 
     async fn load(&self, firsts: &[Place], limit: usize) -> Result<Vec<ParkedPage>, Failure> {
-        let (mut pages, mut bytes) = (Vec::new(), 0);
+        let mut pages = Vec::new();
+        let mut bytes = 0;
         for first in firsts {
             if bytes >= LOADED_BYTES {
                 break;
@@ -303,7 +306,8 @@ impl ParkedStore {
         };
         let queries = written.iter().map(put).chain(self.index.deletions(&removed)).collect();
         for (number, batch) in batches(queries).into_iter().enumerate() {
-            let (mut batch, mut failures) = (Some(batch), 0);
+            let mut batch = Some(batch);
+            let mut failures = 0;
             loop {
                 let mut lease = self.lease.lock().await;
                 let mut result = lease.flush().await;

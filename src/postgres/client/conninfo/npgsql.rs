@@ -57,7 +57,8 @@ pub(super) fn has_host(text: &str) -> bool {
 }
 
 pub(super) fn pairs(text: &str) -> Result<Pairs, ConninfoError> {
-    let (mut pairs, mut follows_secret) = (Pairs::new(), false);
+    let mut pairs = Pairs::new();
+    let mut follows_secret = false;
     for (keyword, value) in entries(text)? {
         let name = folded(keyword);
         if let Some(key) = key(&name) {
@@ -130,7 +131,8 @@ fn with_ports(mut pairs: Pairs) -> Result<Pairs, ConninfoError> {
 
 /// ADO.NET's syntax: `keyword=value` between semicolons, where surrounding spaces do not count.
 fn entries(text: &str) -> Result<Vec<(&str, String)>, ConninfoError> {
-    let (mut entries, mut rest) = (Vec::new(), text);
+    let mut entries = Vec::new();
+    let mut rest = text;
     loop {
         rest = rest.trim_start_matches(|c: char| c == ';' || c.is_whitespace());
         if rest.is_empty() {
@@ -149,7 +151,8 @@ fn value(text: &str) -> Result<(String, &str), ConninfoError> {
         let (value, tail) = text.split_once(';').unwrap_or((text, ""));
         return Ok((value.trim_end().to_owned(), tail));
     };
-    let (mut parts, mut rest) = (Vec::new(), text);
+    let mut parts = Vec::new();
+    let mut rest = text;
     while let Some(body) = rest.strip_prefix(quote) {
         let (part, tail) = body.split_once(quote).ok_or(ConninfoError::Quote)?;
         parts.push(part);

@@ -26,7 +26,8 @@ impl Settings {
         let has_socket = self.servers().any(|(host, _)| matches!(host, Host::Unix(_)));
         let (place, mut parameters) = if has_socket {
             let hosts = self.servers().map(|(host, _)| path_segment(&host.to_string()));
-            let (hosts, ports) = (hosts.collect::<Vec<_>>().join(","), self.ports());
+            let hosts = hosts.collect::<Vec<_>>().join(",");
+            let ports = self.ports();
             (String::new(), vec![("host", hosts), ("port", ports)])
         } else {
             let place = |(host, port): (&Host, u16)| match host.to_string() {
@@ -50,7 +51,8 @@ impl Settings {
         }
         let parameters: Vec<_> =
             parameters.iter().map(|(key, value)| format!("{key}={value}")).collect();
-        let (user, database) = (path_segment(&self.user), path_segment(&self.dbname));
+        let user = path_segment(&self.user);
+        let database = path_segment(&self.dbname);
         let mark = if parameters.is_empty() { "" } else { "?" };
         format!("postgres://{user}@{place}/{database}{mark}{}", parameters.join("&"))
     }
@@ -71,7 +73,8 @@ impl Encryption {
         parameters.extend(self.crl.as_deref().map(|file| ("sslcrl", path(file))));
         parameters.extend(self.crl_directory.as_deref().map(|it| ("sslcrldir", path(it))));
         if let Some(identity) = &self.identity {
-            let (certificate, key) = (path(&identity.certificate), path(&identity.key));
+            let certificate = path(&identity.certificate);
+            let key = path(&identity.key);
             parameters.extend([("sslcert", certificate), ("sslkey", key)]);
         }
         if self.min_version == TlsVersion::V1_3 {

@@ -91,7 +91,8 @@ fn add_revocation_lists(
 }
 
 fn identify(builder: &mut SslContextBuilder, identity: &ClientIdentity) -> Result<(), Failure> {
-    let (path, key) = (&identity.certificate, private_key(identity)?);
+    let path = &identity.certificate;
+    let key = private_key(identity)?;
     let fix = "the file must contain a PEM certificate";
     load("sslcert", path, fix, || builder.set_certificate_chain_file(path))?;
     load("sslcert", path, "check that the key in `sslkey` matches the certificate", || {

@@ -97,7 +97,8 @@ impl Comparison {
         if self.found.is_empty() {
             return Ok(());
         }
-        let (relays, mut rows) = (Stored::all(session).await?, self.found.clone());
+        let relays = Stored::all(session).await?;
+        let mut rows = self.found.clone();
         for state in relays.iter().filter(|it| it.set() == self.relay()).filter_map(Stored::current)
         {
             rows.retain(|row| {
@@ -110,7 +111,8 @@ impl Comparison {
     async fn read_blocks(&mut self, session: &SqlSession) -> Result<(), Failure> {
         let Self { scan, columns, ids, batch, unpublished, .. } = self;
         let take = |row: &SimpleQueryRow| {
-            let (id, start) = (row.get(0).unwrap_or_default(), ids.len());
+            let id = row.get(0).unwrap_or_default();
+            let start = ids.len();
             let created =
                 row.get(1).and_then(|it| time_micros(it.as_bytes())).map(Timestamp::from_micros);
             if let Some(partition) = row.get(2).and_then(|it| it.parse().ok()) {
@@ -134,7 +136,8 @@ impl Comparison {
         self.listed.iter().for_each(|key| _ = wanted.remove_matches(*key));
         self.search.run(session, &self.expected, &mut wanted).await?;
         self.compared += self.batch.len() as u64;
-        let (table, found_at) = (&self.expected.table, Timestamp::now());
+        let table = &self.expected.table;
+        let found_at = Timestamp::now();
         let missing = self.batch.drain(..).filter(|(key, ..)| wanted.contains(*key));
         let room = MAX_UNACCOUNTED.saturating_sub(self.found.len());
         self.found.extend(missing.take(room).map(|(key, created_at, id)| UnaccountedRow {

@@ -42,8 +42,8 @@ impl Expiry {
         now: Timestamp,
         listed: &[UnaccountedRow],
     ) -> Result<Self, Failure> {
-        let (cutoff, sources) =
-            (cutoff(source, now), ReceiptSource::all(session, &scope.relay).await?);
+        let cutoff = cutoff(source, now);
+        let sources = ReceiptSource::all(session, &scope.relay).await?;
         let references = sources
             .iter()
             .map(|it| (it.oid, &it.name))
@@ -88,7 +88,8 @@ impl Expiry {
         if self.expired.is_empty() && horizons.is_empty() {
             return Ok(());
         }
-        let (scope, mut states) = (audit.scope().await?, Vec::new());
+        let scope = audit.scope().await?;
+        let mut states = Vec::new();
         if scope.has_untrusted_shard() {
             return Ok(());
         }

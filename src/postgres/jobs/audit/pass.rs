@@ -28,8 +28,11 @@ impl Audit {
 
     /// Lists the unaccounted rows. Returns how many rows it has compared, and why it has omitted tables.
     pub async fn run(&mut self) -> Result<(u64, Vec<String>), Failure> {
-        let (listed, scope) = (self.resolve().await?, self.scope().await?);
-        let (mut compared, mut omitted, mut is_complete) = (0, Vec::new(), listed.is_empty());
+        let listed = self.resolve().await?;
+        let scope = self.scope().await?;
+        let mut compared = 0;
+        let mut omitted = Vec::new();
+        let mut is_complete = listed.is_empty();
         for expected in scope.catalog.tables.values().filter_map(|it| scope.expectation(it)) {
             if expected.since.is_none() {
                 omitted.extend(omission(&expected.state, &expected.table));
@@ -83,7 +86,8 @@ impl Audit {
 
     /// Selects listed rows for a resend, under the current names of their tables.
     pub async fn locate(&mut self, rows: &[UnaccountedRow]) -> Result<Vec<SelectedRow>, Failure> {
-        let (scope, mut selected) = (self.scope().await?, Vec::new());
+        let scope = self.scope().await?;
+        let mut selected = Vec::new();
         let Some(state) = scope.states().next() else { return Ok(selected) };
         for table in scope.catalog.tables.values().filter(|it| state.entry(it.oid).is_some()) {
             selected.extend(rows.iter().filter(|row| row.may_be_in(table, state)).map(|row| {

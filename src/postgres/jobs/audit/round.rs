@@ -56,7 +56,8 @@ impl AuditRounds {
         if self.incarnation.replace(incarnation.clone()) != Some(incarnation) {
             self.running.clear();
         }
-        let (listed, scope) = (self.audit.resolve().await?, self.audit.scope().await?);
+        let listed = self.audit.resolve().await?;
+        let scope = self.audit.scope().await?;
         let session = self.audit.session.get().await?;
         let now = current_horizon(session).await?.time;
         let expiry = Expiry::plan(session, &self.audit.source, &scope, now, &listed).await?;
@@ -152,7 +153,8 @@ impl AuditRounds {
     }
 
     async fn finish(&mut self, round: &mut AuditRound, scan: TableAudit) -> Result<(), Failure> {
-        let (comparison, table) = (&scan.comparison, &scan.comparison.expected.table);
+        let comparison = &scan.comparison;
+        let table = &scan.comparison.expected.table;
         if let Some((first, incarnation)) = comparison.found.first().zip(self.incarnation.as_ref())
         {
             let findings = self.audit.findings().await?;
@@ -164,7 +166,8 @@ impl AuditRounds {
                 return Ok(());
             }
         }
-        let (oid, bytes) = (table.oid, comparison.scan.total_bytes());
+        let oid = table.oid;
+        let bytes = comparison.scan.total_bytes();
         let (mut cursor, horizon) = scan.finish();
         // Scans for new rows may cost one table the budget of one round per hour.
         let pause = HOUR

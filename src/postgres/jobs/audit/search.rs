@@ -70,8 +70,8 @@ impl ReceiptSearch {
         let earliest = |(oldest, _): (Timestamp, _)| {
             Timestamp::from_micros(oldest.as_micros().saturating_sub(CLOCK_SKEW + column.lead))
         };
-        let (earliest, current) =
-            (wanted.created.map(earliest), ReceiptSource::current(relay, table));
+        let earliest = wanted.created.map(earliest);
+        let current = ReceiptSource::current(relay, table);
         let start = self.hint.take().max(earliest);
         for written in [(start, None), (earliest, start)] {
             let first_match =
@@ -109,7 +109,8 @@ async fn scan(
     filter: ReceiptFilter,
     wanted: &mut WantedKeys,
 ) -> Result<Option<Timestamp>, Failure> {
-    let (mut after, mut first_match) = (None, None);
+    let mut after = None;
+    let mut first_match = None;
     while !wanted.is_empty() {
         let page = source.keys(session, filter, after).await?;
         let Some((last, _)) = page.last() else { break };

@@ -22,7 +22,8 @@ pub(super) async fn until_delivered(
     table: &Table,
 ) -> Result<(), Failure> {
     let mut rows = CommittedRows::new(Progress::now(session).await?);
-    let (mut position, mut deadline) = (None, Instant::now() + PATIENCE);
+    let mut position = None;
+    let mut deadline = Instant::now() + PATIENCE;
     while let began = Instant::now()
         && began < deadline
     {

@@ -27,7 +27,8 @@ pub(super) fn condition(
     parts: &[String],
     time: Option<&str>,
 ) -> String {
-    let (shape, mut conditions) = (&*table.shape, vec![are_events.to_owned()]);
+    let shape = &*table.shape;
+    let mut conditions = vec![are_events.to_owned()];
     let ResendFilter { ids, key, event_type, aggregate_type, since, until, table: name, rows } =
         filter;
     if name.as_ref().is_some_and(|it| *it != table.name.table && *it != table.name.to_string()) {
@@ -40,7 +41,8 @@ pub(super) fn condition(
         conditions.push(format!("{} IN ({})", role(shape, Role::Id), ids.join(", ")));
     }
     if let Some(key) = key {
-        let (key, id) = (literal(key), role(shape, Role::AggregateId));
+        let key = literal(key);
+        let id = role(shape, Role::AggregateId);
         let parts = parts.join(", ");
         conditions.push(format!(
             "({id} = {key} OR array_to_string(ARRAY[{parts}]::text[], '/', '') = {key})"

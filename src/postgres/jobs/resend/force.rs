@@ -24,7 +24,8 @@ pub async fn force_cancel(
     config: &Config<PostgresConfig>,
     slot: &str,
 ) -> Result<(), Failure> {
-    let (database, mut router) = (incomplete::database_id(session).await?, Router::new(config));
+    let database = incomplete::database_id(session).await?;
+    let mut router = Router::new(config);
     let open_job = async || {
         Ok::<_, Failure>(
             resend_job::read(session, slot).await?.filter(|it| it.is_open() && it.is_canceled),
@@ -88,8 +89,9 @@ async fn open_keys(
 ) -> Option<Vec<IncompleteEntry>> {
     let layout =
         job.current_layout().filter(|it| !it.is_lagging && !job.only && job.has_open_range())?;
-    let (known, (_, started), cursor) =
-        (layout.table.as_ref()?, job.progress.started.as_ref()?, job.progress.cursor.as_ref()?);
+    let known = layout.table.as_ref()?;
+    let (_, started) = job.progress.started.as_ref()?;
+    let cursor = job.progress.cursor.as_ref()?;
     let table = tables.iter().find(|it| it.layout() == *known)?;
     let mut keys = table.keys(session, router, cursor).await.ok()?;
     keys.retain(|it| it.key <= *started);

@@ -81,8 +81,8 @@ impl ResendTable {
             None => (State::default(), Catalog::read(session, &config.source, Vec::new()).await?),
         };
         let with_rows = |table: Arc<Table>| {
-            let (key_columns, are_events) =
-                (router.key_columns(&table.shape), state.events(&table).to_string());
+            let key_columns = router.key_columns(&table.shape);
+            let are_events = state.events(&table).to_string();
             Self::new(table, are_events, key_columns, filter, only)
         };
         Ok(catalog.readable(&config.source)?.into_iter().map(with_rows).collect())
@@ -105,8 +105,8 @@ impl ResendTable {
             && let Some(renamed) =
                 tables.iter_mut().find(|it| it.table.oid == *oid && it.table.name != *name)
         {
-            let (mut filter, Self { table, are_events, key_columns, .. }) =
-                (job.filter.clone(), renamed.clone());
+            let mut filter = job.filter.clone();
+            let Self { table, are_events, key_columns, .. } = renamed.clone();
             let names =
                 filter.rows.iter_mut().flatten().map(|it| &mut it.table).chain(&mut filter.table);
             names
@@ -167,7 +167,8 @@ impl ResendTable {
         let column = |index: &usize| {
             escape_identifier(shape.columns.get(*index).map_or("", |column| &column.name))
         };
-        let (id, key) = (table.id_text(), table.key_hash(&key_columns));
+        let id = table.id_text();
+        let key = table.key_hash(&key_columns);
         let order = table.order.as_ref();
         let time = shape.created_at.as_ref().map(column);
         let micros = |time: &String| format!("(extract(epoch FROM {time}) * 1000000)::bigint");

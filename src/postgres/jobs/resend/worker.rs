@@ -28,16 +28,18 @@ pub async fn start(
     config: &Config<PostgresConfig>,
     holder: ParkingHolder,
 ) -> Result<Resender, Failure> {
-    let (source, slot) = (&config.source, &holder.slot);
+    let source = &config.source;
+    let slot = &holder.slot;
     let set = source.sharding.set.as_ref().unwrap_or(slot).clone();
     let limits =
         ResendLimits { max_rate: config.max_rate, window_events: source.limits.window_events };
-    let (job, list) =
-        (resend_job::read(session, slot).await?, incomplete::read(session, &set).await?);
+    let job = resend_job::read(session, slot).await?;
+    let list = incomplete::read(session, &set).await?;
     let machine = ResendMachine::new(slot.clone(), limits, job, list, Instant::now());
     let session = connector.session("resend");
-    let (router, config, (sender, reports)) =
-        (Router::new(config), config.clone(), mpsc::channel(MAX_REPORTS));
+    let router = Router::new(config);
+    let config = config.clone();
+    let (sender, reports) = mpsc::channel(MAX_REPORTS);
     Ok(Resender::spawn(|orders, wake| {
         // The session's first acknowledgement can already complete a key.
         let watch = WatchRequest {

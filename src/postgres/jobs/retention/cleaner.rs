@@ -118,7 +118,8 @@ impl CleaningWork {
         let session = self.session.get().await?;
         StateFormat::require_current(session, &self.slot).await?;
         let tables = publication::tables(session, &self.config.source).await?;
-        let (mut overdue, mut missing) = (0, 0);
+        let mut overdue = 0;
+        let mut missing = 0;
         for table in &tables {
             let name = TableName::from(table);
             match self.tend(&name).await {

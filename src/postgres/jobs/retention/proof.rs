@@ -54,8 +54,8 @@ impl ReceiptProof {
         readers: &[TableReader],
         parts: &[u32],
     ) -> Result<Self, Failure> {
-        let (access, expectations) =
-            (ReceiptAccess::read(session, None).await?, TableReader::expectations(readers));
+        let access = ReceiptAccess::read(session, None).await?;
+        let expectations = TableReader::expectations(readers);
         let progress = Progress::now(session).await?;
         let mut proof = Self {
             may_list: access == ReceiptAccess::Ready,
@@ -145,7 +145,8 @@ impl ReceiptProof {
         if self.uncompared.is_empty() {
             return Ok(false);
         }
-        let (name, uncompared) = (table.table.name.sql(), self.kept_rows(table).uncompared);
+        let name = table.table.name.sql();
+        let uncompared = self.kept_rows(table).uncompared;
         let sql = format!("SELECT FROM {name} WHERE {rows} AND {uncompared} LIMIT 1");
         session.has_rows("checking a partition for new rows", Limits::SCAN, &sql).await
     }

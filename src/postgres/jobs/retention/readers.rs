@@ -52,8 +52,8 @@ impl TableReader {
         source: &PostgresConfig,
         table: &Arc<Table>,
     ) -> Result<Vec<Self>, Failure> {
-        let (slot, relays) =
-            (source.slot.as_deref().unwrap_or_default(), Stored::all(session).await?);
+        let slot = source.slot.as_deref().unwrap_or_default();
+        let relays = Stored::all(session).await?;
         if relays.iter().all(|relay| Some(relay.set()) != source.sharding.set.as_deref()) {
             return Err(no_relay(slot));
         }
@@ -62,8 +62,8 @@ impl TableReader {
         );
         let reader = |relay: &Stored| {
             let is_own = relay.row.slot == slot;
-            let (known, state) =
-                (relay.unverified(&family, None), relay.state(&family, is_own.then_some(source)));
+            let known = relay.unverified(&family, None);
+            let state = relay.state(&family, is_own.then_some(source));
             // A partition that merely matches a pattern is read through its root.
             let reads = |it: &&Arc<Table>| match it.oid == table.oid {
                 true => {

@@ -112,7 +112,8 @@ impl Sweep {
         part: &Condition,
         files: Vec<TableFile>,
     ) -> Self {
-        let (rows, name) = (&table.table, table.table.name.sql());
+        let rows = &table.table;
+        let name = table.table.name.sql();
         let published = || readers.iter().map(|reader| Condition::from_sql(&reader.published));
         let is_parked = Condition::from_sql(format!(
             "concat({}) IN ({})",
@@ -175,7 +176,8 @@ impl Sweep {
         };
         match self.scan.advance(session).await {
             Err(failure) if failure.peer_code() == Some(REWRITTEN) => {
-                (self.was_rewritten, self.has_skipped) = (true, true);
+                self.was_rewritten = true;
+                self.has_skipped = true;
             }
             advanced => advanced?,
         }

@@ -81,7 +81,8 @@ impl CleanedTable {
         config: &TableConfig,
         retention: &RetentionConfig,
     ) -> Result<Option<Self>, Failure> {
-        let (name, doing) = (TableName::from(config), "inspecting a table for retention cleanup");
+        let name = TableName::from(config);
+        let doing = "inspecting a table for retention cleanup";
         let column = retention.column.as_deref().unwrap_or(CREATED_AT);
         let Some(found) =
             session.read::<TableFacts>(doing, TABLE, &[&name.sql(), &column]).await?.pop()
@@ -114,10 +115,12 @@ impl CleanedTable {
         if self.may_delete || self.way == CleaningWay::Partman {
             return Ok(());
         }
-        let (table, role) = (&self.table.name, &settings.user);
+        let table = &self.table.name;
+        let role = &settings.user;
         let message =
             format!("table `{table}`: role `{role}` lacks the privilege to delete its rows");
-        let (name, role) = (table.sql(), escape_identifier(role));
+        let name = table.sql();
+        let role = escape_identifier(role);
         let mut grant = format!("`GRANT DELETE ON {name} TO {role}`");
         if self.way == CleaningWay::Days {
             grant.push_str(&format!(

@@ -192,7 +192,8 @@ impl Cleaning {
 
     /// Nobody needs what was found in the partition. The function looks again, at what has come since.
     async fn drop(&mut self, session: &SqlSession, leaf: &Leaf) -> Result<(), Failure> {
-        let (rows, leaf) = (leaf.condition(&self.table.time), leaf.name.clone());
+        let rows = leaf.condition(&self.table.time);
+        let leaf = leaf.name.clone();
         if self.is_dry {
             self.report.partitions.push(leaf);
             return Ok(());

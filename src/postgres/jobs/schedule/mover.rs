@@ -34,10 +34,9 @@ pub fn start_mover(
     metrics: Arc<Metrics>,
     relay: Receiver<RelayStatus>,
 ) -> JoinSet<()> {
-    let (mut task, tables) = (
-        JoinSet::new(),
-        Vec::from_iter(ScheduleTable::all(&config.source).into_iter().map(TableMover::new)),
-    );
+    let mut task = JoinSet::new();
+    let tables =
+        Vec::from_iter(ScheduleTable::all(&config.source).into_iter().map(TableMover::new));
     if !tables.is_empty() {
         let session = Connector::new(config, settings).session("schedule");
         task.spawn(run(tables, session, metrics, relay));
@@ -51,8 +50,9 @@ async fn run(
     metrics: Arc<Metrics>,
     mut relay: Receiver<RelayStatus>,
 ) {
-    let (mut pace, mut began, mut warnings) =
-        (MovePace::default(), Instant::now(), LogLimit::new(LOG_INTERVAL));
+    let mut pace = MovePace::default();
+    let mut began = Instant::now();
+    let mut warnings = LogLimit::new(LOG_INTERVAL);
     loop {
         // A round starts right after the relay has published its backlog.
         sleep_until(began + INTERVAL * 3 / 4).await;
@@ -113,7 +113,9 @@ impl TableMover {
 
     /// Returns the number of moved rows. One round handles only some failing, retried or blocked rows, so more rounds may follow.
     async fn advance(&mut self, session: &SqlSession, allowance: u64) -> u64 {
-        let (began, mut moved, mut includes_retries) = (Instant::now(), 0, true);
+        let began = Instant::now();
+        let mut moved = 0;
+        let mut includes_retries = true;
         while let Some(batch) = self.run_round(session, allowance - moved, includes_retries).await {
             moved += batch.rows;
             includes_retries = batch.has_recovered;

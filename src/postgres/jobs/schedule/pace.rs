@@ -61,12 +61,16 @@ mod tests {
 
     /// The last batch and the backlog behind it, for a sink that settles `capacity` events per interval.
     fn steady_state(capacity: u64, live: u64) -> (u64, u64) {
-        let (mut pace, mut received, mut backlog, mut batch) = (MovePace::default(), 0, 0_u64, 0);
+        let mut pace = MovePace::default();
+        let mut received = 0;
+        let mut backlog = 0_u64;
+        let mut batch = 0;
         for _ in 0..100 {
             backlog = backlog.saturating_sub(capacity);
             batch = pace.allowance(RelayLoad { received, undelivered: backlog, backlog }, INTERVAL);
             pace.on_moved(batch);
-            (received, backlog) = (received + batch + live, backlog + batch + live);
+            received = received + batch + live;
+            backlog = backlog + batch + live;
         }
         (batch, backlog)
     }

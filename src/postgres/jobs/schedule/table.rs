@@ -99,8 +99,9 @@ impl ScheduleTable {
     pub(super) fn sql_with_key(&self, template: &str, key: &str) -> String {
         let template =
             FRAGMENTS.iter().fold(template.to_owned(), |sql, (name, text)| sql.replace(name, text));
-        let (TableConfig { mark, retention, .. }, outbox, schedule) =
-            (&self.outbox, qualified(&self.outbox), self.name.sql());
+        let TableConfig { mark, retention, .. } = &self.outbox;
+        let outbox = qualified(&self.outbox);
+        let schedule = self.name.sql();
         let unsent = mark
             .as_ref()
             .and_then(|it| it.values.as_ref())

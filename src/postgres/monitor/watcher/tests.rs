@@ -252,7 +252,8 @@ fn a_standby_expects_its_own_and_other_shards_to_park_until_the_peak_is_exceeded
             let mut look = look(5 * n * MIB);
             look.report.max_slot_wal_keep_size = None;
             look.oldest_other_slot = Some(("other".to_owned(), Lsn::new(START)));
-            (look.wal_budget, look.is_other_slot_a_shard) = (budget, is_shard);
+            look.wal_budget = budget;
+            look.is_other_slot_a_shard = is_shard;
             scene.report(5 * n, look).disk_filled_by
         })
     };

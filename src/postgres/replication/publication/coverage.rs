@@ -73,7 +73,8 @@ pub async fn coverage(
     } else if let Some((table, operation)) =
         waiting(source).find(|(_, operation)| !publishes(operation.name()))
     {
-        let (table, operation) = (TableName::from(table), operation.name());
+        let table = TableName::from(table);
+        let operation = operation.name();
         let message = format!(
             "publication `{publication}` does not publish the operation required by \
              `on_{operation}` of table `{table}`"
@@ -135,8 +136,8 @@ impl Coverage {
         columns: &[String],
         filter: Option<&String>,
     ) -> Option<(String, String)> {
-        let (publication, gap) =
-            (&source.publication, found.gap(name, &source.publication, columns));
+        let publication = &source.publication;
+        let gap = found.gap(name, &source.publication, columns);
         let is_shard = source.sharding.is_split();
         if is_shard && filter.is_none() {
             let what = "has no usable shard column".to_owned();

@@ -78,7 +78,8 @@ pub async fn stranger(
     source: &PostgresConfig,
     table: &StreamedTable,
 ) -> Result<Stranger, Failure> {
-    let (publication, name) = (&source.publication, &table.name);
+    let publication = &source.publication;
+    let name = &table.name;
     let doing = format!("identifying table `{name}`");
     let ancestors: Vec<TableName> = session.read(&doing, ANCESTORS, &[&table.oid]).await?;
     let is_root = |it: &TableName| source.table(&it.schema, &it.table).is_some();
@@ -121,8 +122,8 @@ pub async fn stranger(
 
 /// `its 3 rows`, counted in a temporary copy of the slot. `None` without a free slot, or if decoding takes too long.
 async fn rows_in_slot(session: &SqlSession, source: &PostgresConfig, oid: u32) -> Option<String> {
-    let (slot, publication) =
-        (literal(source.slot.as_ref()?), literal(&escape_identifier(&source.publication)));
+    let slot = literal(source.slot.as_ref()?);
+    let publication = literal(&escape_identifier(&source.publication));
     let copy = format!("'pgoutbox_{:08x}'", rand::random::<u32>());
     // An Insert message starts with `I` and the relation's OID.
     let sql = format!(

@@ -75,7 +75,8 @@ pub async fn execute(
             .filter(|it| matches!(it, DropStep::DropSlot(..) | DropStep::End(..)) == of_slots);
         steps.filter_map(DropStep::statement).collect()
     };
-    let (objects, of_slots) = (statements(false), statements(true));
+    let objects = statements(false);
+    let of_slots = statements(true);
     let removes_receipts =
         steps.iter().any(|step| matches!(step, DropStep::Drop(_, sql) if schema::is_removal(sql)));
     let limits = if removes_receipts {
@@ -111,7 +112,8 @@ pub async fn steps(
     all: &[Leaving],
     role: Option<&str>,
 ) -> Result<Vec<DropStep>, Failure> {
-    let (mut steps, mut others) = (Vec::new(), 0);
+    let mut steps = Vec::new();
+    let mut others = 0;
     let names: Vec<&str> = all.iter().filter_map(|it| it.name.as_deref()).collect();
     for leaving in all {
         steps.extend(leaving.publication(session).await?);
@@ -272,8 +274,8 @@ impl Leaving {
 
     fn reader_and_slot(&self) -> Vec<DropStep> {
         let (Some(name), Some(slot)) = (&self.name, &self.slot) else { return Vec::new() };
-        let (what, drop) =
-            (format!("slot {name}"), format!("SELECT pg_drop_replication_slot({})", literal(name)));
+        let what = format!("slot {name}");
+        let drop = format!("SELECT pg_drop_replication_slot({})", literal(name));
         if let Some(database) = slot.database.as_ref().filter(|_| !slot.is_here) {
             return vec![DropStep::Keep(what, format!("it belongs to database `{database}`"))];
         }

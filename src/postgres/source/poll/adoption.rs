@@ -21,7 +21,8 @@ impl Poller {
         table: &Table,
         mark: Mark,
     ) -> Result<(), Failure> {
-        let (state, holder) = (&self.feed.ledger.state, &self.feed.ledger.owner.holder);
+        let state = &self.feed.ledger.state;
+        let holder = &self.feed.ledger.owner.holder;
         let filter = state.entry(table.oid).and_then(|entry| entry.filter.as_ref());
         if let Some(conflict) =
             relays::mark_conflict(&Stored::all(session).await?, &holder.slot, table, filter, &mark)
@@ -37,11 +38,13 @@ impl Poller {
             stored.reset_rows(table).as_deref().unwrap_or("false")
         );
         self.mark_all(session, table, &mark, &published).await?;
-        let (oid, locked) = (table.oid, locked_rows(session, table, &mark, &published).await?);
+        let oid = table.oid;
+        let locked = locked_rows(session, table, &mark, &published).await?;
         self.feed.ledger.record(move |state| {
             let progress = state.progress(oid);
             state.edit(oid, |entry| {
-                (entry.mark, entry.progress) = (Some(mark.clone()), progress);
+                entry.mark = Some(mark.clone());
+                entry.progress = progress;
                 entry.unmarked.clone_from(&locked);
             });
         });
@@ -57,7 +60,8 @@ impl Poller {
     ) -> Result<(), Failure> {
         let Some(condition) = self.feed.ledger.state.unmarked(table) else { return Ok(()) };
         self.mark_all(session, table, mark, &condition).await?;
-        let (oid, locked) = (table.oid, locked_rows(session, table, mark, &condition).await?);
+        let oid = table.oid;
+        let locked = locked_rows(session, table, mark, &condition).await?;
         if self.feed.ledger.state.entry(oid).is_some_and(|it| it.unmarked != locked) {
             self.feed
                 .ledger

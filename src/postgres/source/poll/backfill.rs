@@ -65,7 +65,8 @@ impl Poller {
         else {
             return Ok(false);
         };
-        let (table, target) = (Arc::clone(table), target.clone());
+        let table = Arc::clone(table);
+        let target = target.clone();
         let read = self.backfill_page(session, &table, target).await;
         self.after_read(&table, read).map(|()| true)
     }
@@ -124,8 +125,8 @@ impl Poller {
         if self.must_reopen {
             return Ok(());
         }
-        let (state, incarnation) =
-            (&self.feed.ledger.state, &self.feed.ledger.owner.holder.incarnation);
+        let state = &self.feed.ledger.state;
+        let incarnation = &self.feed.ledger.owner.holder.incarnation;
         let scan = Scan { session, incarnation, table, target: &target, limits, state };
         let cursor = match self.tables.cursor(oid) {
             Some(ReadCursor::Backfill(cursor)) => Some(cursor.clone()),
@@ -169,8 +170,8 @@ impl Poller {
         target: &Target,
         next: Option<&BackfillCursor>,
     ) -> Option<Selection> {
-        let (pin, condition) =
-            (self.feed.ledger.state.pin_of(table.oid)?, Phase::Ordered.rows(table, target));
+        let pin = self.feed.ledger.state.pin_of(table.oid)?;
+        let condition = Phase::Ordered.rows(table, target);
         let is_due = target.has_unordered
             && table.order.is_some()
             && next?.phase == Phase::Ordered
@@ -235,11 +236,14 @@ impl Scan<'_> {
     }
 
     async fn unordered(&self, cursor: BackfillCursor, locations: &mut RowLocations) -> Scanned {
-        let (phase, after) = (cursor.phase, cursor.after.unwrap_or(0));
-        let (key, end) = (phase.key(self.table, self.target), (after >> 16) + BLOCKS);
+        let phase = cursor.phase;
+        let after = cursor.after.unwrap_or(0);
+        let key = phase.key(self.table, self.target);
+        let end = (after >> 16) + BLOCKS;
         let mut condition = phase.rows(self.table, self.target);
         if phase == Phase::Stable {
-            let (block, offset) = (after >> 16, after & 0xffff);
+            let block = after >> 16;
+            let offset = after & 0xffff;
             condition += &format!(" AND ctid > '({block},{offset})' AND ctid < '({end},0)'");
         }
         let extra = format!(

@@ -79,7 +79,8 @@ impl BacklogCounter {
             let found = probe(session, &tables).await?;
             tables.retain(|(table, _)| found.get(&table.oid) != Some(&false));
         }
-        let (mut backlog, mut is_complete) = (Backlog::EMPTY, true);
+        let mut backlog = Backlog::EMPTY;
+        let mut is_complete = true;
         for (table, condition) in tables {
             match count(session, table, &condition).await {
                 Ok(Backlog { rows: 0, .. }) => {}

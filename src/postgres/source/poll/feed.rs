@@ -70,7 +70,8 @@ impl Feed {
         if rows.is_empty() {
             return Ok(());
         }
-        let (window, batches) = (self.window.clone(), self.batches.clone());
+        let window = self.window.clone();
+        let batches = self.batches.clone();
         let bytes = rows.iter().map(|row| row.event.tuple.size()).sum();
         let share = loop {
             match window.try_take(bytes) {
@@ -139,8 +140,9 @@ pub fn changes_of_page(
     rows: Vec<PolledRow>,
     Place { commit_lsn, mut ordinal }: Place,
 ) -> (Vec<Change>, Position) {
-    let (mut changes, mut open, now) =
-        (Vec::with_capacity(rows.len() + 2), None, Timestamp::now().as_micros());
+    let mut changes = Vec::with_capacity(rows.len() + 2);
+    let mut open = None;
+    let now = Timestamp::now().as_micros();
     for row in rows {
         // The commit time is unknown, and a duplicate must have the same timestamp.
         let commit_time_micros = row.event.created_at_micros().unwrap_or(now);

@@ -53,7 +53,9 @@ impl Ledger {
         start: Position,
         overlap: Option<Arc<Mutex<VecDeque<u64>>>>,
     ) -> Self {
-        let (state, marks, steps) = (owner.state().clone(), Marks::default(), VecDeque::new());
+        let state = owner.state().clone();
+        let marks = Marks::default();
+        let steps = VecDeque::new();
         Self {
             owner,
             state,
@@ -138,7 +140,8 @@ impl Ledger {
     /// Writes everything that is settled. Safe to cancel.
     pub(super) async fn write(&mut self, session: &SqlSession) -> Result<(), Failure> {
         self.release_repeated_keys();
-        let (now, count) = (Instant::now(), self.settled().count());
+        let now = Instant::now();
+        let count = self.settled().count();
         for (_, step) in self.steps.iter_mut().take(count) {
             let Step::Page { marked, digests } = step else { continue };
             marked.take().into_iter().for_each(|rows| self.marks.add(rows));

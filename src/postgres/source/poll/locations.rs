@@ -145,7 +145,8 @@ impl SortedRows<'_> {
             incarnation.condition(),
             table.is_same()
         );
-        let (mut rows, mut checks) = (VecDeque::new(), Vec::new());
+        let mut rows = VecDeque::new();
+        let mut checks = Vec::new();
         let doing = format!("finding the rows to backfill in `{}`", table.name);
         session
             .each_text(&doing, Limits::SCAN, &sql, |row| {

@@ -110,7 +110,8 @@ impl Marks {
         session: &SqlSession,
         holder: &ParkingHolder,
     ) -> Result<(), Failure> {
-        let (mut blocked, mut index) = (HashSet::new(), 0);
+        let mut blocked = HashSet::new();
+        let mut index = 0;
         while let Some(batch) = self.batches.get_mut(index) {
             if batch.due <= Instant::now() {
                 match batch.write(session, holder, &blocked).await {
@@ -140,7 +141,8 @@ impl Marks {
 
     /// Releases all rows but the newest of each key, and the newest of each destination that has an earlier row of that key.
     fn supersede(&mut self) {
-        let (mut counts, mut keys) = (HashMap::<_, usize>::new(), HashSet::new());
+        let mut counts = HashMap::<_, usize>::new();
+        let mut keys = HashSet::new();
         for row in self.waiting().flat_map(|it| &it.rows) {
             *counts.entry((row.ordering_key, row.destination)).or_default() += 1;
         }
@@ -179,7 +181,8 @@ impl Attempt {
         let is_free = |row: &&SettledRow| {
             row.is_superseded || row.ordering_key.is_none_or(|it| !blocked.contains(&it))
         };
-        let (mut ready, mut locker) = (Vec::from_iter(self.rows.rows.iter().filter(is_free)), None);
+        let mut ready = Vec::from_iter(self.rows.rows.iter().filter(is_free));
+        let mut locker = None;
         let mut gone = HashSet::new();
         while !ready.is_empty() {
             let Unmarked { identities, pid, missing } =
@@ -293,7 +296,8 @@ impl MarkedRows {
         } else {
             String::new()
         };
-        let (name, identity) = (table.name.sql(), table.identity());
+        let name = table.name.sql();
+        let identity = table.identity();
         let identities = text_array(rows.iter().map(|row| &row.identity));
         let required =
             if table.is_identified_by_version() { &identities } else { "ARRAY[]::text[]" };

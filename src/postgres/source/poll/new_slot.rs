@@ -36,7 +36,8 @@ pub(super) struct NewSlot {
 impl Poller {
     /// Starts or finishes the creation of the slot, if that is due. Returns whether tables may be read now.
     pub(super) async fn tend_slot(&mut self, session: &SqlSession) -> Result<bool, Failure> {
-        let (source, state) = (&self.polling.source, &self.feed.ledger.state);
+        let source = &self.polling.source;
+        let state = &self.feed.ledger.state;
         if source.mode == SourceMode::Table || state.checkpoint.source == Source::Slot {
             return Ok(true);
         }
@@ -54,7 +55,8 @@ impl Poller {
         let has_caught_up = self.has_polled && self.pinned().all(|table| is_stuck(table.oid));
         if self.new_slot.since.is_none() && (has_caught_up || !may_poll) {
             self.new_slot.since = Some(Instant::now());
-            let (polling, done) = (self.polling.clone(), Arc::clone(&self.wakeup.heard));
+            let polling = self.polling.clone();
+            let done = Arc::clone(&self.wakeup.heard);
             self.new_slot
                 .task
                 .spawn(async move { create(&polling).await.inspect(|_| done.notify_one()) });

@@ -52,7 +52,8 @@ pub(super) struct RowPlaces {
 impl<'a> NewRows<'a> {
     /// `None` if the table lacks the columns.
     pub(super) fn until(to: &PgSnapshot, table: &'a Table, state: &State) -> Option<Self> {
-        let ((xid, order), from) = (table.transaction_columns()?, state.progress(table.oid));
+        let (xid, order) = table.transaction_columns()?;
+        let from = state.progress(table.oid);
         let mut ranges = vec![format!(
             "{xid} >= '{}' AND {xid} < '{}' AND pg_visible_in_snapshot({xid}, '{to}')",
             from.snapshot.xmax, to.xmax
@@ -174,7 +175,8 @@ impl<'a> NewRows<'a> {
         incarnation: &Incarnation,
         after: i64,
     ) -> Result<KeyList<u64>, Failure> {
-        let (Self { xid, order, .. }, name) = (self, self.table.name.sql());
+        let Self { xid, order, .. } = self;
+        let name = self.table.name.sql();
         let next = self.union(
             |range| format!("SELECT {order}::bigint + 0 AS place, {xid} AS writer FROM {name} WHERE {range} AND {order} > {after}"),
             &format!("ORDER BY 1 FETCH FIRST {MOST} ROWS WITH TIES"),

@@ -96,7 +96,8 @@ impl Poller {
     }
 
     pub(super) async fn run(mut self, session: SqlSession) -> Result<(), Failure> {
-        let (mut session, mut confirmed) = (Some(session), self.feed.confirmed.clone());
+        let mut session = Some(session);
+        let mut confirmed = self.feed.confirmed.clone();
         let health = Arc::clone(&self.feed.health);
         // Every statement has its own deadline, so a long read is no reason to fail the liveness probe.
         let heartbeat = async {
@@ -145,7 +146,8 @@ impl Poller {
                 warn!(%failure, "polling keeps failing; retrying");
                 self.feed.health.lock().stall = Some(failure);
             }
-            (*session, self.prefilter) = (None, Prefilter::default());
+            *session = None;
+            self.prefilter = Prefilter::default();
             sleep(RETRY).await;
         }
     }

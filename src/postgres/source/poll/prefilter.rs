@@ -78,7 +78,8 @@ async fn execute(
     tables: &[&Table],
 ) -> Result<Vec<u32>, Failure> {
     let oid_if_idle = |table: &&Table| {
-        let ((xid, _), name) = (table.transaction_columns()?, table.name.sql());
+        let (xid, _) = table.transaction_columns()?;
+        let name = table.name.sql();
         Some(format!(
             "CASE WHEN {} AND NOT EXISTS (SELECT FROM {name} WHERE {xid} >= $1) THEN {} END",
             table.is_same(),

@@ -16,7 +16,8 @@ pub(super) async fn probe(
     session: &SqlSession,
     tables: &[(&Table, String)],
 ) -> Result<BTreeMap<u32, bool>, Failure> {
-    let (mut found, mut chunks) = (BTreeMap::new(), tables.chunks(CHUNK).collect::<Vec<_>>());
+    let mut found = BTreeMap::new();
+    let mut chunks = tables.chunks(CHUNK).collect::<Vec<_>>();
     while let Some(chunk) = chunks.pop() {
         let test = |(table, condition): &(&Table, String)| {
             format!(

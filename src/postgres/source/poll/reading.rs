@@ -58,7 +58,8 @@ impl Poller {
 
     async fn begin(&mut self, session: &SqlSession) -> Result<bool, Failure> {
         let began = Some(Instant::now());
-        let (owner, doing) = (&self.feed.ledger.owner, "checking for new transactions");
+        let owner = &self.feed.ledger.owner;
+        let doing = "checking for new transactions";
         let sql = format!(
             "SELECT {}, pg_current_snapshot()::text, now()::text",
             owner.holder.incarnation.condition()
@@ -92,7 +93,8 @@ impl Poller {
         if !is_active {
             return Ok(self.pinned().map(|table| table.oid).collect());
         }
-        let (state, tables) = (&self.feed.ledger.state, &self.catalog.tables);
+        let state = &self.feed.ledger.state;
+        let tables = &self.catalog.tables;
         let condition = |table: &Table| {
             let entry = state
                 .entry(table.oid)
@@ -146,7 +148,8 @@ impl Poller {
         round: &mut Round,
         table: &Arc<Table>,
     ) -> Result<(), Failure> {
-        let (oid, mark) = (table.oid, self.wanted_mark(table)?);
+        let oid = table.oid;
+        let mark = self.wanted_mark(table)?;
         if self.feed.ledger.state.entry(oid).is_some_and(|entry| entry.mark != mark) {
             match mark {
                 Some(mark) => self.adopt_mark(session, table, mark).await?,
@@ -236,7 +239,8 @@ impl Poller {
         table: &Table,
         limits: PageLimits,
     ) -> Result<RowPage, Failure> {
-        let (ledger, identity) = (&self.feed.ledger, table.identity());
+        let ledger = &self.feed.ledger;
+        let identity = table.identity();
         let waiting = ledger.marks.waiting().filter(|it| it.table.oid == table.oid);
         if waiting.map(|it| it.rows.len()).sum::<usize>() >= MOST_UNMARKED {
             return Err(Failure::transient(format!(

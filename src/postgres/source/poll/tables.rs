@@ -19,7 +19,8 @@ use crate::primitives::failure::{Class, Failure};
 impl Poller {
     /// Reads the catalog and registers what has changed.
     pub(super) async fn refresh(&mut self, session: &SqlSession) -> Result<(), Failure> {
-        let (source, ledger) = (self.polling.source.clone(), &mut self.feed.ledger);
+        let source = self.polling.source.clone();
+        let ledger = &mut self.feed.ledger;
         let catalog = Arc::new(Catalog::read(session, &source, ledger.state.oids()).await?);
         catalog.require_named(&source)?;
         shards::verify_keys(&ledger.state, &catalog)?;
@@ -157,7 +158,8 @@ impl Poller {
     }
 
     pub(super) fn note_error(&mut self, oid: u32, failure: &Failure) {
-        let (before, failure) = (self.feed.ledger.state.pin_of(oid).cloned(), failure.clone());
+        let before = self.feed.ledger.state.pin_of(oid).cloned();
+        let failure = failure.clone();
         if before.is_some_and(|pin| pin.error.is_none_or(|(text, _)| text != failure.to_string())) {
             self.feed.ledger.record(move |state| state.set_error(oid, &failure));
         }

@@ -102,7 +102,8 @@ impl Wakeup {
                 listener: None,
             };
         } else if self.listener.is_none() {
-            let (heard, is_listening) = (Arc::clone(&self.heard), Arc::clone(&self.is_listening));
+            let heard = Arc::clone(&self.heard);
+            let is_listening = Arc::clone(&self.is_listening);
             let listening = keep_listening(polling.clone(), trigger, heard, is_listening);
             self.listener = Some(tokio::spawn(listening));
         }
@@ -133,7 +134,8 @@ async fn keep_listening(
     is_listening: Arc<AtomicBool>,
 ) {
     let Polling { settings, application_name, .. } = &polling;
-    let (name, channel) = (format!("{application_name} listener"), trigger.name());
+    let name = format!("{application_name} listener");
+    let channel = trigger.name();
     let mut tries = 0;
     loop {
         let why = match listen(settings, &name, channel, Arc::clone(&heard)).await {

@@ -61,7 +61,9 @@ impl PinnedTables {
         permit: &mut Permit,
     ) -> Option<Vec<(Arc<Table>, Goal)>> {
         let source = &config.source;
-        let (mut held, mut watched, mut wanted) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
+        let mut held = BTreeSet::new();
+        let mut watched = BTreeSet::new();
+        let mut wanted = Vec::new();
         let mut obstacle = None;
         for table in catalog.tables.values().filter(|table| state.pin_of(table.oid).is_some()) {
             if state.backfills(source, table) {
@@ -106,7 +108,9 @@ impl PinnedTables {
         if watched.is_empty() {
             self.witnessed = Digests::default();
         }
-        (permit.held, permit.watched, self.obstacle) = (held, watched, obstacle);
+        permit.held = held;
+        permit.watched = watched;
+        self.obstacle = obstacle;
         permit.delay = self.delay(permit);
         (!wanted.is_empty() || !self.outcomes.is_empty()).then_some(wanted)
     }

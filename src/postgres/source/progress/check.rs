@@ -106,8 +106,11 @@ impl Tracker {
                 return;
             }
         }
-        (self.failures, self.permit.is_unwritable, self.permit.failure) = (0, false, None);
-        (self.failing_since, self.permit.state_error) = (None, None);
+        self.failures = 0;
+        self.permit.is_unwritable = false;
+        self.permit.failure = None;
+        self.failing_since = None;
+        self.permit.state_error = None;
         self.schedule.checked(now);
         match self.closing {
             Some(Closing::Verifying { end, stored }) if stored == self.permit.stored => {
@@ -185,7 +188,8 @@ impl Tracker {
                     // A rewrite gives every row a new `xmin`, which the statistics do not count.
                     self.checkpoints.note_writes();
                 }
-                (self.catalog, self.has_new_catalog) = (Arc::new(catalog), true);
+                self.catalog = Arc::new(catalog);
+                self.has_new_catalog = true;
             }
             Response::Surveys(outcomes) => self.pinned.set_outcomes(outcomes, &mut self.permit),
             Response::Slot(sample) => {
@@ -204,8 +208,10 @@ impl Tracker {
             }
             Response::Written { state, own_transactions } => {
                 self.permit.stored = state.checkpoint.position;
-                (self.state, self.own_transactions) = (state, own_transactions);
-                (check.has_written, effects.has_published) = (true, true);
+                self.state = state;
+                self.own_transactions = own_transactions;
+                check.has_written = true;
+                effects.has_published = true;
             }
             Response::WalEnd(end) => {
                 self.written_to = end;

@@ -70,7 +70,8 @@ impl Checkpoints {
     }
 
     pub(super) fn note_writes(&mut self) {
-        (self.has_writes, self.has_later_writes) = (true, true);
+        self.has_writes = true;
+        self.has_later_writes = true;
     }
 
     /// The latest snapshot whose rows are settled. The check's own becomes the pending one if it would publish more rows,
@@ -92,7 +93,8 @@ impl Checkpoints {
         {
             return proof;
         }
-        (self.transactions, self.taken_at) = (check.transactions, Some(now));
+        self.transactions = check.transactions;
+        self.taken_at = Some(now);
         // The new snapshot may replace the proof at once, and must then report its events.
         let earlier = proof.as_ref().and_then(|it| it.at.clone());
         let earlier = earlier.filter(|_| !sabotage::active(Fault::DropEventTime));

@@ -32,7 +32,8 @@ impl BackfillOverlap {
     /// Takes each stored event that precedes the stream, in order. `repeated_keys` collects the keys whose last parked event
     /// was streamed.
     pub fn add_stored(&mut self, stored: &ParkedEvent, repeated_keys: &mut HashSet<u64>) {
-        let (digest, shape) = (digest(&stored.event), &stored.event.shape);
+        let digest = digest(&stored.event);
+        let shape = &stored.event.shape;
         self.settled.remove(digest);
         if stored.fate != Fate::Parked || stored.letter().is_some() {
             return self.discarded.insert(digest);
@@ -82,7 +83,8 @@ pub(super) struct GapWatch {
 
 impl GapWatch {
     pub(super) fn of(oid: u32, entry: &Entry) -> Option<Self> {
-        let (gap, backfilled) = (entry.closed_gap.as_ref()?, entry.progress.snapshot.clone());
+        let gap = entry.closed_gap.as_ref()?;
+        let backfilled = entry.progress.snapshot.clone();
         Some(Self {
             oid,
             is_nested: gap.is_nested,

@@ -105,13 +105,15 @@ impl Fallbacks {
             FallbackPeriod { earliest_end: now + BACKOFF.whole(self.count), spills, until: wal_end }
         });
         if fallback.spills != spills {
-            (fallback.spills, fallback.until) = (spills, wal_end);
+            fallback.spills = spills;
+            fallback.until = wal_end;
         }
         let may_end = now >= fallback.earliest_end
             && received >= fallback.until
             && restart.is_some_and(|it| fallback.until.bytes_since(it) <= RESTART_TOLERANCE);
         if may_end {
-            (self.current, self.last_ended) = (None, Some(now));
+            self.current = None;
+            self.last_ended = Some(now);
         }
         may_end
     }
@@ -123,9 +125,11 @@ mod tests {
 
     /// Each sample is the time in seconds, the end of the WAL and `restart_lsn` in MiB, and the number of spills.
     fn ends(samples: impl IntoIterator<Item = (u64, u64, u64, u64)>) -> Vec<u64> {
-        let (mut fallbacks, start) = (Fallbacks::default(), Instant::now());
+        let mut fallbacks = Fallbacks::default();
+        let start = Instant::now();
         let ends = samples.into_iter().filter(|(seconds, end, restart, spills)| {
-            let (wal_end, restart) = (Lsn::new(end << 20), Some(Lsn::new(restart << 20)));
+            let wal_end = Lsn::new(end << 20);
+            let restart = Some(Lsn::new(restart << 20));
             let sample = SlotSample {
                 next_xid: 0,
                 wal_end,

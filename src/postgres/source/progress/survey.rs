@@ -120,7 +120,8 @@ impl SurveyRequest {
 
     /// Whether a survey for this request also serves `other`. If not, the table has changed and the survey starts over.
     pub fn answers(&self, other: &Self) -> bool {
-        let (ours, theirs) = (&self.table, &other.table);
+        let ours = &self.table;
+        let theirs = &other.table;
         (self.goal, &self.unsent) == (other.goal, &other.unsent)
             && (&ours.name, &ours.fingerprint, ours.order_number())
                 == (&theirs.name, &theirs.fingerprint, theirs.order_number())
@@ -153,7 +154,8 @@ impl Survey {
             if found.is_empty() {
                 return Outcome::Target(found);
             }
-            (self.target, self.writers) = (Some(found), None);
+            self.target = Some(found);
+            self.writers = None;
             return Outcome::Running;
         };
         // The writers that have just ended may also have rows before the range.

@@ -36,8 +36,8 @@ impl SurveyRequest {
         session: &SqlSession,
         incarnation: &Incarnation,
     ) -> Result<Target, Failure> {
-        let (table, order) =
-            (&self.table, self.table.order_sql().unwrap_or("NULL::bigint".to_owned()));
+        let table = &self.table;
+        let order = self.table.order_sql().unwrap_or("NULL::bigint".to_owned());
         let leftovers = if self.is_by_mark { Leftovers::sql(table) } else { "NULL".to_owned() };
         let xid = table.transaction_columns().map_or("NULL".to_owned(), |(xid, _)| xid);
         let repeats_keys = format!(

@@ -46,7 +46,8 @@ impl Server {
     }
 
     async fn finish(&self, open: &mut Vec<RunningSurvey>) -> Result<(), Failure> {
-        let (session, began) = (connect(&self.settings, &self.name).await?, Instant::now());
+        let session = connect(&self.settings, &self.name).await?;
+        let began = Instant::now();
         while !open.is_empty() {
             let current: Vec<Writer> =
                 session.read("listing open transactions", WRITERS, &[]).await?;

@@ -43,7 +43,8 @@ mod tests {
 
     #[test]
     fn buffered_data_does_not_extend_the_deadline() {
-        let (start, mut contact) = (Instant::now(), ServerContact::default());
+        let start = Instant::now();
+        let mut contact = ServerContact::default();
         let at = |seconds| start + Duration::from_secs(seconds);
         let deadline = |it: &ServerContact| it.deadlines(Duration::from_secs(60)).unwrap()[1];
         contact.on_response(start);

@@ -168,7 +168,8 @@ mod tests {
 
     #[test]
     fn the_timeout_doubles_until_the_stream_gets_further() {
-        let (now, stuck) = (Instant::now(), Lsn::new(8));
+        let now = Instant::now();
+        let stuck = Lsn::new(8);
         let mut feedback = Feedback::new(5 * SECOND, now);
         feedback.reported(true, now);
         let twice = Timeouts::default().after(stuck, true).after(stuck, true);

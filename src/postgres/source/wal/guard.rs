@@ -58,7 +58,8 @@ impl Guard {
             drain: drain.clone(),
         };
         let split = |(owner, catalog, overlap): (Owner, Catalog, BackfillOverlap)| {
-            let (state, own_transactions) = (owner.state().clone(), owner.transactions().clone());
+            let state = owner.state().clone();
+            let own_transactions = owner.transactions().clone();
             let changed = Arc::clone(&link.immediate_check);
             let surveys =
                 Surveys::new(settings, application_name, &owner.holder.incarnation, changed);
@@ -170,7 +171,8 @@ impl Guard {
         if self.effects.query.is_none() {
             return Ok(());
         }
-        let (link, subscription) = (Arc::clone(&self.link), Arc::clone(&self.subscription));
+        let link = Arc::clone(&self.link);
+        let subscription = Arc::clone(&self.subscription);
         let probe = async {
             let (pid, now) = (*link.silent_walsender.lock(), Instant::now());
             let probe = WalsenderProbe::read(session, &subscription.application_name, pid).await?;
@@ -192,7 +194,8 @@ impl Guard {
 
     /// Gives the tracker the current positions, and then `input`.
     fn step(&mut self, input: Input) {
-        let (now, confirmed) = (Instant::now(), self.confirmed.borrow().lsn());
+        let now = Instant::now();
+        let confirmed = self.confirmed.borrow().lsn();
         // A full server refuses this relay, but may serve a standby. One that is shutting down serves neither.
         let is_response = match &input {
             Input::Failed(failure) => failure.peer_code() == Some(CANNOT_CONNECT_NOW),

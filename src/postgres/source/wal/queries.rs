@@ -69,8 +69,8 @@ impl Queries {
             },
             Query::Survey { state, tables } => Response::Surveys(owned?.1.sync(&state, tables)),
             Query::Slot => {
-                let (doing, slot) =
-                    ("reading the slot", source.slot.as_deref().unwrap_or_default());
+                let doing = "reading the slot";
+                let slot = source.slot.as_deref().unwrap_or_default();
                 Response::Slot(
                     session
                         .read(doing, SLOT, &[&slot])

@@ -82,7 +82,8 @@ pub(super) fn reconnect(
     runtime: &Handle,
 ) -> Result<(Identity, Stream), Failure> {
     // Connecting first leaves a standby relay the least time to take the slot, but needs a spare WAL sender.
-    let (source, connected) = (&subscription.source, connect(subscription));
+    let source = &subscription.source;
+    let connected = connect(subscription);
     stream.terminate();
     let (mut connection, server) = connected.or_else(|_| connect(subscription))?;
     if resume_at(Some((previous.clone(), position)), &server) != position {

@@ -193,7 +193,8 @@ impl ParkingHolder {
             let matched = previous.matched(table, &table.name, condition);
             format!("ctid = ANY (ARRAY({matched} SELECT location FROM matched WHERE is_copy))")
         });
-        let (own, from) = (literal(&self.slot), literal(from));
+        let own = literal(&self.slot);
+        let from = literal(from);
         let sql = format!(
             "UPDATE pgoutbox.parked AS kept SET slot = {own}, commit_lsn = '{RENUMBERED}', ordinal = ranked.ordinal
              FROM (SELECT ctid AS location, row_number() OVER (ORDER BY commit_lsn, ordinal) + (
@@ -211,7 +212,8 @@ impl ParkingHolder {
         session: &SqlSession,
         catalog: &Catalog,
     ) -> Result<(), Failure> {
-        let (stored, tables) = (self.tables(session).await?, || catalog.tables.values());
+        let stored = self.tables(session).await?;
+        let tables = || catalog.tables.values();
         let is_unknown =
             |name: &&TableName| !name.schema.is_empty() && tables().all(|it| it.name != **name);
         let may_be_renamed = |table: &&Arc<Table>| {

@@ -21,7 +21,8 @@ pub async fn ahead_of(
     slot: &str,
     place: Place,
 ) -> Result<Option<(String, Option<String>)>, Failure> {
-    let (position, ordinal) = (place.commit_lsn.to_string(), i64::from(place.ordinal));
+    let position = place.commit_lsn.to_string();
+    let ordinal = i64::from(place.ordinal);
     // An event also waits for the events of its key that have no route.
     let sql = format!(
         "SELECT head.id, head.reason FROM pgoutbox.parked AS own

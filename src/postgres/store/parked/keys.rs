@@ -64,7 +64,8 @@ pub async fn stored_identities<'a>(
         let table = TableName { schema, table };
         let created = config(&table).and_then(|config| creation_time(config, row.get(4)?));
         let key = ReceiptKey::new(id.as_bytes(), created);
-        let (xmin, is_waiting) = (xmin.parse().unwrap_or_default(), row.get(5) == Some("t"));
+        let xmin = xmin.parse().unwrap_or_default();
+        let is_waiting = row.get(5) == Some("t");
         found.push(StoredIdentity { table, key, created, xmin, is_waiting });
         Ok(())
     };

@@ -107,7 +107,8 @@ pub async fn find(
          ORDER BY commit_lsn, ordinal, id_hash LIMIT $5",
         Sought::condition(6)
     );
-    let (position, limit) = (position.to_string(), i64::try_from(limit).unwrap_or(i64::MAX));
+    let position = position.to_string();
+    let limit = i64::try_from(limit).unwrap_or(i64::MAX);
     let ours: [&(dyn ToSql + Sync); 5] = [&slot, &fates, &position, &ordinal, &limit];
     session.read(DOING, &sql, &[&ours[..], &sought.parameters()].concat()).await
 }
@@ -191,7 +192,8 @@ pub async fn skip(
          FROM holder WHERE kept.slot = holder.slot AND fate <> 'skipped' AND {}",
         Sought::condition(5)
     );
-    let (reason, by) = (holder.column.readable(reason), holder.column.readable(by));
+    let reason = holder.column.readable(reason);
+    let by = holder.column.readable(by);
     let ours: [&(dyn ToSql + Sync); 2] = [&reason, &by];
     let parameters = [&ours[..], &sought.parameters()].concat();
     holder.change(session, "skipping parked events", &sql, &parameters).await

@@ -79,8 +79,9 @@ pub fn needed_rows(rows: &Table) -> String {
 
 /// The ids, as a query, of the table's events that the relay with this `slot` has yet to deliver.
 pub fn parked_ids(rows: &Table, slot: &str) -> String {
-    let (slot, schema, table) =
-        (literal(slot), stored_forms(&rows.name.schema), stored_forms(&rows.name.table));
+    let slot = literal(slot);
+    let schema = stored_forms(&rows.name.schema);
+    let table = stored_forms(&rows.name.table);
     ids(
         rows,
         &format!(

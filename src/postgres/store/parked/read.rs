@@ -141,7 +141,8 @@ pub async fn load(
     let (positions, ordinals) = place_arrays(firsts);
     let limit = |number| i64::try_from(number).unwrap_or(i64::MAX);
     // One more than is wanted says where the unit goes on.
-    let (rows, bytes) = (limit(rows).saturating_add(1), limit(bytes));
+    let rows = limit(rows).saturating_add(1);
+    let bytes = limit(bytes);
     let parameters: [&(dyn ToSql + Sync); 5] = [&slot, &positions, &ordinals, &rows, &bytes];
     let found = session.query_in_index_order(DOING, &pages_query(), &parameters).await?;
     let mut pages: Vec<ParkedPage> = Vec::new();

@@ -50,14 +50,18 @@ pub async fn reroute(
     holder: &ParkingHolder,
     config: &Config<PostgresConfig>,
 ) -> Result<(), Failure> {
-    let (mut rerouter, mut catalog) = (Rerouter::new(&config.generic()), ColumnCache::default());
-    let (mut cursor, mut events, mut unmapped) = ((Lsn::ZERO, -1, 0), 0, BTreeSet::new());
+    let mut rerouter = Rerouter::new(&config.generic());
+    let mut catalog = ColumnCache::default();
+    let mut cursor = (Lsn::ZERO, -1, 0);
+    let mut events = 0;
+    let mut unmapped = BTreeSet::new();
     loop {
         let rows = page(session, &holder.slot, cursor).await?;
         if rows.is_empty() {
             break;
         }
-        let (mut shapes, mut changes) = (Vec::new(), Vec::new());
+        let mut shapes = Vec::new();
+        let mut changes = Vec::new();
         for row in &rows {
             let mut row =
                 PageRow::decode(row).map_err(|error| Failure::definite(DOING).cause(error))?;
@@ -175,7 +179,8 @@ async fn update(
         unit_hash("given", "kept"),
         rows_at("$1", "given")
     );
-    let (expected, changes) = (changes.len(), Value::from(changes).to_string());
+    let expected = changes.len();
+    let changes = Value::from(changes).to_string();
     if holder.change(session, DOING, &sql, &[&changes]).await?.len() < expected {
         return Err(Failure::transient(format!(
             "{DOING}: `pgoutbox.parked` was modified concurrently"

@@ -217,7 +217,8 @@ impl StoredRefusal {
         let Some(Refusal { failure, attempts, first_at, last_at, letter }) = refusal else {
             return Self::default();
         };
-        let (code, text) = (failure.peer_code(), failure.to_string());
+        let code = failure.peer_code();
+        let text = failure.to_string();
         // A failure's text ends with its code.
         let reason =
             code.and_then(|code| text.strip_suffix(&format!(" ({code})"))).unwrap_or(&text);
@@ -245,7 +246,8 @@ impl StoredRefusal {
         if let Some(fix) = fix {
             failure = failure.fix(fix);
         }
-        let (first_at, last_at) = (self.first_tried_at?, self.last_tried_at?);
+        let first_at = self.first_tried_at?;
+        let last_at = self.last_tried_at?;
         Some(Refusal {
             failure,
             attempts: *attempts,

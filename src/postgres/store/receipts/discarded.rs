@@ -67,8 +67,8 @@ impl PendingExemptions {
         }
         for (name, (loss, created)) in &self.tables {
             for oid in entries_named(next, name) {
-                let (after, created) =
-                    (Some(stored.least_progress(oid)), created.map(|it| vec![it]));
+                let after = Some(stored.least_progress(oid));
+                let created = created.map(|it| vec![it]);
                 next.exempt(oid, Exemption { loss: *loss, after, before: Some(now), created });
             }
         }

@@ -83,7 +83,8 @@ impl ReceiptStatus {
 
     /// How far the audit has come.
     pub fn summary(&self) -> Option<String> {
-        let (horizon, now) = (self.horizon?, Timestamp::now());
+        let horizon = self.horizon?;
+        let now = Timestamp::now();
         Some(match self.accounted_until.filter(|until| *until > horizon) {
             Some(until) => format!(
                 "all audited rows are accounted for from {} to {}",
@@ -98,7 +99,8 @@ impl ReceiptStatus {
     pub fn problem(&self) -> Option<Advice> {
         let examples: Vec<_> =
             self.examples.iter().map(|(table, id)| format!("`{id}` in `{table}`")).collect();
-        let (rows, more) = (self.unaccounted_rows, self.unaccounted_rows > examples.len() as u64);
+        let rows = self.unaccounted_rows;
+        let more = self.unaccounted_rows > examples.len() as u64;
         let cause = format!(
             "{}{} without a receipt may be undelivered: {}{}",
             if rows >= MAX_UNACCOUNTED as u64 { "at least " } else { "" },

@@ -91,7 +91,8 @@ impl ReceiptWriter {
         places: &[Place],
         disposition: &Disposition,
     ) -> Result<(), Failure> {
-        let (mut receipts, now) = (Receipts::default(), Timestamp::now());
+        let mut receipts = Receipts::default();
+        let now = Timestamp::now();
         for StoredIdentity { table, key, created, .. } in
             self.identities(session.get().await?, places).await?
         {

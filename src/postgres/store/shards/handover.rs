@@ -102,7 +102,8 @@ impl<'a> Handover<'a> {
         }
         for (_, view) in &self.old {
             let View { stored, state, catalog, .. } = view;
-            let (slot, streams) = (&stored.row.slot, state.checkpoint.source == Source::Slot);
+            let slot = &stored.row.slot;
+            let streams = state.checkpoint.source == Source::Slot;
             let parked = relays::undelivered_events(session, slot).await?;
             let gap =
                 state.registry.tables.values().find_map(|it| Some((&it.name, it.pin.as_ref()?)));
@@ -216,14 +217,17 @@ impl<'a> Handover<'a> {
         let polls_by_mark = |oid| old().find_map(|it| it.entry(oid)?.mark.clone());
         let mut shared = common(&|it| it.checkpoint.progress.clone());
         for oid in state.oids() {
-            let (progress, mark) = (common(&|it| it.progress(oid)), polls_by_mark(oid));
+            let progress = common(&|it| it.progress(oid));
+            let mark = polls_by_mark(oid);
             // An old shard without the mark yet would leave published rows unmarked, which only repeats them.
             shared = if mark.is_some() { shared } else { shared.min(&progress) };
             let mut leftovers = Vec::new();
             let known = old().filter_map(|it| it.entry(oid)).flat_map(|it| it.leftovers.clone());
             known.for_each(|it| it.add_to(&mut leftovers));
             state.edit(oid, |entry| {
-                (entry.progress, entry.mark, entry.leftovers) = (progress, mark, leftovers);
+                entry.progress = progress;
+                entry.mark = mark;
+                entry.leftovers = leftovers;
                 let entries = || old().filter_map(|it| it.entry(oid));
                 entry.unmarked = entries().flat_map(|it| it.unmarked.clone()).collect();
                 entry.recoveries = entries().filter_map(|it| it.recoveries).max();
@@ -232,10 +236,11 @@ impl<'a> Handover<'a> {
         state.checkpoint.progress = Progress { baseline: None, ..shared };
         state.inherit_horizons(&old().collect::<Vec<_>>());
         state.checkpoint.at = old().filter_map(|it| it.checkpoint.at.clone()).min();
-        let (registry, of) =
-            (state.registry_mut(), u32::try_from(self.old.len()).unwrap_or(u32::MAX));
+        let registry = state.registry_mut();
+        let of = u32::try_from(self.old.len()).unwrap_or(u32::MAX);
         if let Some(shard) = &mut registry.shard {
-            (shard.is_pending, shard.replaces) = (false, Some(ReplacedSet { of, has_slots }));
+            shard.is_pending = false;
+            shard.replaces = Some(ReplacedSet { of, has_slots });
         }
         state
     }

@@ -26,7 +26,8 @@ pub async fn restart_pending(
     }
     let mut state = State::of_pending_shard(source, catalog);
     if let Some(position) = position {
-        (state.checkpoint.source, state.checkpoint.position) = (Source::Slot, position);
+        state.checkpoint.source = Source::Slot;
+        state.checkpoint.position = position;
         record_slot(session, name, position).await?;
     }
     edit.take(&mut state, catalog).await?;

@@ -69,7 +69,8 @@ impl State {
         let registry = self.registry_mut();
         registry.receipts = None;
         for entry in registry.tables.values_mut() {
-            (entry.horizon, entry.exemptions) = (None, Vec::new());
+            entry.horizon = None;
+            entry.exemptions = Vec::new();
         }
     }
 
@@ -169,7 +170,8 @@ impl State {
             exemption.before.iter_mut().for_each(|it| it.xid = 0);
         }
         if let Some(period) = &mut registry.receipts {
-            (period.horizon.xid, period.timeline) = (0, None);
+            period.horizon.xid = 0;
+            period.timeline = None;
         }
     }
 }

@@ -120,7 +120,8 @@ impl State {
             self.pin(table.oid, Repair::Backfill, "its publication changed");
         }
         self.edit(table.oid, |entry| {
-            (entry.order, entry.xid_column) = (table.order_number(), Some(table.xid_number()));
+            entry.order = table.order_number();
+            entry.xid_column = Some(table.xid_number());
             entry.fingerprint.clone_from(&table.fingerprint);
             let key = table.valid_shard_key();
             let agrees =
@@ -147,7 +148,8 @@ impl State {
         } else if !is_ours && !sabotage::active(Fault::TrustSlot) {
             self.pin_all(Repair::Backfill, "the slot was recreated or advanced by another client");
             self.interrupt_overlap();
-            (self.checkpoint.replaced_at, self.checkpoint.was_invalidated) = (Some(now), false);
+            self.checkpoint.replaced_at = Some(now);
+            self.checkpoint.was_invalidated = false;
         }
         if confirmed > self.checkpoint.position
             && slot::lacks_receipts(confirmed)

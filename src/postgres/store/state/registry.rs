@@ -193,14 +193,16 @@ impl Registry {
 impl Membership {
     /// `None` without a slot.
     pub fn of(source: &PostgresConfig, is_pending: bool) -> Option<Self> {
-        let (set, Shard { index, of }) = (source.sharding.set.clone()?, source.sharding.own);
+        let set = source.sharding.set.clone()?;
+        let Shard { index, of } = source.sharding.own;
         Some(Self { set, index, of, is_pending, replaces: None })
     }
 }
 
 impl Entry {
     pub fn new(table: &Table, progress: Progress, pin: Option<Pin>) -> Self {
-        let (fingerprint, filter) = (table.fingerprint.clone(), table.filter.clone());
+        let fingerprint = table.fingerprint.clone();
+        let filter = table.filter.clone();
         Self {
             name: table.name.clone(),
             progress,

@@ -164,12 +164,14 @@ mod tests {
 
     /// Every `every_ms` for a second, each partition gets an event. Returns the requests, and the longest wait in ms.
     fn run(partitions: u64, every_ms: u64, max_delay_ms: u64, load: Load) -> (usize, u64) {
-        let (mut batching, start) =
-            (Batching::new(Duration::from_millis(max_delay_ms)), Instant::now());
-        let (mut waiting, mut requests, mut longest) = (HashMap::new(), 0, 0);
+        let mut batching = Batching::new(Duration::from_millis(max_delay_ms));
+        let start = Instant::now();
+        let mut waiting = HashMap::new();
+        let mut requests = 0;
+        let mut longest = 0;
         for ms in 0..2000 {
-            let (now, has_events) =
-                (start + Duration::from_millis(ms), ms < 1000 && ms % every_ms == 0);
+            let now = start + Duration::from_millis(ms);
+            let has_events = ms < 1000 && ms % every_ms == 0;
             for lane in (0..partitions).map(Lane).filter(|_| has_events) {
                 batching.push(lane, DeliveryId(ms), now);
                 waiting.entry(lane).or_insert(ms);
@@ -179,7 +181,8 @@ mod tests {
                 && batching.release(load, now)
             {
                 for (_, since) in waiting.extract_if(|lane, _| !batching.holds(*lane)) {
-                    (requests, longest) = (requests + 1, longest.max(ms - since));
+                    requests = requests + 1;
+                    longest = longest.max(ms - since);
                 }
             }
         }
@@ -203,7 +206,8 @@ mod tests {
 
     #[test]
     fn on_a_full_connection_a_partition_waits_for_its_previous_request() {
-        let (mut batching, now) = (Batching::new(Duration::from_millis(40)), Instant::now());
+        let mut batching = Batching::new(Duration::from_millis(40));
+        let now = Instant::now();
         for (id, lane) in (0..).zip([0, 1, 2, 3, 3, 4, 5].map(Lane)) {
             batching.push(lane, DeliveryId(id), now);
             assert!(batching.release(Load::Live, now));
@@ -222,7 +226,8 @@ mod tests {
     #[test]
     fn each_producer_adds_to_the_budget_and_the_pipeline() {
         let released = |producers, partitions: u64| {
-            let (mut batching, now) = (Batching::new(Duration::from_millis(40)), Instant::now());
+            let mut batching = Batching::new(Duration::from_millis(40));
+            let now = Instant::now();
             batching.scale(producers);
             for id in 0..100 {
                 batching.push(Lane(id % partitions), DeliveryId(id), now);

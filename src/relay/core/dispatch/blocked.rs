@@ -47,7 +47,8 @@ impl Blocked {
             block.lines = LogLimit::new(LOG_EVERY);
         }
         if block.lines.admit(now).is_some() {
-            let (sink, fix) = (&self.sink, failure.known_fix().unwrap_or(""));
+            let sink = &self.sink;
+            let fix = failure.known_fix().unwrap_or("");
             warn!(sink, destination = name, %failure, fix, "blocked");
         }
         block.failure = failure;

@@ -77,7 +77,8 @@ impl Breakers {
         failure: &Failure,
         now: Instant,
     ) -> bool {
-        let (is_first, name) = (!self.has_failed(event), event.destination.name());
+        let is_first = !self.has_failed(event);
+        let name = event.destination.name();
         self.failed_keys[0].insert(key(event));
         if is_first {
             if !self.destinations.contains_key(&*name) {
@@ -171,7 +172,8 @@ impl Breakers {
                 && !sabotage::active(Fault::NeverOpenBreaker)
             {
                 breaker.state = BreakerState::Open;
-                let (failure, fix) = (&breaker.failure, breaker.failure.known_fix().unwrap_or(""));
+                let failure = &breaker.failure;
+                let fix = breaker.failure.known_fix().unwrap_or("");
                 warn!(sink = self.name, destination, %failure, fix, breaker = "open", "blocked");
             }
             if breaker.paused_until.take_if(|until| *until <= now).is_some() {

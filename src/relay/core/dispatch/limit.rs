@@ -97,8 +97,11 @@ mod tests {
 
     /// The requests and seconds for 1,000 events, with a round trip of 1 ms. `accepts` takes the time in milliseconds.
     fn deliver(mut accepts: impl FnMut(u64) -> bool) -> (u64, u64) {
-        let (mut limit, start) = (AdaptiveLimit::new(1, 32), Instant::now());
-        let (mut requests, mut delivered, mut millis) = (0, 0, 0);
+        let mut limit = AdaptiveLimit::new(1, 32);
+        let start = Instant::now();
+        let mut requests = 0;
+        let mut delivered = 0;
+        let mut millis = 0;
         while delivered < 1000 {
             millis += 1;
             let now = start + Duration::from_millis(millis);

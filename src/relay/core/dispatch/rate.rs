@@ -67,7 +67,9 @@ mod tests {
     fn count(per_second: usize, millis: u64) -> usize {
         let begun = Instant::now();
         let end = begun + Duration::from_millis(millis);
-        let (mut rate, mut now, mut count) = (Rate::new(per_second, begun), begun, 0);
+        let mut rate = Rate::new(per_second, begun);
+        let mut now = begun;
+        let mut count = 0;
         while now <= end {
             while rate.take(now) {
                 count += 1;

@@ -245,7 +245,8 @@ impl RequestSlots {
                 if request.is_probe {
                     slots.counted_repeats = SHARED_FAILURES.min(slots.counted_repeats + 2);
                 }
-                (slots.is_failing, self.failing) = (false, 0);
+                slots.is_failing = false;
+                self.failing = 0;
                 slots.worked_at = slots.worked_at.max(Some(request.started_at));
                 slots.limit.on_success();
                 return self.limit.on_success();

@@ -43,7 +43,8 @@ fn a_lane_starts_with_one_and_opens_at_its_first_ack() {
 
 #[test]
 fn grouping_by_lane_keeps_the_order_within_each() {
-    let (mut order, now) = (Order::new(Lanes::Unlimited), Instant::now());
+    let mut order = Order::new(Lanes::Unlimited);
+    let now = Instant::now();
     for id in 0..60 {
         order.push(id, if id % 2 == 0 { OTHER } else { LANE }, true, now);
     }
@@ -210,7 +211,8 @@ fn a_delivery_has_a_number_of_its_own() {
 
 #[test]
 fn memory_is_given_back_with_the_last_event_that_holds_it() {
-    let (window, now) = (Window::new(10 * 1024), Instant::now());
+    let window = Window::new(10 * 1024);
+    let now = Instant::now();
     let mut order = Order::new(Lanes::Unlimited);
     for _ in 0..2 {
         let share = window.try_take(1024).unwrap();

@@ -11,7 +11,8 @@ impl Parker {
     /// Takes back from the sinks the unsent events that follow a rejected one, or whose destination is blocked.
     pub(in crate::relay::core) fn recall_blocked(&mut self, cx: &mut Context<'_>) {
         for index in cx.pipeline.dispatch.indexes() {
-            let (sink, queues) = (cx.pipeline.dispatch.sink_mut(index), &self.queues);
+            let sink = cx.pipeline.dispatch.sink_mut(index);
+            let queues = &self.queues;
             let reporter = &cx.resending.reporter;
             if queues.is_empty() && !sink.has_blocked() && reporter.in_flight() == 0 {
                 continue;
@@ -68,8 +69,9 @@ impl Parker {
     }
 
     pub(super) fn update_breakers(&mut self, cx: &mut Context<'_>) {
-        let (is_full, is_tight, total) =
-            (self.is_window_full(cx), self.is_half_full(cx), self.unsettled(cx));
+        let is_full = self.is_window_full(cx);
+        let is_tight = self.is_half_full(cx);
+        let total = self.unsettled(cx);
         let releases_wal = cx.pipeline.pressure.evicts();
         for index in cx.pipeline.dispatch.indexes() {
             let sink = cx.pipeline.dispatch.sink_mut(index);
@@ -92,10 +94,8 @@ impl Parker {
             if !cx.may_send() || !cx.pipeline.dispatch.sink_mut(index).breakers.is_any_open() {
                 continue;
             }
-            let (keeps_held, may_probe) = (
-                self.is_outage(cx) && !cx.pipeline.pressure.evicts(),
-                cx.shutdown.is_running() && !self.has_request(),
-            );
+            let keeps_held = self.is_outage(cx) && !cx.pipeline.pressure.evicts();
+            let may_probe = cx.shutdown.is_running() && !self.has_request();
             let mut probes = 0..MAX_PROBES.min(cx.pipeline.limits.window_events / 4).max(1);
             let stays = |event: &Unsettled| {
                 may_probe

@@ -56,7 +56,8 @@ impl Parker {
         let has_failed = attempts > Some(0)
             || cx.pipeline.dispatch.sink_mut(event.event.sink).breakers.has_failed(&event.event);
         cause.age = has_failed.then(|| convert::age(cx, refusal.first_at));
-        let (route, is_of_event) = (Some(event.event.route), cause.failure.is_of_event());
+        let route = Some(event.event.route);
+        let is_of_event = cause.failure.is_of_event();
         let fate =
             self.decide(cx, &event.event.event, route, &cause, is_of_event, refusal.attempts);
         if fate == Some(Fate::Dead) {
@@ -74,8 +75,9 @@ impl Parker {
         }
         let Some(number) = number else { return };
         let Some(fate) = fate else { return self.settle_number(cx, number) };
-        let (sink, destination, queue) =
-            (event.event.sink, event.event.destination.clone(), event.queue());
+        let sink = event.event.sink;
+        let destination = event.event.destination.clone();
+        let queue = event.queue();
         // An event that may be at fault itself says nothing about its destination.
         let blames_destination = attempts > Some(0)
             && matches!(cause.failure.scope(), FailureScope::Destination | FailureScope::Sink);
@@ -174,11 +176,13 @@ impl Parker {
         is_skippable: bool,
         attempts: u32,
     ) -> Option<Fate> {
-        let (Cause { event, destination, failure, .. }, metrics) = (cause, &cx.pipeline.metrics);
+        let Cause { event, destination, failure, .. } = cause;
+        let metrics = &cx.pipeline.metrics;
         if is_skippable && cx.pipeline.skip.contains(event) {
             warn!(event, destination, reason = %failure, "skipped an undeliverable event named by `--skip`");
             metrics.events_skipped.inc();
-            let (by, reason) = ("`run --skip`".to_owned(), failure.peer_code().map(str::to_owned));
+            let by = "`run --skip`".to_owned();
+            let reason = failure.peer_code().map(str::to_owned);
             cx.receipts.discarded(row, cx.now, || {
                 Disposition::new(FinalOutcome::Skipped, Some(by), reason)
             });

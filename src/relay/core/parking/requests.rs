@@ -160,7 +160,8 @@ impl Parker {
     }
 
     fn complete_refresh(&mut self, cx: &mut Context<'_>, content: StoreContent) -> ParkedAnswer {
-        let (events, keys) = (content.totals.events, content.units.len() as u64);
+        let events = content.totals.events;
+        let keys = content.units.len() as u64;
         self.queues.store.set_usage(content.dead_events(), content.totals.bytes);
         if self.is_stale() {
             self.reconcile(cx, content, &HashSet::new(), &[]);

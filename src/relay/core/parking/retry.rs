@@ -150,7 +150,8 @@ impl Parker {
 
 /// If a stored event fits the size limit and still lacks a value, the store could not read its outbox row.
 fn explain_missing_row(event: Undeliverable, max_event_size: usize) -> Undeliverable {
-    let (shape, tuple) = (&event.event.shape, &event.event.tuple);
+    let shape = &event.event.shape;
+    let tuple = &event.event.tuple;
     let omitted = tuple.values().map(|value| match value {
         Value::Omitted(length) => u64::from(length),
         _ => 0,

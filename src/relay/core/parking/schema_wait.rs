@@ -48,7 +48,8 @@ impl Parker {
         if self.has_request() || !cx.shutdown.is_connected() {
             return;
         }
-        let (updates, now) = (cx.pipeline.router.take_schema_updates(), cx.now.instant);
+        let updates = cx.pipeline.router.take_schema_updates();
+        let now = cx.now.instant;
         if updates.has_new_version() {
             self.queues.retry_groups(|cause| {
                 cause.failure.peer_code().is_some_and(|it| SCHEMA_CODES.contains(&it))

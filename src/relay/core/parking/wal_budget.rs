@@ -41,7 +41,8 @@ impl Parker {
     }
 
     fn oldest_event(&self, cx: &Context<'_>) -> Option<WaitingEvent> {
-        let (number, sinks) = (cx.marks.oldest()?, || cx.pipeline.dispatch.sinks());
+        let number = cx.marks.oldest()?;
+        let sinks = || cx.pipeline.dispatch.sinks();
         let with_sink = sinks()
             .find_map(|sink| sink.holds_back(number).map(|it| (sink, it.event, it.destination)));
         let (sink, id, destination) = with_sink.or_else(|| {

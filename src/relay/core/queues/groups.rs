@@ -136,17 +136,20 @@ impl FailureGroup {
     }
 
     pub(super) fn reset_backoff(&mut self, now: Instant) {
-        (self.failures, self.retry_at) = (u32::from(!self.has_recovered()), now);
+        self.failures = u32::from(!self.has_recovered());
+        self.retry_at = now;
     }
 
     fn update_cause(&mut self, Cause { event, failure, since, .. }: Cause) {
-        let (has_recovered, known) = (self.has_recovered(), &mut self.cause);
+        let has_recovered = self.has_recovered();
+        let known = &mut self.cause;
         known.since = known.since.min(since);
         // An event's own failure, such as its size, must stay with that event's ID.
         let is_of_other =
             failure.is_of_event() && known.failure.is_of_event() && known.event != event;
         if self.waiting.is_empty() || is_of_other && has_recovered {
-            (known.event, known.failure) = (event, failure);
+            known.event = event;
+            known.failure = failure;
         } else if !is_of_other {
             known.failure = failure;
         }

@@ -98,7 +98,8 @@ impl Queues {
 
     /// The blocked keys whose stored events are not those in `stored`.
     fn differing_keys(&self, stored: &[StoredQueue]) -> Vec<QueueId> {
-        let (mut agreeing, mut differing) = (HashSet::new(), self.stale.clone());
+        let mut agreeing = HashSet::new();
+        let mut differing = self.stale.clone();
         for (queue, key) in stored.iter().filter_map(|it| Some((it, self.keys.get(&it.id)?))) {
             let has_first = match key.retry() {
                 Some(_) => !self.has_uncertain_change,
@@ -119,7 +120,8 @@ impl Queues {
         &mut self,
         is_skipped: impl Fn(&HeldEvent) -> bool,
     ) -> (Vec<HeldEvent>, Vec<QueueId>) {
-        let (mut events, mut ids) = (Vec::new(), Vec::new());
+        let mut events = Vec::new();
+        let mut ids = Vec::new();
         let is_settled = |it: &HeldEvent| {
             is_skipped(it) || self.replay.barrier_of(it.place, it.id.as_bytes()).is_some()
         };

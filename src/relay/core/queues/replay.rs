@@ -26,7 +26,9 @@ impl Replay {
         let last_stored = stored.iter().map(|(place, _)| *place).max();
         // After a takeover, the store may also have events that only the successor has read.
         self.is_pending |= last_stored > self.last_stored.max(self.last_read);
-        (self.stored, self.last_stored, self.barrier) = (stored, last_stored, barrier);
+        self.stored = stored;
+        self.last_stored = last_stored;
+        self.barrier = barrier;
     }
 
     /// The stream is complete up to `position`.

@@ -117,7 +117,8 @@ impl Queues {
 
     /// Why the store accepts no events.
     pub fn write_failure(&self) -> Option<String> {
-        let (events, bytes) = (self.store.events(), self.store.bytes);
+        let events = self.store.events();
+        let bytes = self.store.bytes;
         if self.store.is_full() {
             return Some(format!(
                 "the table of parked events is full: {events} events, {bytes} bytes (`parking.max_events`, `parking.max_bytes`)"

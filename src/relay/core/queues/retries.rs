@@ -179,7 +179,8 @@ impl Queues {
 
     /// The first failure in a page determines what its key waits for.
     pub fn on_stored_rejected(&mut self, retry: RetryId, place: Place, cause: Cause, now: Instant) {
-        let (backoff, group) = (self.backoff(&cause, now), self.groups.record_failure(cause, now));
+        let backoff = self.backoff(&cause, now);
+        let group = self.groups.record_failure(cause, now);
         if let Some((id, BlockedKey { state: KeyState::Sending(_), .. })) = self.owner(retry) {
             self.set_state(id, group, KeyState::Recalling(retry), backoff);
         }
@@ -209,9 +210,11 @@ impl Queues {
 
     /// The store has deleted `deleted` rows, and kept the others as dead letters. Returns the held events that may follow.
     pub fn on_removed(&mut self, deleted: usize) -> Vec<(RetryId, HeldEvent)> {
-        let (rows, before) = (std::mem::take(&mut self.retries.removing), self.store.events());
+        let rows = std::mem::take(&mut self.retries.removing);
+        let before = self.store.events();
         self.store.dead += (rows.len() - deleted) as u64;
-        let (mut released, mut advanced) = (Vec::new(), Vec::new());
+        let mut released = Vec::new();
+        let mut advanced = Vec::new();
         for retry in rows.into_iter().filter_map(|(_, retry)| retry) {
             self.retry_mut(retry).unremoved -= 1;
             if let Some((id, _)) = self.owner(retry) {

@@ -102,8 +102,10 @@ impl Queues {
         ready.sort_unstable();
         let has_many_groups = self.groups.all.len() > MANY_GROUPS;
         for (.., Reverse(id)) in ready {
-            let (group, before) = (self.groups.get_mut(id), batch.pages.len());
-            let (allowance, untried) = (group.allowance(now), group.waiting.untried());
+            let group = self.groups.get_mut(id);
+            let before = batch.pages.len();
+            let allowance = group.allowance(now);
+            let untried = group.waiting.untried();
             let probes = probes.entry(group.cause.sink).or_default();
             if group.has_recovered() {
                 // Keys that have failed go first. While the others take turns, there would never be room behind them.
@@ -213,7 +215,8 @@ impl Queues {
         allowance: usize,
         batch: &mut RetryBatch,
     ) -> usize {
-        let (mut started, mut deferred) = (0, Vec::new());
+        let mut started = 0;
+        let mut deferred = Vec::new();
         while started < allowance
             && deferred.len() < MAX_DEFERRED
             && let Some(id) = self.pop(from)

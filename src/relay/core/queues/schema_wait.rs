@@ -26,7 +26,8 @@ impl Queues {
 
     /// Returns the events of the keys that have none in the store, in commit order. The other keys become due.
     pub fn end_schema_waits(&mut self) -> Vec<(RetryId, HeldEvent)> {
-        let (ids, mut released) = (self.schema_waits(), Vec::new());
+        let ids = self.schema_waits();
+        let mut released = Vec::new();
         self.unlist(&ids);
         for id in ids {
             let Some(group) = self.group_of(id) else { continue };

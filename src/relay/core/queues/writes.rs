@@ -68,7 +68,8 @@ impl StoreWrites {
 
     /// Takes the store's own counts, because an operator may have deleted dead letters.
     pub fn set_usage(&mut self, dead: u64, bytes: u64) {
-        (self.dead, self.bytes) = (dead, bytes);
+        self.dead = dead;
+        self.bytes = bytes;
     }
 
     /// A full store gets only required writes, which may exceed its limits.
@@ -240,7 +241,8 @@ impl Queues {
     /// The store has all events of the write but the `missing` ones. Returns the numbers and the size of those that this settles.
     pub fn on_written(&mut self, missing: &[Place], now: Instant) -> (Vec<u64>, u64) {
         self.store.failure = None;
-        let (mut settled, before) = (Vec::new(), self.store.bytes);
+        let mut settled = Vec::new();
+        let before = self.store.bytes;
         for (id, mode) in std::mem::take(&mut self.store.writing) {
             let Some(mut held) = self.held.remove(&id) else { continue };
             let is_written = |event: &&HeldEvent| !missing.contains(&event.place);

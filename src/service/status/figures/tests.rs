@@ -86,7 +86,8 @@ fn a_healthy_relay_gives_no_rule_a_reason() {
 
 #[test]
 fn nothing_delivered_is_measured_only_while_events_wait() {
-    let (mut history, begin) = (History::default(), Moment::now());
+    let mut history = History::default();
+    let begin = Moment::now();
     let mut at = |second, delivered, window_events| {
         let relay = RelayStatus { window_events, sinks: vec![sink(delivered)], ..relay() };
         history.read(relay, report(), true, Vec::new(), after(begin, second))
@@ -104,7 +105,8 @@ fn nothing_delivered_is_measured_only_while_events_wait() {
 
 #[test]
 fn parked_events_count_as_undelivered() {
-    let (mut history, begin) = (History::default(), Moment::now());
+    let mut history = History::default();
+    let begin = Moment::now();
     let mut at = |second| {
         let relay = RelayStatus { parked: parked(43), sinks: vec![sink(7)], ..relay() };
         history.read(relay, report(), true, Vec::new(), after(begin, second))
@@ -118,7 +120,8 @@ fn parked_events_count_as_undelivered() {
 
 #[test]
 fn a_position_is_stuck_only_while_there_is_wal_past_it() {
-    let (mut history, begin) = (History::default(), Moment::now());
+    let mut history = History::default();
+    let begin = Moment::now();
     let mut at = |second, received| {
         let relay = RelayStatus { received: Lsn::new(received).into(), ..relay() };
         history.read(relay, report(), true, Vec::new(), after(begin, second))
@@ -142,7 +145,8 @@ fn topics_with_new_partitions_are_named() {
 
 #[test]
 fn failures_are_those_of_the_last_minute_by_reason() {
-    let (mut history, begin) = (History::default(), Moment::now());
+    let mut history = History::default();
+    let begin = Moment::now();
     let mut at = |second, total| {
         let reason = "NOT_ENOUGH_REPLICAS".to_owned();
         let failures = vec![FailureCount { sink: "events".to_owned(), reason, total }];
@@ -322,8 +326,8 @@ fn every_alert_of_an_outage_has_the_cause_and_fix_of_its_problem() {
         ..relay()
     };
     let status = StatusAnswer { relay: relay.clone(), ..StatusAnswer::default() };
-    let (problem, mut readings) =
-        (ProblemTracker::default().update(&status).remove(0), read(relay, report()));
+    let problem = ProblemTracker::default().update(&status).remove(0);
+    let mut readings = read(relay, report());
     for metric in [
         M::SinksDisconnected,
         M::SecondsSinceDelivery,

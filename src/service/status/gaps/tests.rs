@@ -13,7 +13,8 @@ use crate::service::status::{Headline, ProblemTracker, Status, StatusAnswer, lin
 const RECOVER: &str = "`pgoutbox recover`";
 
 fn gap(table: &str, rows: Option<u64>, fix: Option<&str>) -> TableGap {
-    let (table, fix) = (Some(table.to_owned()), fix.map(str::to_owned));
+    let table = Some(table.to_owned());
+    let fix = fix.map(str::to_owned);
     TableGap { table, rows, reason: "added late".to_owned(), fix }
 }
 
@@ -75,8 +76,10 @@ fn the_headline_of_a_ready_relay_names_the_gap() {
 
 #[test]
 fn neither_mode_is_drained_while_events_may_remain() {
-    let (mut wal, mut polling) = (streaming(Vec::new()), streaming(Vec::new()));
-    (wal.monitor.wal_position, wal.relay.confirmed) = (Lsn::new(8), Lsn::new(8).into());
+    let mut wal = streaming(Vec::new());
+    let mut polling = streaming(Vec::new());
+    wal.monitor.wal_position = Lsn::new(8);
+    wal.relay.confirmed = Lsn::new(8).into();
     polling.monitor.unsent_events = Some(0);
     let is_drained = |status: &StatusAnswer, change: fn(&mut StatusAnswer)| {
         let mut status = status.clone();

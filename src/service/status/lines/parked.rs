@@ -70,7 +70,8 @@ fn limits(parked: &ParkedStatus) -> Option<StatusLine> {
     let ParkedStatus { max_events, bytes, max_bytes, .. } = parked;
     let share = parked.share().filter(|share| *share >= NEARLY_FULL)?;
     let tone = if share >= 1.0 { Tone::Bad } else { Tone::Warning };
-    let (bytes, max_bytes) = (show_bytes(*bytes as f64), show_bytes(*max_bytes as f64));
+    let bytes = show_bytes(*bytes as f64);
+    let max_bytes = show_bytes(*max_bytes as f64);
     let text = format!(
         "capacity used: {} of {max_events} events, {bytes} of {max_bytes}",
         parked.stored()

@@ -64,7 +64,8 @@ pub(super) fn lines(status: &StatusAnswer) -> Vec<StatusLine> {
 
 /// A slot in one line, for when no relay reports on it.
 pub fn slot_summary(slot: &SlotFigures) -> String {
-    let (lag, kept) = (lag_size(slot.confirmed_lag_bytes), size(slot.retained_wal_bytes));
+    let lag = lag_size(slot.confirmed_lag_bytes);
+    let kept = size(slot.retained_wal_bytes);
     let headroom = slot.safe_wal_size.map(|it| format!(", {} headroom", show_bytes(it as f64)));
     match slot.is_lost() {
         true => format!("lost; fix: `{RECOVER}`"),

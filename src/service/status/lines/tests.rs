@@ -234,7 +234,8 @@ fn a_relay_whose_broker_and_database_both_trouble_it() {
     });
     monitor.max_slot_wal_keep_size = None;
     let slot = monitor.slot.as_mut().unwrap();
-    (slot.safe_wal_size, slot.active) = (None, false);
+    slot.safe_wal_size = None;
+    slot.active = false;
     slot.inactive_since = Some(Timestamp::from_micros(1_767_323_045_000_000));
     monitor.walsender.as_mut().unwrap().sync_state = Some("quorum".to_owned());
     let open = |pid: i32| HoldingTransaction {
@@ -330,7 +331,8 @@ fn a_relay_with_events_that_wait() {
     ");
 
     relay.parked.events = 200_000;
-    (relay.parked.obstacles, relay.parked.more_obstacles) = (Vec::new(), 0);
+    relay.parked.obstacles = Vec::new();
+    relay.parked.more_obstacles = 0;
     relay.parked.failure = Some("cannot execute INSERT in a read-only transaction".to_owned());
     relay.window_full = true;
     relay.blocked_by = Some(HoldsBack { event: "7".to_owned(), ..HoldsBack::default() });
@@ -396,7 +398,9 @@ fn a_look_that_is_not_of_this_moment_has_its_age_beside_the_lag() {
 #[test]
 fn one_event_and_one_reconnect_are_singular() {
     let (mut relay, monitor) = healthy();
-    (relay.window_events, relay.window_bytes, relay.reconnects) = (1, 512, 1);
+    relay.window_events = 1;
+    relay.window_bytes = 512;
+    relay.reconnects = 1;
     relay.oldest_unacknowledged = Some(Timestamp::default());
     let lines = shown(&answer(&relay, &monitor), None);
     assert!(lines.contains(", 1 reconnect to PostgreSQL\n"), "{lines}");

@@ -125,7 +125,8 @@ fn is_total_outage(relay: &RelayStatus) -> bool {
 }
 
 fn of_sink(relay: &RelayStatus, sink: &SinkStatus) -> Option<Problem> {
-    let (outage, name) = (sink.outage()?, &sink.name);
+    let outage = sink.outage()?;
+    let name = &sink.name;
     let cause = match sink.connected {
         true => format!("the broker of sink `{name}` is not accepting events"),
         false => format!("sink `{name}` cannot connect to its broker"),
@@ -223,7 +224,8 @@ fn gap(monitor: &SlotReport) -> Option<Problem> {
         Some(_) => (Critical, "these rows are not delivered until an operator acts"),
         None => (Warning, "these rows are delayed; the relay repairs this automatically"),
     };
-    let (detail, fix) = (gaps.causes(1).next(), gap.fix.unwrap_or(NO_ACTION.to_owned()));
+    let detail = gaps.causes(1).next();
+    let fix = gap.fix.unwrap_or(NO_ACTION.to_owned());
     Some(Problem { detail, fix, ..Problem::new(Kind::Gap, severity, gap.text, effect) })
 }
 

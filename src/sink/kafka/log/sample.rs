@@ -71,18 +71,17 @@ impl TopicLogs {
         topic: &str,
         place: RecordOffset,
     ) -> Result<Option<WholeRecord>, Failure> {
-        let (offset, spans) = (place.offset.cast_signed(), self.spans(topic, None).await?);
+        let offset = place.offset.cast_signed();
+        let spans = self.spans(topic, None).await?;
         let mut spans = spans.into_iter();
         let Some(span) = spans
             .find(|it| it.partition == place.partition && (it.start..it.end).contains(&offset))
         else {
             return Ok(None);
         };
-        let (this, topic, span) = (
-            self.clone(),
-            topic.to_owned(),
-            PartitionSpan { start: offset, end: offset + 1, ..span },
-        );
+        let this = self.clone();
+        let topic = topic.to_owned();
+        let span = PartitionSpan { start: offset, end: offset + 1, ..span };
         blocking(move || {
             let mut found = None;
             this.each_message(&consumer(&this.properties)?, &topic, &[span], |message| {
@@ -103,7 +102,8 @@ impl TopicLogs {
     ) -> Result<(), Failure> {
         let spans = self.newest_spans(client, topic, range);
         let spans = spans.map_err(|error| self.unreadable(topic, error::code(&error)))?;
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         self.each_message(client, topic, &spans, |message| {
             // Timestamps need not ascend with offsets.
             if message.timestamp().to_millis().is_some_and(|time| !range.contains(time)) {

@@ -87,12 +87,14 @@ impl Model {
         self.observed.has_connected = self.connecting.map(|_| self.can_connect);
         match self.pool.step(self.observed, self.now) {
             Action::Run(Command::Withdraw) => {
-                (self.observed.replacement, self.observed.accepts_events) =
-                    (Some(Replacement::Withdrawn), false);
+                self.observed.replacement = Some(Replacement::Withdrawn);
+                self.observed.accepts_events = false;
             }
             Action::Wait(_) | Action::Run(_) => {}
             Action::Replace(_) => {
-                (self.connecting, self.is_closed, self.observed.replacement) = (None, true, None);
+                self.connecting = None;
+                self.is_closed = true;
+                self.observed.replacement = None;
                 self.in_flight.clear();
                 self.pool.back_off(self.now + Duration::from_millis(100));
             }
@@ -119,7 +121,8 @@ impl Model {
     fn activate(&mut self, size: usize) {
         assert!(self.in_flight.is_empty(), "the reset would duplicate events");
         self.reported += 1;
-        (self.reset, self.is_closed) = (self.reported, false);
+        self.reset = self.reported;
+        self.is_closed = false;
         self.producers.clear();
         self.sizes.push(size);
         self.pool.on_created(size, self.now);

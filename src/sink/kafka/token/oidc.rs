@@ -22,7 +22,8 @@ pub(super) async fn token(client: &OidcClient) -> Result<Token, Failure> {
     form.extend(scope.as_deref().map(|scope| ("scope", scope)));
     let url = shown(url);
     let answer = peer.post_form(&form).await.map_err(|error| no_answer(&url, error))?;
-    let (status, body) = (answer.status(), String::from_utf8_lossy(answer.body()));
+    let status = answer.status();
+    let body = String::from_utf8_lossy(answer.body());
     if !status.is_success() {
         return Err(refusal(&url, id, status, &body));
     }

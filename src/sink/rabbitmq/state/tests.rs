@@ -117,7 +117,8 @@ impl Model {
             }
             Step::Enqueue(name) => {
                 self.next_id += 1;
-                let (id, exchange) = (DeliveryId(self.next_id), (name % 2).to_string().into());
+                let id = DeliveryId(self.next_id);
+                let exchange = (name % 2).to_string().into();
                 let envelope =
                     Envelope { exchange, routing_key: "k".into(), message_id: vec![name].into() };
                 let properties = lapin::BasicProperties::default();
@@ -166,7 +167,8 @@ impl Model {
                 BrokerEvent::ChannelOpened
             }
             (Step::Recover(true), Link::NeedsConnection) => {
-                (self.link, self.is_blocked) = (Link::Up, false);
+                self.link = Link::Up;
+                self.is_blocked = false;
                 BrokerEvent::Connected(LIMITS)
             }
             (Step::Recover(false), Link::NeedsConnection) => BrokerEvent::ConnectFailed(failure()),
@@ -244,7 +246,8 @@ impl Model {
     }
 
     fn close(&mut self, link: Link) {
-        (self.link, self.probe) = (link, None);
+        self.link = link;
+        self.probe = None;
         self.published.clear();
     }
 
@@ -319,7 +322,8 @@ fn only_a_confirm_of_the_oldest_message_restarts_the_confirm_timeout() {
 #[test]
 fn a_stop_waits_for_confirms_until_its_deadline() {
     for (step, exits) in [(Step::Wait(1), false), (Step::Wait(9), true), (Step::Ack(0), true)] {
-        let (mut model, mut actions) = (Model::new(false), Vec::new());
+        let mut model = Model::new(false);
+        let mut actions = Vec::new();
         model.state.on_command(Command::Stop(model.now + Duration::from_secs(10)), model.now);
         model.run([Step::Enqueue(0), Step::Seal, step]);
         model.state.next_actions(model.now, &mut actions);

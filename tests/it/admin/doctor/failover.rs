@@ -42,7 +42,8 @@ async fn a_slot_that_a_promotion_would_lose_is_found() {
 
 /// As a relay older than the server's 17 would have made it.
 async fn without_failover(healthy: &Healthy) {
-    let (sql, name) = (healthy.database.sql(), healthy.database.name());
+    let sql = healthy.database.sql();
+    let name = healthy.database.name();
     sql.value(&format!("SELECT pg_drop_replication_slot('{name}')")).await;
     sql.value(&format!("SELECT pg_create_logical_replication_slot('{name}', 'pgoutput')")).await;
     // The rows that it does not bring are another matter.

@@ -6,7 +6,9 @@ on_postgres!(an_oid_payload_is_reported_with_its_conversion);
 
 async fn an_oid_payload_is_reported_with_its_conversion(server: Server) {
     let database = Database::create(server, "lob").await;
-    let (sql, url, settings) = (database.sql(), database.admin_url(), Settings::stdout(&database));
+    let sql = database.sql();
+    let url = database.admin_url();
+    let settings = Settings::stdout(&database);
     sql.run(
         "CREATE TABLE outbox (id bigserial, aggregate_type text, aggregate_id text, payload oid);
          INSERT INTO outbox (payload) VALUES (lo_from_bytea(0, 'content'))",

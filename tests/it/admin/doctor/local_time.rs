@@ -14,7 +14,8 @@ PARTITION BY RANGE (\"Written\")";
 
 async fn local_time_is_reported_until_the_fix_is_applied(server: Server) {
     let database = Database::create(server, "local_time").await;
-    let (sql, name) = (database.sql(), database.name());
+    let sql = database.sql();
+    let name = database.name();
     sql.run(TABLE).await;
     sql.run(&format!("ALTER DATABASE {name} SET timezone = 'America/Los_Angeles'")).await;
     sql.run(&format!("ALTER ROLE {name} SET timezone = 'UTC'")).await;
@@ -38,7 +39,8 @@ async fn the_servers_zone_counts_unless_the_database_overrides_it(server: Server
     // London's offset is zero in winter only, and Reykjavik's all year.
     let postgres = PrivatePostgres::start(server, &[("timezone", "Europe/London")]).await;
     let database = Database::create_on(&postgres.cluster(), "server_zone").await;
-    let (sql, settings) = (database.sql(), Settings::stdout(&database));
+    let sql = database.sql();
+    let settings = Settings::stdout(&database);
     sql.run(TABLE).await;
     check(&settings).await.fix("warning", &[WARNING, "Europe/London"]);
     let name = database.name();

@@ -34,7 +34,8 @@ async fn a_status_column_in_any_partition_key_is_reported(server: Server) {
 
 async fn rows_that_block_tomorrows_partition_are_named(server: Server) {
     let database = Database::create(server, "blocked_day").await;
-    let (sql, settings) = (database.sql(), Settings::stdout(&database));
+    let sql = database.sql();
+    let settings = Settings::stdout(&database);
     init(&database, &settings, &["--create-table", "--partitioned"]).await;
     let day = "SELECT to_char(now() AT TIME ZONE 'UTC' + interval '1 day', 'YYYYMMDD')";
     sql.run(&format!("DROP TABLE outbox_{}", sql.value(day).await.unwrap())).await;

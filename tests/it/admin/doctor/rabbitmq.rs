@@ -48,8 +48,8 @@ async fn a_queue_that_gives_messages_up_is_found(version: RabbitVersion) {
 }
 
 async fn a_resource_alarm_is_named(version: RabbitVersion) {
-    let (healthy, broker) =
-        (Healthy::new(version.postgres()).await, PrivateRabbit::lent(version).await);
+    let healthy = Healthy::new(version.postgres()).await;
+    let broker = PrivateRabbit::lent(version).await;
     let rabbit = Rabbit::create_on(broker.node(), "alarm");
     rabbit.create_layout(QueueKind::Classic);
     let settings = of_rabbit(&healthy.database, &rabbit);

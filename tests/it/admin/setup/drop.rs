@@ -42,7 +42,8 @@ async fn there(database: &Database) -> Vec<String> {
 
 async fn drop_removes_what_init_made_and_a_second_one_finds_nothing(server: Server) {
     let database = Database::create(server, "drop").await;
-    let (name, settings) = (database.name(), settings(&database));
+    let name = database.name();
+    let settings = settings(&database);
     init(&database, &settings, &["--create-table"]).await;
     let made = there(&database).await;
     assert_eq!(made.len(), 3, "{made:?}");
@@ -141,7 +142,8 @@ async fn refuses(database: &Database, settings: &Settings, words: &[&str]) {
 
 async fn drop_keeps_what_others_made_or_need(server: Server) {
     let database = Database::create(server, "keep").await;
-    let (name, sql) = (database.name(), database.sql());
+    let name = database.name();
+    let sql = database.sql();
     database.create_outbox().await;
     sql.value(&format!("SELECT pg_create_logical_replication_slot('{name}', 'pgoutput')")).await;
     let first = settings(&database);
@@ -178,7 +180,8 @@ async fn drop_keeps_what_others_made_or_need(server: Server) {
 /// A slot without a reader fills the disk, and its own relay's configuration may be gone.
 async fn a_slot_that_was_left_behind_is_named_and_dropped_as_printed(server: Server) {
     let database = Database::create(server, "left").await;
-    let (name, first) = (database.name(), settings(&database));
+    let name = database.name();
+    let first = settings(&database);
     init(&database, &first, &["--create-table"]).await;
     let old = format!("{name}_old");
     let second = first
@@ -237,7 +240,9 @@ async fn insert(database: &Database) {
 async fn an_owner_without_replication_creates_and_drops_the_relay(server: Server) {
     let postgres = PrivatePostgres::start(server, &[]).await;
     let database = Database::create_on(&postgres.cluster(), "owner").await;
-    let (name, sql, settings) = (database.name(), database.sql(), settings(&database));
+    let name = database.name();
+    let sql = database.sql();
+    let settings = settings(&database);
     sql.run(&format!("CREATE ROLE owner LOGIN PASSWORD 'x'; ALTER DATABASE {name} OWNER TO owner"))
         .await;
     let url = database.cluster().url_of("owner", "x", name);

@@ -14,7 +14,8 @@ async fn a_migration_runs_in_a_transaction_and_its_advice_completes_the_setup(se
         [("wal", &[][..]), ("wal", partitioned), ("table", &["--notify"]), ("table", partitioned)]
     {
         let database = Database::create(server, "migration").await;
-        let (sql, url) = (database.sql(), database.admin_url());
+        let sql = database.sql();
+        let url = database.admin_url();
         let settings = Settings::stdout(&database).with("source.postgres.mode", mode);
         let printed = Relay::command(&settings, "init --print --migration", options);
         let migration = String::from_utf8(printed.stdout).unwrap();
@@ -37,7 +38,8 @@ async fn a_migration_runs_in_a_transaction_and_its_advice_completes_the_setup(se
 async fn a_partitioned_table_without_daily_partitions_is_reported(server: Server) {
     const WARNING: &str = "has only its default partition";
     let database = Database::create(server, "migration").await;
-    let (sql, settings) = (database.sql(), Settings::stdout(&database));
+    let sql = database.sql();
+    let settings = Settings::stdout(&database);
     let printed =
         Relay::command(&settings, "init --print --migration --create-table --partitioned", &[]);
     sql.run(&String::from_utf8(printed.stdout).unwrap()).await;

@@ -104,7 +104,8 @@ async fn a_publication_is_shared_only_where_somebody_says_so(server: Server) {
 async fn a_table_that_a_publication_excludes_is_let_in_and_no_other() {
     let database = Database::create(Server::Newest, "exclude").await;
     database.create_outbox().await;
-    let (sql, name) = (database.sql(), database.name());
+    let sql = database.sql();
+    let name = database.name();
     sql.run("CREATE TABLE \"Other\" (id integer)").await;
     sql.run(&format!("DROP PUBLICATION {name}")).await;
     let create = format!("CREATE PUBLICATION {name} FOR ALL TABLES");

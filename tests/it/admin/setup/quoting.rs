@@ -37,7 +37,8 @@ const PIECES: [&str; 18] = [
 
 async fn quoted_text_is_read_back_unchanged(server: Server) {
     let database = Database::create(server, "quoted").await;
-    let (sql, mut random) = (database.sql(), StdRng::seed_from_u64(1));
+    let sql = database.sql();
+    let mut random = StdRng::seed_from_u64(1);
     for standard in ["on", "off"] {
         // PostgreSQL 19 no longer allows `off`.
         sql.run(&format!(
@@ -47,7 +48,8 @@ async fn quoted_text_is_read_back_unchanged(server: Server) {
         for _ in 0..100 {
             let count = random.random_range(1..6);
             let text: String = (0..count).map(|_| *PIECES.choose(&mut random).unwrap()).collect();
-            let (quote, name) = (dollar_quote(&text), escape_identifier(&text));
+            let quote = dollar_quote(&text);
+            let name = escape_identifier(&text);
             for query in [
                 format!("{}SELECT {}", comment(&text), literal(&text)),
                 format!("SELECT {quote}{text}{quote}"),

@@ -212,7 +212,8 @@ async fn rows_behind_an_open_transaction_are_counted_and_it_is_named(server: Ser
     database.sql().run("ALTER TABLE outbox ADD xid xid8 DEFAULT pg_current_xact_id()").await;
     let settings = with_retention(Settings::stdout(&database));
     Relay::init(&settings, &database.admin_url());
-    let (_relay, other) = (Relay::streaming(&settings).await, database.connect().await);
+    let _relay = Relay::streaming(&settings).await;
+    let other = database.connect().await;
     other.run("BEGIN; SELECT pg_current_xact_id()").await;
     let pid = other.value("SELECT pg_backend_pid()").await.unwrap();
     database.insert("order", "a", 1).await;

@@ -39,8 +39,10 @@ async fn both_connections_find_the_server_that_is_wanted(server: Server) {
     let mut postgres = PrivatePostgres::start(server, &[]).await;
     let standby = postgres.start_standby(&[]).await;
     let database = Database::create_on(&postgres.cluster(), "hosts").await;
-    let (name, end) = (database.name(), database.wal_end().await);
-    let (old, new) = (postgres.cluster().port(), standby.cluster().port());
+    let name = database.name();
+    let end = database.wal_end().await;
+    let old = postgres.cluster().port();
+    let new = standby.cluster().port();
     let sql = standby.cluster().connect("postgres").await;
     wait_until("the standby to catch up", async || {
         (sql.lsn("SELECT pg_last_wal_replay_lsn()").await >= end).then_some(())
@@ -75,7 +77,8 @@ async fn both_connections_find_the_server_that_is_wanted(server: Server) {
 
 async fn a_wrong_password_is_not_tried_on_the_next_server(server: Server) {
     let database = Database::create(server, "list").await;
-    let (name, port) = (database.name(), database.cluster().port());
+    let name = database.name();
+    let port = database.cluster().port();
     let url = format!("postgres://{name}:hush-hush@127.0.0.1:{port},127.0.0.1:1/{name}");
     for refused in ports(&url).await {
         let why = refused.unwrap_err();
@@ -93,7 +96,9 @@ async fn a_relay_goes_on_at_the_new_primary_and_tells_what_that_lacks() {
     database.create_outbox().await;
     let topics = Topics::new(&kafka_brokers(), "follows");
     topics.create("order", 1, 1, &[]).await;
-    let (name, old, new) = (database.name(), primary.cluster().port(), standby.cluster().port());
+    let name = database.name();
+    let old = primary.cluster().port();
+    let new = standby.cluster().port();
     let url = format!("postgres://{name}:relay@127.0.0.1:{old},127.0.0.1:{new}/{name}");
     let settings = Settings::new(&database, &topics).with("source.postgres.url", url);
     Relay::init(&settings, &database.admin_url());
@@ -132,7 +137,9 @@ async fn a_planned_switchover_does_not_wait_for_the_relay(server: Server) {
     let database = Database::create_on(&primary.cluster(), "switch").await;
     database.create_outbox().await;
     let topics = Topics::new(&kafka_brokers(), "switch");
-    let (name, old, new) = (database.name(), primary.cluster().port(), standby.cluster().port());
+    let name = database.name();
+    let old = primary.cluster().port();
+    let new = standby.cluster().port();
     let url = format!("postgres://{name}:relay@127.0.0.1:{old},127.0.0.1:{new}/{name}");
     let settings = Settings::new(&database, &topics).with("source.postgres.url", url);
     Relay::init(&settings, &database.admin_url());
@@ -159,7 +166,9 @@ impl FailoverPair {
         database.sql().set("synchronized_standby_slots", "").await;
         database.create_outbox().await;
         let proxy = Proxy::start(primary.cluster().port()).await;
-        let (name, old, new) = (database.name(), proxy.port(), standby.cluster().port());
+        let name = database.name();
+        let old = proxy.port();
+        let new = standby.cluster().port();
         let url = format!("postgres://{name}:relay@127.0.0.1:{old},127.0.0.1:{new}/{name}");
         let settings = Settings::stdout(&database)
             .with("source.postgres.url", url)

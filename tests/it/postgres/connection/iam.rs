@@ -177,7 +177,8 @@ async fn a_role_session_has_a_constant_name_unless_one_is_set() {
 async fn the_pods_and_the_instances_endpoints_are_asked_without_the_proxy() {
     let scene = Scene::new().await;
     let url = format!("{}/pod", scene.aws.url);
-    let (token, garbled) = (scene.write("token", "hush-token"), scene.write("other", "hush\nhush"));
+    let token = scene.write("token", "hush-token");
+    let garbled = scene.write("other", "hush\nhush");
     let echoed = scene.write("echoed", "hush-token\n");
     let of = |file| {
         [
@@ -214,7 +215,8 @@ async fn the_instances_role_never_replaces_an_identity_that_is_unavailable() {
 async fn sts_over_https_uses_the_proxy() {
     let scene = Scene::new().await;
     let certificates = Certificates::new("aws", "localhost");
-    let (authority, sts) = (certificates.authority(), format!("https://127.0.0.1:{}", free_port()));
+    let authority = certificates.authority();
+    let sts = format!("https://127.0.0.1:{}", free_port());
     let more = [("AWS_ENDPOINT_URL_STS", &*sts), ("AWS_CA_BUNDLE", authority.to_str().unwrap())];
     let environment = [&KEYS[..], &more, &[("AWS_MAX_ATTEMPTS", "1")]].concat();
     scene

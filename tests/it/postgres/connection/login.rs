@@ -89,7 +89,8 @@ async fn what_the_string_leaves_out_is_found_where_libpq_looks(server: Server) {
     let database = Database::create(server, "libpq").await;
     database.create_outbox().await;
     Relay::init(&settings(&database, &database.relay_url()), &database.admin_url());
-    let (name, port) = (database.name(), database.cluster().port());
+    let name = database.name();
+    let port = database.cluster().port();
     let dir = TempDir::new().unwrap();
     let put = |file: &str, text: &str| {
         let path = dir.path().join(file);
@@ -143,7 +144,8 @@ async fn a25_an_abstract_socket_leads_to_the_server(server: Server) {
     let name = format!("@pgoutbox-{}", uuid::Uuid::new_v4());
     let postgres = PrivatePostgres::start(server, &[("unix_socket_directories", &name)]).await;
     let database = Database::create_on(&postgres.cluster(), "abstract").await;
-    let (user, port) = (database.name(), postgres.cluster().port());
+    let user = database.name();
+    let port = postgres.cluster().port();
     connect_both(&format!("host={name} port={port} user={user} password=relay")).await;
 }
 

@@ -118,7 +118,8 @@ async fn a_client_certificate_is_a_login(server: Server) {
     let database = Database::create_on(&postgres.cluster(), "certified").await;
     database.create_outbox().await;
     Relay::init(&settings(&database, &database.relay_url()), &database.admin_url());
-    let (name, port) = (database.name(), database.cluster().port());
+    let name = database.name();
+    let port = database.cluster().port();
     let authority = certificates.authority();
     database.sql().set("ssl_ca_file", authority.to_str().unwrap()).await;
     let rules = format!("hostssl all {name} all cert\nhost all postgres all scram-sha-256\n");
@@ -126,7 +127,8 @@ async fn a_client_certificate_is_a_login(server: Server) {
     database.sql().run("SELECT pg_reload_conf()").await;
 
     let (certificate, key) = certificates.client(name);
-    let (certificate, key) = (certificate.display(), key.display());
+    let certificate = certificate.display();
+    let key = key.display();
     let negotiation = if server.major() >= 17 { "direct" } else { "postgres" };
     let url = format!(
         "postgres://{name}@{HOST}:{port}/{name}?{}&sslnegotiation={negotiation}\
@@ -186,8 +188,10 @@ async fn a26_a_login_is_bound_to_the_servers_certificate(server: Server) {
 }
 
 async fn encrypting(server: Server, certificates: &Certificates) -> PrivatePostgres {
-    let (certificate, key) = (certificates.certificate(), certificates.key());
-    let (certificate, key) = (certificate.to_str().unwrap(), key.to_str().unwrap());
+    let certificate = certificates.certificate();
+    let key = certificates.key();
+    let certificate = certificate.to_str().unwrap();
+    let key = key.to_str().unwrap();
     let ssl = [("ssl", "on"), ("ssl_cert_file", certificate), ("ssl_key_file", key)];
     PrivatePostgres::start(server, &ssl).await
 }

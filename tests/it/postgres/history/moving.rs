@@ -12,7 +12,8 @@ async fn an_old_server_is_upgraded() {
     scene.database.disconnect().await;
     let new = old.upgrade(Server::Newest).await;
 
-    let (name, cluster) = (scene.database.name(), new.cluster());
+    let name = scene.database.name();
+    let cluster = new.cluster();
     let url = scene.database.relay_url_at(cluster.port());
     scene.settings = scene.settings.with("source.postgres.url", url);
     Relay::init(&scene.settings, &cluster.url(name));
@@ -28,7 +29,8 @@ async fn a_database_moves_by_a_subscription() {
     let new = PrivatePostgres::start(Server::Newest, &[]).await;
     let scene = Scene::new(Database::create_on(&old.cluster(), "from").await).await;
     let target = Database::create_on(&new.cluster(), "to").await;
-    let (from, to) = (scene.database.admin_url(), target.admin_url());
+    let from = scene.database.admin_url();
+    let to = target.admin_url();
     let writer = "ALTER TABLE outbox ADD COLUMN xid xid8 NOT NULL DEFAULT pg_current_xact_id()";
     scene.database.sql().run(writer).await;
     let schema = tempfile::NamedTempFile::new().unwrap();

@@ -7,8 +7,10 @@ on_postgres!(a_busy_walsender_keeps_its_connection);
 
 async fn a_busy_walsender_keeps_its_connection(server: Server) {
     let (_postgres, database, settings) = start(server).await;
-    let (mut relay, sql) = (start_relay(&database, &settings).await, database.sql());
-    let (pid, locker) = (database.walsender().await.unwrap().pid, database.connect().await);
+    let mut relay = start_relay(&database, &settings).await;
+    let sql = database.sql();
+    let pid = database.walsender().await.unwrap().pid;
+    let locker = database.connect().await;
     // The walsender looks up the text of this type's values in `pg_ts_config`.
     sql.run("ALTER TABLE outbox ADD language regconfig").await;
     sql.run("BEGIN; INSERT INTO outbox (aggregate_type, aggregate_id, type, language) VALUES ('order', 'a', 'happened', 'english')").await;

@@ -73,8 +73,8 @@ impl Subject {
     /// The first deliveries up to the event `last`.
     async fn records(&self, last: &str) -> Vec<Value> {
         wait_until("the last event", async || {
-            let (mut seen, mut all) =
-                (HashSet::new(), [self.sent.clone(), self.relay.printed()].concat());
+            let mut seen = HashSet::new();
+            let mut all = [self.sent.clone(), self.relay.printed()].concat();
             all.retain(|it| seen.insert(it.to_string()));
             all.last().is_some_and(|it| it["id"] == last).then_some(all)
         })
@@ -110,7 +110,8 @@ async fn both_protocols_give_the_same_records(server: Server) {
 }
 
 async fn play(database: &Database, subjects: &mut [Subject; 4], round: usize, sequence: &str) {
-    let (sql, second) = (database.sql(), database.connect().await);
+    let sql = database.sql();
+    let second = database.connect().await;
     sql.run(&format!(
         "CREATE TABLE new{round} (n int); CREATE TABLE part{round} (LIKE outbox INCLUDING DEFAULTS)"
     ))

@@ -69,7 +69,8 @@ async fn events_are_found_by_what_an_operator_knows(server: Server) {
 
 async fn what_is_given_up_stays_and_can_come_back(server: Server) {
     let scene = Scene::new(server).await;
-    let (session, holder) = (&scene.session, &scene.holder);
+    let session = &scene.session;
+    let holder = &scene.holder;
     let events = [1, 2, 3].map(|n| scene.event(at(n, 0), Some("1")));
     let mut halted = scene.event(at(4, 0), Some("2"));
     halted.fate = Fate::Halted;

@@ -40,7 +40,8 @@ async fn killed_while_events_are_parked(server: Server) {
         let limit: &[_] = if round % 2 == 0 { &[("max.message.bytes", "650")] } else { &[] };
         outbox.topics.configure("order", limit).await;
         let mut relay = Relay::streaming(&outbox.settings).await;
-        let (seen, more) = (reader.read_to_end().len(), rand::rng().random_range(50..200));
+        let seen = reader.read_to_end().len();
+        let more = rand::rng().random_range(50..200);
         reader.read_count(seen + more);
         relay.kill();
     }

@@ -86,7 +86,8 @@ async fn a_table_that_says_nothing_is_refused(server: Server) {
 
 async fn a_backlog_without_statistics_is_not_sorted_on_disk(server: Server) {
     let database = Database::create(server, "unsorted").await;
-    let (sql, role) = (database.sql(), database.name());
+    let sql = database.sql();
+    let role = database.name();
     sql.run(&format!(
         "CREATE TABLE outbox (id bigserial, aggregate_type text, aggregate_id text, type text, payload text, processed_at timestamptz)
              WITH (autovacuum_enabled = off);

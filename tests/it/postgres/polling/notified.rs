@@ -45,7 +45,8 @@ async fn wait_listening(database: &Database) {
 /// lost.
 async fn a_relay_is_woken_by_whoever_writes(server: Server) {
     let mut outbox = PolledOutbox::create(server, "woken").await;
-    let (name, sql) = (outbox.database.name().to_owned(), outbox.database.sql());
+    let name = outbox.database.name().to_owned();
+    let sql = outbox.database.sql();
     sql.run(&format!(
         "CREATE SCHEMA \"My app\";
          CREATE TABLE \"My app\".\"Out \"\"box\" (LIKE outbox INCLUDING ALL EXCLUDING INDEXES) PARTITION BY HASH (id);
@@ -133,7 +134,8 @@ async fn a_pooler_keeps_nothing_but_the_wakeup(server: Server) {
 /// Nor does what follows it, or the position.
 async fn a_parked_event_does_not_wait_for_the_next_look(server: Server) {
     let outbox = notified(server, "wokenpark").await;
-    let (database, topics) = (&outbox.database, &outbox.topics);
+    let database = &outbox.database;
+    let topics = &outbox.topics;
     topics.create("order", 1, 1, &[("message.timestamp.before.max.ms", "0")]).await;
     let mut relay = Relay::streaming(&outbox.settings.clone().with_short_waits()).await;
     wait_listening(database).await;

@@ -11,7 +11,8 @@ quick!(order_is_exact_where_writers_lock);
 /// table has the order in which they inserted, and the WAL the one in which they committed.
 async fn order_is_exact_where_writers_lock(server: Server) {
     let outbox = PolledOutbox::create(server, "pollorder").await;
-    let (database, name) = (&outbox.database, outbox.database.name());
+    let database = &outbox.database;
+    let name = outbox.database.name();
     let topics = Topics::new(&kafka_brokers(), "walorder");
     let by_wal =
         Settings::new(database, &topics).with("source.postgres.slot", format!("{name}_wal"));
@@ -25,7 +26,8 @@ async fn order_is_exact_where_writers_lock(server: Server) {
         "UPDATE orders SET version = version + 1 WHERE id = 'a'",
     ];
     for (lock, n) in locks.into_iter().zip((1..).step_by(2)) {
-        let (first, second) = (database.connect().await, database.connect().await);
+        let first = database.connect().await;
+        let second = database.connect().await;
         first.run(&format!("BEGIN; {lock}; {}", insert(n))).await;
         let other = format!("BEGIN; {lock}; {}; COMMIT", insert(n + 1));
         let other = tokio::spawn(async move { second.run(&other).await });

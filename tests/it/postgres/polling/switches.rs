@@ -193,7 +193,8 @@ async fn a_mark_is_set_for_what_the_wal_has_brought(server: Server) {
 /// By its own relay and by any other, with the command that drops it.
 async fn a_slot_that_was_left_on_the_way_is_named(server: Server) {
     let scene = Scene::new(server, "switchleft").await;
-    let (name, polls) = (scene.outbox.database.name(), &scene.outbox.settings);
+    let name = scene.outbox.database.name();
+    let polls = &scene.outbox.settings;
     let other = polls.clone().with("source.postgres.slot", format!("{name}_other"));
     Relay::init(&other, &scene.outbox.database.admin_url());
     let create = format!("SELECT pg_create_logical_replication_slot('{name}', 'pgoutput')");
@@ -212,7 +213,8 @@ async fn a_slot_that_was_left_on_the_way_is_named(server: Server) {
 /// As by a relay that was killed right after it had made one: rows from before that would be in neither.
 async fn a_slot_that_was_made_again_on_the_way_is_replaced(server: Server) {
     let scene = Scene::new(server, "switchagain").await;
-    let (database, topics) = (&scene.outbox.database, &scene.outbox.topics);
+    let database = &scene.outbox.database;
+    let topics = &scene.outbox.topics;
     let name = database.name();
     database.insert("order", "a", 1).await;
     let mut relay = scene.start(true);
@@ -230,7 +232,8 @@ async fn a_slot_that_was_made_again_on_the_way_is_replaced(server: Server) {
 /// It was read from a table, up to where the slot begins: neither the slot nor the tables bring it again.
 async fn a_parked_event_outlives_every_switch(server: Server) {
     let scene = Scene::new(server, "switchparked").await;
-    let (database, topics) = (&scene.outbox.database, &scene.outbox.topics);
+    let database = &scene.outbox.database;
+    let topics = &scene.outbox.topics;
     topics.create("order", 1, 1, &REFUSES).await;
     let open = database.connect().await;
     open.run(&format!("BEGIN; {INSERT} ('order', 'a', 't', '{{\"n\": 1}}')")).await;

@@ -44,7 +44,8 @@ fn insert(tenant: &str, n: usize) -> String {
 /// Its rows come once the grant is there, also after a restart, and those of others meanwhile.
 async fn a_tenant_without_a_grant_is_left_out_and_loses_nothing(server: Server) {
     let outbox = tenants(server, "denied", &["a", "b", "c"]).await;
-    let (database, sql) = (&outbox.database, outbox.database.sql());
+    let database = &outbox.database;
+    let sql = outbox.database.sql();
     let mut relay = Relay::streaming(&outbox.settings).await;
     let mut reader = Reader::new(&outbox.topics);
     sql.run(&insert("b", 0)).await;
@@ -96,7 +97,8 @@ async fn the_first_rows_of_a_new_tenant_are_sent(server: Server) {
 /// The relay halts with what to type, and goes on by itself.
 async fn a_named_table_without_a_grant_is_waited_for(server: Server) {
     let outbox = PolledOutbox::create(server, "nogrant").await;
-    let (name, sql) = (outbox.database.name(), outbox.database.sql());
+    let name = outbox.database.name();
+    let sql = outbox.database.sql();
     let mut relay = Relay::streaming(&outbox.settings).await;
     sql.run(&format!("REVOKE SELECT ON outbox FROM {name}")).await;
     outbox.database.insert("order", "a", 1).await;
@@ -112,7 +114,8 @@ async fn a_named_table_without_a_grant_is_waited_for(server: Server) {
 async fn a_late_commit_is_found_among_many_idle_tenants(server: Server) {
     let names = Vec::from_iter((0..55).map(|n| n.to_string()));
     let outbox = tenants(server, "idle", &Vec::from_iter(names.iter().map(String::as_str))).await;
-    let (sql, late) = (outbox.database.sql(), outbox.database.connect().await);
+    let sql = outbox.database.sql();
+    let late = outbox.database.connect().await;
     let _relay = Relay::streaming(&outbox.settings).await;
     let mut reader = Reader::new(&outbox.topics);
     sql.run(&insert("1", 0)).await;

@@ -45,8 +45,8 @@ async fn only_unpublished_rows_are_sent(mut scene: Scene) -> Verdict {
 /// The root's progress passes event 2, although its queries no longer see the partition.
 async fn a_row_that_commits_during_a_concurrent_detach_is_sent(mut scene: Scene) -> Verdict {
     let relay = poll_partitions(&mut scene).await;
-    let (writer, migration) =
-        (scene.begin(&event("outbox", 2)).await, scene.database.connect().await);
+    let writer = scene.begin(&event("outbox", 2)).await;
+    let migration = scene.database.connect().await;
     migration.run("SET lock_timeout = '200ms'").await;
     migration.try_run(&format!("{DETACH} CONCURRENTLY")).await.unwrap_err();
     writer.run("COMMIT").await;

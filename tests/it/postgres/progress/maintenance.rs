@@ -63,7 +63,8 @@ async fn a_restore_into_the_same_tables_is_detected(server: Server) {
     let scene = Scene::new(server).await;
     let postgres_client = |program| Command::new(server.programs().join(program));
     scene.admin(&["init"]);
-    let (url, dump) = (scene.database.admin_url(), tempfile::NamedTempFile::new().unwrap());
+    let url = scene.database.admin_url();
+    let dump = tempfile::NamedTempFile::new().unwrap();
     run_to_end(
         postgres_client("pg_dump").args(["-an", "pgoutbox", "-d", &url, "-f"]).arg(dump.path()),
     );

@@ -171,7 +171,8 @@ async fn a_terminal_offers_to_send_them(mut scene: Scene) -> Verdict {
     leave_rows(&mut scene).await;
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, scene.settings.text()).unwrap();
-    let (path, url) = (file.path().display(), scene.database.admin_url());
+    let path = file.path().display();
+    let url = scene.database.admin_url();
     let mut init =
         Relay::typed_on_a_terminal(&format!("pgoutbox init -c {path} --url {url}"), "y\n");
     assert!(init.wait_exit().await.success(), "{}", init.log());

@@ -168,9 +168,10 @@ impl Scene {
 
     /// Continues on a new server with a dump of the database.
     pub(super) async fn restore(&mut self) {
-        let (postgres, name) =
-            (PrivatePostgres::start(Server::Newest, &[]).await, self.database.name());
-        let (cluster, dump) = (postgres.cluster(), tempfile::NamedTempFile::new().unwrap());
+        let postgres = PrivatePostgres::start(Server::Newest, &[]).await;
+        let name = self.database.name();
+        let cluster = postgres.cluster();
+        let dump = tempfile::NamedTempFile::new().unwrap();
         let role = format!("CREATE ROLE {name} LOGIN REPLICATION PASSWORD 'relay'");
         cluster.connect("postgres").await.run(&role).await;
         run_to_end(
@@ -181,7 +182,8 @@ impl Scene {
         run_to_end(
             postgres_client("psql").args(["-Xqd", &cluster.url("postgres"), "-f"]).arg(dump.path()),
         );
-        (self.sql, self.postgres) = (cluster.connect(name).await, postgres);
+        self.sql = cluster.connect(name).await;
+        self.postgres = postgres;
         self.set("url", self.database.relay_url_at(cluster.port()));
     }
 }

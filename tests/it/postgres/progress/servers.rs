@@ -11,7 +11,8 @@ scenarios!(
 );
 
 async fn a_lagging_standby_gets_no_progress_from_memory(mut scene: Scene) -> Verdict {
-    let (port, name) = (free_port(), scene.database.name().to_owned());
+    let port = free_port();
+    let name = scene.database.name().to_owned();
     scene.set("mode", "table");
     scene.admin(&["init"]);
     let hosts = format!(",127.0.0.1:{port}/{name}");

@@ -127,7 +127,8 @@ async fn a_relay_without_events_does_not_block_cleaning(scene: Scene) -> Verdict
     let second = scene.second_relay();
     scene.admin(&["init"]);
     assert!(scene.try_as(&second, &["init"]).0);
-    let (relay, quiet) = (scene.start().await, Relay::streaming(&second).await);
+    let relay = scene.start().await;
+    let quiet = Relay::streaming(&second).await;
     scene.insert(1).await;
     delivers(&relay, &[1]).await?;
     scene.wait_for("SELECT bool_and(pg_visible_in_snapshot(xid, published_to)) FROM outbox, pgoutbox.relay").await;
@@ -229,8 +230,8 @@ async fn a_new_tenant_is_read_under_its_current_name(mut scene: Scene) -> Verdic
     let relay = scene.start().await;
     scene.run(&format!("{CREATE}; ALTER PUBLICATION $name ADD TABLE outbox_2")).await;
     scene.wait_for_state("registry::text ~ 'outbox_2' AND NOT registry @? '$.tables.*.pin'").await;
-    let (away, back) =
-        ("ALTER TABLE outbox_2 RENAME TO outbox_3", "ALTER TABLE outbox_3 RENAME TO outbox_2");
+    let away = "ALTER TABLE outbox_2 RENAME TO outbox_3";
+    let back = "ALTER TABLE outbox_3 RENAME TO outbox_2";
     scene.run(&[away, &event("outbox_3", 1), back, &event("outbox_2", 2)].join(";")).await;
     delivers(&relay, &[1, 2]).await?;
     equal(&relay.log().contains("created and renamed"), &true)

@@ -77,8 +77,8 @@ async fn a_dropped_tenant_keeps_its_receipts_and_a_resend_keeps_to_its_table(ser
 }
 
 async fn a_deleted_row_is_found_by_any_spelling_of_its_id(server: Server) {
-    let (outbox, id) =
-        (Outbox::create(server, "", "").await, "ABCDEF01-0000-4000-8000-000000000001");
+    let outbox = Outbox::create(server, "", "").await;
+    let id = "ABCDEF01-0000-4000-8000-000000000001";
     outbox.run("ALTER TABLE outbox DROP id, ADD id uuid PRIMARY KEY").await;
     outbox.init().await;
     let _relay = Relay::streaming(&outbox.settings).await;

@@ -57,10 +57,8 @@ async fn receipts_expire_after_their_audit(server: Server) {
 async fn init_spares_a_subscriber_of_all_tables(server: Server) {
     let mut outbox = Outbox::create(server, ", PRIMARY KEY (id)", "").await;
     outbox.run("CREATE PUBLICATION everything FOR ALL TABLES").await;
-    let (init, exists) = (
-        format!("init --url {}", outbox.database.admin_url()),
-        "SELECT to_regclass('pgoutbox.receipts') IS NOT NULL",
-    );
+    let init = format!("init --url {}", outbox.database.admin_url());
+    let exists = "SELECT to_regclass('pgoutbox.receipts') IS NOT NULL";
     outbox.says(&init, 0, &["a subscriber of publication everything"]);
     outbox.says("check", 0, &["`everything`"]);
     assert_eq!(outbox.value(exists).await, "f");

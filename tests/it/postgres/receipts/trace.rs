@@ -53,7 +53,8 @@ async fn an_event_is_traced_from_its_insert_to_its_outcome(server: Server) {
 }
 
 async fn a_kafka_event_is_traced_in_flight_and_read_back(server: Server) {
-    let (kafka, mut outbox) = (PrivateKafka::lent().await, Outbox::new(server).await);
+    let kafka = PrivateKafka::lent().await;
+    let mut outbox = Outbox::new(server).await;
     let topics = Topics::new(&kafka.brokers(), "trace");
     topics.create("order", 3, 1, &[]).await;
     outbox.settings = Settings::new(&outbox.database, &topics);

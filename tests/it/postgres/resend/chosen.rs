@@ -68,7 +68,8 @@ async fn one_event_alone_is_not_sent_to_a_compacted_topic(server: Server) {
     scene.write("payment", "a", 4..=6).await;
     let mut reader = Reader::new(&scene.topics);
     reader.read_count(6);
-    let (order, payment) = (scene.database.id(2).await, scene.database.id(5).await);
+    let order = scene.database.id(2).await;
+    let payment = scene.database.id(5).await;
     resend(&scene.settings, &["--id", &order, "--only"]);
     assert_eq!(again(&mut reader, &scene.topics.name("order")), [2]);
     let said = try_resend(&scene.settings, &["--id", &payment, "--only"]).unwrap_err();
@@ -92,7 +93,8 @@ async fn events_are_chosen_by_time_and_sent_to_another_topic(server: Server) {
     scene.database.sql().run(insert).await;
     let mut reader = Reader::new(&scene.topics);
     reader.read_count(9);
-    let (topic, until) = (scene.topics.name("rebuild"), "2026-01-01T06:00:00+01:00");
+    let topic = scene.topics.name("rebuild");
+    let until = "2026-01-01T06:00:00+01:00";
     let span = ["--since", "2026-01-01 03:00", "--until", until, "--to-topic", &topic];
     resend(&scene.settings, &span);
     let mut sent = again(&mut reader, &topic);

@@ -24,7 +24,8 @@ async fn a36_killed_relays_go_on_and_keep_the_newest_last(server: Server) {
         if is_done(&scene.database).await {
             resend(&scene.settings, &["--all", "--rate", "300", "--no-wait"]);
         }
-        let (seen, more) = (reader.read_to_end().len(), rand::rng().random_range(1..300));
+        let seen = reader.read_to_end().len();
+        let more = rand::rng().random_range(1..300);
         reader.read_count(seen + more);
         relay.kill();
         relay = Relay::streaming(&scene.settings).await;
@@ -59,7 +60,8 @@ async fn a36_a_killed_relay_goes_on_over_rabbitmq(version: RabbitVersion) {
         if is_done(&database).await {
             resend(&settings, &["--all", "--rate", "300", "--no-wait"]);
         }
-        let (seen, more) = (reader.messages().len(), rand::rng().random_range(1..300));
+        let seen = reader.messages().len();
+        let more = rand::rng().random_range(1..300);
         reader.read_count(seen + more).await;
         relay.kill();
         relay = Relay::streaming(&settings).await;

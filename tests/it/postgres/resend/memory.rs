@@ -42,7 +42,8 @@ async fn a36_a_large_replay_fits_into_the_usual_memory(server: Server) {
     let writing = Arc::new(AtomicBool::new(true));
     let writer = tokio::spawn(write(database.connect().await, events, Arc::clone(&writing)));
 
-    let (mut reader, mut seen) = (Reader::new(&topics), Seen::default());
+    let mut reader = Reader::new(&topics);
+    let mut seen = Seen::default();
     reader.read_count(300);
     seen.take(reader.take());
     let before = std::mem::take(&mut seen.longest_millis);
@@ -107,7 +108,8 @@ impl Seen {
             let n = payload["n"].as_u64().unwrap();
             let key = String::from_utf8(record.key.clone().unwrap()).unwrap();
             let (newest, last) = self.keys.entry(key).or_default();
-            (*newest, *last) = (n.max(*newest), n);
+            *newest = n.max(*newest);
+            *last = n;
             self.newest = n.max(self.newest);
             if record.header(MARKER).is_some() {
                 self.again += 1;

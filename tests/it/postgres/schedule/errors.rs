@@ -115,7 +115,8 @@ async fn moving_stops_while_the_columns_differ(server: Server) {
     let it = Schedule::new(server, "", |it| it).await;
     it.add("a", "-1 hour").await;
     it.run(&format!("UPDATE {TABLE} SET schedule_created_at = deliver_at; ALTER TABLE {TABLE} ALTER payload TYPE text, ALTER payload SET DEFAULT 'x'; ALTER TABLE outbox ADD harmless int")).await;
-    let (mut relay, mut browser) = (Relay::streaming(&it.settings).await, Browser::start().await);
+    let mut relay = Relay::streaming(&it.settings).await;
+    let mut browser = Browser::start().await;
     relay.wait_for_log(&["scheduled events are delayed", "column `payload`"]).await;
     browser.open(&format!("http://127.0.0.1:{}/", it.settings.http_port())).await;
     browser.wait_for("body", &["1 overdue event", "has another type in the outbox"]).await;

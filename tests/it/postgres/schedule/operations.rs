@@ -11,7 +11,8 @@ on_postgres!(a_subscriber_takes_over_once_its_subscription_is_dropped);
 
 async fn a_subscriber_takes_over_once_its_subscription_is_dropped(server: Server) {
     let cluster = PrivatePostgres::start(server, &[]).await;
-    let (old, new) = (Schedule::on(&cluster).await, Schedule::on(&cluster).await);
+    let old = Schedule::on(&cluster).await;
+    let new = Schedule::on(&cluster).await;
     old.init().unwrap();
     new.init().unwrap();
     old.add("cancelled,due", "0").await;

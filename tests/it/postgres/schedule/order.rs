@@ -92,7 +92,8 @@ async fn a_mass_cancellation_delays_only_its_keys(server: Server) {
     .await;
     it.add("follower", "-30 s").await;
     it.add_for("free", "free", "-20 s").await;
-    let (holder, canceller) = (it.database.connect().await, it.database.connect().await);
+    let holder = it.database.connect().await;
+    let canceller = it.database.connect().await;
     holder.run(&format!("BEGIN; SELECT FROM {TABLE} WHERE event_type = 'held' FOR UPDATE")).await;
     canceller.run(&format!("BEGIN; DELETE FROM {TABLE} WHERE event_type = 'cancelled'")).await;
     let mut relay = Relay::start(&it.settings);

@@ -52,14 +52,16 @@ async fn reshard_with_kills(scene: Scene) {
             restart_one(&new, &mut new_relays, &mut random);
         }
         wait_all(&mut new_relays, "streaming").await;
-        (old, old_relays) = (new, new_relays);
+        old = new;
+        old_relays = new_relays;
     }
     scene.assert_delivered(&load.stop().await);
 }
 
 /// Kills `reshard` a few probes after a random line of its output, unless it finishes first.
 async fn kill_reshard(scene: &Scene, to: &Set, random: &mut StdRng) {
-    let (lines, mut probes) = (random.random_range(0..4), random.random_range(0..20));
+    let lines = random.random_range(0..4);
+    let mut probes = random.random_range(0..20);
     let mut reshard = scene.start_reshard(to);
     wait_until("the moment to kill `reshard`", async || {
         if let Some(status) = reshard.ended() {

@@ -24,7 +24,8 @@ async fn a_dry_run_changes_nothing(server: Server) {
 
 async fn reshard_waits_for_a_parked_event(server: Server) {
     let scene = Scene::new(server, "wal").await;
-    let (old, new) = (scene.init(1), scene.set(2));
+    let old = scene.init(1);
+    let new = scene.set(2);
     scene.insert_oversized(1, 2, 1).await;
     scene.insert(1, 2, 2).await;
     let _old_relays = old.streaming().await;
@@ -39,7 +40,8 @@ async fn reshard_waits_for_a_parked_event(server: Server) {
 
 async fn a_skipped_event_stays_skipped_in_its_new_shard(server: Server) {
     let scene = Scene::new(server, "wal").await;
-    let (old, new) = (scene.init(1), scene.set(2));
+    let old = scene.init(1);
+    let new = scene.set(2);
     // The event is written after the new slots, so the new set reads it again.
     leave_pending(&scene, &new).await;
     scene.insert_oversized(1, 2, 1).await;
@@ -74,7 +76,8 @@ async fn the_new_set_stands_by_until_the_old_one_has_caught_up(server: Server) {
     let mut scene = Scene::new(server, "wal").await;
     scene.settings = scene.settings.with("monitor.interval", "300ms");
     scene.topics.create("order", 1, 1, &[]).await;
-    let (old, new) = (scene.init(1), scene.set(2));
+    let old = scene.init(1);
+    let new = scene.set(2);
     scene.insert(1, 2, 1).await;
     leave_pending(&scene, &new).await;
     scene.insert(1, 2, 2).await;
@@ -102,7 +105,8 @@ async fn a_table_polled_by_status_column_is_resharded(server: Server) {
     let sql = scene.database.sql();
     sql.run("ALTER TABLE outbox DROP xid, ADD processed_at timestamptz").await;
     scene.topics.create("order", 3, 1, &[]).await;
-    let (old, new) = (scene.init(2), scene.set(3));
+    let old = scene.init(2);
+    let new = scene.set(3);
     let _old_relays = old.streaming().await;
     let load = orders().start(&scene.database).await;
     let mut reader = Reader::new(&scene.topics);
@@ -122,7 +126,8 @@ async fn a_relay_that_reconnects_during_the_handover_does_not_adopt_its_slot(ser
     let postgres = PrivatePostgres::start(server, &[]).await;
     let database = Database::create_on(&postgres.cluster(), "shards").await;
     let scene = Scene::in_database(database, "wal").await;
-    let (old, name) = (scene.init(1), scene.slot(0, 1));
+    let old = scene.init(1);
+    let name = scene.slot(0, 1);
     scene.insert(1, 2, 1).await;
     leave_pending(&scene, &scene.set(2)).await;
     let mut relay = old.streaming().await.remove(0);

@@ -24,7 +24,8 @@ async fn a_shard_without_a_relay_is_counted(server: Server) {
 }
 
 async fn a_shard_without_a_relay_raises_an_alert(server: Server) {
-    let (watched, mut scene) = (Watched::new().await, Scene::new(server, "wal").await);
+    let watched = Watched::new().await;
+    let mut scene = Scene::new(server, "wal").await;
     scene.settings = watched.settings(scene.settings, &[("inactive_shards", json!({}))]);
     let set = scene.init(2);
     let _second = set.start(1);

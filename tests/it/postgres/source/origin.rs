@@ -23,7 +23,8 @@ async fn a_moved_database_sends_nothing_again(server: Server) {
     let old = Database::create(server, "old").await;
     old.create_outbox().await;
     old.insert("order", "a", 1).await;
-    let (sql, name) = (new.sql(), new.name());
+    let sql = new.sql();
+    let name = new.name();
     let slot = format!("SELECT pg_create_logical_replication_slot('{name}_move', 'pgoutput')");
     old.sql().value(&slot).await;
     // On one server, CREATE SUBSCRIPTION would wait for itself if it made the slot.

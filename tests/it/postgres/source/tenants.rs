@@ -10,7 +10,8 @@ on_postgres!(a_new_tenant_is_taken_up_while_the_relay_runs);
 async fn a_new_tenant_is_taken_up_while_the_relay_runs(server: Server) {
     let database = Database::create(server, "tenants").await;
     database.create_outbox().await;
-    let (sql, name) = (database.sql(), database.name());
+    let sql = database.sql();
+    let name = database.name();
     let tenant = |number: u32| {
         format!(
             "CREATE SCHEMA tenant_{number}; GRANT USAGE ON SCHEMA tenant_{number} TO {name};

@@ -144,7 +144,8 @@ impl Scene {
             .with("source.postgres.wal_sender_timeout", TIMEOUT);
         Relay::init(&settings, &database.admin_url());
         database.create_witness().await;
-        let (relay, reader) = (Relay::streaming(&settings).await, Reader::new(&topics));
+        let relay = Relay::streaming(&settings).await;
+        let reader = Reader::new(&topics);
         Self { relay, settings, reader, topics, database }
     }
 

@@ -32,7 +32,8 @@ async fn a14_topic_missing_or_denied(server: Server) {
     hidden.create_invoice().await;
     denied.create_invoice().await;
     let both = |word| [hidden.topics.name(word), denied.topics.name(word)];
-    let (orders, invoices) = (both("order"), both("invoice"));
+    let orders = both("order");
+    let invoices = both("invoice");
     allow(&kafka, "Write", &orders);
     allow(&kafka, "Describe", &invoices[1..]);
 
@@ -211,7 +212,8 @@ impl Story {
     }
 
     async fn flows(&mut self) {
-        let (order, invoice) = (self.topics.name("order"), self.topics.name("invoice"));
+        let order = self.topics.name("order");
+        let invoice = self.topics.name("invoice");
         let records = self.reader.read_until("the invoices", |records| {
             first_texts(&of_topic(records, &invoice)).len() == ROWS as usize
         });

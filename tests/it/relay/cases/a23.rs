@@ -29,7 +29,8 @@ const OTHER: &str = "ord-1002";
 /// those that differ by case only among them, go on.
 async fn a23_topic_name_that_is_illegal_halts_by_itself(server: Server) {
     let mut scene = Scene::new(server, "${aggregate_type}").await;
-    let (too_long, longest) = ("x".repeat(240), "x".repeat(249 - scene.topics.prefix().len()));
+    let too_long = "x".repeat(240);
+    let longest = "x".repeat(249 - scene.topics.prefix().len());
     let illegal = ["Dont care", "order/line", "Größe", &too_long];
     let legal = ["Order", "order", &longest];
     for word in legal {
@@ -44,7 +45,8 @@ async fn a23_topic_name_that_is_illegal_halts_by_itself(server: Server) {
     }
 
     for (n, word) in (0..).zip(illegal) {
-        let (id, name) = (scene.id(n).await, scene.topics.name(word));
+        let id = scene.id(n).await;
+        let name = scene.topics.name(word);
         relay.wait_for_log(&["\"level\":\"ERROR\"", &id, &name]).await;
     }
     relay.wait_state("halted").await;

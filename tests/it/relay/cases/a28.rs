@@ -25,7 +25,8 @@ async fn a28_run_names_the_transactions_that_its_slot_waits_for(server: Server) 
     let xid = writer.value("SELECT pg_current_xact_id()").await.unwrap();
     let pid = writer.value("SELECT pg_backend_pid()").await.unwrap();
     elsewhere.run("ROLLBACK PREPARED 'orphan'").await;
-    let (xid, pid) = (format!("xid {xid}"), format!("pid {pid}"));
+    let xid = format!("xid {xid}");
+    let pid = format!("pid {pid}");
     relay.wait_for_log(&[waits, &xid, &pid, database.name()]).await;
     writer.run("COMMIT").await;
     relay.wait_state("streaming").await;

@@ -30,9 +30,12 @@ async fn a32_a_hundred_copies_at_once_take_effect_once(server: Server) {
     database.insert("order", "a", 1).await;
     let id = Reader::new(&topics).read_count(1)[0].header("id").unwrap().to_owned();
     database.sql().run("CREATE TABLE effect (id text)").await;
-    let (together, mut handlers) = (Arc::new(Barrier::new(COPIES)), Vec::new());
+    let together = Arc::new(Barrier::new(COPIES));
+    let mut handlers = Vec::new();
     for _ in 0..COPIES {
-        let (database, together, id) = (Arc::clone(&database), Arc::clone(&together), id.clone());
+        let database = Arc::clone(&database);
+        let together = Arc::clone(&together);
+        let id = id.clone();
         handlers.push(tokio::spawn(async move {
             let sql = database.cluster().connect(database.name()).await;
             together.wait().await;

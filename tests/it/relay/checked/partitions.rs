@@ -48,7 +48,8 @@ async fn order_within_each_partition_outlasts_a_changed_count(server: Server) {
 
 /// An aggregate may change its partition, and within each its events come in their order.
 pub(crate) fn assert_order_in_partitions(history: &History, records: &[Record]) {
-    let (mut seen, mut last) = (HashSet::new(), HashMap::new());
+    let mut seen = HashSet::new();
+    let mut last = HashMap::new();
     for delivery in record_deliveries(records) {
         let event = history.get(&delivery.id.unwrap()).unwrap();
         if !seen.insert((delivery.lane.clone(), event.id)) {

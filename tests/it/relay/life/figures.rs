@@ -71,7 +71,8 @@ async fn the_status_names_the_event_that_holds_the_position_back() {
     scene.write(2..=3).await;
     relay.wait_state("blocked").await;
     let second = scene.database.id(2).await;
-    let (sink, topic) = (json!("events"), json!(scene.topics.name("order")));
+    let sink = json!("events");
+    let topic = json!(scene.topics.name("order"));
     wait_until("the event that holds the position back", async || {
         let holds = relay.status().await?.get("blocked_by")?.clone();
         let is_it = holds["event"] == second && holds["sink"] == sink;

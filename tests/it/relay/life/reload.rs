@@ -129,7 +129,8 @@ async fn a_password_that_is_rotated_in_its_file_is_used_without_a_restart(server
     scene.write(1..=1).await;
     scene.confirmed().await;
 
-    let (sql, role) = (scene.database.sql(), scene.database.name());
+    let sql = scene.database.sql();
+    let role = scene.database.name();
     sql.run(&format!("ALTER ROLE {role} PASSWORD 'new'")).await;
     let pid = scene.database.walsender().await.unwrap().pid;
     sql.run(&format!("SELECT pg_terminate_backend({pid})")).await;
@@ -153,7 +154,8 @@ async fn ten_new_passwords_under_load_end_no_session(server: Server) {
         ("source.postgres.password_command", json!(["cat", file])),
     ] {
         let scene = Scene::new(server, "passwords").await;
-        let (sql, role) = (scene.database.sql(), scene.database.name());
+        let sql = scene.database.sql();
+        let role = scene.database.name();
         let rotate = async |password: &str| {
             sql.run(&format!("ALTER ROLE {role} PASSWORD '{password}'")).await;
             fs::write(&file, password).unwrap();

@@ -17,7 +17,8 @@ async fn polling_delivers_the_events_of_a_promoted_standby() {
     ))
     .await;
     let standby = primary.start_standby(&[]).await;
-    let (old, new) = (primary.cluster().port(), standby.cluster().port());
+    let old = primary.cluster().port();
+    let new = standby.cluster().port();
     let url =
         database.relay_url().replace(&format!(":{old}/"), &format!(":{old},127.0.0.1:{new}/"));
     let settings =

@@ -26,7 +26,8 @@ async fn migrate(server: Server, begin: &str, end: &str) {
     // On the shared server, an open migration would delay the slots of other tests.
     let postgres = PrivatePostgres::start(server, &[]).await;
     let database = Database::create_on(&postgres.cluster(), "migration").await;
-    let (sql, migration) = (database.sql(), database.connect().await);
+    let sql = database.sql();
+    let migration = database.connect().await;
     sql.run(&format!("ALTER ROLE {} SET lock_timeout = '100ms'", database.name())).await;
     for table in ["tenant_a", "tenant_b"] {
         sql.run(&format!("CREATE TABLE {table} ({UUID}, {COLUMNS}, {POLLABLE})")).await;

@@ -156,7 +156,8 @@ impl Scene {
     }
 
     async fn judge(&self, history: &crate::checker::History, messages: &mut RabbitReader) {
-        let (orders, payments) = (history.of_type("order"), history.of_type("payment"));
+        let orders = history.of_type("order");
+        let payments = history.of_type("payment");
         let mut reader = Reader::new(&self.topics);
         judge_topics(&orders, read_all(&orders, &mut reader), &self.topics).assert_clean();
         judge_queues(&payments, read_queues(&payments, messages).await).assert_clean();

@@ -86,7 +86,8 @@ async fn events_are_chosen_by_key_target_and_cause(server: Server) {
     let causes: Vec<&str> = events.iter().map(|event| event["code"].as_str().unwrap()).collect();
     assert_eq!(causes[0], causes[1]);
     assert_ne!(causes[0], causes[2]);
-    let (order, refund) = (scene.topics.name("order"), scene.topics.name("refund"));
+    let order = scene.topics.name("order");
+    let refund = scene.topics.name("refund");
     for (options, expected) in [
         (&["--key", "a"][..], &[1, 3][..]),
         (&["--to", &order], &[1, 2]),

@@ -37,7 +37,8 @@ async fn a_parked_event_keeps_the_schema_of_its_key(server: Server) {
 
 async fn a_dropped_tenant_keeps_the_schema_of_its_key(server: Server) {
     let mut scene = Scene::with_short_waits(server, "dropped").await;
-    let (sql, name) = (scene.database.sql(), scene.database.name());
+    let sql = scene.database.sql();
+    let name = scene.database.name();
     sql.run(&format!(
         "ALTER TABLE outbox ALTER aggregate_id SET NOT NULL; CREATE TABLE outbox_b (LIKE outbox INCLUDING ALL);
          GRANT SELECT ON outbox_b TO {name}; ALTER PUBLICATION {name} ADD TABLE outbox_b"

@@ -58,7 +58,8 @@ async fn killed_at_any_moment(server: Server) {
         if round % 3 == 1 {
             scene.mend().await;
         }
-        let (seen, more) = (reader.read_to_end().len(), rand::rng().random_range(1..100));
+        let seen = reader.read_to_end().len();
+        let more = rand::rng().random_range(1..100);
         reader.read_count(seen + more);
         relay.kill();
     }

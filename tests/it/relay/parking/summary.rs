@@ -72,7 +72,8 @@ async fn status_does_not_attribute_an_error_to_an_event_that_only_waits() {
     scene.write_big("order", "a", 1).await;
     wait_listed(&settings, 1).await;
     scene.write("order", "a", 2..=2).await;
-    let (big, small) = (scene.database.id(1).await, scene.database.id(2).await);
+    let big = scene.database.id(1).await;
+    let small = scene.database.id(2).await;
     relay.wait_status("the small event to wait", |it| it["blocked_by"]["event"] == *small).await;
     let status = on_terminal(&settings, "pgoutbox status -c orders.yaml");
     assert_line(&status, &["held by", &small, "waiting", &format!("`{big}`: an event of")]);
@@ -81,7 +82,8 @@ async fn status_does_not_attribute_an_error_to_an_event_that_only_waits() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_id_with_backticks_stays_one_argument() {
     let scene = Scene::new(Server::Newest, "backticks").await;
-    let (settings, sql) = (scene.settings.clone().halting(), scene.database.sql());
+    let settings = scene.settings.clone().halting();
+    let sql = scene.database.sql();
     sql.run("ALTER TABLE outbox ALTER id TYPE text").await;
     let _relay = Relay::streaming(&settings).await;
     let insert = r#"INSERT INTO outbox VALUES

@@ -21,7 +21,8 @@ use super::path;
 fn files(directory: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(directory).unwrap().map(Result::unwrap) {
-        let (name, kind) = (entry.file_name(), entry.file_type().unwrap());
+        let name = entry.file_name();
+        let kind = entry.file_type().unwrap();
         if name.to_string_lossy().starts_with('.') || name == "target" {
             continue;
         }

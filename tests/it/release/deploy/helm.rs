@@ -206,7 +206,8 @@ fn pod_values_are_added_to_those_of_relays_and_hooks() {
         list.as_array().unwrap().iter().map(|it| it["name"].clone()).collect()
     };
     for workload in workloads {
-        let (template, container) = (&workload["spec"]["template"], container(workload));
+        let template = &workload["spec"]["template"];
+        let container = container(workload);
         let pod = &template["spec"];
         assert_eq!(template["metadata"]["labels"]["azure.workload.identity/use"], "true");
         assert_eq!(template["metadata"]["annotations"]["example.com/owner"], "shop");

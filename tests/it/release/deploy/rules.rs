@@ -32,17 +32,21 @@ fn promtool_takes_the_rules_and_their_tests_pass() {
     let directory = path("deploy/prometheus");
     promtool(&["check", "rules", "pgoutbox.rules.yml"], &directory);
     // promtool evaluates every rule at every step, so each case gets only the rules that it asserts on.
-    let (scratch, all_rules, tests) = (TempDir::new().unwrap(), yaml(RULES), yaml(TESTS));
+    let scratch = TempDir::new().unwrap();
+    let all_rules = yaml(RULES);
+    let tests = yaml(TESTS);
     let mut arguments = vec!["test".to_owned(), "rules".to_owned()];
     for (index, case) in tests["tests"].as_array().unwrap().iter().enumerate() {
-        let (mut rules, mut test) = (all_rules.clone(), tests.clone());
+        let mut rules = all_rules.clone();
+        let mut test = tests.clone();
         let assertions = case["alert_rule_test"].as_array().unwrap();
         for group in rules["groups"].as_array_mut().unwrap() {
             let rules = group["rules"].as_array_mut().unwrap();
             rules.retain(|rule| assertions.iter().any(|it| it["alertname"] == rule["alert"]));
         }
         let [rule_file, test_file] = ["rules", "test"].map(|it| format!("{index}.{it}.yml"));
-        (test["rule_files"], test["tests"]) = (json!([rule_file]), json!([case]));
+        test["rule_files"] = json!([rule_file]);
+        test["tests"] = json!([case]);
         fs::write(scratch.path().join(rule_file), rules.to_string()).unwrap();
         fs::write(scratch.path().join(&test_file), test.to_string()).unwrap();
         arguments.push(test_file);

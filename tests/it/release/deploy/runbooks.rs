@@ -44,7 +44,8 @@ fn each_alert_has_a_page_and_each_page_an_alert() {
     let needed: BTreeSet<String> = rules.iter().map(page_of).collect();
     assert_eq!(pages, needed);
     for rule in &rules {
-        let (name, page) = (&rule.name, page_of(rule));
+        let name = &rule.name;
+        let page = page_of(rule);
         let text = read(&format!("{FOLDER}/{page}.md"));
         assert!(text.contains(&format!("`{name}`")), "{page} does not name `{name}`");
     }

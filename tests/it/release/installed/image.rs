@@ -32,7 +32,8 @@ struct Unpacked {
 impl Unpacked {
     /// As `docker load` reads it.
     fn new() -> Self {
-        let (dir, image) = (TempDir::new().unwrap(), made("-image.tar"));
+        let dir = TempDir::new().unwrap();
+        let image = made("-image.tar");
         let copy = dir.path().join("copy");
         let archive = format!("docker-archive:{}", image.display());
         run_to_end(Command::new("skopeo").args(["copy", &archive]).arg(as_directory(&copy)));

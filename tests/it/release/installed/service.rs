@@ -31,7 +31,8 @@ impl Scene {
         database.create_outbox().await;
         let settings = Settings::new(&database, &topics);
         Relay::init(&settings, &database.admin_url());
-        let (machine, reader) = (Machine::boot(release).await, Reader::new(&topics));
+        let machine = Machine::boot(release).await;
+        let reader = Reader::new(&topics);
         machine.configure(&settings);
         Self { machine, server, database, settings, topics, reader, _kafka: kafka }
     }
@@ -89,7 +90,8 @@ async fn a_password_that_is_put_right_is_taken_up_at_the_start_and_later() {
         scene.machine.write("secrets/postgres", "relay\n");
         scene.flows(1).await;
 
-        let (role, ends) = (scene.database.name(), scene.machine.ends().len());
+        let role = scene.database.name();
+        let ends = scene.machine.ends().len();
         let sql = scene.database.sql();
         sql.run(&format!("ALTER ROLE {role} PASSWORD 'new'")).await;
         sql.run("SELECT pg_terminate_backend(pid) FROM pg_stat_replication").await;

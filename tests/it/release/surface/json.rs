@@ -38,7 +38,8 @@ fn conditional_fields_are_still_declared() {
 /// Takes a relay through parking, a reconnect, a standby, a halt and a publication gap.
 async fn observe_kafka_relay(fields: &mut Fields) {
     let database = outbox().await;
-    let (sql, name) = (database.sql(), database.name());
+    let sql = database.sql();
+    let name = database.name();
     let topics = Topics::new(&kafka_brokers(), "surface");
     topics.create("order", 1, 1, &[]).await;
     let webhook = Webhook::start().await;

@@ -139,7 +139,8 @@ impl Deployment {
             let row: [Option<String>; 6] = row.try_into().unwrap();
             let [id, aggregate_type, aggregate_id, event_type, payload, n] =
                 row.map(Option::unwrap);
-            let (id, n) = (id.parse().unwrap(), n.parse().unwrap());
+            let id = id.parse().unwrap();
+            let n = n.parse().unwrap();
             Event { id, aggregate_type, aggregate_id, event_type, payload, n }
         }));
         history

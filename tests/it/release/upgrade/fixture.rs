@@ -45,7 +45,8 @@ pub(super) async fn load(deployment: &Deployment) -> BTreeSet<u64> {
     let text = fs::read_to_string(path(deployment)).expect("run `dev/test-upgrade record`");
     let (schema, rest) = text.split_once(STATE).unwrap();
     let (state, resent) = rest.split_once(RESENT).unwrap();
-    let (sql, name) = (deployment.database.sql(), deployment.database.name());
+    let sql = deployment.database.sql();
+    let name = deployment.database.name();
     sql.run(&schema.replace("${name}", name)).await;
     let before = sql.value("SELECT pg_current_snapshot()").await.unwrap();
     let seeded_at = regex(r#""oldest_created": "(.+?)""#).captures(state);
@@ -168,7 +169,8 @@ async fn base_lsn(database: &Database) -> u64 {
 }
 
 fn path(deployment: &Deployment) -> String {
-    let (commit, mode) = (deployment.release.0, deployment.mode.name());
+    let commit = deployment.release.0;
+    let mode = deployment.mode.name();
     format!("{}/tests/upgrade/{commit}-{mode}.sql", env!("CARGO_MANIFEST_DIR"))
 }
 

@@ -70,7 +70,8 @@ impl Scenario {
     }
 
     pub(super) async fn write(&mut self, table: &str, kind: &str, numbers: RangeInclusive<u32>) {
-        let (first, last) = (numbers.start(), numbers.end());
+        let first = numbers.start();
+        let last = numbers.end();
         self.sql(&format!(
             "INSERT INTO app.{table} (id, aggregate_type, aggregate_id, type, payload)
              SELECT n, 'order', '{table}' || n % 3, '{kind}', '{{}}' FROM generate_series({first}, {last}) n"
@@ -108,7 +109,8 @@ impl Scenario {
         )
         .await;
         self.stop(relay, "TERM").await;
-        let (mut seen, mut newest) = (BTreeSet::new(), BTreeMap::new());
+        let mut seen = BTreeSet::new();
+        let mut newest = BTreeMap::new();
         for n in self.delivered.iter().filter(|n| seen.insert(**n)) {
             assert!(self.expected.contains_key(n), "event {n} was excluded");
             let previous = newest.insert(&self.expected[n], n);

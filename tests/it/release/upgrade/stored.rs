@@ -51,7 +51,8 @@ async fn a_rollback_to_the_first_release_causes_a_backfill(server: Server) {
 async fn a_newer_state_format_is_refused(server: Server) {
     for mode in [Mode::Wal, Mode::Polling] {
         let deployment = Deployment::new(server, Release::with(mode).last().unwrap(), mode).await;
-        let (database, settings) = (&deployment.database, &deployment.current);
+        let database = &deployment.database;
+        let settings = &deployment.current;
         fixture::load(&deployment).await;
         deployment.migrate();
         database.sql().run("UPDATE pgoutbox.relay SET format = 3").await;

@@ -151,7 +151,9 @@ async fn a21_values_of_every_type_are_the_same_on_every_way(server: Server) {
     let sql = database.sql();
     sql.run(&format!("{TYPES}; CREATE TABLE r ()")).await;
     // Of two tables of each type, one has the column in an object.
-    let (mut create, mut insert, mut tables) = (String::new(), String::new(), Vec::new());
+    let mut create = String::new();
+    let mut insert = String::new();
+    let mut tables = Vec::new();
     for (number, (kind, value, ..)) in VALUES.iter().enumerate() {
         for word in ["plain", "member"] {
             let name = format!("{word}_{number}");

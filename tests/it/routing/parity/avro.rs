@@ -35,7 +35,8 @@ async fn avro_records_match_those_of_debezium() {
         }
     }
     // The registry's in-memory database fails concurrent registrations.
-    let (stage, mut theirs) = (Stage::start(Server::Oldest).await, Vec::new());
+    let stage = Stage::start(Server::Oldest).await;
+    let mut theirs = Vec::new();
     for case in cases.chunks(1) {
         theirs.extend(stage.play(case, relays::debezium).await);
     }
@@ -70,7 +71,8 @@ async fn decoded(registry: &PrivateRegistry, records: &[Sent]) -> Value {
             .iter_mut()
             .find(|it| it[0] == "apicurio.value.globalId");
         let id = u64::from_be_bytes(bytes(&header.unwrap()[1].take()).unwrap().try_into().unwrap());
-        let (mut texts, mut pending) = (Vec::new(), vec![id]);
+        let mut texts = Vec::new();
+        let mut pending = vec![id];
         let get = async |path: String| {
             http::get(registry.port(), &format!("/apis/registry/v2/{path}")).await.unwrap().1
         };

@@ -27,8 +27,10 @@ pub(super) async fn debezium(stage: &Stage, scenes: &[Scene]) -> Vec<Option<Stri
 /// A relay for each connector, with what `import` makes of that.
 pub(super) async fn pgoutbox(stage: &Stage, scenes: &[Scene]) -> Vec<Option<String>> {
     let relay = |scene: &Scene| {
-        let (connector, end) = (scene.connector.clone(), scene.last.1);
-        let (brokers, mode) = (stage.brokers(), stage.mode());
+        let connector = scene.connector.clone();
+        let end = scene.last.1;
+        let brokers = stage.brokers();
+        let mode = stage.mode();
         let admin_url = stage.database.admin_url();
         // A thread each: `import` and `init` are waited for.
         tokio::task::spawn_blocking(move || {

@@ -86,7 +86,8 @@ impl Stage {
     }
 
     async fn set(&self, case: &Case) -> Scene {
-        let (name, slot) = (&case.name, self.slot(&case.name));
+        let name = &case.name;
+        let slot = self.slot(&case.name);
         let sql = self.database.sql();
         sql.run(&format!("CREATE SCHEMA {name}; SET search_path = {name}; {TABLES}")).await;
         sql.run(&format!("CREATE PUBLICATION {name} FOR TABLE outbox")).await;

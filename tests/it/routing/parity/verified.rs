@@ -69,7 +69,8 @@ fn produce(brokers: &str, records: &[Value]) {
                 value: bytes(&header[1]).as_ref(),
             })
         });
-        let (key, value) = (bytes(&record["key"]), bytes(&record["value"]));
+        let key = bytes(&record["key"]);
+        let value = bytes(&record["value"]);
         let record = BaseRecord {
             partition: record["partition"].as_i64().map(|it| i32::try_from(it).unwrap()),
             key: key.as_ref(),

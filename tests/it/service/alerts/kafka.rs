@@ -13,7 +13,8 @@ on_postgres!(
 
 async fn a10_a_halt_names_the_event_and_what_to_type(server: Server) {
     let watched = Watched::new().await;
-    let (database, topics) = (database(server).await, Topics::new(&kafka_brokers(), "alerts"));
+    let database = database(server).await;
+    let topics = Topics::new(&kafka_brokers(), "alerts");
     topics.create("order", 1, 1, &[("max.message.bytes", "2000")]).await;
     let settings =
         watched.settings(Settings::new(&database, &topics).halting(), &[("halted", json!({}))]);
@@ -43,7 +44,8 @@ async fn a10_a_halt_names_the_event_and_what_to_type(server: Server) {
 
 /// First one, then more than may be parked, and more than fit in memory. As `/status` has the alerts.
 async fn parked_events_are_told_until_they_are_sent(server: Server) {
-    let (database, topics) = (database(server).await, Topics::new(&kafka_brokers(), "alerts"));
+    let database = database(server).await;
+    let topics = Topics::new(&kafka_brokers(), "alerts");
     topics.create("order", 1, 1, &[("max.message.bytes", "100")]).await;
     let rules = [quick("parked_share", &json!({"above": 0.5})), quick("window_full", &json!({}))];
     let settings = Settings::new(&database, &topics)
@@ -75,7 +77,8 @@ async fn parked_events_are_told_until_they_are_sent(server: Server) {
 
 async fn a_recreated_topic_is_reported_by_an_alert_and_by_trace_and_verify(server: Server) {
     for is_by_relay in [true, false] {
-        let (database, topics) = (database(server).await, Topics::new(&kafka_brokers(), "lost"));
+        let database = database(server).await;
+        let topics = Topics::new(&kafka_brokers(), "lost");
         let mut settings = Settings::new(&database, &topics).with_short_waits();
         if is_by_relay {
             settings = settings.with("sinks.events.kafka.create_topics", json!({"partitions": 1}));

@@ -198,7 +198,8 @@ struct Scene {
 impl Scene {
     /// With an alert that a relay without events can be made to fire.
     async fn new() -> Self {
-        let (watched, webhook) = (Watched::new().await, Webhook::start().await);
+        let watched = Watched::new().await;
+        let webhook = Webhook::start().await;
         let database = Database::create(Server::Newest, "alerts").await;
         database.create_outbox().await;
         let settings =

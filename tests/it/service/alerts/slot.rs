@@ -22,7 +22,8 @@ on_postgres!(
 );
 
 async fn a06_a_slot_that_another_client_reads_has_no_relay(server: Server) {
-    let (watched, database) = (Watched::new().await, database(server).await);
+    let watched = Watched::new().await;
+    let database = database(server).await;
     let settings = settings(&watched, &database, &[("relay_active", json!({}))]).await;
     let mut receiver = postgres_client("pg_recvlogical");
     receiver
@@ -41,7 +42,8 @@ async fn a06_a_slot_that_another_client_reads_has_no_relay(server: Server) {
 }
 
 async fn a_slot_without_a_reader_raises_an_alert(server: Server) {
-    let (watched, database) = (Watched::new().await, database(server).await);
+    let watched = Watched::new().await;
+    let database = database(server).await;
     let settings = settings(&watched, &database, &[("slot_active", json!({}))]).await;
     let _relay = Relay::streaming(&settings).await;
     let role = database.name();
@@ -57,7 +59,8 @@ async fn a_slot_without_a_reader_raises_an_alert(server: Server) {
 }
 
 async fn a_publication_without_the_table_raises_an_alert(server: Server) {
-    let (watched, database) = (Watched::new().await, database(server).await);
+    let watched = Watched::new().await;
+    let database = database(server).await;
     let settings = settings(&watched, &database, &[("publication_gap", json!({}))]).await;
     let relay = Relay::streaming(&settings).await;
     let alter = format!("ALTER PUBLICATION {}", database.name());
@@ -73,7 +76,8 @@ async fn a_publication_without_the_table_raises_an_alert(server: Server) {
 }
 
 async fn a_server_that_cannot_be_reached_raises_an_alert(server: Server) {
-    let (watched, database) = (Watched::new().await, database(server).await);
+    let watched = Watched::new().await;
+    let database = database(server).await;
     let rules = [("monitor_up", json!({})), ("relay_active", json!({}))];
     let settings = settings(&watched, &database, &rules).await;
     let proxy = Proxy::start(database.cluster().port()).await;
@@ -95,8 +99,8 @@ async fn a02_an_alert_names_what_holds_wal_that_may_be_lost(server: Server) {
     let limits =
         [("max_wal_size", "32MB"), ("min_wal_size", "32MB"), ("max_slot_wal_keep_size", "2GB")];
     let postgres = PrivatePostgres::start(server, &limits).await;
-    let (watched, database) =
-        (Watched::new().await, Database::create_on(&postgres.cluster(), "a02").await);
+    let watched = Watched::new().await;
+    let database = Database::create_on(&postgres.cluster(), "a02").await;
     database.create_outbox().await;
     let rules = [
         ("slot_wal_status", json!({"above": "reserved"})),
@@ -131,8 +135,8 @@ async fn a02_an_alert_names_what_holds_wal_that_may_be_lost(server: Server) {
 async fn a02_wal_that_the_next_checkpoint_may_remove_raises_an_alert(server: Server) {
     let limits = [("max_wal_size", "2GB"), ("max_slot_wal_keep_size", "64MB")];
     let postgres = PrivatePostgres::start(server, &limits).await;
-    let (watched, database) =
-        (Watched::new().await, Database::create_on(&postgres.cluster(), "a02").await);
+    let watched = Watched::new().await;
+    let database = Database::create_on(&postgres.cluster(), "a02").await;
     database.create_outbox().await;
     let rule = json!({"above": "extended", "severity": "critical"});
     let settings = settings(&watched, &database, &[("slot_wal_status", rule)]).await;
@@ -148,8 +152,8 @@ async fn a02_wal_that_the_next_checkpoint_may_remove_raises_an_alert(server: Ser
 
 async fn unlimited_wal_and_a_disk_that_it_fills_raise_alerts(server: Server) {
     let postgres = PrivatePostgres::start(server, &[("max_wal_size", "2GB")]).await;
-    let (watched, database) =
-        (Watched::new().await, Database::create_on(&postgres.cluster(), "disk").await);
+    let watched = Watched::new().await;
+    let database = Database::create_on(&postgres.cluster(), "disk").await;
     database.create_outbox().await;
     let rules = [
         ("slot_unlimited_wal_bytes", json!({"above": "16MiB"})),

@@ -40,10 +40,8 @@ impl Scene {
         if !incidents.contains(&Incident::Gap) {
             database.sql().run("ALTER TABLE outbox ADD seq bigserial, ADD xid xid8 NOT NULL DEFAULT pg_current_xact_id()").await;
         }
-        let (topics, broker) = (
-            Topics::named(&kafka_brokers(), database.name()),
-            Rabbit::create(RabbitVersion::Newest, "incident"),
-        );
+        let topics = Topics::named(&kafka_brokers(), database.name());
+        let broker = Rabbit::create(RabbitVersion::Newest, "incident");
         topics.create("order", 1, 1, &[]).await;
         broker.create_exchange(EXCHANGE, "fanout", json!({}));
         broker.create_queue("tasks", QueueKind::Classic, json!({}));

@@ -13,7 +13,8 @@ const SKIP: &str = r#"{"skip": {"filter": {"all": true}, "reason": "mine", "by":
 /// The whole answer to a request with these lines in its head.
 async fn send(settings: &Settings, first: &str, head: &[&str], body: &str) -> String {
     let mut stream = TcpStream::connect(("127.0.0.1", settings.http_port())).await.unwrap();
-    let (head, length) = (head.join("\r\n"), body.len());
+    let head = head.join("\r\n");
+    let length = body.len();
     let request = format!("{first} HTTP/1.1\r\n{head}\r\nContent-Length: {length}\r\n\r\n{body}");
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut answer = String::new();

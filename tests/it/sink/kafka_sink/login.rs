@@ -19,7 +19,8 @@ async fn tls_and_scram_let_in_whom_they_should() {
     let path = |path: std::path::PathBuf| path.to_str().unwrap().to_owned();
     let authority = path(certificates.authority());
     let (certificate, key) = certificates.client("relay");
-    let (certificate, key) = (path(certificate), path(key));
+    let certificate = path(certificate);
+    let key = path(key);
     let tls = [("security.protocol", "ssl"), ("ssl.ca.location", &authority)];
     let identity = [("ssl.certificate.location", &*certificate), ("ssl.key.location", &*key)];
     let scram = |password| {
@@ -61,7 +62,8 @@ async fn tls_and_scram_let_in_whom_they_should() {
 
 /// Each event opens a connection, since an idle one is closed at once.
 async fn the_next_connection_has_the_password_of_its_file(broker: &Broker, login: &[(&str, &str)]) {
-    let (topic, file) = (broker.create(1, &[]).await, NamedTempFile::new().unwrap());
+    let topic = broker.create(1, &[]).await;
+    let file = NamedTempFile::new().unwrap();
     let properties = [login, &[("connections.max.idle.ms", "200")]].concat();
     let mut config = broker.config_of(KafkaListener::Scram, &properties);
     config.password_file = Some(file.path().to_owned());

@@ -32,7 +32,8 @@ async fn a_partition_that_can_take_nothing_gives_back_what_is_out_and_harms_no_o
     assert_eq!(relay.blocked(Some(&topic)), Some("LEADER_NOT_AVAILABLE"));
     assert_eq!(relay.blocked(Some(&copied)), Some("NOT_ENOUGH_REPLICAS"));
     // One is that of the other topic.
-    let (settled, resets) = (relay.settled() - 1, relay.resets);
+    let settled = relay.settled() - 1;
+    let resets = relay.resets;
     assert!((101..200).contains(&settled), "the other partition's: {settled}");
     relay.push((200..300).map(|number| numbered(&topic, number)));
     relay

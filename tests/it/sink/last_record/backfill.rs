@@ -39,7 +39,8 @@ async fn a_backfill_repeats_an_updated_row_with_the_rest_of_its_key() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backfill_is_repeated_after_a_streamed_row_from_before_its_gap() {
     let run = async |scene: Scene| {
-        let (sql, name) = (scene.outbox.database.sql(), scene.outbox.database.name());
+        let sql = scene.outbox.database.sql();
+        let name = scene.outbox.database.name();
         scene.write([1]).await;
         sql.run(&format!("DELETE FROM outbox; ALTER PUBLICATION {name} DROP TABLE outbox")).await;
         scene.write([2]).await;
@@ -58,7 +59,8 @@ async fn a_backfill_is_repeated_after_a_streamed_row_from_before_its_gap() {
 async fn retention_keeps_the_rows_of_a_backfill_that_will_be_repeated() {
     let mut scene = Scene::new("wal", XID).await;
     scene.set("sinks.out.http.timeout", json!("5m"));
-    let (sql, name) = (scene.outbox.database.sql(), scene.outbox.database.name());
+    let sql = scene.outbox.database.sql();
+    let name = scene.outbox.database.name();
     scene.write([1]).await;
     sql.run(&format!("DELETE FROM outbox; GRANT DELETE ON outbox TO {name}; ALTER PUBLICATION {name} DROP TABLE outbox")).await;
     scene.write([2]).await;
@@ -74,7 +76,8 @@ async fn retention_keeps_the_rows_of_a_backfill_that_will_be_repeated() {
 async fn wait_and_drop_count_a_backfill_that_must_be_repeated() {
     let mut scene = Scene::new("wal", XID).await;
     scene.set("monitor", json!({"interval": "10m"}));
-    let (sql, name) = (scene.outbox.database.sql(), scene.outbox.database.name());
+    let sql = scene.outbox.database.sql();
+    let name = scene.outbox.database.name();
     scene.write([1]).await;
     sql.run(&format!("DELETE FROM outbox; ALTER PUBLICATION {name} DROP TABLE outbox")).await;
     scene.write([2]).await;
@@ -100,7 +103,8 @@ async fn wait_and_drop_count_a_backfill_that_must_be_repeated() {
 async fn a_backfill_is_repeated_if_the_slot_is_lost_while_it_repeats_a_key() {
     let run = async |mut scene: Scene| {
         scene.set("sinks.out.http.timeout", json!("5m"));
-        let (sql, name) = (scene.outbox.database.sql(), scene.outbox.database.name());
+        let sql = scene.outbox.database.sql();
+        let name = scene.outbox.database.name();
         scene.republish().await;
         scene.write(1..=3).await;
         sql.run("DELETE FROM outbox WHERE seq < 3").await;

@@ -115,7 +115,8 @@ async fn a_forced_cancellation_lists_the_open_keys_without_a_relay() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cancellation_lists_an_unreadable_table() {
     let scene = Scene::new("wal", XID).await;
-    let (_relay, database) = (scene.delivered(4).await, &scene.outbox.database);
+    let _relay = scene.delivered(4).await;
+    let database = &scene.outbox.database;
     scene.half_resent("--all").await;
     database.sql().run(&format!("REVOKE SELECT ON outbox FROM {}", database.name())).await;
     scene.expect(1, "resend --cancel", "any key of `public.outbox`");
@@ -166,8 +167,8 @@ async fn statements_keep_their_order_without_an_identity_column() {
 #[tokio::test(flavor = "multi_thread")]
 async fn too_many_keys_are_listed_as_their_table_and_a_new_relay_inherits_none() {
     let scene = Scene::new("wal", XID).await;
-    let (mut relay, database) =
-        (Relay::streaming(&scene.outbox.settings).await, &scene.outbox.database);
+    let mut relay = Relay::streaming(&scene.outbox.settings).await;
+    let database = &scene.outbox.database;
     scene.outbox.insert_keys("order", OTHERS..OTHERS + 1001, 0).await;
     database.sql().run(r#"INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) SELECT 'order', aggregate_id, type, '{"n": 1}' FROM outbox"#).await;
     wait_until("all events", async || (scene.accepted.lock().len() >= 2002).then_some(())).await;
@@ -183,7 +184,8 @@ async fn too_many_keys_are_listed_as_their_table_and_a_new_relay_inherits_none()
 #[tokio::test(flavor = "multi_thread")]
 async fn a_resend_waits_for_a_column_of_its_filter() {
     let scene = Scene::new("wal", XID).await;
-    let (mut relay, sql) = (scene.delivered(4).await, scene.outbox.database.sql());
+    let mut relay = scene.delivered(4).await;
+    let sql = scene.outbox.database.sql();
     scene.half_resent("--since 1h").await;
     relay.terminate().await;
     sql.run("ALTER TABLE outbox RENAME created_at TO other").await;

@@ -114,7 +114,8 @@ async fn many_missing_exchanges_close_the_channel_once(version: RabbitVersion) {
 
 async fn the_fix_for_a_refused_exchange_fits_the_cause(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "causes");
-    let (management, name) = (&rabbit.node().management, rabbit.name());
+    let management = &rabbit.node().management;
+    let name = rabbit.name();
     management.put(&["exchanges", name, "internal"], &json!({"type": "topic", "internal": true}));
     rabbit.create_exchange("restricted", "topic", json!({}));
     let topics = json!({"exchange": "restricted", "write": "^other$", "read": ""});

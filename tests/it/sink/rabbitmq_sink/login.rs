@@ -47,8 +47,8 @@ async fn a_refused_login_stops_the_start(version: RabbitVersion) {
 async fn hosts_are_tried_in_turn(version: RabbitVersion) {
     let rabbit = Rabbit::create(version, "hosts");
     rabbit.create_layout(QueueKind::Quorum);
-    let (first, second) =
-        (Proxy::start(rabbit.node().port).await, Proxy::start(rabbit.node().port).await);
+    let first = Proxy::start(rabbit.node().port).await;
+    let second = Proxy::start(rabbit.node().port).await;
     first.cut();
     let urls = [&first, &second].map(|proxy| rabbit.relay_url_through(proxy.port()));
     let mut relay = setup::with(&config(&urls), &[]).await.expect("the second answers");

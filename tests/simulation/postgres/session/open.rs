@@ -34,13 +34,15 @@ impl<'a, 'h> Session<'a, 'h> {
         pipeline: &'a mut Pipeline,
         client: &'a SharedClient,
     ) -> Option<Self> {
-        let (settings, tables) = (world.settings, &world.server.data.tables);
+        let settings = world.settings;
+        let tables = &world.server.data.tables;
         let is_readable =
             settings.reads(TableId::Orders, tables[0]) && tables.iter().all(|it| !it.lacks_column);
         if !(settings.is_covered(tables) || settings.polls && is_readable) {
             return None;
         }
-        let (config, slot) = (settings.config(), *world.server.slot.last().unwrap());
+        let config = settings.config();
+        let slot = *world.server.slot.last().unwrap();
         let mut state = world.stored_state();
         let resume = process.resume.take().filter(|it| {
             (it.timeline, it.epoch) == (world.server.timeline, world.server.data.epoch)
@@ -84,7 +86,8 @@ impl<'a, 'h> Session<'a, 'h> {
             )
         };
         let (lease, mut content) = store.open(repeated_from, &mut Barrier::of(action, world, true));
-        (content.takes_receipts, content.start) = (world.stores_receipts, facts.into());
+        content.takes_receipts = world.stores_receipts;
+        content.start = facts.into();
         world.server.execute(server::Change::Parked(Rc::new(store)));
         let source = source.unwrap_or_else(|| {
             Source::Backfill(Box::new(Backfill::new(world, catalog, fence.clone(), start)))
@@ -154,7 +157,8 @@ fn overlap(
     start: Lsn,
     facts: &mut SessionStart,
 ) -> BackfillOverlap {
-    let (before, until) = (state.checkpoint.position.max(start), state.checkpoint.overlap_until);
+    let before = state.checkpoint.position.max(start);
+    let until = state.checkpoint.overlap_until;
     let mut overlap = BackfillOverlap::new(process.overlap.iter().copied().collect(), until);
     for event in store.rows.values().filter(|it| it.place.commit_lsn < before && start < until) {
         overlap.add_stored(event, &mut facts.repeated_keys);

@@ -68,7 +68,8 @@ impl StreamState {
 
     pub fn fall_back(&mut self, reason: &str) {
         info!(reason, "falling back to pgoutput protocol 1");
-        (self.blocks.needs_fallback, self.report.protocol) = (true, Protocol::V1);
+        self.blocks.needs_fallback = true;
+        self.report.protocol = Protocol::V1;
     }
 
     /// The protocol with which to reconnect at [`StreamState::received`]. Ask only between transactions.
@@ -81,7 +82,8 @@ impl StreamState {
 
     /// The new walsender has acquired the slot.
     pub fn on_reconnected(&mut self, protocol: Protocol) {
-        (self.blocks, self.report.protocol) = (Blocks::default(), protocol);
+        self.blocks = Blocks::default();
+        self.report.protocol = protocol;
         self.report.reconnects += 1;
     }
 

@@ -24,7 +24,8 @@ impl CommitRate {
         let gap =
             Duration::from_micros(commit_micros.abs_diff(self.last_micros)).min(self.pause * 4);
         self.mean_gap = (self.mean_gap * 3 + gap) / 4;
-        (self.last_micros, self.has_new_commit) = (commit_micros, true);
+        self.last_micros = commit_micros;
+        self.has_new_commit = true;
     }
 
     /// How to read next, between transactions.
@@ -43,7 +44,8 @@ mod tests {
 
     #[test]
     fn only_frequent_commits_cause_a_pause() {
-        let (mut rate, mut now) = (CommitRate::new(Duration::from_millis(8)), 0);
+        let mut rate = CommitRate::new(Duration::from_millis(8));
+        let mut now = 0;
         for (gap_ms, pauses) in [(1, true), (10, false), (60_000, false), (2, true), (-1, true)] {
             for _ in 0..8 {
                 now += gap_ms * 1000;

@@ -102,10 +102,8 @@ impl Reader {
                 "a row's column count does not match its Relation message",
             ));
         }
-        let (event, transaction) = (
-            OutboxEvent { shape, tuple },
-            self.transaction.ok_or_else(outside_transaction)?.transaction,
-        );
+        let event = OutboxEvent { shape, tuple };
+        let transaction = self.transaction.ok_or_else(outside_transaction)?.transaction;
         if self.progress.is_gated(relation_id, &event, &transaction) {
             self.wait_for_permit(|progress, now| {
                 progress.admit(now, relation_id, &event, &transaction)
@@ -228,8 +226,9 @@ impl Reader {
     /// expected.
     fn no_event(&mut self, operation: Operation, relation_id: u32) {
         let Some(config) = self.relations.table(relation_id) else { return };
-        let (table, on, operation) =
-            (TableName::from(config), config.on(operation), operation.name());
+        let table = TableName::from(config);
+        let on = config.on(operation);
+        let operation = operation.name();
         if on == OnOperation::Halt {
             self.changes.push(Change::Halt(halted_by(operation, &table)));
             self.halted = true;

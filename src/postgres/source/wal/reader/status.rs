@@ -71,7 +71,8 @@ impl Reader {
     pub(super) fn report_if_due(&mut self) -> Result<(), Failure> {
         self.check_ownership()?;
         let news = self.asked || self.confirmable() > self.progress.flushed();
-        let (now, link) = (Instant::now(), &self.channels.link);
+        let now = Instant::now();
+        let link = &self.channels.link;
         if self.feedback.awaits_reply()
             && let Some(at) = *link.busy_at.lock()
         {

@@ -117,7 +117,8 @@ impl Outgoing {
 
     /// Frees the request's slot, and tells the limits and breakers about a failure. Returns whether its key had failed before.
     fn record_attempt(&mut self, id: DeliveryId, outcome: &Outcome, now: Instant) -> bool {
-        let (mut signal, mut is_repeat) = (LoadSignal::Answered, false);
+        let mut signal = LoadSignal::Answered;
+        let mut is_repeat = false;
         if let Outcome::Returned(failure) | Outcome::Rejected(failure) = outcome {
             signal = match self.order.get(id).map(|it| &it.event.event) {
                 // A lost connection says nothing about the key or the load.
@@ -212,7 +213,8 @@ impl Outgoing {
     }
 
     fn observe_latency(&mut self, event: &RoutedEvent, created: Option<Timestamp>, now: Now) {
-        let (acknowledged, metrics) = (now.wall, &self.metrics);
+        let acknowledged = now.wall;
+        let metrics = &self.metrics;
         let delay = acknowledged
             .seconds_since(Timestamp::from_micros(event.transaction.commit_time_micros));
         metrics.delivery_seconds.observe(delay);
@@ -221,7 +223,8 @@ impl Outgoing {
         }
         self.board.acknowledged(event, delay);
         if enabled!(Level::TRACE) {
-            let (id, destination) = (String::from_utf8_lossy(&event.id), event.destination.name());
+            let id = String::from_utf8_lossy(&event.id);
+            let destination = event.destination.name();
             let event_type = String::from_utf8_lossy(event.event_type().unwrap_or_default());
             trace!(event = %id, %event_type, %destination, delay, "published");
         }
@@ -253,7 +256,8 @@ impl Outgoing {
         if failure.is_in_doubt() {
             self.doubts.add(event);
         }
-        let (event, returns) = (event.event.id.clone(), returns.saturating_add(1));
+        let event = event.event.id.clone();
+        let returns = returns.saturating_add(1);
         if sabotage::IS_POSSIBLE && self.sabotage_returned(id, &failure, outcomes, now) {
             return;
         }

@@ -23,7 +23,8 @@ fn fail_all(slots: &mut RequestSlots, failure: &Failure, now: Instant) {
 
 #[test]
 fn destinations_take_turns_and_leave_the_last_slot_to_an_idle_one() {
-    let (mut slots, now) = (RequestSlots::new(5), Instant::now());
+    let mut slots = RequestSlots::new(5);
+    let now = Instant::now();
     push(&mut slots, 0..10, "/a", false);
     push(&mut slots, 10..20, "/b", false);
     assert_eq!(start_all(&mut slots, now), [0, 10, 1, 11]);
@@ -33,7 +34,8 @@ fn destinations_take_turns_and_leave_the_last_slot_to_an_idle_one() {
 
 #[test]
 fn timeouts_lower_only_the_limit_of_their_destination() {
-    let (mut slots, now) = (RequestSlots::new(32), Instant::now());
+    let mut slots = RequestSlots::new(32);
+    let now = Instant::now();
     push(&mut slots, 0..100, "/hangs", false);
     fail_all(&mut slots, &Failure::transient("silent").unconfirmed(), now);
     assert_eq!(start_all(&mut slots, now), [32]);
@@ -43,7 +45,8 @@ fn timeouts_lower_only_the_limit_of_their_destination() {
 
 #[test]
 fn probes_leave_half_of_the_slots_to_first_attempts() {
-    let (mut slots, now) = (RequestSlots::new(4), Instant::now());
+    let mut slots = RequestSlots::new(4);
+    let now = Instant::now();
     push(&mut slots, 0..10, "/", true);
     assert_eq!(start_all(&mut slots, now), [0, 1]);
     push(&mut slots, 10..20, "/", false);
@@ -53,8 +56,9 @@ fn probes_leave_half_of_the_slots_to_first_attempts() {
 #[test]
 fn retry_after_pauses_the_sink_only_if_no_destination_succeeds() {
     for (paths, is_paused) in [(1, false), (20, true)] {
-        let (mut slots, now, pause) =
-            (RequestSlots::new(32), Instant::now(), Duration::from_secs(30));
+        let mut slots = RequestSlots::new(32);
+        let now = Instant::now();
+        let pause = Duration::from_secs(30);
         (0..20).for_each(|id| push(&mut slots, id..id + 1, &format!("/{}", id % paths), false));
         fail_all(&mut slots, &Failure::transient("busy").with_retry_after(pause), now);
         push(&mut slots, 20..21, "/0", false);
@@ -67,7 +71,8 @@ fn retry_after_pauses_the_sink_only_if_no_destination_succeeds() {
 
 #[test]
 fn paths_with_ids_take_bounded_memory() {
-    let (mut slots, mut now) = (RequestSlots::new(4), Instant::now());
+    let mut slots = RequestSlots::new(4);
+    let mut now = Instant::now();
     for id in 0..3 * MAX_IDLE as u64 {
         now += Duration::from_secs(1);
         push(&mut slots, id..id + 1, &format!("/{id}"), false);
@@ -78,7 +83,9 @@ fn paths_with_ids_take_bounded_memory() {
 
 #[test]
 fn a_hanging_probe_takes_the_only_slot_half_of_the_time() {
-    let (mut slots, now, timeout) = (RequestSlots::new(1), Instant::now(), Duration::from_secs(15));
+    let mut slots = RequestSlots::new(1);
+    let now = Instant::now();
+    let timeout = Duration::from_secs(15);
     push(&mut slots, 0..2, "/hangs", true);
     assert_eq!(start_all(&mut slots, now), [0]);
     slots.finish(DeliveryId(0), LoadSignal::Nothing, now + timeout);
@@ -93,10 +100,12 @@ fn a_rate_limit_is_found_for_one_path_and_for_paths_with_ids() {
 }
 
 fn requests_under_a_rate_limit(paths: u64) -> u32 {
-    let (mut slots, mut now, busy) =
-        (RequestSlots::new(32), Instant::now(), Failure::transient("busy"));
+    let mut slots = RequestSlots::new(32);
+    let mut now = Instant::now();
+    let busy = Failure::transient("busy");
     (0..1000).for_each(|id| push(&mut slots, id..id + 1, &format!("/{}", id % paths), false));
-    let (mut attempts, mut accepts_at) = (vec![0; 1000], now);
+    let mut attempts = vec![0; 1000];
+    let mut accepts_at = now;
     while !slots.turns.is_empty() {
         now += Duration::from_millis(1);
         for id in start_all(&mut slots, now) {

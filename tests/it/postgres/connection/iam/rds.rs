@@ -28,7 +28,8 @@ impl Rds {
     pub(super) async fn start(behind: Option<u16>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let (logins, tls) = (Logins::default(), acceptor());
+        let logins = Logins::default();
+        let tls = acceptor();
         let seen = Arc::clone(&logins);
         let task = tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {

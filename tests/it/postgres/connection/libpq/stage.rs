@@ -55,7 +55,8 @@ impl Stage {
         let create = |role| format!("CREATE ROLE {role} LOGIN REPLICATION PASSWORD 'right';");
         admin.run(&ROLES.map(create).concat()).await;
         admin.run(&format!("SET password_encryption = md5; {}", create("hashed"))).await;
-        let (files, leaf) = (Files::new(), String::new());
+        let files = Files::new();
+        let leaf = String::new();
         let mut this = Self { postgres, files, admin, leaf, reloads: 0, mismatches: Vec::new() };
         this.install("pg_hba.conf", RULES.as_bytes());
         this.install("ca.pem", &this.files.read("ca.pem"));
@@ -133,7 +134,8 @@ impl Stage {
 
     fn install(&self, name: &str, bytes: &[u8]) {
         let data = self.postgres.data_directory();
-        let (file, owner) = (data.join(name), fs::metadata(&data).unwrap());
+        let file = data.join(name);
+        let owner = fs::metadata(&data).unwrap();
         fs::write(&file, bytes).unwrap();
         fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
         chown(&file, Some(owner.uid()), Some(owner.gid())).unwrap();

@@ -38,7 +38,8 @@ async fn a04_confirm_before_ack_over_rabbitmq(version: RabbitVersion) {
     }
     database
         .over_replies(3, async |_| {
-            let (confirmed, end) = (database.confirmed().await.unwrap(), ends[0]);
+            let confirmed = database.confirmed().await.unwrap();
+            let end = ends[0];
             assert!(confirmed < end, "{confirmed} was confirmed, the first event ends at {end}");
         })
         .await;

@@ -30,7 +30,8 @@ async fn a17_million_row_tx_over_rabbitmq(version: RabbitVersion) {
     rabbit.bind(EXCHANGE, "payment", "payment");
     let mut others = Others::start(database.connect().await);
     let half = rows as u64 / 2;
-    let (first, second) = (inserted(1..=half), copied(half + 1..=2 * half));
+    let first = inserted(1..=half);
+    let second = copied(half + 1..=2 * half);
     // Nothing takes the last row until the first relay is dead: however fast that is, it stays in the middle.
     let last = "INSERT INTO outbox (aggregate_type, aggregate_id, type) VALUES ('late', 'a', 'x')";
     let end = database.transaction(&format!("{first}; {second}; {last}")).await;

@@ -12,7 +12,8 @@ quick!(yaml_examples_load);
 const SECTIONS: [&str; 7] = ["source", "sinks", "routes", "parking", "monitor", "alerts", "http"];
 
 fn yaml_examples_load() {
-    let (mut loaded, mut errors) = (0, Vec::new());
+    let mut loaded = 0;
+    let mut errors = Vec::new();
     for (page, text) in pages() {
         for block in blocks(&text, "yaml") {
             match load(&block) {
@@ -33,8 +34,8 @@ fn a_misspelled_key_in_an_excerpt_is_detected() {
 
 #[test]
 fn quoted_code_is_in_its_file() {
-    let (quote, mut count) =
-        (regex::Regex::new(r"(?s)From \[\S+\]\((\S+)\):\n\n```\w*\n(.*?)```").unwrap(), 0);
+    let quote = regex::Regex::new(r"(?s)From \[\S+\]\((\S+)\):\n\n```\w*\n(.*?)```").unwrap();
+    let mut count = 0;
     for (page, text) in pages() {
         for found in quote.captures_iter(&text) {
             let file = std::fs::read_to_string(page.with_file_name(&found[1])).unwrap();

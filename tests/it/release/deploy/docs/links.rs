@@ -12,7 +12,8 @@ use crate::release::deploy::{path, read};
 quick!(internal_links_and_anchors_resolve);
 
 fn internal_links_and_anchors_resolve() {
-    let (mut checked, mut broken) = (0, Vec::new());
+    let mut checked = 0;
+    let mut broken = Vec::new();
     for (page, text) in pages() {
         for link in links(&text).iter().filter(|link| !link.contains("://")) {
             checked += 1;
@@ -28,7 +29,8 @@ fn internal_links_and_anchors_resolve() {
 #[test]
 fn pages_named_in_code_and_configuration_exist() {
     let reference = Regex::new(r"\bdocs/[\w/-]+\.md(#[\w-]+)?").unwrap();
-    let (mut checked, mut broken) = (0, Vec::new());
+    let mut checked = 0;
+    let mut broken = Vec::new();
     // `files` omits hidden folders. The links of Markdown pages are checked above.
     let workflows = files(&path(".github"));
     for file in files(&path("")).into_iter().chain(workflows).filter(|file| !is_markdown(file)) {

@@ -24,7 +24,9 @@ fn shell(directory: &Path, script: &str, variables: &[(&str, String)]) -> Output
 
 async fn the_commands_of_the_testing_page_work_as_printed(server: Server) {
     let directory = tempfile::tempdir().unwrap();
-    let (directory, files, scripts) = (directory.path(), blocks(PAGE, "yaml"), blocks(PAGE, "sh"));
+    let directory = directory.path();
+    let files = blocks(PAGE, "yaml");
+    let scripts = blocks(PAGE, "sh");
     fs::write(directory.join("orders.yaml"), &files[0]).unwrap();
     fs::write(directory.join("orders.test.yaml"), &files[1]).unwrap();
     let [offline @ .., online, _reset] = &*scripts else { panic!("too few commands") };
@@ -48,8 +50,8 @@ async fn the_commands_of_the_testing_page_work_as_printed(server: Server) {
 }
 
 async fn a_database_is_reset_as_printed(server: Server) {
-    let (directory, database) =
-        (tempfile::tempdir().unwrap(), Database::create(server, "reset").await);
+    let directory = tempfile::tempdir().unwrap();
+    let database = Database::create(server, "reset").await;
     let config = blocks(PAGE, "yaml")[0].replace("orders_ci", database.name());
     fs::write(directory.path().join("orders.yaml"), config).unwrap();
     let [.., deliver, reset] = &*blocks(PAGE, "sh") else { panic!("too few commands") };
