@@ -1,5 +1,6 @@
-//! Whatever a server's messages and a route's templates are, each event is delivered or refused: `fuzz/` and
-//! `tests/fuzz.rs` try it.
+//! Provides the fuzz targets for pgoutput decoding and for route templates, which `fuzz/` and `tests/fuzz.rs` run.
+//!
+//! For any input, an event must either be rejected or be routed to a valid message. A panic means a defect.
 
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
@@ -16,22 +17,26 @@ use crate::outbox::{
 use crate::postgres::replication::pgoutput::{Message, Streamed};
 use crate::routing::{Content, Destination, Routed, RoutedEvent, Router};
 
-/// Of CopyData and XLogData, before pgoutput's message.
-const HEADER: usize = 30;
+/// The size of a CopyData frame's header: a type byte, and a 32-bit length that counts everything after the type byte.
+const FRAME_HEADER_BYTES: usize = 5;
+/// The offset of the pgoutput message in a frame, which follows the headers of CopyData and XLogData.
+const MESSAGE_OFFSET: usize = 30;
 
 static CONFIG: LazyLock<Config> = LazyLock::new(|| {
     let text = "source: {postgres: {url: x, messages: [{prefix: outbox}]}}";
     parse(text).expect("a configuration")
 });
 
-/// Takes the rows out of a recorded stream and routes them.
+/// Decodes `bytes` as a recorded replication stream, and routes each event in it.
 pub fn pgoutput(bytes: &[u8]) {
     let config = &*CONFIG;
     let mut router = Router::new(config);
     let mut logical = LogicalMessages::new(config.source.postgres().map_or(&[], |it| &it.messages));
     let mut relations = HashMap::new();
     let mut transaction = Transaction::default();
+    // A block is a chunk of an uncommitted transaction, between Stream Start and Stream Stop.
     let mut is_in_block = false;
+
     for message in messages(bytes) {
         let message =
             if is_in_block { Message::decode_in_block(message) } else { Message::decode(message) };
@@ -61,6 +66,7 @@ pub fn pgoutput(bytes: &[u8]) {
             Ok(Message::Logical(message)) => logical.event(&message, &transaction),
             Ok(_) | Err(_) => None,
         };
+
         if let Some(event) = event {
             assert!(!is_in_block, "an event from a streamed block");
             routed(&mut router, event, &transaction);
@@ -68,19 +74,22 @@ pub fn pgoutput(bytes: &[u8]) {
     }
 }
 
-/// The messages in CopyData frames; the last one may be cut, and a length that is too small counts as the least.
+/// Extracts the pgoutput messages from CopyData frames. The last frame may be truncated, and a frame with an impossibly
+/// small length is treated as empty.
 fn messages(bytes: &[u8]) -> impl Iterator<Item = Bytes> {
     let mut rest = Bytes::copy_from_slice(bytes);
     std::iter::from_fn(move || {
-        let mut header = rest.get(1..5)?;
-        let length = usize::try_from(header.get_u32()).unwrap_or(usize::MAX).saturating_add(1);
-        let mut frame = rest.split_to(length.clamp(5, rest.len()));
-        frame.advance(HEADER.min(frame.len()));
+        let mut length_field = rest.get(1..FRAME_HEADER_BYTES)?;
+        let length = usize::try_from(length_field.get_u32()).unwrap_or(usize::MAX);
+        let length_with_type_byte = length.saturating_add(1);
+        let mut frame = rest.split_to(length_with_type_byte.clamp(FRAME_HEADER_BYTES, rest.len()));
+        frame.advance(MESSAGE_OFFSET.min(frame.len()));
         Some(frame)
     })
 }
 
-/// The first line is the template, the rest a value for it.
+/// Uses a template as a route's topic, key, header and value, and checks that any JSON output is valid. The first line
+/// of `bytes` is the template, and the rest is the value of every column of the event.
 pub fn template(bytes: &[u8]) {
     let text = &*String::from_utf8_lossy(bytes);
     let (template, value) = text.split_once('\n').unwrap_or((text, ""));
@@ -89,6 +98,7 @@ pub fn template(bytes: &[u8]) {
     let shape = Arc::new(Shape::of(&TableConfig::default(), names.map(column).into()));
     let values = [Value::Text(value.as_bytes()); 6];
     let event = OutboxEvent { shape, tuple: Tuple::from_values(values) };
+
     for route in [
         json!({"topic": template}),
         json!({"topic": "t", "key": template, "headers": {"h": template}}),
@@ -99,13 +109,14 @@ pub fn template(bytes: &[u8]) {
         let transaction = Transaction::default();
         let routed = routed(&mut Router::new(&config), event.clone(), &transaction);
         if let Some(RoutedEvent { value: Some(value), content: Content::Json, .. }) = routed {
-            let read = serde_json::from_slice::<IgnoredAny>(&value);
-            read.unwrap_or_else(|error| panic!("{error}: {value:?}"));
+            let parsed = serde_json::from_slice::<IgnoredAny>(&value);
+            parsed.unwrap_or_else(|error| panic!("{error}: {value:?}"));
         }
     }
 }
 
-/// The event, if it can be delivered. A broker would refuse a wrong name for ever.
+/// Routes an event, and returns it if it is deliverable. Panics on an invalid topic name, which a broker would reject
+/// forever.
 fn routed(
     router: &mut Router,
     event: OutboxEvent,

@@ -1,4 +1,4 @@
-//! Background work that runs beside the stream of new events, on connections of its own.
+//! Contains the background jobs, which run beside the stream of new events on connections of their own.
 //!
 //! `resend` sends delivered rows again, `audit` compares rows with their receipts, `retention` deletes delivered rows, and `schedule`
 //! moves due rows into an outbox table. No job uses [`source`](super::source), and no source uses a job.

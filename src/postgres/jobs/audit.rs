@@ -1,12 +1,11 @@
-//! Compares published rows with their receipts (docs/audit.md).
+//! Finds *unaccounted* rows: processed rows whose events have neither a receipt nor a parked copy (docs/audit.md).
 //!
-//! ```text
-//!  Expectation ─▶ Comparison: some blocks at a time ─▶ ReceiptSearch ─▶ unaccounted rows
-//!  which rows need a receipt
-//! ```
+//! An [`Expectation`] says which rows of a table need a receipt. A [`Comparison`] scans those rows, one range of blocks
+//! at a time, and looks up their receipts. It has three users:
 //!
-//! Retention compares the rows that it is about to delete. A relay's [`Auditor`] compares new rows, and those whose receipts
-//! are about to expire. An operator compares all rows with an [`Audit`].
+//! - Retention compares the rows that it is about to delete.
+//! - A relay's [`Auditor`] compares new rows in the background, and those whose receipts are about to expire.
+//! - An operator compares all rows with an [`Audit`].
 
 mod expectation;
 mod search;

@@ -1,14 +1,16 @@
-//! The second attempt of `sslmode=prefer` and `allow`: the same server, with the other choice of encryption.
+//! Decides whether a failed connection under `sslmode=prefer` or `allow` gets a second attempt, to the same server but
+//! with the other choice of encryption. SQL sessions and replication connections both use it.
 
 use tracing::{debug, warn};
 
 use crate::postgres::client::settings::{AuthMethod, Host, Settings, SslMode};
 use crate::primitives::failure::{Class, Failure};
 
-/// How pg_hba.conf and PgBouncer turn a client away. A wrong password (28P01) is not tried twice.
-const REJECTIONS: [&str; 2] = ["28000", "08P01"];
+/// The SQLSTATEs with which pg_hba.conf (28000) and PgBouncer (08P01) reject a client. A wrong password (28P01) is not
+/// tried twice.
+const REJECTION_SQLSTATES: [&str; 2] = ["28000", "08P01"];
 
-/// A second attempt, and why the first one failed.
+/// The settings for a second attempt, together with the failure of the first one.
 #[derive(Debug)]
 pub struct Fallback {
     pub settings: Settings,
@@ -16,7 +18,7 @@ pub struct Fallback {
 }
 
 impl Fallback {
-    /// After a failed handshake; gives `failure` back if there is no second attempt.
+    /// Plans the second attempt after a failed TLS handshake. Returns `failure` if the `sslmode` allows none.
     pub fn after_handshake(settings: &Settings, failure: Failure) -> Result<Self, Failure> {
         if settings.encryption.mode != SslMode::Prefer {
             return Err(failure);
@@ -25,7 +27,7 @@ impl Fallback {
         Ok(Self::without_tls(settings, failure))
     }
 
-    /// After a failed login; gives `failure` back if there is no second attempt.
+    /// Plans the second attempt after a failed login. Returns `failure` if no second attempt is allowed or could help.
     pub fn after_login(
         settings: &Settings,
         was_encrypted: bool,
@@ -45,36 +47,42 @@ impl Fallback {
         }
     }
 
-    /// The failure to report if this attempt fails too: that of the attempt with TLS, unless the server answered the
-    /// other one with something more specific than a rejection.
+    /// Chooses the failure to report when both attempts have failed. The failure of the attempt with TLS is preferred,
+    /// unless a second attempt without TLS has failed for a more specific reason than a rejection.
     pub fn failure(self, second: Failure) -> Failure {
         debug!(first = %self.first, %second, "both attempts failed");
-        let says_more = match second.peer_code() {
+        let is_second_more_specific = match second.peer_code() {
             Some(_) => !is_rejection(&second),
             None => second.class() == Class::Transient,
         };
-        if says_more || super::is_wanted(&self.settings) { second } else { self.first }
+        let second_tried_tls = super::is_wanted(&self.settings);
+        if is_second_more_specific || second_tried_tls { second } else { self.first }
     }
 
     fn without_tls(settings: &Settings, first: Failure) -> Self {
         let mut settings = settings.clone();
         settings.encryption = settings.encryption.none();
-        // A server that offers TLS never gets the password in clear text without it.
+        // This server offers TLS, so it must never receive a cleartext password over an unencrypted connection.
         settings.require_auth = settings.require_auth.without(AuthMethod::Password);
         Self { settings, first }
     }
 }
 
 fn is_rejection(failure: &Failure) -> bool {
-    failure.peer_code().is_some_and(|code| REJECTIONS.contains(&code))
+    failure.peer_code().is_some_and(|code| REJECTION_SQLSTATES.contains(&code))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn after(mode: &str, was_encrypted: bool, code: &str) -> Option<Fallback> {
+    const ENCRYPTED: bool = true;
+    const UNENCRYPTED: bool = false;
+
+    /// Returns the second attempt, if any, after a login under this `sslmode` has failed with the SQLSTATE `code`.
+    fn after_login(mode: &str, was_encrypted: bool, code: &str) -> Option<Fallback> {
         let text = format!("host=db user=relay sslmode={mode}");
+        // The settings come from the connection string alone, without any environment variable.
         let settings = Settings::complete(&text, None, &|_| None).unwrap();
         Fallback::after_login(&settings, was_encrypted, Failure::fixable("first").code(code)).ok()
     }
@@ -82,18 +90,18 @@ mod tests {
     #[test]
     fn only_a_rejection_under_prefer_or_allow_is_tried_again() {
         let mode = |fallback: Option<Fallback>| fallback.map(|it| it.settings.encryption.mode);
-        assert_eq!(mode(after("prefer", true, "28000")), Some(SslMode::Disable));
-        assert_eq!(mode(after("allow", false, "28000")), Some(SslMode::Prefer));
-        assert_eq!(mode(after("prefer", false, "28000")), None);
-        assert_eq!(mode(after("prefer", true, "28P01")), None);
-        assert_eq!(mode(after("require", true, "28000")), None);
-        assert_eq!(mode(after("disable", false, "28000")), None);
+        assert_eq!(mode(after_login("prefer", ENCRYPTED, "28000")), Some(SslMode::Disable));
+        assert_eq!(mode(after_login("allow", UNENCRYPTED, "28000")), Some(SslMode::Prefer));
+        assert_eq!(mode(after_login("prefer", UNENCRYPTED, "28000")), None);
+        assert_eq!(mode(after_login("prefer", ENCRYPTED, "28P01")), None);
+        assert_eq!(mode(after_login("require", ENCRYPTED, "28000")), None);
+        assert_eq!(mode(after_login("disable", UNENCRYPTED, "28000")), None);
     }
 
     #[test]
     fn the_more_specific_failure_is_reported() {
         for (code, expected) in [("28000", "first (28000)"), ("28P01", "second (28P01)")] {
-            let fallback = after("prefer", true, "28000").unwrap();
+            let fallback = after_login("prefer", ENCRYPTED, "28000").unwrap();
             let failure = fallback.failure(Failure::fixable("second").code(code));
             assert_eq!(failure.to_string(), expected);
         }

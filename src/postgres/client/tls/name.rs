@@ -1,5 +1,7 @@
-//! Whether a certificate is for a host, by libpq's rules (PostgreSQL manual, "Client Verification of Server
-//! Certificates"). OpenSSL's own check never looks for an address in the common name.
+//! Checks that a server's certificate was issued for the host, as `sslmode=verify-full` requires.
+//!
+//! The check follows libpq's rules (PostgreSQL manual, "Client Verification of Server Certificates"). OpenSSL's own
+//! check would not do, because it never looks for an IP address in the common name.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -7,7 +9,7 @@ use std::net::IpAddr;
 use openssl::nid::Nid;
 use openssl::x509::{GeneralNameRef, X509Ref};
 
-/// What a certificate offers to one host.
+/// The host names and IP addresses in a certificate against which a host is checked.
 #[derive(Debug, Default)]
 pub(super) struct Names {
     names: Vec<String>,
@@ -15,13 +17,15 @@ pub(super) struct Names {
 }
 
 impl Names {
-    /// The alternative names, and the common name unless one of those is of the same kind as `host`.
+    /// Collects the subject alternative names. The common name is added only if no alternative name is of the same kind
+    /// as `host`, which is either an IP address or a DNS name.
     pub(super) fn of(certificate: &X509Ref, host: &str) -> Self {
         let alternatives = certificate.subject_alt_names();
         let alternatives = || alternatives.iter().flat_map(|names| names.iter());
         let mut names: Vec<_> =
             alternatives().filter_map(GeneralNameRef::dnsname).map(str::to_owned).collect();
         let addresses: Vec<_> = alternatives().filter_map(address).collect();
+
         let has_same_kind = match super::is_address(host) {
             true => !addresses.is_empty(),
             false => alternatives().any(may_be_host_name),
@@ -40,7 +44,7 @@ impl Names {
     }
 }
 
-/// The first name, and how many follow.
+/// Shows the first name, and how many more there are.
 impl fmt::Display for Names {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names = self.names.iter().map(|name| name.escape_debug().to_string());
@@ -53,18 +57,19 @@ impl fmt::Display for Names {
     }
 }
 
-/// A `*` stands for the whole first label.
+/// Returns whether a certificate's `name` matches `host`. A leading `*` stands for exactly one whole label.
 fn matches(name: &str, host: &str) -> bool {
-    let absolute = host.strip_suffix('.').unwrap_or(host);
-    match (name.strip_prefix("*."), absolute.split_once('.')) {
+    let without_trailing_dot = host.strip_suffix('.').unwrap_or(host);
+    match (name.strip_prefix("*."), without_trailing_dot.split_once('.')) {
         (Some(domain), Some((label, rest))) => {
             !label.is_empty() && !domain.is_empty() && domain.eq_ignore_ascii_case(rest)
         }
-        _ => name.eq_ignore_ascii_case(host) || name.eq_ignore_ascii_case(absolute),
+        _ => name.eq_ignore_ascii_case(host) || name.eq_ignore_ascii_case(without_trailing_dot),
     }
 }
 
-/// The `openssl` crate hides a host name that is not UTF-8, so an entry of unknown kind counts as one.
+/// Returns whether an alternative name may be a DNS name. The `openssl` crate hides a DNS name that is not UTF-8, so an
+/// entry of unknown kind counts as one.
 fn may_be_host_name(name: &GeneralNameRef) -> bool {
     name.ipaddress().is_none()
         && name.email().is_none()

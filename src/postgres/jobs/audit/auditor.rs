@@ -1,4 +1,6 @@
-//! The task in which a relay audits its tables and expires its receipts.
+//! Runs the background task in which a relay audits its tables and deletes expired receipts.
+//!
+//! The task works in periodic *rounds*, and closes its connection between them. The next round retries after a failure.
 
 use std::time::Duration;
 
@@ -17,20 +19,20 @@ use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 use crate::primitives::sabotage;
 
-/// Before the first round.
-const FIRST_PAUSE: Duration = Duration::from_secs(60);
+const FIRST_ROUND_DELAY: Duration = Duration::from_secs(60);
 
-/// Ends the task when it is dropped.
+/// The handle of the audit task. Dropping it aborts the task.
 #[derive(Debug)]
 pub struct Auditor {
     _task: JoinSet<()>,
 }
 
 impl Auditor {
+    /// Spawns the task, which skips its rounds while this instance is a standby.
     pub fn start(
         config: &Config<PostgresConfig>,
         settings: &Settings,
-        stands_by: impl Fn() -> bool + Send + 'static,
+        is_standby: impl Fn() -> bool + Send + 'static,
     ) -> Self {
         let source = config.source.clone();
         let session = Connector::new(config, settings).session("audit");
@@ -38,58 +40,66 @@ impl Auditor {
         let mut task = JoinSet::new();
         task.spawn(async move {
             let Some(slot) = &source.slot else { return };
-            let mut pause = FIRST_PAUSE;
+            let mut delay = FIRST_ROUND_DELAY;
             loop {
-                sleep(pause.min(sabotage::max_wait())).await;
-                if stands_by() {
+                // Tests can shorten the delay.
+                sleep(delay.min(sabotage::max_wait())).await;
+                if is_standby() {
                     continue;
                 }
                 if let Err(failure) = round(&mut rounds, &source, slot).await {
                     debug!(%failure, "audit postponed");
                 }
                 rounds.audit.session.close();
-                pause = INTERVAL;
+                delay = INTERVAL;
             }
         });
         Self { _task: task }
     }
 }
 
-/// Receipts also expire after they were turned off.
+/// Runs one round, if the receipt tables exist and are writable. It does so even if receipts are turned off, because
+/// the existing ones must still expire.
 async fn round(
     rounds: &mut AuditRounds,
     source: &PostgresConfig,
     slot: &str,
 ) -> Result<(), Failure> {
     let session = rounds.audit.session.get().await?;
+    // `None` checks the privileges of the session's own database role.
     if ReceiptAccess::read(session, None).await? != ReceiptAccess::Ready {
         return Ok(());
     }
     set_missing_horizons(session, source, slot).await?;
+
+    // The first shard audits on behalf of the whole set.
     if source.sharding.own.index != 0 {
         return Ok(());
     }
     rounds.run().await
 }
 
-/// A table loses its horizon when its row filter or its columns change.
+/// Sets the receipt horizon to the current time for each table that lacks one, if the relay stores receipts. A table
+/// loses its receipt horizon when its row filter or its columns change.
 async fn set_missing_horizons(
     session: &SqlSession,
     source: &PostgresConfig,
     slot: &str,
 ) -> Result<(), Failure> {
     let Some(stored) = Stored::read(session, slot).await? else { return Ok(()) };
-    let Some(known) = stored.current().filter(|it| it.registry.receipts.is_some()) else {
+    let Some(state_as_read) = stored.current().filter(|it| it.registry.receipts.is_some()) else {
         return Ok(());
     };
     let catalog = Catalog::read(session, source, Vec::new()).await?;
-    if !catalog.tables.values().any(|table| known.lacks_horizon(table)) {
+    if !catalog.tables.values().any(|table| state_as_read.lacks_horizon(table)) {
         return Ok(());
     }
+
     let now = current_horizon(session).await?;
     amend(session, slot, stored.row.epoch, |state| {
-        // A later change may concern rows from after `now`.
-        if state.registry == known.registry {
+        // The registry describes the relay's tables. If it has changed since it was read, the change may affect rows that
+        // were written after `now`, so the next round must choose a later horizon.
+        if state.registry == state_as_read.registry {
             state.set_missing_horizons(now, &catalog);
         }
     })

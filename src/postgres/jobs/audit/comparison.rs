@@ -1,4 +1,7 @@
-//! One scan of a table for rows without a receipt, in steps of bounded time and memory.
+//! Scans a table for *unaccounted* rows, which are processed but have no receipt. The audit and retention both use it.
+//!
+//! The scan proceeds in steps of bounded time and memory. It collects a batch of rows, and then looks up their receipts
+//! together. A row is *listed* once it is stored in `pgoutbox.unaccounted`, which holds up to `MAX_UNACCOUNTED` rows.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -18,34 +21,40 @@ use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::receipt::ReceiptKey;
 
-const LIMITS: ScanLimits = ScanLimits {
+const SCAN_LIMITS: ScanLimits = ScanLimits {
     lock_timeout: Duration::from_millis(200),
     statement_timeout: Duration::from_secs(30),
     max_blocks: 1024,
 };
-/// Rows whose receipts are searched together.
-const BATCH: usize = 50_000;
+/// How many rows to collect before their receipts are looked up.
+const LOOKUP_BATCH_ROWS: usize = 50_000;
 
+/// A scan in progress, and its results so far.
 #[derive(Debug)]
 pub struct Comparison {
+    /// Says which rows need a receipt.
     pub(super) expected: Expectation,
     pub(super) scan: BlockScan,
+    /// The scan selects the ID, the creation time and, only for an unprocessed row, the OID of its partition.
     columns: [Expression; 3],
     /// The IDs of `batch`, concatenated.
     ids: String,
+    /// The rows that await the lookup, each with its receipt key, its creation time and the range of its ID in `ids`.
     batch: Vec<(ReceiptKey, Option<Timestamp>, Range<usize>)>,
     pub(super) search: ReceiptSearch,
-    /// Rows that are known to be unaccounted.
+    /// The rows that are already listed, and are therefore not reported again.
     listed: Vec<ReceiptKey>,
+    /// How many rows have been compared with the receipts.
     pub compared: u64,
-    /// The other rows without a receipt. The scan ends early once these would fill the list.
+    /// The newly found unaccounted rows. The scan ends early at `MAX_UNACCOUNTED` of them.
     pub found: Vec<UnaccountedRow>,
-    /// The partitions with rows that cannot be compared until they are published, and the oldest creation time of those.
+    /// The creation time of the oldest unprocessed row, by the OID of its partition. Such rows cannot be compared yet.
     pub(super) unpublished: BTreeMap<u32, Timestamp>,
 }
 
 impl Comparison {
-    /// Compares the expected rows that `select` chooses in each of the table's `files`, except those that are `listed`.
+    /// Prepares a scan of `files`, which are the table's partitions or the table itself. `select` returns the condition for
+    /// the rows to compare in a file, or `None` to skip that file.
     pub async fn begin(
         session: &SqlSession,
         expected: Expectation,
@@ -55,7 +64,7 @@ impl Comparison {
     ) -> Result<Self, Failure> {
         let table = &expected.table;
         let scan =
-            BlockScan::by_partition(session, table, files, select, &expected.events(), LIMITS)
+            BlockScan::by_partition(session, table, files, select, &expected.events(), SCAN_LIMITS)
                 .await?;
         let columns = [
             Expression::column(&table.id),
@@ -77,47 +86,52 @@ impl Comparison {
         })
     }
 
+    /// Returns the name of the audited relay, which its shards share.
     pub fn relay(&self) -> &str {
         &self.expected.relay
     }
 
-    /// Returns whether more steps remain. Fails if the table was rewritten meanwhile; after any other failure, it can be retried.
+    /// Reads the next blocks, and looks up the batch if it is complete. Returns whether more steps remain.
+    ///
+    /// The step fails if the table was rewritten during the scan. After any other failure, it can be retried.
     pub async fn step(&mut self, session: &SqlSession) -> Result<bool, Failure> {
-        if !self.scan.is_done() && self.batch.len() < BATCH {
+        if !self.scan.is_done() && self.batch.len() < LOOKUP_BATCH_ROWS {
             self.read_blocks(session).await?;
         }
-        if self.scan.is_done() || self.batch.len() >= BATCH {
+        if self.scan.is_done() || self.batch.len() >= LOOKUP_BATCH_ROWS {
             self.look_up(session).await?;
         }
         Ok(!self.scan.is_done() && self.found.len() < MAX_UNACCOUNTED)
     }
 
-    /// Lists the rows that were found, except those whose receipts have expired or were discarded during the scan.
+    /// Stores the rows that were found, except those whose receipts have expired or were discarded during the scan.
     pub async fn list_found(&self, session: &SqlSession) -> Result<(), Failure> {
         if self.found.is_empty() {
             return Ok(());
         }
         let relays = Stored::all(session).await?;
         let mut rows = self.found.clone();
-        for state in relays.iter().filter(|it| it.set() == self.relay()).filter_map(Stored::current)
-        {
+        let shards = relays.iter().filter(|stored| stored.set() == self.relay());
+        for state in shards.filter_map(Stored::current) {
             rows.retain(|row| {
-                !row.created_at.is_some_and(|it| self.expected.is_released(state, it))
+                !row.created_at.is_some_and(|created| self.expected.is_released(state, created))
             });
         }
         Findings { session, relay: self.relay() }.add(&rows).await
     }
 
     async fn read_blocks(&mut self, session: &SqlSession) -> Result<(), Failure> {
-        let Self { scan, columns, ids, batch, unpublished, .. } = self;
-        let take = |row: &SimpleQueryRow| {
+        let Self { scan, columns, ids, batch, unpublished: oldest_unprocessed, .. } = self;
+        let on_row = |row: &SimpleQueryRow| {
             let id = row.get(0).unwrap_or_default();
             let start = ids.len();
             let created =
                 row.get(1).and_then(|it| time_micros(it.as_bytes())).map(Timestamp::from_micros);
-            if let Some(partition) = row.get(2).and_then(|it| it.parse().ok()) {
+            let unprocessed_partition = row.get(2).and_then(|oid| oid.parse().ok());
+            if let Some(partition) = unprocessed_partition {
+                // A row without a creation time counts as the newest, so that it does not lower the minimum.
                 let created = created.unwrap_or(Timestamp::from_micros(i64::MAX));
-                let oldest = unpublished.entry(partition).or_insert(created);
+                let oldest = oldest_unprocessed.entry(partition).or_insert(created);
                 *oldest = created.min(*oldest);
             } else {
                 ids.push_str(id);
@@ -125,31 +139,39 @@ impl Comparison {
             }
             Ok(())
         };
-        scan.read(session, columns, take).await?;
+        scan.read(session, columns, on_row).await?;
         scan.advance(session).await
     }
 
     /// Compares the rows that were read so far, and frees their memory.
     pub(super) async fn look_up(&mut self, session: &SqlSession) -> Result<(), Failure> {
         let mut wanted = WantedKeys::default();
-        self.batch.iter().for_each(|(key, created, _)| wanted.insert(*key, *created));
-        self.listed.iter().for_each(|key| _ = wanted.remove_matches(*key));
+        for (key, created, _) in &self.batch {
+            wanted.insert(*key, *created);
+        }
+        for key in &self.listed {
+            wanted.remove_matches(*key);
+        }
+        // The search removes every key that is accounted for.
         self.search.run(session, &self.expected, &mut wanted).await?;
         self.compared += self.batch.len() as u64;
+
         let table = &self.expected.table;
         let found_at = Timestamp::now();
         let missing = self.batch.drain(..).filter(|(key, ..)| wanted.contains(*key));
         let room = MAX_UNACCOUNTED.saturating_sub(self.found.len());
-        self.found.extend(missing.take(room).map(|(key, created_at, id)| UnaccountedRow {
+        self.found.extend(missing.take(room).map(|(key, created_at, id_range)| UnaccountedRow {
             table_oid: table.oid,
             table: table.name.to_string(),
-            id: self.ids.get(id).unwrap_or_default().to_owned(),
+            id: self.ids.get(id_range).unwrap_or_default().to_owned(),
             id_column: table.id_signature(),
             created_at,
             found_at,
             key,
         }));
-        (self.ids, self.batch) = Default::default();
+
+        self.ids = String::new();
+        self.batch = Vec::new();
         Ok(())
     }
 }

@@ -1,4 +1,11 @@
-//! Expires receipts per table: its horizon moves after its audit, and a receipt is deleted once no horizon precedes it.
+//! Deletes old receipts, as part of each round of the background audit.
+//!
+//! The round plans the expiry, audits the affected tables, and then applies it. That first advances the tables' receipt
+//! horizons, and then deletes only receipts that precede them, so no row loses a receipt that it still needs.
+//!
+//! Receipts are stored under a *receipt source*: the OID and name that their table had at the time. The *owners* of a
+//! source are the relay's current tables to which its receipts may belong. The stored state's *registry* has an entry
+//! for each current table, and remembers a dropped or removed table as *retired*.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
@@ -17,69 +24,72 @@ use crate::postgres::store::state::State;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 
-/// Receipts outlive a table's retention by this much. A daily partition is dropped up to a day late.
+/// Receipts outlive a table's retention period by this much, because a daily partition is dropped up to a day late.
 const RETENTION_MARGIN: Duration = Duration::from_secs(26 * 3600);
 /// The cutoff advances this many times per retention period, because each step costs a full scan.
-const STEPS: i64 = 4;
+const CUTOFF_STEPS_PER_PERIOD: i64 = 4;
 
-/// The expiry of one round.
+/// The plan of which receipts to expire in one round.
 pub(super) struct Expiry {
-    /// Older receipts have been kept for long enough.
+    /// Receipts from before this time have been kept for long enough.
     cutoff: Timestamp,
-    /// The sources that have such receipts, each with the entries that may need them.
+    /// The sources that have receipts before the cutoff, each with the OIDs of its owners.
     expired: Vec<(ReceiptSource, Vec<u32>)>,
-    /// The entries whose horizons should move to the cutoff.
+    /// The OIDs of the tables whose receipt horizons should advance to the cutoff.
     due: BTreeSet<u32>,
-    /// Retired tables to which nothing refers any more.
+    /// The OIDs of the retired tables that can be forgotten, because no receipt or unaccounted row refers to them.
     unreferenced: Vec<u32>,
 }
 
 impl Expiry {
     pub(super) async fn plan(
         session: &SqlSession,
-        source: &PostgresConfig,
+        config: &PostgresConfig,
         scope: &AuditScope,
         now: Timestamp,
-        listed: &[UnaccountedRow],
+        unaccounted: &[UnaccountedRow],
     ) -> Result<Self, Failure> {
-        let cutoff = cutoff(source, now);
+        let cutoff = cutoff(config, now);
         let sources = ReceiptSource::all(session, &scope.relay).await?;
+
         let references = sources
             .iter()
             .map(|it| (it.oid, &it.name))
-            .chain(listed.iter().map(|it| (it.table_oid, &it.table)));
+            .chain(unaccounted.iter().map(|it| (it.table_oid, &it.table)));
         let (oids, names): (BTreeSet<_>, BTreeSet<_>) = references.unzip();
         let owners = ReceiptOwners::new(scope);
         let is_referenced = |oid: &u32, name: &String| {
-            oids.contains(oid) || names.contains(name) && !owners.by_name.contains_key(name)
+            // If a current table has taken over the name, a reference by that name does not keep the retired table.
+            oids.contains(oid) || (names.contains(name) && !owners.by_name.contains_key(name))
         };
         let retired = scope.states().flat_map(|it| &it.registry.retired);
         let unreferenced =
             retired.filter(|(oid, name)| !is_referenced(oid, name)).map(|(oid, _)| *oid).collect();
+
         let mut expired = Vec::new();
         for source in &sources {
             if source.has_expired(session, cutoff).await? {
                 expired.push((source.clone(), owners.of(source)));
             }
         }
-        let entries = scope.states().flat_map(|it| &it.registry.tables);
-        let exempt =
-            entries.filter(|(_, entry)| entry.exemptions.iter().any(|it| it.precedes(cutoff)));
-        let due = expired
-            .iter()
-            .flat_map(|(_, owners)| owners)
-            .chain(exempt.map(|(oid, _)| oid))
-            .copied()
-            .collect();
+
+        // A horizon should advance if that frees receipts, or makes an old exemption redundant.
+        let mut due: BTreeSet<u32> =
+            expired.iter().flat_map(|(_, owners)| owners).copied().collect();
+        for (oid, entry) in scope.states().flat_map(|state| &state.registry.tables) {
+            if entry.exemptions.iter().any(|exemption| exemption.precedes(cutoff)) {
+                due.insert(*oid);
+            }
+        }
         Ok(Self { cutoff, expired, due, unreferenced })
     }
 
-    /// The time to which each entry's horizon should move.
+    /// Returns the time to which each receipt horizon should advance, by table OID.
     pub(super) fn due(&self) -> BTreeMap<u32, Timestamp> {
         self.due.iter().map(|oid| (*oid, self.cutoff)).collect()
     }
 
-    /// Moves these horizons in every shard, and then deletes the receipts that no row needs.
+    /// Advances the receipt `horizons`, given by table OID, in every shard. Then deletes the receipts that no row needs.
     pub(super) async fn apply(
         &self,
         audit: &mut Audit,
@@ -90,11 +100,15 @@ impl Expiry {
         }
         let scope = audit.scope().await?;
         let mut states = Vec::new();
+        // It is unknown which receipts a shard needs while it awaits `pgoutbox recover`.
         if scope.has_untrusted_shard() {
             return Ok(());
         }
+
         let change = |state: &mut State| {
-            horizons.iter().for_each(|(oid, time)| state.expire_receipts(*oid, *time));
+            for (oid, time) in horizons {
+                state.expire_receipts(*oid, *time);
+            }
             state.registry_mut().retired.retain(|oid, _| !self.unreferenced.contains(oid));
         };
         for (stored, state) in scope.shards() {
@@ -106,7 +120,8 @@ impl Expiry {
             }
             states.push(changed);
         }
-        // Without horizons, this is the only record of the expiry.
+
+        // If no table has a receipt horizon, the audit's progress must record that these receipts have expired.
         let has_horizons =
             states.iter().flat_map(|it| it.registry.tables.values()).any(|it| it.horizon.is_some());
         if !has_horizons {
@@ -114,11 +129,16 @@ impl Expiry {
                 AuditProgress { expired_before: Some(self.cutoff), ..AuditProgress::default() };
             audit.findings().await?.store(&progress).await?;
         }
+
         for (source, owners) in &self.expired {
             let before = needed_from(&states, owners).map_or(self.cutoff, |it| it.min(self.cutoff));
-            while let began = Instant::now()
-                && receipts::expire(audit.session.get().await?, source, before).await?
-            {
+            // Receipts are deleted in batches. Sleeping as long as each batch took halves the load on the server.
+            loop {
+                let began = Instant::now();
+                let has_more = receipts::expire(audit.session.get().await?, source, before).await?;
+                if !has_more {
+                    break;
+                }
                 sleep(began.elapsed()).await;
             }
         }
@@ -126,11 +146,13 @@ impl Expiry {
     }
 }
 
-/// The inverse of [`receipts::may_be_table`], indexed because a relay can have thousands of tables.
+/// Finds the owners of a receipt source. It follows the same rules as [`receipts::may_be_table`], but uses an index,
+/// because a relay can have thousands of tables.
 struct ReceiptOwners<'a> {
     scope: &'a AuditScope,
-    /// Also by the OIDs of partitions.
+    /// The owners' OIDs by a source's OID, which can also be that of a partition, or of a detached table's former parent.
     by_oid: HashMap<u32, BTreeSet<u32>>,
+    /// The owners' OIDs by a source's table name.
     by_name: HashMap<String, BTreeSet<u32>>,
 }
 
@@ -151,33 +173,34 @@ impl<'a> ReceiptOwners<'a> {
         owners
     }
 
+    /// Returns the OIDs of the source's owners.
     fn of(&self, ReceiptSource { oid, name, .. }: &ReceiptSource) -> Vec<u32> {
-        let known: Vec<_> = self
-            .by_oid
-            .get(oid)
-            .into_iter()
-            .chain(self.by_name.get(name))
-            .flatten()
-            .copied()
-            .collect();
+        let by_oid = self.by_oid.get(oid).into_iter().flatten();
+        let by_name = self.by_name.get(name).into_iter().flatten();
+        let known: Vec<_> = by_oid.chain(by_name).copied().collect();
+        // The receipts of a retired table or of logical messages have no owner.
         if !known.is_empty() || self.scope.states().all(|it| is_foreign(*oid, name, it)) {
             return known;
         }
+        // A restore and a rename can change both the OID and the name, so an unknown source may be any table.
         self.scope.states().flat_map(State::oids).collect()
     }
 }
 
-/// The earliest horizon of these entries.
+/// Returns the earliest receipt horizon of these tables in any shard.
 fn needed_from(states: &[State], oids: &[u32]) -> Option<Timestamp> {
     let entries = states.iter().flat_map(|state| oids.iter().filter_map(|oid| state.entry(*oid)));
     entries.filter_map(|it| Some(it.horizon.as_ref()?.horizon.time)).min()
 }
 
-fn cutoff(source: &PostgresConfig, now: Timestamp) -> Timestamp {
+/// Returns the time before which receipts may expire. They are kept for `receipt_retention`, or longer if a table's
+/// retention needs them. The time is rounded down, so that it advances in steps.
+fn cutoff(config: &PostgresConfig, now: Timestamp) -> Timestamp {
     let periods =
-        source.kinds().filter_map(|it| Some(it.retention.as_ref()?.keep + RETENTION_MARGIN));
-    let keep = periods.fold(source.receipt_retention, Duration::max);
-    let keep = i64::try_from(keep.as_micros()).unwrap_or(i64::MAX);
-    let latest = now.as_micros().saturating_sub(keep).max(0);
-    Timestamp::from_micros(latest - latest % (keep / STEPS).max(1))
+        config.kinds().filter_map(|it| Some(it.retention.as_ref()?.keep + RETENTION_MARGIN));
+    let keep = periods.fold(config.receipt_retention, Duration::max);
+    let keep_micros = i64::try_from(keep.as_micros()).unwrap_or(i64::MAX);
+    let exact_cutoff = now.as_micros().saturating_sub(keep_micros).max(0);
+    let step_micros = (keep_micros / CUTOFF_STEPS_PER_PERIOD).max(1);
+    Timestamp::from_micros(exact_cutoff - exact_cutoff % step_micros)
 }

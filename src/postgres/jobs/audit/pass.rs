@@ -1,4 +1,7 @@
-//! An operator's audit of all rows of a relay's tables, for all its shards.
+//! Audits all rows of a relay's tables, across all its shards, for `pgoutbox audit`.
+//!
+//! A processed row without a receipt is *unaccounted*, and is *listed* in `pgoutbox.unaccounted`. The background audit
+//! also uses [`Audit`], for its connection and to keep that list up to date.
 
 use super::scope::{AuditScope, omission, postponement};
 use super::search::{ReceiptSearch, WantedKeys};
@@ -11,6 +14,7 @@ use crate::postgres::table::scan::TableFile;
 use crate::postgres::table::sql::Condition;
 use crate::primitives::failure::Failure;
 
+/// The connection and configuration with which a relay is audited.
 pub struct Audit {
     pub(super) session: RenewedSession,
     pub(super) source: PostgresConfig,
@@ -21,18 +25,21 @@ impl Audit {
         Self { session, source: source.clone() }
     }
 
+    /// Gives access to the stored results of the relay's audit: the list of unaccounted rows, and the progress.
     pub async fn findings(&mut self) -> Result<Findings<'_>, Failure> {
         let relay = self.source.sharding.set.as_deref().unwrap_or_default();
         Ok(Findings { session: self.session.get().await?, relay })
     }
 
-    /// Lists the unaccounted rows. Returns how many rows it has compared, and why it has omitted tables.
+    /// Scans every table, and adds its unaccounted rows to the list. Returns the number of compared rows, and a message
+    /// for each table that was omitted in whole or in part.
     pub async fn run(&mut self) -> Result<(u64, Vec<String>), Failure> {
         let listed = self.resolve().await?;
         let scope = self.scope().await?;
         let mut compared = 0;
         let mut omitted = Vec::new();
-        let mut is_complete = listed.is_empty();
+        let mut all_accounted = listed.is_empty();
+
         for expected in scope.catalog.tables.values().filter_map(|it| scope.expectation(it)) {
             if expected.since.is_none() {
                 omitted.extend(omission(&expected.state, &expected.table));
@@ -42,26 +49,32 @@ impl Audit {
             match self.compare(expected, &listed).await {
                 Ok(comparison) => {
                     compared += comparison.compared;
-                    is_complete &= comparison.found.is_empty();
+                    if !comparison.found.is_empty() {
+                        all_accounted = false;
+                    }
                 }
+                // A retry would not help this table, but the others can still be audited.
                 Err(failure) if is_lasting(&failure) => {
                     omitted.push(failure.to_string());
-                    is_complete = false;
+                    all_accounted = false;
                 }
                 Err(failure) => return Err(failure),
             }
         }
-        let accounted_until = scope.published_until().filter(|_| is_complete);
-        if accounted_until > scope.stored.accounted_until {
-            self.findings()
-                .await?
-                .store(&AuditProgress { accounted_until, ..AuditProgress::default() })
-                .await?;
+
+        // A clean audit proves that all rows are accounted for, up to the time until which they are processed.
+        if all_accounted
+            && let Some(until) = scope.published_until()
+            && scope.stored.accounted_until.is_none_or(|stored| until > stored)
+        {
+            let progress =
+                AuditProgress { accounted_until: Some(until), ..AuditProgress::default() };
+            self.findings().await?.store(&progress).await?;
         }
         Ok((compared, omitted))
     }
 
-    /// Takes the rows off the list that have a receipt by now, and returns the others.
+    /// Removes the listed rows that are accounted for by now, and returns the remaining ones.
     pub async fn resolve(&mut self) -> Result<Vec<UnaccountedRow>, Failure> {
         let mut listed = self.findings().await?.list().await?;
         if listed.is_empty() {
@@ -70,15 +83,17 @@ impl Audit {
         let scope = self.scope().await?;
         for table in scope.catalog.tables.values().filter(|it| it.creation_time().is_some()) {
             let Some(expected) = scope.expectation(table) else { continue };
-            let is_own = |row: &UnaccountedRow| row.may_be_in(table, &expected.state);
+            let is_in_table = |row: &UnaccountedRow| row.may_be_in(table, &expected.state);
             let mut wanted = WantedKeys::default();
-            listed
-                .iter()
-                .filter(|row| is_own(row))
-                .for_each(|row| wanted.insert(row.key, row.created_at));
+            for row in listed.iter().filter(|row| is_in_table(row)) {
+                wanted.insert(row.key, row.created_at);
+            }
+
+            // The search removes every key that is accounted for.
             ReceiptSearch::default().run(self.session.get().await?, &expected, &mut wanted).await?;
-            let resolved: Vec<_> =
-                listed.extract_if(.., |row| is_own(row) && !wanted.contains(row.key)).collect();
+            let resolved: Vec<_> = listed
+                .extract_if(.., |row| is_in_table(row) && !wanted.contains(row.key))
+                .collect();
             self.findings().await?.remove(&resolved).await?;
         }
         Ok(listed)
@@ -101,10 +116,12 @@ impl Audit {
         Ok(selected)
     }
 
+    /// Reads the relay's tables, the states of its shards, and the audit's stored progress.
     pub(super) async fn scope(&mut self) -> Result<AuditScope, Failure> {
         AuditScope::read(self.session.get().await?, &self.source).await
     }
 
+    /// Scans one whole table, and stores the unaccounted rows that are not `listed` yet.
     async fn compare(
         &mut self,
         expected: Expectation,
@@ -112,9 +129,9 @@ impl Audit {
     ) -> Result<Comparison, Failure> {
         let session = self.session.get().await?;
         let files = TableFile::all(session, &expected.table, expected.table.oid).await?;
-        let mut comparison =
-            Comparison::begin(session, expected, &files, |_| Some(Condition::all([])), listed)
-                .await?;
+        let all_rows = |_: &TableFile| Some(Condition::all([]));
+        let mut comparison = Comparison::begin(session, expected, &files, all_rows, listed).await?;
+        // Each step returns whether more remain.
         while comparison.step(self.session.get().await?).await? {}
         comparison.list_found(self.session.get().await?).await?;
         Ok(comparison)

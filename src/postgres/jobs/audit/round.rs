@@ -1,4 +1,8 @@
-//! One round of the background audit. The tables share its read budget, and an unfinished scan continues in the next round.
+//! Runs the periodic *rounds* of the background audit, for the auditor task.
+//!
+//! A round scans the tables for *unaccounted* rows, which are processed but have no receipt, and then expires old
+//! receipts. The tables share a budget of bytes to read, and an unfinished scan continues in the next round. An audited
+//! table's receipt horizon advances to the expiry's *cutoff* only after a scan has compared the rows before that time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,23 +30,26 @@ use crate::primitives::timestamp::Timestamp;
 pub(super) const INTERVAL: Duration = Duration::from_secs(300);
 const HOUR: Duration = Duration::from_secs(3600);
 /// The longest pause between two scans of a changing table, in hours.
-const MAX_PAUSE: f64 = 6.0;
+const MAX_SCAN_PAUSE_HOURS: f64 = 6.0;
 
+/// The state that the background audit keeps in memory between rounds.
 pub(super) struct AuditRounds {
     pub(super) audit: Audit,
-    /// The unfinished scans by table, which hold only for the server on which they began.
+    /// The unfinished scans, by table OID.
     running: BTreeMap<u32, TableAudit>,
+    /// Identifies the server process on which those scans began. A restart or failover invalidates them.
     incarnation: Option<Incarnation>,
-    /// The tables whose failure is already logged.
+    /// The OIDs of the tables whose failure is already logged.
     failing: BTreeSet<u32>,
 }
 
+/// The working state of a single round.
 struct AuditRound {
     scope: AuditScope,
     now: Timestamp,
-    /// Has exactly the audited tables.
+    /// What the completed scans have covered, by table OID. Every audited table has an entry, and no other does.
     cursors: BTreeMap<u32, AuditCursor>,
-    /// The horizons to move.
+    /// The times to which receipt horizons advance at the end of the round, by table OID.
     horizons: BTreeMap<u32, Timestamp>,
 }
 
@@ -51,54 +58,68 @@ impl AuditRounds {
         Self { audit, running: BTreeMap::new(), incarnation: None, failing: BTreeSet::new() }
     }
 
+    /// Runs one round.
     pub(super) async fn run(&mut self) -> Result<(), Failure> {
-        let incarnation = Incarnation::read(self.audit.session.get().await?).await?;
-        if self.incarnation.replace(incarnation.clone()) != Some(incarnation) {
+        let server_run = Incarnation::read(self.audit.session.get().await?).await?;
+        let previous_run = self.incarnation.replace(server_run.clone());
+        if previous_run != Some(server_run) {
             self.running.clear();
         }
-        let listed = self.audit.resolve().await?;
+
+        let unaccounted = self.audit.resolve().await?;
         let scope = self.audit.scope().await?;
         let session = self.audit.session.get().await?;
         let now = current_horizon(session).await?.time;
-        let expiry = Expiry::plan(session, &self.audit.source, &scope, now, &listed).await?;
+        let expiry = Expiry::plan(session, &self.audit.source, &scope, now, &unaccounted).await?;
+
         let mut round = AuditRound { scope, now, cursors: BTreeMap::new(), horizons: expiry.due() };
-        self.begin_scans(&mut round, &listed).await?;
+        self.begin_scans(&mut round, &unaccounted).await?;
         self.continue_scans(&mut round).await?;
         expiry.apply(&mut self.audit, &round.horizons).await?;
         self.store(&round).await
     }
 
-    /// Leaves in `horizons` only the tables that cannot be audited.
+    /// Begins a scan of each table that is due for one.
+    ///
+    /// It removes every audited table from `round.horizons`, because that horizon must wait for the end of the scan. The
+    /// tables that cannot be audited remain, so their receipts expire without a scan.
     async fn begin_scans(
         &mut self,
         round: &mut AuditRound,
-        listed: &[UnaccountedRow],
+        unaccounted: &[UnaccountedRow],
     ) -> Result<(), Failure> {
         let AuditRound { scope, now, cursors, horizons } = round;
-        let stored = scope.stored.cursors.as_deref().and_then(|it| serde_json::from_str(it).ok());
-        let mut stored: BTreeMap<u32, AuditCursor> = stored.unwrap_or_default();
+        let stored_cursors =
+            scope.stored.cursors.as_deref().and_then(|it| serde_json::from_str(it).ok());
+        let mut stored_cursors: BTreeMap<u32, AuditCursor> = stored_cursors.unwrap_or_default();
         for (oid, table) in &scope.catalog.tables {
             // A revoked privilege must not expire the receipts of a table that was audited before.
-            let is_readable = table.may_select() || stored.contains_key(oid);
-            let Some(expected) =
-                scope.expectation(table).filter(|it| it.since.is_some() && is_readable)
-            else {
+            let is_readable = table.may_select() || stored_cursors.contains_key(oid);
+            let Some(expected) = scope.expectation(table) else { continue };
+            if expected.since.is_none() || !is_readable {
                 continue;
-            };
-            let cursor = cursors.entry(*oid).or_insert(stored.remove(oid).unwrap_or_default());
+            }
+
+            let cursor =
+                cursors.entry(*oid).or_insert(stored_cursors.remove(oid).unwrap_or_default());
+            // A table is scanned only once for each cutoff.
             let cutoff = horizons.remove(oid).filter(|time| cursor.cutoff != Some(*time));
             let is_running =
                 self.running.get(oid).is_some_and(|it| it.comparison.expected.is_like(&expected));
             if is_running {
                 continue;
             }
+
             self.running.remove(oid);
-            if cutoff.is_none() && cursor.next_scan > Some(*now) {
+            let is_paused = cursor.next_scan.is_some_and(|next_scan| next_scan > *now);
+            if cutoff.is_none() && is_paused {
                 continue;
             }
             let session = self.audit.session.get().await?;
-            match TableAudit::begin(session, scope, expected, cursor, cutoff, listed).await {
-                Ok(scan) => drop(self.running.insert(*oid, scan)),
+            match TableAudit::begin(session, scope, expected, cursor, cutoff, unaccounted).await {
+                Ok(scan) => {
+                    self.running.insert(*oid, scan);
+                }
                 Err(failure) => self.on_failure(table, failure)?,
             }
         }
@@ -106,7 +127,8 @@ impl AuditRounds {
         Ok(())
     }
 
-    /// The smallest scan comes first, and leaves the rest of its share to the larger ones.
+    /// Divides the round's budget equally among the running scans. The smallest scan runs first, so that the larger ones
+    /// can use the rest of its share.
     async fn continue_scans(&mut self, round: &mut AuditRound) -> Result<(), Failure> {
         let mut queue: Vec<_> = self
             .running
@@ -121,11 +143,15 @@ impl AuditRounds {
             let result = self.read(&mut scan, remaining.saturating_sub(share)).await;
             budget = budget.saturating_sub(remaining - scan.comparison.scan.remaining_bytes());
             match result {
-                Ok(true) => self.finish(round, scan).await?,
-                Ok(false) => drop(self.running.insert(oid, scan)),
+                Ok(has_ended) if has_ended => self.finish(round, scan).await?,
+                Ok(_) => {
+                    self.running.insert(oid, scan);
+                }
                 Err(failure) => {
                     let table = Arc::clone(&scan.comparison.expected.table);
-                    if !is_lasting(&failure) && failure.peer_code() != Some(REWRITTEN) {
+                    let can_resume =
+                        !is_lasting(&failure) && failure.peer_code() != Some(REWRITTEN);
+                    if can_resume {
                         self.running.insert(oid, scan);
                     }
                     self.on_failure(&table, failure)?;
@@ -135,74 +161,87 @@ impl AuditRounds {
         Ok(())
     }
 
-    /// Reads until only `leave` bytes remain, during half of the time. Returns whether the scan has ended.
+    /// Continues a scan until at most `bytes_to_leave` are unread, and returns whether it has ended. It sleeps as long as
+    /// each step took, which halves the load on the server.
     async fn read(
         &mut self,
         TableAudit { comparison, .. }: &mut TableAudit,
-        leave: u64,
+        bytes_to_leave: u64,
     ) -> Result<bool, Failure> {
-        while let began = Instant::now()
-            && comparison.step(self.audit.session.get().await?).await?
-        {
-            if comparison.scan.remaining_bytes() <= leave {
-                return comparison.look_up(self.audit.session.get().await?).await.map(|()| false);
+        loop {
+            let began = Instant::now();
+            let has_more = comparison.step(self.audit.session.get().await?).await?;
+            if !has_more {
+                return Ok(true);
+            }
+            if comparison.scan.remaining_bytes() <= bytes_to_leave {
+                comparison.look_up(self.audit.session.get().await?).await?;
+                return Ok(false);
             }
             sleep(began.elapsed()).await;
         }
-        Ok(true)
     }
 
+    /// Stores the unaccounted rows of an ended scan, and puts the table's new cursor and receipt horizon into `round`.
     async fn finish(&mut self, round: &mut AuditRound, scan: TableAudit) -> Result<(), Failure> {
         let comparison = &scan.comparison;
         let table = &scan.comparison.expected.table;
-        if let Some((first, incarnation)) = comparison.found.first().zip(self.incarnation.as_ref())
+        if let Some(first) = comparison.found.first()
+            && let Some(server_run) = &self.incarnation
         {
             let findings = self.audit.findings().await?;
-            incarnation.verify(findings.session).await?;
+            server_run.verify(findings.session).await?;
             comparison.list_found(findings.session).await?;
             warn!(table = %table.name, rows = comparison.found.len(), event = first.id, fix = format!("`{AUDIT}`"), "published rows have no receipt");
-            // Rows that did not fit into the list must be compared again.
+            // The stored list has a size limit. Rows that did not fit must be compared again, so the cursor stays.
             if findings.list().await?.len().max(comparison.found.len()) >= MAX_UNACCOUNTED {
                 return Ok(());
             }
         }
+
         let oid = table.oid;
         let bytes = comparison.scan.total_bytes();
         let (mut cursor, horizon) = scan.finish();
-        // Scans for new rows may cost one table the budget of one round per hour.
-        let pause = HOUR
-            .mul_f64((bytes as f64 / self.budget() as f64).min(MAX_PAUSE))
-            .min(sabotage::max_wait());
+        // The table pauses for an hour per round's budget that its scan has read, which limits the cost of large tables.
+        let pause_hours = (bytes as f64 / self.budget() as f64).min(MAX_SCAN_PAUSE_HOURS);
+        let pause = HOUR.mul_f64(pause_hours).min(sabotage::max_wait());
         if pause > INTERVAL {
             cursor.next_scan =
                 Some(round.now.plus_micros(pause.as_micros().try_into().unwrap_or(0)));
         }
         round.cursors.insert(oid, cursor);
-        round.horizons.extend(horizon.map(|time| (oid, time)));
+        if let Some(time) = horizon {
+            round.horizons.insert(oid, time);
+        }
         self.failing.remove(&oid);
         Ok(())
     }
 
+    /// Stores the cursors, and the time until which all rows are accounted for, if either has advanced.
     async fn store(
         &mut self,
         AuditRound { scope, cursors, .. }: &AuditRound,
     ) -> Result<(), Failure> {
         let findings = self.audit.findings().await?;
+        // This is the earliest time of any table. It is `None` if any of the times is unknown.
         let until = cursors.values().map(|it| it.until).fold(scope.published_until(), Option::min);
         let accounted_until = if findings.list().await?.is_empty() { until } else { None };
         let cursors = serde_json::to_string(cursors).ok();
-        if cursors == scope.stored.cursors && accounted_until <= scope.stored.accounted_until {
+        let has_advanced = accounted_until
+            .is_some_and(|until| scope.stored.accounted_until.is_none_or(|stored| until > stored));
+        if cursors == scope.stored.cursors && !has_advanced {
             return Ok(());
         }
         findings.store(&AuditProgress { accounted_until, cursors, expired_before: None }).await
     }
 
-    /// In bytes per round.
+    /// Converts `audit_budget`, which is in bytes per hour, to the bytes that one round may read.
     fn budget(&self) -> u64 {
         self.audit.source.audit_budget as u64 / (HOUR.as_secs() / INTERVAL.as_secs())
     }
 
-    /// The failure of one table delays no other. A failure of the connection ends the round.
+    /// Logs a failure that concerns only this table, so that the other tables continue. Any other failure, such as a lost
+    /// connection, is returned and ends the round.
     fn on_failure(&mut self, table: &Table, failure: Failure) -> Result<(), Failure> {
         let is_temporary = matches!(failure.peer_code(), Some(LOCKED | CANCELED | REWRITTEN));
         if !is_temporary && !is_lasting(&failure) {

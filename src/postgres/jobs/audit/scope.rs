@@ -1,4 +1,5 @@
-//! The tables that an audit covers, and why it omits others.
+//! Reads the tables and stored states on which an audit works. It also words the reasons why a table is not audited,
+//! for `pgoutbox audit` and the diagnostic checks.
 
 use std::sync::Arc;
 
@@ -14,15 +15,17 @@ use crate::primitives::timestamp::Timestamp;
 
 /// The stored states of a relay's shards, and its tables.
 pub(super) struct AuditScope {
+    /// The name that the relay's shards share.
     pub(super) relay: String,
-    /// All those of the database.
+    /// The stored states of all relays in the database.
     relays: Vec<Stored>,
     pub(super) catalog: Catalog,
     pub(super) stored: AuditProgress,
 }
 
 impl AuditScope {
-    /// The states are read first: whatever they call published has its receipt or its parked row by then.
+    /// Reads the scope. The states come first, so that every row that they record as processed already has its receipt or
+    /// parked event when later queries look for it.
     pub(super) async fn read(
         session: &SqlSession,
         source: &PostgresConfig,
@@ -36,35 +39,43 @@ impl AuditScope {
         })
     }
 
+    /// Returns the relay's shards, except those whose state is untrusted, in an old format, or still pending activation.
     pub(super) fn shards(&self) -> impl Iterator<Item = (&Stored, &State)> {
         let own = self.relays.iter().filter(|it| it.set() == self.relay && it.is_trusted);
-        own.filter_map(|it| Some((it, it.current().filter(|state| !state.is_pending())?)))
+        own.filter_map(|stored| {
+            let state = stored.current().filter(|state| !state.is_pending())?;
+            Some((stored, state))
+        })
     }
 
     pub(super) fn states(&self) -> impl Iterator<Item = &State> {
         self.shards().map(|(_, state)| state)
     }
 
-    /// Whether a shard awaits `recover`, so that it is unknown which receipts it needs.
+    /// Returns whether a shard's state was copied from another database. Until `pgoutbox recover` has run, it is unknown
+    /// which receipts that shard needs.
     pub(super) fn has_untrusted_shard(&self) -> bool {
         self.relays.iter().any(|it| it.set() == self.relay && !it.is_trusted)
     }
 
+    /// Returns the rows of `table` that need a receipt, or `None` if no shard has a usable state.
     pub(super) fn expectation(&self, table: &Arc<Table>) -> Option<Expectation> {
         let mut expected =
             Expectation::new(&self.relay, table, self.states().next()?, &self.relays);
-        self.states().for_each(|state| expected.add(state, table));
+        for state in self.states() {
+            expected.add(state, table);
+        }
         expected.exempt_before(self.stored.expired_before);
         Some(expected)
     }
 
-    /// The time before which every committed row counts as published.
+    /// Returns the time before which every committed row is processed, or `None` if that is unknown for any shard.
     pub(super) fn published_until(&self) -> Option<Timestamp> {
         self.states().map(State::published_until).min().flatten()
     }
 }
 
-/// Why the audit omits a table.
+/// Returns a message that says why the audit omits this table, or `None` if the table is audited.
 pub fn omission(state: &State, table: &Table) -> Option<String> {
     let reason = if state.mark(table).is_some() {
         "it is polled by a status column, which others can set too"
@@ -82,12 +93,16 @@ pub fn omission(state: &State, table: &Table) -> Option<String> {
     Some(format!("table `{}` is not audited: {reason}", table.name))
 }
 
-/// Why the audit exempts even the newest rows of a table for now.
+/// Returns a message if the audit must exempt even the table's newest rows for now.
+///
+/// A creation time without a time zone can be hours ahead of the real time. Only a value that exceeds the receipt
+/// horizon by that maximum lead proves that its row was written after the horizon.
 pub fn postponement(state: &State, table: &Table) -> Option<String> {
     let column = table.creation_time().filter(|it| it.lead > 0)?;
     let from = column.surely_after(state.horizon(table.oid, table)?.time);
-    // Local time can be behind UTC too.
-    (Timestamp::now() < column.surely_after(from)).then(|| {
+    // Local time can also be behind UTC, so new rows may take as long again to reach that value.
+    let postponed_until = column.surely_after(from);
+    (Timestamp::now() < postponed_until).then(|| {
         format!("table `{}` is audited only where {} is {from} or later, because that column has no time zone", table.name, column.sql)
     })
 }
