@@ -2,6 +2,8 @@
 //!
 //! The request and its progress are stored in the relay's row in `pgoutbox.relay`. A resend therefore resumes after a restart,
 //! and can be requested while no relay runs.
+//!
+//! [`machine`] makes every decision without I/O, and [`worker`] runs its queries and passes the events to the core.
 
 pub mod machine;
 mod filter;

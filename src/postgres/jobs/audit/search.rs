@@ -1,4 +1,9 @@
-//! Looks up the receipts of many rows at once. The rows are in memory, and the receipts stream past them.
+//! Looks up the receipts of many rows at once, for the audit.
+//!
+//! The rows' receipt keys, which are digests of the event ID and of the creation time, are held in memory. Receipts
+//! are read page by page, and each one removes the keys that it matches. The likeliest receipts are read first.
+//!
+//! Receipts are stored under a *receipt source*: the OID and name that their table had at the time.
 
 use foldhash::HashMap;
 use smallvec::SmallVec;
@@ -12,18 +17,24 @@ use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::receipt::ReceiptKey;
 
+/// Stands in for the table OID of a parked event, which stores only the table's name.
+const UNKNOWN_OID: u32 = 0;
+
 /// Keys that have no known receipt yet.
 #[derive(Debug, Default)]
 pub(super) struct WantedKeys {
+    /// The keys by the hash of their event ID, which several rows can share.
     by_id: HashMap<u64, SmallVec<[ReceiptKey; 1]>>,
     /// The oldest and the newest creation time.
     created: Option<(Timestamp, Timestamp)>,
+    /// Whether any row lacks a creation time, so that receipts cannot be filtered by it.
     lacks_time: bool,
 }
 
+/// The state that is carried from the search for one batch of rows to the next.
 #[derive(Debug, Default)]
 pub(super) struct ReceiptSearch {
-    /// Where the previous search had its first match. Neighboring rows usually have their receipts after that.
+    /// The write time of the previous search's first match. Neighboring rows usually have their receipts after that.
     hint: Option<Timestamp>,
     /// The creation time of the oldest wanted event that is still parked.
     pub(super) oldest_parked: Option<Timestamp>,
@@ -32,7 +43,10 @@ pub(super) struct ReceiptSearch {
 impl WantedKeys {
     pub(super) fn insert(&mut self, key: ReceiptKey, created: Option<Timestamp>) {
         self.by_id.entry(key.id).or_default().push(key);
-        let Some(created) = created else { return self.lacks_time = true };
+        let Some(created) = created else {
+            self.lacks_time = true;
+            return;
+        };
         let (oldest, newest) = self.created.unwrap_or((created, created));
         self.created = Some((oldest.min(created), newest.max(created)));
     }
@@ -45,7 +59,7 @@ impl WantedKeys {
         self.by_id.is_empty()
     }
 
-    /// Returns whether any key had the receipt's ID.
+    /// Removes the keys that match a receipt. Returns whether any key had the receipt's ID.
     pub(super) fn remove_matches(&mut self, receipt: ReceiptKey) -> bool {
         let Some(keys) = self.by_id.get_mut(&receipt.id) else { return false };
         keys.retain(|key| !key.matches(receipt));
@@ -66,11 +80,15 @@ impl ReceiptSearch {
     ) -> Result<(), Failure> {
         let Expectation { relay, table, state, slots, .. } = expected;
         let Some(column) = table.creation_time() else { return Ok(()) };
-        let created = wanted.created.filter(|_| !wanted.lacks_time);
-        let earliest = |(oldest, _): (Timestamp, _)| {
+        let created = if wanted.lacks_time { None } else { wanted.created };
+        // A receipt is normally written after its row was created, but a skewed clock or a local time zone can put the
+        // creation time ahead.
+        let earliest = wanted.created.map(|(oldest, _)| {
             Timestamp::from_micros(oldest.as_micros().saturating_sub(CLOCK_SKEW + column.lead))
-        };
-        let earliest = wanted.created.map(earliest);
+        });
+
+        // Search the table's current source: first from the hint on, and then before it. `start` is the later of the known
+        // times, and `written` is a range of write times in which `None` is an open end.
         let current = ReceiptSource::current(relay, table);
         let start = self.hint.take().max(earliest);
         for written in [(start, None), (earliest, start)] {
@@ -81,19 +99,27 @@ impl ReceiptSearch {
         if wanted.is_empty() {
             return Ok(());
         }
-        // A parked row is removed only after its receipt is stored, so this order misses no event.
-        for event in stored_identities(session, slots, None, |_| Some(&table.config)).await? {
-            if may_be_table(0, &event.table.to_string(), table, state)
-                && wanted.remove_matches(event.key)
+
+        // Search the parked events. One is removed only after its receipt is stored, so reading them before the final
+        // search of the receipts misses no event.
+        let any_place = None;
+        for event in stored_identities(session, slots, any_place, |_| Some(&table.config)).await? {
+            if !may_be_table(UNKNOWN_OID, &event.table.to_string(), table, state) {
+                continue;
+            }
+            let was_wanted = wanted.remove_matches(event.key);
+            if was_wanted
                 && event.is_waiting
+                && let Some(created) = event.created.or(earliest)
             {
-                let created = event.created.or(earliest);
-                self.oldest_parked = self.oldest_parked.into_iter().chain(created).min();
+                self.oldest_parked =
+                    Some(self.oldest_parked.map_or(created, |oldest| oldest.min(created)));
             }
         }
-        for source in
-            ReceiptSource::of_table(&ReceiptSource::all(session, relay).await?, table, state)
-        {
+
+        // Search all write times of every source that the table may have had before a rename or restore.
+        let all_sources = ReceiptSource::all(session, relay).await?;
+        for source in ReceiptSource::of_table(&all_sources, table, state) {
             for written in [(earliest, None), (None, earliest)] {
                 scan(session, &source, ReceiptFilter { written, created }, wanted).await?;
             }
@@ -102,7 +128,8 @@ impl ReceiptSearch {
     }
 }
 
-/// Stops once nothing is wanted. Returns the time of the first write that had a match.
+/// Reads the source's receipts that pass `filter`, and removes their keys from `wanted` until that is empty. Returns
+/// the write time of the first match.
 async fn scan(
     session: &SqlSession,
     source: &ReceiptSource,
@@ -116,9 +143,12 @@ async fn scan(
         let Some((last, _)) = page.last() else { break };
         after = Some(*last);
         for ((written_at, _), keys) in &page {
-            let matches =
-                ReceiptKey::unpack(keys).filter(|key| wanted.remove_matches(*key)).count();
-            first_match = first_match.or((matches > 0).then_some(*written_at));
+            for key in ReceiptKey::unpack(keys) {
+                let was_wanted = wanted.remove_matches(key);
+                if was_wanted && first_match.is_none() {
+                    first_match = Some(*written_at);
+                }
+            }
         }
     }
     Ok(first_match)

@@ -1,4 +1,7 @@
-//! The background audit of one table. It reads only the changed partitions, unless receipts are about to expire.
+//! Chooses which rows of one table the background audit compares with their receipts, and records what it has covered.
+//!
+//! A *file* is one partition, or an unpartitioned table. A scan normally reads only the files that have changed, and
+//! compares only their new rows. When the receipts before a *cutoff* time are about to expire, it reads every file.
 
 use std::collections::BTreeMap;
 
@@ -19,21 +22,22 @@ use crate::primitives::timestamp::Timestamp;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub(super) struct AuditCursor {
-    /// By OID.
+    /// The progress in each file, by its OID.
     files: BTreeMap<u32, FileCursor>,
-    /// The rows committed before this time are compared.
+    /// The rows committed before this time have been compared.
     pub(super) until: Option<Timestamp>,
-    /// The latest expiry for which the table was scanned.
+    /// The latest cutoff for which the table was scanned.
     pub(super) cutoff: Option<Timestamp>,
-    /// Until then, the table is scanned only for an expiry.
+    /// Until this time, the table is scanned only if receipts are about to expire.
     pub(super) next_scan: Option<Timestamp>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 struct FileCursor {
-    /// The row versions of all earlier transactions are compared.
+    /// The row versions of all transactions before this one have been compared.
     xid: u64,
-    /// `None` if the file must be read again even if it does not change.
+    /// A fingerprint from the server's statistics, which shows whether the file has changed since. It is `None` if the
+    /// file must be read again even without a change.
     version: Option<FileVersion>,
 }
 
@@ -41,72 +45,92 @@ struct FileCursor {
 #[derive(Debug)]
 pub(super) struct TableAudit {
     pub(super) comparison: Comparison,
-    /// Holds once the comparison is complete.
+    /// The cursor to store once the comparison is complete.
     cursor: AuditCursor,
     cutoff: Option<Timestamp>,
 }
 
 impl TableAudit {
-    /// With a `cutoff`, it also compares all rows created before that time, whatever the cursor and the statistics say.
+    /// Prepares a scan of the rows that the `previous` cursor does not cover, except those that are known to be
+    /// `unaccounted` for. With a `cutoff`, it also compares all rows created before that time, even in unchanged files.
     pub(super) async fn begin(
         session: &SqlSession,
         scope: &AuditScope,
         expected: Expectation,
         previous: &AuditCursor,
         cutoff: Option<Timestamp>,
-        listed: &[UnaccountedRow],
+        unaccounted: &[UnaccountedRow],
     ) -> Result<Self, Failure> {
         let table = &expected.table;
         let mut files = TableFile::all(session, table, table.oid).await?;
         // The expectation does not cover a partition that was attached just now.
         files.retain(|it| table.members.contains(&it.oid));
+
+        // Every shard has processed all transactions before this one.
         let xid = scope
             .states()
             .map(|it| it.least_progress(table.oid).snapshot.xmin())
             .min()
             .unwrap_or(0);
-        // After `recover`, the progress can be behind the cursor.
-        let known =
-            |file: &TableFile| previous.files.get(&file.oid).copied().filter(|it| it.xid <= xid);
-        let unchanged = |file: &TableFile| {
-            known(file).filter(|it| it.version.is_some() && it.version == file.version())
+        // A file's cursor is ignored if it is ahead of that progress, as it can be after `pgoutbox recover`.
+        let valid_cursor = |file: &TableFile| {
+            previous.files.get(&file.oid).copied().filter(|cursor| cursor.xid <= xid)
         };
+        let cursor_if_unchanged = |file: &TableFile| {
+            valid_cursor(file)
+                .filter(|cursor| cursor.version.is_some() && cursor.version == file.version())
+        };
+
+        // This selects the rows created before the cutoff. Here and below, a transaction ID of 0 excludes no row.
         let expiring = cutoff
             .map(|time| Condition::from_sql(Horizon { xid: 0, time }.later_rows(table)).negated());
-        let select = |file: &TableFile| {
-            let horizon = known(file).map_or(0, |it| it.xid);
-            let is_new =
-                Condition::from_sql(Progress { horizon, ..Progress::default() }.is_recent());
+        let rows_to_compare = |file: &TableFile| {
+            let first_new_xid = valid_cursor(file).map_or(0, |cursor| cursor.xid);
+            let compared = Progress { horizon: first_new_xid, ..Progress::default() };
+            let is_new = Condition::from_sql(compared.is_recent());
             match &expiring {
                 Some(expiring) => Some(is_new.or(expiring)),
-                None => unchanged(file).is_none().then_some(is_new),
+                None if cursor_if_unchanged(file).is_some() => None,
+                None => Some(is_new),
             }
         };
-        let next = |file: &TableFile| {
-            (file.oid, unchanged(file).unwrap_or(FileCursor { xid, version: file.version() }))
+
+        let next_cursor = |file: &TableFile| {
+            (
+                file.oid,
+                cursor_if_unchanged(file).unwrap_or(FileCursor { xid, version: file.version() }),
+            )
         };
         let cursor = AuditCursor {
-            files: files.iter().map(next).collect(),
+            files: files.iter().map(next_cursor).collect(),
+            // The time never moves back, and stays the same if the current one is unknown.
             until: scope.published_until().max(previous.until),
             cutoff: cutoff.or(previous.cutoff),
             next_scan: previous.next_scan,
         };
         Ok(Self {
-            comparison: Comparison::begin(session, expected, &files, select, listed).await?,
+            comparison: Comparison::begin(session, expected, &files, rows_to_compare, unaccounted)
+                .await?,
             cursor,
             cutoff,
         })
     }
 
-    /// The new cursor, and the time to which the table's horizon may move. It never passes an unpublished or parked row.
+    /// Returns the new cursor and, if the scan had a cutoff, the time to which the table's receipt horizon may advance.
+    /// That time never passes an unprocessed or parked row.
     pub(super) fn finish(self) -> (AuditCursor, Option<Timestamp>) {
         let Self { comparison, mut cursor, cutoff } = self;
+        // A file with unprocessed rows must be read again.
         for oid in comparison.unpublished.keys() {
             cursor.files.entry(*oid).and_modify(|it| it.version = None);
         }
-        let lead = comparison.expected.table.creation_time().map_or(0, |it| it.lead);
-        let unsent = comparison.unpublished.values().chain(&comparison.search.oldest_parked);
-        let limits = unsent.map(|it| it.plus_micros(-lead));
-        (cursor, cutoff.map(|time| limits.fold(time, Timestamp::min)))
+
+        // A creation time without a time zone can be this far ahead of the real time.
+        let lead_micros = comparison.expected.table.creation_time().map_or(0, |column| column.lead);
+        let undelivered_times =
+            comparison.unpublished.values().chain(&comparison.search.oldest_parked);
+        let horizon_limits = undelivered_times.map(|created| created.plus_micros(-lead_micros));
+        let horizon = cutoff.map(|cutoff| horizon_limits.fold(cutoff, Timestamp::min));
+        (cursor, horizon)
     }
 }

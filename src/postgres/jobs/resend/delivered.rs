@@ -1,4 +1,6 @@
 //! Keeps resent rows from overtaking earlier rows that the relay has not delivered yet.
+//!
+//! The resend worker waits here before it sends a batch of keys.
 
 use std::time::Duration;
 
@@ -10,35 +12,41 @@ use crate::postgres::table::{Progress, Table};
 use crate::primitives::advice::STATUS;
 use crate::primitives::failure::Failure;
 
-/// Between two checks, plus the time that the last one took.
-const PAUSE: Duration = Duration::from_millis(100);
+/// The delay between two checks. The duration of the last check is added, to limit the load on the server.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// After this time without progress, the job reports that it is waiting.
-const PATIENCE: Duration = Duration::from_secs(10);
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Waits until every row that the table has now is settled.
+/// Waits until every row that the table has now is settled. Fails with a transient error if the relay stalls.
 pub(super) async fn until_delivered(
     session: &SqlSession,
     slot: &str,
     table: &Table,
 ) -> Result<(), Failure> {
     let mut rows = CommittedRows::new(Progress::now(session).await?);
-    let mut position = None;
-    let mut deadline = Instant::now() + PATIENCE;
-    while let began = Instant::now()
-        && began < deadline
-    {
+    let mut last_position = None;
+    let mut deadline = Instant::now() + STALL_TIMEOUT;
+    loop {
+        let began = Instant::now();
+        if began >= deadline {
+            break;
+        }
         let stored = Stored::read(session, slot).await?;
         let Some(state) = stored.as_ref().and_then(Stored::current) else { break };
         if !rows.has_pending(session, state, table).await? {
             return Ok(());
         }
-        if position.replace(state.checkpoint.position) < Some(state.checkpoint.position)
-            && state.pin_of(table.oid).is_none()
-        {
-            deadline = Instant::now() + PATIENCE;
+
+        // The wait is extended while the relay advances, unless the table is pinned and does not advance with it.
+        let position = state.checkpoint.position;
+        let has_advanced = last_position.is_none_or(|last| position > last);
+        last_position = Some(position);
+        if has_advanced && state.pin_of(table.oid).is_none() {
+            deadline = Instant::now() + STALL_TIMEOUT;
         }
-        sleep(PAUSE + began.elapsed()).await;
+        sleep(CHECK_INTERVAL + began.elapsed()).await;
     }
+
     let message = format!(
         "table `{}` has undelivered rows, which resent events must not overtake",
         table.name

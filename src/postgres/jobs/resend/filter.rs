@@ -1,4 +1,4 @@
-//! A resend's filter as an SQL condition.
+//! Translates the operator's filter for a resend into an SQL condition on one outbox table.
 
 use postgres_protocol::escape::escape_identifier;
 
@@ -6,9 +6,9 @@ use super::{ResendFilter, SelectedRow};
 use crate::outbox::{Role, RoleSource, Shape};
 use crate::postgres::replication::quote::literal;
 use crate::postgres::table::Table;
-use crate::primitives::timestamp::Timestamp;
 
-/// What an operator knows it by: `true` and not `t`, and a `char(n)` without its blanks.
+/// Returns an SQL expression for a role's value as an operator would type it. The cast to `text` yields `true` instead
+/// of `t`, and removes the padding of a `char(n)`.
 fn role(shape: &Shape, role: Role) -> String {
     match shape.role(role) {
         RoleSource::Column(index) => {
@@ -20,44 +20,55 @@ fn role(shape: &Shape, role: Role) -> String {
     }
 }
 
+/// Returns the SQL condition for the events of `table` that match `filter`.
+///
+/// The other arguments are SQL too. `is_event` selects the rows that are the relay's events, and `key_parts` are the
+/// parts of the ordering key as text. Without a `time_column`, a filter by time matches nothing.
 pub(super) fn condition(
     table: &Table,
-    are_events: &str,
+    is_event: &str,
     filter: &ResendFilter,
-    parts: &[String],
-    time: Option<&str>,
+    key_parts: &[String],
+    time_column: Option<&str>,
 ) -> String {
     let shape = &*table.shape;
-    let mut conditions = vec![are_events.to_owned()];
+    let mut conditions = vec![is_event.to_owned()];
     let ResendFilter { ids, key, event_type, aggregate_type, since, until, table: name, rows } =
         filter;
     if name.as_ref().is_some_and(|it| *it != table.name.table && *it != table.name.to_string()) {
         return "false".to_owned();
     }
-    conditions.extend(rows.as_ref().map(|rows| SelectedRow::condition(rows, table)));
+
+    if let Some(rows) = rows {
+        conditions.push(SelectedRow::condition(rows, table));
+    }
     if !ids.is_empty() {
-        // As texts: of several tables, one may have other ids.
+        // IDs are compared as text, because the same filter applies to tables whose IDs have different types.
         let ids: Vec<_> = ids.iter().map(|id| literal(id)).collect();
         conditions.push(format!("{} IN ({})", role(shape, Role::Id), ids.join(", ")));
     }
     if let Some(key) = key {
+        // The operator gives either the aggregate ID, or all parts of the ordering key joined with `/`.
         let key = literal(key);
         let id = role(shape, Role::AggregateId);
-        let parts = parts.join(", ");
+        let key_parts = key_parts.join(", ");
         conditions.push(format!(
-            "({id} = {key} OR array_to_string(ARRAY[{parts}]::text[], '/', '') = {key})"
+            "({id} = {key} OR array_to_string(ARRAY[{key_parts}]::text[], '/', '') = {key})"
         ));
     }
-    for (wanted, of) in [(event_type, Role::EventType), (aggregate_type, Role::AggregateType)] {
-        conditions
-            .extend(wanted.as_ref().map(|text| format!("{} = {}", role(shape, of), literal(text))));
+    for (wanted, type_role) in
+        [(event_type, Role::EventType), (aggregate_type, Role::AggregateType)]
+    {
+        if let Some(text) = wanted {
+            conditions.push(format!("{} = {}", role(shape, type_role), literal(text)));
+        }
     }
-    for (moment, comparison) in [(since, ">="), (until, "<")] {
-        let at = |moment: &Timestamp| match time {
-            Some(time) => format!("{time} {comparison} {}", literal(&moment.to_string())),
+    for (bound, comparison) in [(since, ">="), (until, "<")] {
+        let Some(bound) = bound else { continue };
+        conditions.push(match time_column {
+            Some(time) => format!("{time} {comparison} {}", literal(&bound.to_string())),
             None => "false".to_owned(),
-        };
-        conditions.extend(moment.as_ref().map(at));
+        });
     }
     conditions.join(" AND ")
 }

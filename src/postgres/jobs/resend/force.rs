@@ -1,4 +1,11 @@
-//! `resend --cancel --force`: ends a job without its relay, and records the open range as incomplete.
+//! Implements `resend --cancel --force`, which ends a canceled resend job without waiting for its relay.
+//!
+//! A job resends the keys of a table in the order of their hashes. Its cursor says which keys are finished, and
+//! `progress.started` is the last key that the relay has *reserved* for sending. The keys in between, the *open range*,
+//! may be partly sent. They are recorded as incomplete: individually if possible, and otherwise as a whole table.
+//!
+//! The job's *layout* describes the table that the cursor refers to. It is absent or *lagging* if an earlier release
+//! has run the job, and the extent of the open range is then unknown.
 
 use std::collections::BTreeMap;
 
@@ -15,10 +22,11 @@ use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::routing::Router;
 
-/// The keys are read without a lock, so the relay may reserve further ones meanwhile. After this many attempts the table is recorded.
-const ATTEMPTS: usize = 3;
+/// How many times to list the keys of the open range. They are read without a lock, so the relay may reserve further
+/// ones meanwhile. If that happens every time, the whole table is recorded as incomplete.
+const MAX_LISTING_ATTEMPTS: usize = 3;
 
-/// Ends the canceled job of the relay `slot`, if it is still open.
+/// Ends the canceled job of the relay that has this `slot`, unless the job has already ended.
 pub async fn force_cancel(
     session: &SqlSession,
     config: &Config<PostgresConfig>,
@@ -26,60 +34,71 @@ pub async fn force_cancel(
 ) -> Result<(), Failure> {
     let database = incomplete::database_id(session).await?;
     let mut router = Router::new(config);
-    let open_job = async || {
+    let read_canceled_job = async || {
         Ok::<_, Failure>(
             resend_job::read(session, slot).await?.filter(|it| it.is_open() && it.is_canceled),
         )
     };
-    for attempt in 1..=ATTEMPTS {
-        let Some(seen) = open_job().await? else { break };
-        let tables = match ResendTable::of_job(session, config, &mut router, &seen, &database).await
-        {
-            Err(_) if seen.current_layout().is_some_and(|it| !it.is_lagging) => Vec::new(),
-            tables => tables?,
-        };
-        let keys = open_keys(session, &mut router, &tables, &seen, slot).await;
-        let edit = Edit::begin(session, slot).await?;
-        let Some(mut job) = open_job().await? else { return edit.end().await };
-        let is_unchanged = job.progress.started == seen.progress.started;
-        if is_unchanged || attempt == ATTEMPTS {
+
+    for attempt in 1..=MAX_LISTING_ATTEMPTS {
+        let Some(job_before_lock) = read_canceled_job().await? else { break };
+        let tables =
+            match ResendTable::of_job(session, config, &mut router, &job_before_lock, &database)
+                .await
+            {
+                // The stored layout is enough to record the table, even if the table cannot be described now.
+                Err(_) if job_before_lock.current_layout().is_some_and(|it| !it.is_lagging) => {
+                    Vec::new()
+                }
+                tables => tables?,
+            };
+        let key_entries = open_keys(session, &mut router, &tables, &job_before_lock, slot).await;
+
+        let transaction = Edit::begin(session, slot).await?;
+        let Some(mut job) = read_canceled_job().await? else { return transaction.end().await };
+        let is_unchanged = job.progress.started == job_before_lock.progress.started;
+        if is_unchanged || attempt == MAX_LISTING_ATTEMPTS {
             let entry = |table| job.table_entry(&table, &database, slot, IncompleteCause::Canceled);
-            let entries = keys
-                .filter(|_| is_unchanged)
-                .unwrap_or_else(|| open_tables(&tables, &job).into_iter().map(entry).collect());
+            let entries = match key_entries {
+                Some(entries) if is_unchanged => entries,
+                _ => open_tables(&tables, &job).into_iter().map(entry).collect(),
+            };
             job.progress.stopped += entries.len() as u64;
             job.progress.ended_at = Some(Timestamp::now());
             resend_job::save(session, slot, &job).await?;
             let set = config.source.sharding.set.as_deref().unwrap_or(slot);
-            incomplete::edit(
-                session,
-                set,
-                &Vec::from_iter(entries.into_iter().map(IncompleteEdit::Add)),
-            )
-            .await?;
+            let additions = Vec::from_iter(entries.into_iter().map(IncompleteEdit::Add));
+            incomplete::edit(session, set, &additions).await?;
         }
-        edit.end().await?;
+        transaction.end().await?;
     }
     Ok(())
 }
 
+/// Returns the tables that may have partly sent keys.
 fn open_tables(tables: &[ResendTable], job: &ResendJob) -> Vec<TableLayout> {
+    // A job with `--only` does not promise that a key ends on its newest event.
     if job.only {
         return Vec::new();
     }
     if let Some(layout) = job.current_layout().filter(|it| !it.is_lagging) {
-        return layout.table.iter().filter(|_| job.has_open_range()).cloned().collect();
+        return match &layout.table {
+            Some(table) if job.has_open_range() => vec![table.clone()],
+            _ => Vec::new(),
+        };
     }
-    // An earlier release may have begun any table from its cursor on.
-    let first = job.progress.cursor.as_ref().map(|it| &it.table);
+
+    // Tables are resent in the order of their names. An earlier release may have begun any from the cursor's table on.
+    let cursor = job.progress.cursor.as_ref();
     tables
         .iter()
-        .filter(|it| Some(&it.table.name.sql()) >= first)
+        .filter(|candidate| cursor.is_none_or(|cursor| candidate.table.name.sql() >= cursor.table))
         .map(ResendTable::layout)
         .collect()
 }
 
-/// `None` if the keys cannot all be listed.
+/// Returns an entry for each ordering key in the open range, or `None` if there is no such range or its keys cannot all
+/// be listed.
 async fn open_keys(
     session: &SqlSession,
     router: &mut Router,
@@ -87,28 +106,38 @@ async fn open_keys(
     job: &ResendJob,
     slot: &str,
 ) -> Option<Vec<IncompleteEntry>> {
-    let layout =
-        job.current_layout().filter(|it| !it.is_lagging && !job.only && job.has_open_range())?;
-    let known = layout.table.as_ref()?;
-    let (_, started) = job.progress.started.as_ref()?;
+    let layout = job.current_layout()?;
+    if layout.is_lagging || job.only || !job.has_open_range() {
+        return None;
+    }
+    let stored_table = layout.table.as_ref()?;
+    let (_, last_reserved_key) = job.progress.started.as_ref()?;
     let cursor = job.progress.cursor.as_ref()?;
-    let table = tables.iter().find(|it| it.layout() == *known)?;
+    let table = tables.iter().find(|it| it.layout() == *stored_table)?;
+
     let mut keys = table.keys(session, router, cursor).await.ok()?;
-    keys.retain(|it| it.key <= *started);
-    let (rows, _) = table
-        .rows(session, &keys)
-        .await
-        .ok()
-        .filter(|(_, is_all)| *is_all && keys.len() <= MAX_ENTRIES)?;
-    let base = job.table_entry(known, &layout.database, slot, IncompleteCause::Canceled);
+    keys.retain(|it| it.key <= *last_reserved_key);
+    let (rows, has_all_rows) = table.rows(session, &keys).await.ok()?;
+    if !has_all_rows || keys.len() > MAX_ENTRIES {
+        return None;
+    }
+
+    // For each key, find the ID of its first missing event and the position of its last one. The rows are sorted.
+    let base = job.table_entry(stored_table, &layout.database, slot, IncompleteCause::Canceled);
     let mut missing = BTreeMap::new();
     for row in rows {
-        let earlier =
-            layout.missing.iter().filter(|_| row.key == cursor.key).min_by_key(|it| it.place);
-        let event = earlier.map_or(row.id, |it| it.event.clone());
-        missing.entry(row.key).or_insert(MissingEvents { event, ..base.missing.clone() }).place =
-            row.place;
+        // The cursor's own key may also lack events before the cursor.
+        let earlier = if row.key == cursor.key {
+            layout.missing.iter().min_by_key(|events| events.place)
+        } else {
+            None
+        };
+        let event = earlier.map_or(row.id, |events| events.event.clone());
+        let events =
+            missing.entry(row.key).or_insert(MissingEvents { event, ..base.missing.clone() });
+        events.place = row.place;
     }
+
     let ordered = keys.iter().filter(|it| it.ordering_key.is_some());
     ordered
         .map(|key| {

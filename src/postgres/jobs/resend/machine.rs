@@ -60,6 +60,7 @@ use crate::relay::resend::{ResendPage, ResendReport, ResendTicket, WatchedKeys};
 pub struct ResendMachine {
     slot: String,
     limits: ResendLimits,
+    /// The job in progress, if any.
     run: Option<JobRun>,
     list: IncompleteList,
     /// The sequence number of the last event that was handed to the core, which reports each outcome under that number.
@@ -77,7 +78,7 @@ pub struct ResendMachine {
 }
 
 impl ResendMachine {
-    /// `job` and `entries` are what is stored when the session starts.
+    /// Creates the machine from the `job` and the `entries` of incomplete keys that are stored when the session starts.
     pub fn new(
         slot: String,
         limits: ResendLimits,
@@ -102,6 +103,7 @@ impl ResendMachine {
         machine
     }
 
+    /// Prepares to run the stored job, unless there is none or it has ended.
     fn run_if_open(
         &self,
         job: Option<ResendJob>,
@@ -113,6 +115,7 @@ impl ResendMachine {
         Some(JobRun::new(range, self.limits, now))
     }
 
+    /// Decides what the worker must do next.
     pub fn next_step(&mut self, now: Now) -> ResendStep {
         let step = if self.must_reset_watch {
             ResendStep::Watch(Vec::new())
@@ -121,17 +124,19 @@ impl ResendMachine {
         } else if let Some(run) = &mut self.run {
             run.next_step(&mut self.list, now)
         } else if !self.list.unsaved_edits().is_empty() {
+            // There is no job to store, but the incomplete keys have changed.
             ResendStep::Save(None, self.list.unsaved_edits().to_vec())
         } else if self.must_load {
             ResendStep::Load
         } else {
+            // The machine is idle, so it waits without a deadline.
             ResendStep::Wait(None)
         };
         self.step_uses_store = matches!(step, ResendStep::Load | ResendStep::Save(..));
         step
     }
 
-    /// The incomplete ordering keys, each with the destination at which a live event would complete it.
+    /// Returns the hashes of the incomplete ordering keys, each with the destination at which a live event would complete it.
     pub fn incomplete_keys(&self) -> Vec<(u64, String)> {
         self.list.awaiting_live_events()
     }
@@ -145,6 +150,7 @@ impl ResendMachine {
         }
     }
 
+    /// Takes the core's report about a resent or live event.
     pub fn on_report(&mut self, report: ResendReport, now: Instant) {
         if let ResendReport::LiveAck(key, destination) = &report {
             self.list.on_live_ack(*key, destination);
@@ -154,6 +160,7 @@ impl ResendMachine {
         }
     }
 
+    /// Takes the stored job and the stored incomplete keys.
     pub fn on_loaded(
         &mut self,
         job: Option<ResendJob>,
@@ -167,18 +174,21 @@ impl ResendMachine {
         self.store_errors = 0;
     }
 
+    /// Takes the job's tables. `database` identifies the database in which their OIDs are valid.
     pub fn on_tables(&mut self, database: String, tables: Vec<SelectedTable>) {
         if let Some(run) = &mut self.run {
             run.on_tables(database, tables, &mut self.list);
         }
     }
 
+    /// Takes the next keys to resend. An empty list means that the table is finished.
     pub fn on_keys(&mut self, keys: Vec<ResendKey>) {
         if let Some(run) = &mut self.run {
             run.on_keys(keys, &mut self.list);
         }
     }
 
+    /// Takes the core's reply to a `Watch` step.
     pub fn on_watched(&mut self, watched: WatchedKeys) {
         if self.must_reset_watch {
             self.must_reset_watch = false;
@@ -202,6 +212,7 @@ impl ResendMachine {
         }
     }
 
+    /// Handles a successful save. `state` is what it found in the database, where an operator may have canceled the job.
     pub fn on_saved(&mut self, state: JobState, now: Instant) {
         self.list.on_saved();
         self.store_errors = 0;
@@ -213,6 +224,7 @@ impl ResendMachine {
         }
     }
 
+    /// Handles a failed step. The job handles failed queries on its tables, and a load or save is retried with backoff.
     pub fn on_error(&mut self, failure: &Failure, now: Instant) {
         if !self.step_uses_store
             && let Some(run) = &mut self.run

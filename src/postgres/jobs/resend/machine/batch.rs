@@ -3,6 +3,11 @@
 //! that the batch can repeat them after the old ones.
 //!
 //! Earlier keys are served first, so that a restart or a cancellation finds few unfinished keys.
+//!
+//! A key's *replay* tracks its rows, which are sorted by *place*: their position within the key. A key has *begun* once
+//! one of its events may have been sent, and must then be finished or recorded as incomplete. It *catches up* by asking
+//! the core for its noted events. The job's [`JobRange`] holds the begun keys and the *cursor*, from which a restart
+//! resumes. *Paced* rows are those that count against the rate limit.
 
 mod listing;
 
@@ -35,7 +40,8 @@ pub(super) const MAX_ATTEMPTS_WHEN_CANCELED: u32 = 4;
 /// begins.
 const MAX_STORED_REJECTIONS: usize = 2000;
 
-/// The replays of a batch's keys. A key has a number (`i64`) in its table, and an ordering key (`u64`) in the core.
+/// The replays of a batch's keys. Each key has two hashes: its *number* (`i64`), which SQL computes and by which the
+/// keys are sorted, and the one by which the core identifies the ordering key (`u64`).
 #[derive(Debug, Default)]
 pub(super) struct KeyBatch {
     /// The keys that the cursor has not passed, by number.
@@ -49,6 +55,7 @@ pub(super) struct KeyBatch {
     key_count: usize,
     /// The key of each row that is being read.
     keys_being_read: Vec<i64>,
+    /// The rows in flight, by the sequence number under which the core reports their outcomes.
     in_flight: HashMap<ResendTicket, SentRow>,
     /// The next page tells the core to stop noting the live events of these keys.
     keys_to_unwatch: Vec<u64>,
@@ -71,6 +78,7 @@ struct SentRow {
 }
 
 impl KeyBatch {
+    /// Returns whether the batch is finished or aborted, and has nothing in flight.
     pub(super) fn is_over(&self) -> bool {
         self.in_flight.is_empty() && (self.is_aborted || self.replays.is_empty())
     }
@@ -137,8 +145,8 @@ impl KeyBatch {
             return None;
         }
         // No further key begins during an outage, because the job would then be obliged to finish it.
-        let is_outage =
-            self.retries().filter(|retry| retry.attempts.is_outage).count() > FEW_FAILURES;
+        let keys_seeing_outage = self.retries().filter(|retry| retry.attempts.is_outage).count();
+        let is_outage = keys_seeing_outage > FEW_FAILURES;
         let has_room_for_rejections = range.rejection_count() < MAX_STORED_REJECTIONS;
 
         let mut rows = Vec::new();
@@ -159,13 +167,14 @@ impl KeyBatch {
         (needs_catch_up || !rows.is_empty()).then_some(rows)
     }
 
-    /// The last key that ends within this many events of the start of `first_key`, or else `first_key` itself.
-    pub(super) fn last_key_within(&self, first_key: i64, events: usize) -> i64 {
+    /// Returns the last key such that the keys from `first_key` through it have at most `max_events` rows in total. The
+    /// result is at least `first_key`.
+    pub(super) fn last_key_within(&self, first_key: i64, max_events: usize) -> i64 {
         let mut last_key = first_key;
         let mut total = 0;
         for (&key, replay) in self.replays.range(first_key..) {
             total += replay.rows().len();
-            if total > events {
+            if total > max_events {
                 break;
             }
             last_key = key;
@@ -200,7 +209,7 @@ impl KeyBatch {
         for (&key, read) in requested_keys.iter().zip(rows) {
             let Some(replay) = self.replays.get_mut(&key) else { continue };
             range.begin_key(key);
-            // The core may have paused the key after a failure.
+            // The core may have paused the key after a failure. With none of its rows pending, it can resume.
             if replay.is_idle() {
                 page.resumed.extend(replay.key().ordering_key);
             }
@@ -210,6 +219,7 @@ impl KeyBatch {
 
             let state = match read {
                 None => RowState::Deleted,
+                // A noted live event can be older than the first row that the job selects.
                 Some(read) if read.place < replay.key().first => RowState::Unselected,
                 Some(read) => {
                     let row = replay.set_next_place(read.place);
@@ -228,6 +238,7 @@ impl KeyBatch {
                         ticket: *last_ticket,
                         transaction: substitute_transaction(&read, range.job()),
                         event: read.event,
+                        // The core routes an omitted event without sending it, which shows the destination that lacks it.
                         is_omitted: rejection.is_some() || replay.stop_cause().is_some(),
                     });
                     RowState::InFlight
@@ -247,6 +258,7 @@ impl KeyBatch {
         page
     }
 
+    /// Takes the core's report of what became of a resent event.
     pub(super) fn on_outcome(
         &mut self,
         ticket: ResendTicket,
@@ -303,6 +315,7 @@ impl KeyBatch {
         }
     }
 
+    /// Records that `destination` has acknowledged a live event of this key.
     pub(super) fn on_live_ack(&mut self, ordering_key: u64, destination: &str) {
         if let Some(replay) = self.replay_mut(ordering_key) {
             replay.on_live_ack(destination);

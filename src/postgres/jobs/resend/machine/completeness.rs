@@ -8,7 +8,7 @@
 use super::interface::ResendRow;
 use crate::postgres::store::incomplete::{IncompleteCause, MissingEvents};
 
-/// Further destinations of a key count as one unknown destination.
+/// How many destinations are tracked for one key. Any further ones count as a single unknown destination.
 const MAX_DESTINATIONS: usize = 64;
 
 /// What each destination has received of one key, and what it lacks.
@@ -159,7 +159,8 @@ impl DestinationState {
         self.acknowledged_place.is_some_and(|acknowledged| acknowledged >= place)
     }
 
-    /// Extends the missing events to `row`. A repair must start at the first of them that still exists.
+    /// Extends the missing events to `row`. They are stored as the ID of the first one that still exists, at which a later
+    /// resend must start, and the place that it must reach.
     fn add_missing(&mut self, row: &ResendRow, cause: IncompleteCause) {
         let event = match self.missing.take() {
             Some(earlier) if earlier.cause != IncompleteCause::Deleted => earlier.event,

@@ -1,4 +1,5 @@
-//! Builds a batch from the rows that were listed for its keys.
+//! Builds a resend's next batch of keys from the *listing*: the IDs of their rows, as one query has returned them. Each
+//! key gets a *replay*, which tracks how far its rows have been resent.
 //!
 //! A key's *number* is the hash by which a table's keys are sorted, and a row's *place* is its position among the rows of its
 //! key.
@@ -13,15 +14,15 @@ use super::super::range::JobRange;
 use super::KeyBatch;
 
 impl KeyBatch {
-    /// `rows` are sorted by key and place. Unless `has_all_rows` is set, the listing was cut off at its size limit.
-    /// `parked` has the ordering keys with parked events.
+    /// Builds the batch. `rows` are sorted by key and place. Unless `has_all_rows` is set, the listing was cut off at its
+    /// size limit. `parked` has the ordering keys with parked events, and `range` has the job and its position.
     pub fn new(
         mut keys: Vec<ResendKey>,
         mut rows: Vec<ResendRow>,
         has_all_rows: bool,
         parked: &HashSet<u64>,
         range: &JobRange,
-        list: &IncompleteList,
+        incomplete_list: &IncompleteList,
     ) -> Self {
         let mut cut_off_key = None;
         if !has_all_rows && let Some(last) = rows.last() {
@@ -31,8 +32,10 @@ impl KeyBatch {
             keys.retain(|key| rows.last().is_some_and(|row| key.key <= row.key));
         }
 
-        // This holds if the job resends a whole table of which an earlier attempt may have sent any key only in part.
-        let repairs_table = list.entries().iter().any(|entry| range.repairs_table(entry));
+        // A job *repairs* a table if it resends all of it after the table was recorded as incomplete. Any of its keys may
+        // then be partly sent already.
+        let repairs_table =
+            incomplete_list.entries().iter().any(|entry| range.repairs_table(entry));
         let mut batch = Self { key_count: keys.len(), ..Self::default() };
         let mut rows = rows.into_iter().peekable();
         for key in keys {
@@ -52,6 +55,7 @@ impl KeyBatch {
                 !may_be_rewound && key.ordering_key.is_some_and(|hash| parked.contains(&hash));
             if let Some(ordering_key) = key.ordering_key {
                 batch.numbers_by_ordering_key.insert(ordering_key, number);
+                // The core need not record the key's new events, because this replay will not repeat them.
                 if is_left_out || scope.is_selection_only {
                     batch.keys_to_unwatch.push(ordering_key);
                 }
@@ -75,7 +79,7 @@ impl KeyBatch {
     }
 }
 
-/// How many rows to use of a listing that was cut off after `last`.
+/// Returns how many rows to use of a listing that was cut off after `last`.
 ///
 /// The next batch must find the last key again in order to finish it. This batch therefore omits that whole key or, if the listing
 /// has no other, the rows at the last place.
