@@ -1,4 +1,4 @@
-//! A job's position within its current table.
+//! Represents a resend job's position within its current table.
 //!
 //! A job sends rows in the order of `(key, place)`. `key` is a hash of the row's ordering key, and `place` is the row's position
 //! among the rows of that key.
@@ -12,7 +12,7 @@ const BEFORE_FIRST_KEY: i64 = i64::MIN;
 const AFTER_LAST_KEY: i64 = i64::MAX;
 const AFTER_LAST_PLACE: i64 = i64::MAX;
 
-/// The position up to which a restart repeats nothing.
+/// The position from which a job resumes after a restart. Nothing before it is sent again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum JobCursor {
     TableStart,

@@ -1,13 +1,16 @@
-//! The example key and rows of the machine's unit tests.
+//! Provides an example key and its rows for the unit tests of the resend state machine.
 
 use super::interface::{ResendKey, ResendRow};
 
+/// The hash by which SQL sorts the example key. Its value is arbitrary.
 pub(super) const KEY: i64 = 7;
 
+/// Returns the example key, whose first selected row is `row(1)`. The core knows it by another arbitrary hash, 70.
 pub(super) fn key() -> ResendKey {
     ResendKey { key: KEY, ordering_key: Some(70), parts: vec![Some("a".to_owned())], first: 1 }
 }
 
+/// Returns the row at this position among the rows of the example key.
 pub(super) fn row(place: i64) -> ResendRow {
     ResendRow { key: KEY, place, id: format!("event-{place}") }
 }

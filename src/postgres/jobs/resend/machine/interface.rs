@@ -1,4 +1,4 @@
-//! The steps that the resender asks for, and their results.
+//! Defines the steps that the resend state machine asks its worker to perform, and the results that the worker returns.
 //!
 //! A key's *number* is the hash by which a table's keys are sorted, and a row's *place* is its position among the rows of its
 //! key. *Live* events are those that the relay delivers normally during the resend. A key is *incomplete* if a destination may
@@ -17,8 +17,9 @@ pub const BATCH_KEYS: usize = 5000;
 
 /// What the worker must do next. Each step names the machine's method that takes its result. That method, or `on_error`, must be the next call.
 ///
-/// A query first waits until the transactions `xids` are visible. With `awaits_backlog`, it then waits until the rows that
-/// the table has by then are delivered. A wait that takes too long fails the step.
+/// A step with `xids` waits before its query until those transactions are visible. A step with `awaits_backlog` waits
+/// after its query until the relay has delivered the table's current rows. A wait that takes too long fails the step.
+/// `oid` identifies the outbox table.
 #[derive(Debug)]
 pub enum ResendStep {
     /// Read the stored job and the incomplete keys, and call `on_loaded`.
@@ -27,7 +28,7 @@ pub enum ResendStep {
     Describe(Box<ResendJob>),
     /// Select the table's next keys after the cursor, and call `on_keys`.
     FindKeys { oid: u32, cursor: ResendCursor, awaits_backlog: bool },
-    /// Have the core note the live events of only these ordering keys, and call `on_watched`.
+    /// Have the core record the IDs of live events for exactly these ordering keys, and call `on_watched`.
     Watch(Vec<u64>),
     /// List the IDs of these keys' rows, and call `on_rows`.
     ListRows { oid: u32, keys: Vec<ResendKey>, xids: Vec<u32>, awaits_backlog: bool },
@@ -42,17 +43,20 @@ pub enum ResendStep {
 /// The relay's limits, of which a resend takes at most half.
 #[derive(Clone, Copy, Debug)]
 pub struct ResendLimits {
+    /// The rate limit in events per second, if there is one.
     pub max_rate: Option<usize>,
+    /// How many events the window holds.
     pub window_events: usize,
 }
 
 /// An outbox table from which a job resends events.
 #[derive(Clone, Debug)]
 pub struct SelectedTable {
+    /// The table's OID and name, and the SQL expressions for a row's key and place.
     pub layout: TableLayout,
     /// A hash of each of its routes, in order.
     pub routes: Vec<u32>,
-    /// The job's filter excludes none of its events.
+    /// Whether the job's filter selects every event of the table.
     pub has_all_rows: bool,
 }
 
@@ -61,7 +65,7 @@ pub struct SelectedTable {
 pub struct ResendKey {
     /// The key's number: a hash that SQL computes, which determines the order of keys.
     pub key: i64,
-    /// Its hash in the core; `None` for an event without an ordering key.
+    /// The hash by which the core identifies the key; `None` for an event without an ordering key.
     pub ordering_key: Option<u64>,
     /// The values that the ordering key consists of.
     pub parts: Vec<Option<String>>,

@@ -40,6 +40,7 @@ pub(super) struct KeyReplay {
     scope: ReplayScope,
     /// The rows that were listed from the table, followed by the noted live events.
     rows: Vec<ResendRow>,
+    /// How many of `rows` were listed from the table.
     listed_count: usize,
     settled_count: usize,
     /// The states of the rows that were read but are not settled. They follow the settled ones in `rows`.
@@ -49,6 +50,7 @@ pub(super) struct KeyReplay {
     stop: Option<KeyStop>,
     /// Whether a schema violation has already added this key to [`ResendProgress::stopped`].
     is_counted_as_stopped: bool,
+    /// Tracks which destinations may be left without the key's newest event.
     completeness: Completeness,
 }
 
@@ -256,7 +258,8 @@ impl KeyReplay {
         self.pending.push_back(state);
     }
 
-    /// Records the outcome of the row at `index`. The caller must then call [`Self::settle`].
+    /// Records the outcome of the row at `index`. The caller must then call [`Self::settle`]. With `is_optional`, a
+    /// rejection of the row does not make the key incomplete.
     pub(super) fn on_outcome(&mut self, index: usize, outcome: ResendOutcome, is_optional: bool) {
         // A retried row is the only one in flight, so it leaves nothing to drain.
         if outcome.pauses_key && matches!(self.phase, KeyPhase::Sending) {
@@ -270,6 +273,7 @@ impl KeyReplay {
         }
     }
 
+    /// Records that `destination` has acknowledged a live event of this key.
     pub(super) fn on_live_ack(&mut self, destination: &str) {
         self.completeness.on_live_ack(destination);
     }
@@ -326,6 +330,7 @@ impl KeyReplay {
         match state {
             RowState::InFlight => return false,
             RowState::Unselected => {}
+            // A deleted row cannot be routed, so its destination is unknown.
             RowState::Deleted => self.completeness.on_missing(None, row, IncompleteCause::Deleted),
             RowState::Reported { outcome, is_optional } => match &outcome.result {
                 ResendResult::Failed(_) | ResendResult::Withheld => return false,
@@ -339,6 +344,7 @@ impl KeyReplay {
                     let reason = stop_failure.as_ref().unwrap_or(reason);
                     progress.add_not_sent(log_not_sent(&row.id, reason));
 
+                    // A key with schema violations is reported to the operator as stopped, but only once.
                     if *rejection == ResendRejection::SchemaViolation
                         && self.key.ordering_key.is_some()
                         && !self.is_counted_as_stopped
@@ -376,13 +382,16 @@ impl KeyReplay {
         {
             match self.stop_cause() {
                 None => return ReplayEnd::KeyContinues { place: last.place },
+                // The later rows were never routed, so their destination is unknown.
                 Some(cause) => self.completeness.on_missing(None, last, cause),
             }
         }
         ReplayEnd::KeyEnds
     }
 
-    /// The place up to which a restart need not repeat the key. It always precedes the last listed row, because a restart finds
+    /// Returns the place to store as the job's cursor, or `None` if the cursor cannot move into this key.
+    ///
+    /// A restart repeats only the rows after that place. It always precedes the last listed row, because a restart finds
     /// only keys with rows after the cursor, and this key may still have live events to repeat.
     pub(super) fn checkpoint(&self) -> Option<i64> {
         let last_listed = self.listed_count.checked_sub(1)?;
@@ -393,13 +402,13 @@ impl KeyReplay {
         Some(first_repeated.place - 1)
     }
 
-    /// Whether this finished replay has delivered what `entry` records as missing.
+    /// Returns whether this finished replay has delivered the events that an incomplete key's `entry` records as missing.
     pub(super) fn repairs(&self, entry: &IncompleteEntry) -> bool {
         let Some(key) = &entry.key else { return false };
         let missing = &entry.missing;
         let includes_missing_rows = if key.number == self.number() {
-            // For a known destination, `covers` below is proof enough. Otherwise the replay must include the first missing event,
-            // or continue an earlier batch.
+            // If the entry names a destination, the check of its acknowledgements below is sufficient. Otherwise the replay
+            // must include the first missing event, or continue an earlier batch.
             missing.destination.is_some()
                 || self.scope.has_earlier_rows
                 || self.has_event(&missing.event)

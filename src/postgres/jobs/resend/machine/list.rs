@@ -1,4 +1,4 @@
-//! The resender's copy of the incomplete keys, with the edits that are not stored yet.
+//! Keeps the resend state machine's copy of the incomplete keys, and the edits to them that are not stored yet.
 //!
 //! A key is *incomplete* if a destination may have received its old events again, but not its newest one after them. A *live*
 //! event, which the relay delivers normally, completes it again. Edits are stored in the same transaction as the job's cursor.
@@ -69,7 +69,7 @@ impl IncompleteList {
         });
     }
 
-    /// The keys that a live event can complete, with their destinations.
+    /// Returns the hashes of the keys that a live event can complete, each with the destination that it must reach.
     pub(super) fn awaiting_live_events(&self) -> Vec<(u64, String)> {
         self.entries
             .iter()

@@ -10,9 +10,9 @@ use tokio::time::Instant;
 
 use super::interface::ResendLimits;
 
-/// The size limit of a page. At most two pages are in flight.
+/// The size limit of a *page*: the rows that one query reads and passes to the core. At most two pages are in flight.
 pub const PAGE_BYTES: usize = 1 << 20;
-const PAGE_EVENTS: usize = 500;
+const MAX_PAGE_EVENTS: usize = 500;
 /// A slower acknowledgement reduces the depth, and a faster one increases it.
 const TARGET_LATENCY: Duration = Duration::from_millis(200);
 /// At this depth, one event of a key is in flight, and the next one is ready.
@@ -25,6 +25,7 @@ const PAGES_PER_SECOND: usize = 4;
 /// While over half of the allowed events are in flight, pages are read at this interval instead of after each acknowledgement.
 const REFILL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// The limits of one resend job, and its events in flight.
 #[derive(Debug)]
 pub(super) struct Pacing {
     /// The limit in events per second.
@@ -55,11 +56,12 @@ pub(super) struct PageBudget {
 }
 
 impl PageBudget {
+    /// Returns whether the page has room for another paced row.
     pub(super) fn has_paced_rows(&self) -> bool {
         self.paced > 0 && self.total > 0
     }
 
-    /// How many paced rows a key may add to its `pending` ones.
+    /// Returns how many more paced rows a key may send while `pending` of its rows are unsettled.
     pub(super) fn paced_rows_for_key(&self, pending: usize) -> usize {
         self.depth.saturating_sub(pending).min(self.paced)
     }
@@ -74,16 +76,17 @@ impl PageBudget {
 }
 
 impl Pacing {
+    /// Combines the job's own `rate` limit, in events per second, with the relay's limits.
     pub(super) fn new(rate: Option<usize>, limits: ResendLimits, now: Instant) -> Self {
         // Half of the relay's rate and window is left to live events.
-        let relay_share = limits.max_rate.map(|max_rate| max_rate / 2);
-        let lowest_rate = rate.into_iter().chain(relay_share).min();
+        let half_relay_rate = limits.max_rate.map(|max_rate| max_rate / 2);
+        let lowest_rate = rate.into_iter().chain(half_relay_rate).min();
         Self {
             rate: lowest_rate.map(|rate| rate.max(1)),
-            max_events: (limits.window_events / 2).clamp(1, 2 * PAGE_EVENTS),
+            max_events: (limits.window_events / 2).clamp(1, 2 * MAX_PAGE_EVENTS),
             depth: INITIAL_DEPTH,
             concurrency: DEFAULT_CONCURRENCY,
-            page_rows: PAGE_EVENTS,
+            page_rows: MAX_PAGE_EVENTS,
             events_in_flight: 0,
             bytes_in_flight: 0,
             rate_due: now,
@@ -91,6 +94,7 @@ impl Pacing {
         }
     }
 
+    /// Returns the limit in events per second, or `usize::MAX` if there is none.
     pub(super) fn rate(&self) -> usize {
         self.rate.unwrap_or(usize::MAX)
     }
@@ -100,7 +104,7 @@ impl Pacing {
         self.rate_due = self.last_read_at;
     }
 
-    /// When paced rows may be read.
+    /// Returns the earliest time at which more paced rows may be read.
     pub(super) fn due(&self) -> Instant {
         let is_nearly_full = self.events_in_flight > self.max_paced_events() / 2;
         let delay = if is_nearly_full { REFILL_INTERVAL } else { Duration::ZERO };
@@ -119,15 +123,17 @@ impl Pacing {
         }
     }
 
-    /// The most paced events in flight. However slow a destination is, each of its parallel requests can be used.
+    /// Returns the limit on paced events in flight across all keys. It allows `MIN_DEPTH` events for each parallel request,
+    /// so that even a slow destination can use all of them.
     fn max_paced_events(&self) -> usize {
         (self.depth + MIN_DEPTH * self.concurrency).min(self.max_events)
     }
 
     /// Records that `read` of the `wanted` rows fit into a page, and that `paced` of them count against the rate limit.
     pub(super) fn on_read(&mut self, read: usize, wanted: usize, paced: usize, now: Instant) {
+        // The estimate drops to the rows that fit, and doubles if all of them did.
         self.page_rows =
-            if read < wanted { read.max(1) } else { (self.page_rows * 2).min(PAGE_EVENTS) };
+            if read < wanted { read.max(1) } else { (self.page_rows * 2).min(MAX_PAGE_EVENTS) };
         self.last_read_at = now;
         if let Some(rate) = self.rate {
             let rate = u32::try_from(rate).unwrap_or(u32::MAX);
@@ -146,6 +152,7 @@ impl Pacing {
         self.bytes_in_flight -= bytes;
     }
 
+    /// Adapts the depth to an event's latency. `concurrency` is the sink's number of parallel requests, if it reports one.
     pub(super) fn on_acknowledged(&mut self, latency: Duration, concurrency: Option<usize>) {
         let depth = if latency > TARGET_LATENCY { self.depth - 1 } else { self.depth + 1 };
         self.depth = depth.min(self.max_events).max(MIN_DEPTH);

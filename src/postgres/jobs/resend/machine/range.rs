@@ -1,4 +1,5 @@
-//! A job's stored state: its table, and the *open range* of keys that may have received only some of their events.
+//! Maintains a resend job's stored state: its table, its cursor, and the *open range* of keys that may have received
+//! only some of their events. A *replay* is the resend of one key.
 //!
 //! ```text
 //!   finished keys │ begun keys │ reserved keys │ untouched keys
@@ -86,6 +87,8 @@ impl JobRange {
         &self.job
     }
 
+    /// Returns the job as it must be stored. The layout gets a copy of the position, which later reveals whether an earlier
+    /// release has advanced the job without updating the layout.
     pub(super) fn stored_form(&self) -> ResendJob {
         let layout = ResendLayout {
             cursor: self.job.progress.cursor.clone(),
@@ -111,16 +114,17 @@ impl JobRange {
         self.job.progress.cursor.clone().unwrap_or_default()
     }
 
-    /// Returns `None` until the job has reached its first table.
+    /// Returns the decoded cursor, or `None` until the job has reached its first table.
     fn cursor(&self) -> Option<JobCursor> {
         self.job.progress.cursor.as_ref().map(JobCursor::decode)
     }
 
+    /// Returns whether the cursor has passed some, but not all, rows of the key with this number.
     pub(super) fn is_cursor_within(&self, number: i64) -> bool {
         matches!(self.cursor(), Some(JobCursor::Within { key, .. }) if key == number)
     }
 
-    /// While the cursor is within a key, returns the events of that key that it has passed although they were not delivered.
+    /// Returns the undelivered events that precede the cursor within its current key.
     pub(super) fn missing_before_cursor(&self) -> &[MissingEvents] {
         &self.layout.missing
     }
@@ -153,6 +157,7 @@ impl JobRange {
     /// `started` late, so its open range extends to the end of the first batch that reaches beyond `started`.
     pub(super) fn extend_inherited_range(&mut self, last_key: i64) {
         if self.layout.is_lagging {
+            // The doubt remains if this batch does not reach beyond `started` yet.
             self.layout.is_lagging = self.is_reserved(last_key);
             self.last_begun_key = Some(last_key);
             self.reserve(last_key);
@@ -199,6 +204,7 @@ impl JobRange {
         let layout = &mut self.layout;
         layout.key = None;
         layout.missing.clear();
+        // `rerouted` is the last key that began before the routes changed.
         layout.rerouted.take_if(|last_key| cursor.has_passed_key(*last_key));
         while layout.rejected.first().is_some_and(|row| cursor.has_passed_row(row.key, row.place)) {
             layout.rejected.pop_first();
@@ -216,7 +222,9 @@ impl JobRange {
         self.layout.rejected.len()
     }
 
+    /// Returns the stored rejection of `row`, if there is one.
     pub(super) fn earlier_rejection(&self, row: &ResendRow) -> Option<&RejectedRow> {
+        // `is_discarded` is the last field in the sort order, so a search from `false` finds the row with either value.
         let lower_bound =
             RejectedRow { key: row.key, place: row.place, id: row.id.clone(), is_discarded: false };
         let found = self.layout.rejected.range(lower_bound..).next()?;
@@ -257,6 +265,7 @@ impl JobRange {
         self.cancellation_failure = self.job.progress.waits.take();
     }
 
+    /// Records the end of the job. If a cancellation could not complete its keys, the cause is kept as the wait reason.
     pub(super) fn end_job(&mut self, list: &IncompleteList, now: Timestamp) {
         if let Some(failure) = &self.cancellation_failure {
             warn!(

@@ -1,4 +1,5 @@
-//! Examples of a key's phases.
+//! Tests how the resend of one key retries a failed row, and how it repeats *live* events: those that the relay has
+//! delivered normally during the resend. A row's *place* is its position in the key. Here, the row at index 0 has place 1.
 
 use std::time::Duration;
 
@@ -18,13 +19,16 @@ fn replay() -> KeyReplay {
     replay
 }
 
+/// Reports the result of the row at `index`. Returns a failure once it is time to schedule its retry.
 fn report(replay: &mut KeyReplay, index: usize, result: ResendResult) -> Option<FailedAttempt> {
     let pauses_key = !matches!(result, ResendResult::Acknowledged { .. });
     let outcome = ResendOutcome { result, destination: None, may_have_arrived: true, pauses_key };
-    replay.on_outcome(index, outcome, false);
+    let is_optional = false;
+    replay.on_outcome(index, outcome, is_optional);
     replay.settle(&mut ResendProgress::default())
 }
 
+/// Returns the places of the rows that the replay would send now, without any rate limit.
 fn selected_places(replay: &KeyReplay, now: Instant) -> Vec<i64> {
     let limits = ResendLimits { max_rate: None, window_events: 100 };
     let mut budget = Pacing::new(None, limits, now).budget(now);
@@ -37,15 +41,19 @@ fn a_failed_key_drains_and_then_retries_one_row() {
     let mut replay = replay();
     let failure = Failure::transient("timed out");
     let attempt = FailedAttempt { failure, healthy_at: None, is_blocked: false };
+
+    // The first row fails. Nothing is sent or retried until the second row has an outcome too.
     assert!(report(&mut replay, 0, ResendResult::Failed(attempt)).is_none());
     assert!(selected_places(&replay, now).is_empty());
     assert!(report(&mut replay, 1, ResendResult::Withheld).is_some());
 
+    // Only the failed row is retried, and not before it is due.
     let due = now + Duration::from_secs(1);
     replay.schedule_retry(RowRetry { attempts: Attempts::new(now), due });
     assert!(selected_places(&replay, now).is_empty());
     assert_eq!(selected_places(&replay, due), [1]);
 
+    // After its success, the remaining rows follow.
     replay.on_read(RowState::InFlight);
     report(&mut replay, 0, ACKNOWLEDGED);
     assert_eq!(selected_places(&replay, due), [2, 3]);
@@ -54,11 +62,14 @@ fn a_failed_key_drains_and_then_retries_one_row() {
 #[test]
 fn a_key_finishes_only_when_no_live_event_remains() {
     let mut replay = replay();
+    // Once the third row is sent, the core reports two live events. Only the second of them is a new row.
     replay.on_read(RowState::InFlight);
     replay.on_catch_up_requested();
     replay.on_noted([3, 4].map(|place| NotedEvent { id: row(place).id, xid: None }).to_vec());
     assert_eq!(replay.rows().len(), 4);
 
+    // All four rows are acknowledged, but more live events may have arrived. The checkpoint stays before the last of
+    // the original rows, so that a restart still finds the key.
     replay.on_read(RowState::InFlight);
     for index in 0..4 {
         report(&mut replay, index, ACKNOWLEDGED);
@@ -66,6 +77,7 @@ fn a_key_finishes_only_when_no_live_event_remains() {
     assert!(!replay.is_finished());
     assert_eq!(replay.checkpoint(), Some(2));
 
+    // The core reports no further live event.
     replay.on_catch_up_requested();
     replay.on_noted(Vec::new());
     assert!(replay.is_finished());

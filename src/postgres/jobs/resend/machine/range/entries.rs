@@ -3,6 +3,9 @@
 //! *repaired* by delivering the missing events. An entry names the job that added it by `asked_at`, the time of the request.
 //!
 //! A job with `--only` does neither, because it does not promise that a key ends on its newest event.
+//!
+//! A *replay* is the resend of one key. Keys are resent in the order of their *number*, which is a hash, and the rows of
+//! a key in the order of their *place*. The job's *layout* stores the table, routes and key that its cursor refers to.
 
 use super::super::cursor::JobCursor;
 use super::super::key::KeyReplay;
@@ -57,6 +60,7 @@ impl JobRange {
 
         let after_key = JobCursor::After { key: key.number };
         let missing = MissingEvents {
+            // The missing events begin right after the cursor.
             place: self.stored_cursor().place.saturating_add(1),
             ..MissingEvents::unknown(IncompleteCause::Deleted)
         };
@@ -67,7 +71,7 @@ impl JobRange {
 
     /// Whether `entry` stands for the whole current table, and this job repairs it by resending all of its rows.
     pub fn repairs_table(&self, entry: &IncompleteEntry) -> bool {
-        // A job repairs its own entry only when it starts a changed table again.
+        // An entry that this job has added counts only if the table changed, because the job then starts it again.
         let is_own_failure = entry.asked_at == self.job.asked_at
             && entry.missing.cause != IncompleteCause::TableChanged;
         entry.key.is_none()
@@ -85,6 +89,7 @@ impl JobRange {
         if !self.job.only
             && let Some(table) = &self.layout.table
         {
+            // Some keys began before the routes changed, so their former destinations may lack events too.
             if self.layout.rerouted.is_some() {
                 list.add(self.table_entry(table, IncompleteCause::Rerouted));
             }
@@ -99,7 +104,8 @@ impl JobRange {
             .any(|entry| entry.asked_at == self.job.asked_at && entry.slot == self.slot)
     }
 
-    /// Whether this job is sending the entry's table to the same target as the job that added the entry.
+    /// Returns whether this job can deliver the entry's missing events. It must be resending the same table, to the same
+    /// target (`--to`), and the events must not be missing at a destination that the routes no longer use.
     fn can_repair(&self, entry: &IncompleteEntry) -> bool {
         let Some(table) = self.tables.front() else { return false };
         let has_same_oid = table.layout.oid == entry.oid && self.layout.database == entry.database;
