@@ -1,4 +1,6 @@
-//! Reads listed rows by their IDs.
+//! Reads one page of full rows for the resend worker, which has listed their IDs before.
+//!
+//! A listed row has the hash of its key, its ID, and its *place*: the value by which the rows of a key are sorted.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -14,7 +16,8 @@ use crate::postgres::table::page::{PageLimits, PageQuery, select};
 use crate::primitives::failure::Failure;
 
 impl ResendTable {
-    /// The first of `wanted` that fit into a page, at least one. A deleted row is `None`.
+    /// Reads as many of the `wanted` rows as fit into a page, but at least one. The result is in the same order, and has
+    /// `None` for a deleted row.
     pub(super) async fn read_rows(
         &self,
         session: &SqlSession,
@@ -27,54 +30,58 @@ impl ResendTable {
         if ids.is_empty() || !table.has_column(&table.id) {
             return Ok(vec![None; ids.len()]);
         }
-        // An ID may be unique only within its key.
-        let names = text_array(wanted.iter().map(|row| format!("{}:{}", row.key, row.id)));
+
+        // The query finds each row's position in `wanted`. It matches on `key:id`, because an ID may be unique only within
+        // its key.
+        let qualified_ids = text_array(wanted.iter().map(|row| format!("{}:{}", row.key, row.id)));
         let id = escape_identifier(&table.id);
-        let position = format!("array_position({names}, concat({key}, ':', {id}))");
-        let rows = format!(
+        let position = format!("array_position({qualified_ids}, concat({key}, ':', {id}))");
+        let sql = format!(
             "{} WHERE {} AND {position} IS NOT NULL",
             select(table, &position, Some(&format!("{place}::text"))),
             table.has_id_in(&ids)
         );
         let limits = PageLimits { rows: ids.len(), bytes: PAGE_BYTES, event: max_event_size };
         let statement_limits = Limits::PAGE.with_lock(Duration::from_secs(10));
-        let page = PageQuery { statement_limits, ..PageQuery::new(rows) }
+        // `None` omits the check for a server restart.
+        let page = PageQuery { statement_limits, ..PageQuery::new(sql) }
             .read(session, table, None, limits)
             .await?;
-        // Positions are counted from 1.
+
+        // Positions are counted from 1, so the position at which the page was cut off is the number of rows that it covers.
         let count =
             page.cut_at().map_or(ids.len(), |position| usize::try_from(position).unwrap_or(1));
         let mut found = HashMap::<_, Vec<ReadRow>>::new();
-        let stored = are_stored(
-            session,
-            slot,
-            &table.name,
-            &Vec::from_iter(page.rows.iter().map(|it| &it.event)),
-        )
-        .await?;
+        let stored = {
+            let events = Vec::from_iter(page.rows.iter().map(|row| &row.event));
+            // This finds out which of the events are also in `pgoutbox.parked`.
+            are_stored(session, slot, &table.name, &events).await?
+        };
         for (row, is_stored) in page.rows.into_iter().zip(stored) {
-            let parse = || {
-                wanted
-                    .get(usize::try_from(row.place - 1).ok()?)
-                    .zip(row.identity.as_ref()?.parse().ok())
+            // The page query returns its sort key, here the position in `wanted`, as `row.place`. Its extra text column, here
+            // the place within the key, is `row.identity`.
+            let listed = usize::try_from(row.place - 1).ok().and_then(|index| wanted.get(index));
+            let place = row.identity.as_ref().and_then(|text| text.parse::<i64>().ok());
+            let (Some(listed), Some(place)) = (listed, place) else {
+                return Err(Failure::definite("reading events to resend: unexpected query result"));
             };
-            let (name, place) = parse().ok_or_else(|| {
-                Failure::definite("reading events to resend: unexpected query result")
-            })?;
-            found.entry((name.key, name.id.clone())).or_default().push(ReadRow {
+            found.entry((listed.key, listed.id.clone())).or_default().push(ReadRow {
                 event: row.event,
                 xid: row.xid,
                 place,
                 is_stored,
             });
         }
-        let take = |row: &ResendRow| {
-            let namesakes = found.get_mut(&(row.key, row.id.clone()))?;
-            match namesakes.iter().position(|it| it.place == row.place) {
-                Some(index) if namesakes.len() > 1 => Some(namesakes.remove(index)),
-                _ => namesakes.iter().max_by_key(|it| it.place).cloned(),
+
+        // Several rows of a key can share an ID. The one at the listed place is used, or else the newest. The last candidate
+        // is never removed, so that an ID that is wanted again does not appear deleted.
+        let take_match = |row: &ResendRow| {
+            let candidates = found.get_mut(&(row.key, row.id.clone()))?;
+            match candidates.iter().position(|it| it.place == row.place) {
+                Some(index) if candidates.len() > 1 => Some(candidates.remove(index)),
+                _ => candidates.iter().max_by_key(|it| it.place).cloned(),
             }
         };
-        Ok(wanted.iter().take(count).map(take).collect())
+        Ok(wanted.iter().take(count).map(take_match).collect())
     }
 }

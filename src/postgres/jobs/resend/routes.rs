@@ -1,11 +1,12 @@
-//! Detects a change of the routes between two sessions of one resend.
+//! Hashes a table's routes, so that a resend can detect that they have changed between two sessions.
 
 use ring::digest::{Context, SHA256};
 
 use crate::config::{Config, MatchConfig, PostgresConfig, SinkConfig, TargetConfig};
 use crate::postgres::replication::quote::TableName;
 
-/// For each route of the table, a hash of what decides the destination and the message key. Templates can contain secrets.
+/// Returns, for each route of the table, a hash of the settings that decide the destination and the message key. The job
+/// stores only these hashes, because templates can contain secrets.
 pub(super) fn route_hashes(config: &Config<PostgresConfig>, table: &TableName) -> Vec<u32> {
     let table = table.to_string();
     let routes = config.routes.iter().filter(|it| it.takes_table(&table));
@@ -13,34 +14,46 @@ pub(super) fn route_hashes(config: &Config<PostgresConfig>, table: &TableName) -
         .map(|route| {
             let mut hash = Context::new(&SHA256);
             let mut add = |text: &str| hash.update(&[text.as_bytes(), b"\0"].concat());
+            // A condition on the table's name was already applied above.
             for condition in route.matches.iter().filter(|it| !it.is_for_table()) {
                 add(&condition.column);
                 match &condition.accepts {
-                    MatchConfig::Texts(texts) => texts.iter().for_each(|it| add(it)),
+                    MatchConfig::Texts(texts) => {
+                        for text in texts {
+                            add(text);
+                        }
+                    }
                     MatchConfig::Regex(regex) => add(regex.as_str()),
                 }
             }
-            if !matches!(route.target, TargetConfig::Nowhere) {
-                config.sinks.get(route.sink).into_iter().for_each(|(_, sink)| add(&address(sink)));
+            if !matches!(route.target, TargetConfig::Nowhere)
+                && let Some((_, sink)) = config.sinks.get(route.sink)
+            {
+                add(&address(sink));
             }
             for (template, _) in route.target.templates() {
                 add(&template.stable_encoding());
             }
+            // Only the first four bytes of the digest are kept.
             hash.finish().as_ref().first_chunk().copied().map_or(0, u32::from_be_bytes)
         })
         .collect()
 }
 
-/// Without credentials, which can be rotated during a resend.
+/// Returns the sink's address without credentials, which can be rotated during a resend.
 fn address(sink: &SinkConfig) -> String {
     match sink {
-        SinkConfig::Kafka(it) => it.brokers.join(","),
-        SinkConfig::RabbitMq(it) => Vec::from_iter(
-            it.servers.iter().map(|it| format!("{}:{}/{}", it.host, it.port, it.vhost)),
-        )
-        .join(","),
-        SinkConfig::Http(it) => it.endpoint.url.expose().split('?').take(1).collect(),
-        SinkConfig::Nats(it) => it.servers.join(","),
+        SinkConfig::Kafka(kafka) => kafka.brokers.join(","),
+        SinkConfig::RabbitMq(rabbitmq) => {
+            let servers = rabbitmq
+                .servers
+                .iter()
+                .map(|server| format!("{}:{}/{}", server.host, server.port, server.vhost));
+            Vec::from_iter(servers).join(",")
+        }
+        // The query string is dropped, because it can contain a token.
+        SinkConfig::Http(http) => http.endpoint.url.expose().split('?').take(1).collect(),
+        SinkConfig::Nats(nats) => nats.servers.join(","),
         SinkConfig::Stdout | SinkConfig::Null => String::new(),
     }
 }

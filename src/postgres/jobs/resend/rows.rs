@@ -1,7 +1,9 @@
-//! The rows of one table that are to be sent again, found key by key.
+//! Finds the keys and rows of an outbox table that a resend must send. The resend worker runs these queries, and the
+//! commands `resend` and `trace` use the same selection.
 //!
-//! An outbox table has no index that would find a key's events, so each look reads all of it, but of many rows only the ids.
-//! Keys come in the order of a hash: then one number says which are done.
+//! An outbox table has no index on the ordering key, so each query scans the whole table, and returns many keys or row
+//! IDs at once, without payloads. Keys are sorted by a hash, so that a single number in the job's cursor says which are
+//! finished. The rows of a key are sorted by their *place*: the table's order column, or else their creation time.
 
 mod count;
 
@@ -31,44 +33,52 @@ use crate::primitives::terminal::cut;
 use crate::report::resend::ResendCursor;
 use crate::routing::{KeyColumns, Router, ordering_hash};
 
-/// A longer part of an ordering key is listed only by its start.
-const MAX_KEY_PART: usize = 500;
-/// About the most rows that are listed at once.
-const ROWS: usize = 50_000;
+/// A longer part of an ordering key is truncated in the list of incomplete keys.
+const MAX_KEY_PART_LENGTH: usize = 500;
+/// How many rows one query lists. Rows that share the last one's key and place are included beyond this limit.
+const MAX_LISTED_ROWS: usize = 50_000;
 
-/// A large table takes its time. No lock and no old row is kept for longer than one of these.
+/// The timeout is long enough to scan a large table. No lock or snapshot is held for longer than one statement.
 const SEARCH_LIMITS: Limits = Limits::INHERITED
     .with(Switch::NoRowSecurity)
     .with_statement(Duration::from_secs(60 * 60))
     .with_lock(Duration::from_secs(10));
 
-/// An outbox table, and which of its rows are meant. All texts are SQL.
+/// An outbox table, with the SQL that selects and sorts the rows to resend.
 #[derive(Clone, Debug)]
 pub struct ResendTable {
     pub table: Arc<Table>,
+    /// The SQL condition for the rows that are this relay's events, regardless of the operator's filter.
     are_events: String,
     /// Whether it is known in which order the rows of a key were written.
     pub has_order: bool,
     /// Whether it is known when a row was written.
     pub has_time: bool,
+    /// Whether only the matching rows are resent (`--only`), without the later rows of their keys.
     only: bool,
     key_columns: KeyColumns,
-    /// A number for the row's ordering key; each row without one has its own.
+    /// The SQL expression for the hash of a row's ordering key. A row without an ordering key has a hash of its own.
     pub key: String,
+    /// The SQL expression for a row's place.
     pub(super) place: String,
+    /// The SQL expression for a row's ID as text.
     id: String,
+    /// The SQL condition for the events that match the operator's filter.
     condition: String,
 }
 
+/// A result row of the query in [`ResendTable::next_keys`].
 #[derive(Deserialize)]
 struct FoundKey {
     key: i64,
+    /// The place of the key's first selected row.
     first: i64,
+    /// The values that the ordering key consists of.
     parts: Vec<Option<String>>,
 }
 
 impl ResendTable {
-    /// All outbox tables, by name.
+    /// Describes all outbox tables, sorted by name. `only` is the option `--only`.
     pub async fn all(
         session: &SqlSession,
         config: &Config<PostgresConfig>,
@@ -80,15 +90,16 @@ impl ResendTable {
             Some(view) => (view.state, view.catalog),
             None => (State::default(), Catalog::read(session, &config.source, Vec::new()).await?),
         };
-        let with_rows = |table: Arc<Table>| {
+        let describe = |table: Arc<Table>| {
             let key_columns = router.key_columns(&table.shape);
             let are_events = state.events(&table).to_string();
             Self::new(table, are_events, key_columns, filter, only)
         };
-        Ok(catalog.readable(&config.source)?.into_iter().map(with_rows).collect())
+        Ok(catalog.readable(&config.source)?.into_iter().map(describe).collect())
     }
 
-    /// The same for a job, whose filter follows a rename of the table in progress.
+    /// Describes all outbox tables for a stored job. If the job's current table was renamed, the filter is adapted to the
+    /// new name. `database` identifies the connected database, because stored OIDs from another one are meaningless.
     pub(super) async fn of_job(
         session: &SqlSession,
         config: &Config<PostgresConfig>,
@@ -97,36 +108,39 @@ impl ResendTable {
         database: &str,
     ) -> Result<Vec<Self>, Failure> {
         let mut tables = Self::all(session, config, router, &job.filter, job.only).await?;
-        if let Some(TableLayout { oid, name, .. }) = job
-            .layout
-            .as_ref()
-            .filter(|it| it.database == database)
-            .and_then(|it| it.table.as_ref())
+        if let Some(layout) = &job.layout
+            && layout.database == database
+            && let Some(TableLayout { oid, name: old_name, .. }) = &layout.table
             && let Some(renamed) =
-                tables.iter_mut().find(|it| it.table.oid == *oid && it.table.name != *name)
+                tables.iter_mut().find(|it| it.table.oid == *oid && it.table.name != *old_name)
         {
             let mut filter = job.filter.clone();
             let Self { table, are_events, key_columns, .. } = renamed.clone();
-            let names =
-                filter.rows.iter_mut().flatten().map(|it| &mut it.table).chain(&mut filter.table);
-            names
-                .filter(|it| **it == name.table || **it == name.to_string())
-                .for_each(|it| *it = table.name.to_string());
+            let tables_of_rows = filter.rows.iter_mut().flatten().map(|row| &mut row.table);
+            for name in tables_of_rows.chain(&mut filter.table) {
+                // The filter can name a table with or without its schema.
+                if *name == old_name.table || *name == old_name.to_string() {
+                    *name = table.name.to_string();
+                }
+            }
             *renamed = Self::new(table, are_events, key_columns, &filter, job.only);
         }
-        let has_keys = job.progress.started.as_ref().is_some_and(|(_, key)| *key > i64::MIN);
-        let current = job
-            .current_layout()
-            .filter(|it| has_keys && it.database == database)
-            .and_then(|it| it.table.as_ref());
-        tables
-            .iter()
-            .filter(|it| current.is_some_and(|known| known.oid == it.table.oid))
-            .try_for_each(|it| it.require_columns(&job.filter))?;
+
+        // `started` has the last key that may have been sent, or `i64::MIN` if there is none yet.
+        let has_begun_table = job.progress.started.as_ref().is_some_and(|(_, key)| *key > i64::MIN);
+        if has_begun_table
+            && let Some(layout) = job.current_layout()
+            && layout.database == database
+            && let Some(current) = &layout.table
+        {
+            for table in tables.iter().filter(|candidate| candidate.table.oid == current.oid) {
+                table.require_columns(&job.filter)?;
+            }
+        }
         Ok(tables)
     }
 
-    /// Without a column that has selected rows before, the filter would silently omit the remaining ones.
+    /// Fails if the table has lost a column that the filter uses. The job would otherwise silently omit the remaining rows.
     fn require_columns(&self, filter: &ResendFilter) -> Result<(), Failure> {
         let lacks =
             |role| matches!(self.table.shape.role(role), RoleSource::Null | RoleSource::Missing);
@@ -143,11 +157,13 @@ impl ResendTable {
         .fix(format!("restore the column, or `{RESEND} --cancel`")))
     }
 
+    /// Returns what a job stores about this table. Its cursor is valid only while the signature stays the same.
     pub(super) fn layout(&self) -> TableLayout {
         let signature = format!("{}, {}", self.key, self.place);
         TableLayout { oid: self.table.oid, name: self.table.name.clone(), signature }
     }
 
+    /// Returns the description of this table that the resend state machine needs.
     pub(super) fn selected(&self, config: &Config<PostgresConfig>) -> SelectedTable {
         SelectedTable {
             layout: self.layout(),
@@ -169,6 +185,7 @@ impl ResendTable {
         };
         let id = table.id_text();
         let key = table.key_hash(&key_columns);
+
         let order = table.order.as_ref();
         let time = shape.created_at.as_ref().map(column);
         let micros = |time: &String| format!("(extract(epoch FROM {time}) * 1000000)::bigint");
@@ -176,6 +193,7 @@ impl ResendTable {
         let place = place.or_else(|| time.as_ref().map(micros));
         let parts: Vec<_> =
             key_columns.parts.iter().map(|it| format!("{}::text", key_part(shape, it))).collect();
+
         Self {
             has_order: place.is_some(),
             has_time: time.is_some(),
@@ -190,13 +208,13 @@ impl ResendTable {
         }
     }
 
-    /// What follows the name of the table in SQL where only the chosen rows are meant.
+    /// Returns the `WHERE` clause for the events that match the filter.
     pub fn rest(&self) -> String {
         format!("WHERE {}", self.condition)
     }
 
-    /// The next keys behind `cursor`; none at the end. One that it has begun comes first, whatever has become of the rows for
-    /// which it was chosen.
+    /// Returns the next batch of keys after `cursor`, which is empty at the end of the table. A partly sent key comes first,
+    /// even if the rows that matched the filter have since been sent or deleted.
     pub async fn keys(
         &self,
         session: &SqlSession,
@@ -205,10 +223,13 @@ impl ResendTable {
     ) -> Result<Vec<ResendKey>, Failure> {
         let Self { key, place, condition, .. } = self;
         let wanted = match cursor {
+            // The cursor is at the start of the table.
             ResendCursor { key: i64::MIN, .. } => condition.clone(),
+            // The cursor's key is finished.
             ResendCursor { key: last, place: i64::MAX, .. } => {
                 format!("({condition}) AND {key} > {last}")
             }
+            // The cursor is within a key, whose remaining rows are wanted too.
             ResendCursor { key: last, place: reached, .. } => {
                 let rest = format!("{key} = {last} AND {place} > {reached}");
                 let wanted = if self.only { condition } else { &self.are_events };
@@ -216,9 +237,11 @@ impl ResendTable {
                 format!("({condition}) AND {key} > {last} OR {rest}")
             }
         };
+
         let parts = self.key_columns.parts.iter();
         let parts: Vec<_> =
             parts.map(|part| output_text(&key_part(&self.table.shape, part))).collect();
+        // All rows of a key have the same parts, so `min(parts)` merely picks them.
         let sql = format!(
             "SELECT key, min(place) AS first, min(parts) AS parts
              FROM (SELECT {key} AS key, {place} AS place, ARRAY[{}]::text[] AS parts
@@ -231,6 +254,7 @@ impl ResendTable {
         Ok(found.into_iter().map(|found| self.resend_key(router, found)).collect())
     }
 
+    /// Adds the hash by which the core identifies a key. It routes a sample event that has only the key's values.
     fn resend_key(
         &self,
         router: &mut Router,
@@ -241,12 +265,13 @@ impl ResendTable {
         let parts = router.key_parts(&event, &Transaction::default());
         let ordering_key =
             parts.as_ref().map(|parts| ordering_hash(&shape.schema, &shape.table, parts));
-        let text = |part: Bytes| cut(&String::from_utf8_lossy(&part), MAX_KEY_PART);
+        let text = |part: Bytes| cut(&String::from_utf8_lossy(&part), MAX_KEY_PART_LENGTH);
         let parts = parts.into_iter().flatten().map(|part| part.map(text)).collect();
         ResendKey { key, ordering_key, parts, first }
     }
 
-    /// The rows of these keys in their order; `false` if there may be more.
+    /// Lists the rows to resend for these keys, sorted by key and place. The flag is `true` if the list is complete, and
+    /// `false` if it has reached `MAX_LISTED_ROWS`.
     pub async fn rows(
         &self,
         session: &SqlSession,
@@ -254,11 +279,13 @@ impl ResendTable {
     ) -> Result<(Vec<ResendRow>, bool), Failure> {
         let Self { key, place, id, condition, .. } = self;
         let condition = if self.only { condition } else { &self.are_events };
-        let list = |number: &dyn Fn(&ResendKey) -> i64| {
+        let sql_array_of = |number: &dyn Fn(&ResendKey) -> i64| {
             let numbers: Vec<_> = keys.iter().map(|key| number(key).to_string()).collect();
             format!("'{{{}}}'::bigint[]", numbers.join(","))
         };
-        // A place can be shared, by rows of one transaction for want of anything better than its time.
+
+        // The query takes each key's rows from its first selected place on. The rows of one transaction share a place if that
+        // is their creation time. `WITH TIES` keeps them together, and `tie` sorts them.
         let sql = format!(
             "SELECT key, place, id
              FROM (SELECT its.key, its.place, its.id, its.tie
@@ -266,16 +293,16 @@ impl ResendTable {
                          FROM {} WHERE {condition}) AS its
                    JOIN unnest({}, {}) AS wanted (key, first) USING (key)
                    WHERE its.place >= wanted.first
-                   ORDER BY its.key, its.place FETCH FIRST {ROWS} ROWS WITH TIES) AS found
+                   ORDER BY its.key, its.place FETCH FIRST {MAX_LISTED_ROWS} ROWS WITH TIES) AS found
              ORDER BY key, place, tie",
             self.table.tie_order(),
             self.table.name.sql(),
-            list(&|key| key.key),
-            list(&|key| key.first),
+            sql_array_of(&|key| key.key),
+            sql_array_of(&|key| key.first),
         );
         let rows: Vec<ResendRow> = self.read(session, &sql).await?;
-        let is_all = rows.len() < ROWS;
-        Ok((rows, is_all))
+        let has_all_rows = rows.len() < MAX_LISTED_ROWS;
+        Ok((rows, has_all_rows))
     }
 
     async fn read<T: DeserializeOwned>(
@@ -283,7 +310,7 @@ impl ResendTable {
         session: &SqlSession,
         sql: &str,
     ) -> Result<Vec<T>, Failure> {
-        let doing = format!("looking for events in `{}`", self.table.name);
-        session.fetch(&doing, SEARCH_LIMITS, sql).await
+        let operation = format!("looking for events in `{}`", self.table.name);
+        session.fetch(&operation, SEARCH_LIMITS, sql).await
     }
 }

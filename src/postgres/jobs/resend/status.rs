@@ -1,4 +1,4 @@
-//! The incomplete keys, as `status` and the alerts show them.
+//! Describes the incomplete keys for `pgoutbox status` and the alerts, and tells the operator how to repair them.
 
 use std::collections::HashSet;
 
@@ -9,8 +9,9 @@ use crate::primitives::advice::{Advice, RESEND};
 use crate::primitives::unit::counted;
 
 /// How many entries a message names.
-const EXAMPLES: usize = 3;
+const MAX_EXAMPLES: usize = 3;
 
+/// All incomplete keys. Entries that stand for a whole table come first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct IncompleteStatus(pub Vec<IncompleteKeyStatus>);
@@ -18,10 +19,11 @@ pub struct IncompleteStatus(pub Vec<IncompleteKeyStatus>);
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IncompleteKeyStatus {
     pub table: String,
-    /// `None` for a whole table.
+    /// The ordering key, or `None` if any key of the table may be incomplete.
     pub key: Option<String>,
+    /// The destination that lacks events, if it is known.
     pub destination: Option<String>,
-    /// The first missing one.
+    /// The ID of the first missing event, if it is known.
     pub event: Option<String>,
     pub cause: IncompleteCause,
     pub description: String,
@@ -29,13 +31,13 @@ pub struct IncompleteKeyStatus {
 
 impl IncompleteStatus {
     pub fn of(entries: &[IncompleteEntry]) -> Self {
-        let status = |it: &IncompleteEntry| IncompleteKeyStatus {
-            table: it.table.to_string(),
-            key: it.key_name(),
-            destination: it.missing.destination.clone(),
-            event: Some(it.missing.event.clone()).filter(|id| !id.is_empty()),
-            cause: it.missing.cause,
-            description: it.describe(),
+        let status = |entry: &IncompleteEntry| IncompleteKeyStatus {
+            table: entry.table.to_string(),
+            key: entry.key_name(),
+            destination: entry.missing.destination.clone(),
+            event: Some(entry.missing.event.clone()).filter(|id| !id.is_empty()),
+            cause: entry.missing.cause,
+            description: entry.describe(),
         };
         let mut keys: Vec<_> = entries.iter().map(status).collect();
         keys.sort_by_key(|it| it.key.is_some());
@@ -46,22 +48,21 @@ impl IncompleteStatus {
         self.0.is_empty()
     }
 
-    /// The cause and the fix.
+    /// Returns the problem to report and its fix, or `None` if no key is incomplete.
     pub fn problem(&self) -> Option<Advice> {
         let keys: HashSet<_> = self.0.iter().map(|it| (&it.table, &it.key)).collect();
-        let subject = self
-            .0
-            .first()?
-            .key
-            .as_ref()
-            .map_or("keys".to_owned(), |_| counted(keys.len() as u64, "key"));
+        // If a whole table is affected, the number of keys is unknown.
+        let has_whole_table = self.0.first()?.key.is_none();
+        let subject =
+            if has_whole_table { "keys".to_owned() } else { counted(keys.len() as u64, "key") };
         let examples =
-            Vec::from_iter(self.0.iter().take(EXAMPLES).map(|it| &*it.description)).join("; ");
-        let rest = if self.0.len() > EXAMPLES {
+            Vec::from_iter(self.0.iter().take(MAX_EXAMPLES).map(|it| &*it.description)).join("; ");
+        let rest = if self.0.len() > MAX_EXAMPLES {
             format!("; `{RESEND} --incomplete --dry-run` lists all")
         } else {
             String::new()
         };
+
         let dismiss = format!("`{RESEND} --dismiss --reason WHY`");
         let fix = if self.0.iter().any(|it| it.cause.is_repairable()) {
             format!("fix the cause, then `{RESEND} --incomplete`")

@@ -13,11 +13,11 @@ use crate::primitives::backoff::Pauses;
 use crate::primitives::failure::Failure;
 use crate::primitives::sabotage;
 
-/// The pauses between two snapshots. With a healthy standby, the first pause is usually enough.
+/// The backoff between two snapshots. With a healthy standby, the first delay is usually enough.
 const BACKOFF: Pauses =
     Pauses { first: Duration::from_millis(5), longest: Duration::from_millis(500) };
-/// After this time the step fails, so that the job stores the reason and notices a cancellation before it retries.
-const TIMEOUT: Duration = Duration::from_secs(10);
+/// After this time the wait fails, so that the job stores the reason and notices a cancellation before it retries.
+const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The running transactions that have written to table `$1`, or to one of its partitions or children. Each holds its locks until
 /// queries see its commit. Unlike `pg_stat_activity`, `pg_locks` needs no privilege.
@@ -51,10 +51,11 @@ pub(super) async fn until_visible(session: &SqlSession, xids: &[u32]) -> Result<
     if xids.is_empty() {
         return Ok(());
     }
-    let deadline = Instant::now() + TIMEOUT.min(sabotage::max_wait());
+    let deadline = Instant::now() + VISIBILITY_TIMEOUT.min(sabotage::max_wait());
     let mut attempts = 0;
     loop {
         let snapshot = Progress::now(session).await?.snapshot;
+        // Each 32-bit transaction ID is widened to 64 bits for the comparison with the snapshot.
         let Some(&xid) = xids.iter().find(|xid| !snapshot.sees(snapshot.whole(**xid))) else {
             return Ok(());
         };

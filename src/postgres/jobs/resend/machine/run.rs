@@ -1,4 +1,5 @@
-//! The phases of one job, and when its progress is stored. The machine passes the result of each step to this module.
+//! Takes one resend job through its phases, and decides when its progress is stored. The resend state machine passes the
+//! result of each step to this module.
 //!
 //! ```text
 //!  Describe ──▶ FindKeys ──▶ Watch ──▶ ListRows ──▶ Send
@@ -12,6 +13,9 @@
 //!
 //! A key has *begun* once one of its events may have been sent, and is *unfinished* from then until the job's cursor passes it.
 //! Before it begins, it is *reserved* in the stored job, so that a restart knows which keys may have been partly sent.
+//!
+//! *Live* events are those that the relay delivers normally during the resend. While the core *watches* a key, it *notes*
+//! the IDs of its live events, so that the job can repeat them after the old ones.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -91,25 +95,33 @@ impl JobRun {
         self.range.request_save();
     }
 
-    pub(super) fn next_step(&mut self, list: &mut IncompleteList, now: Now) -> ResendStep {
-        self.advance_batch(list);
-        self.end_job_if_done(list, now);
+    pub(super) fn next_step(
+        &mut self,
+        incomplete_list: &mut IncompleteList,
+        now: Now,
+    ) -> ResendStep {
+        self.advance_batch(incomplete_list);
+        self.end_job_if_done(incomplete_list, now);
 
         let now = now.instant;
         if self.range.must_save() || !self.range.job().is_open() || now >= self.save_at {
-            self.save_step(list)
+            self.save_step(incomplete_list)
         } else if now < self.retry_at {
             ResendStep::Wait(Some(self.retry_at.min(self.save_at)))
         } else {
-            self.phase_step(list, now)
+            self.phase_step(incomplete_list, now)
         }
     }
 
-    fn save_step(&self, list: &IncompleteList) -> ResendStep {
-        ResendStep::Save(Some(self.range.stored_form().into()), list.unsaved_edits().to_vec())
+    fn save_step(&self, incomplete_list: &IncompleteList) -> ResendStep {
+        ResendStep::Save(
+            Some(self.range.stored_form().into()),
+            incomplete_list.unsaved_edits().to_vec(),
+        )
     }
 
-    fn phase_step(&mut self, list: &IncompleteList, now: Instant) -> ResendStep {
+    /// Returns the step that the current phase needs next.
+    fn phase_step(&mut self, incomplete_list: &IncompleteList, now: Instant) -> ResendStep {
         let job = self.range.job();
         let oid = self.range.table_oid().unwrap_or_default();
         // A resend must not overtake rows that still await their first delivery. A job with `--only`, which resends the selected
@@ -137,6 +149,7 @@ impl JobRun {
             }
             JobPhase::Send(batch) => {
                 let Some(rows) = batch.select(&self.range, self.pacing.budget(now), now) else {
+                    // Nothing can be sent now, so the job waits for the earliest of its timers.
                     let timers =
                         [self.save_at, self.pacing.due()].into_iter().filter(|due| *due > now);
                     return ResendStep::Wait(timers.chain(batch.next_retry(now)).min());
@@ -149,7 +162,7 @@ impl JobRun {
                 {
                     let events = (self.recent_events + rows.len()).min(self.pacing.rate());
                     self.range.reserve(batch.last_key_within(last.key, events));
-                    return self.save_step(list);
+                    return self.save_step(incomplete_list);
                 }
 
                 let mut xids = batch.begin_read(&rows);
@@ -162,9 +175,9 @@ impl JobRun {
     }
 
     /// Moves the cursor, and leaves the `Send` phase once its batch is over.
-    fn advance_batch(&mut self, list: &mut IncompleteList) {
+    fn advance_batch(&mut self, incomplete_list: &mut IncompleteList) {
         let JobPhase::Send(batch) = &mut self.phase else { return };
-        batch.advance(&mut self.range, list);
+        batch.advance(&mut self.range, incomplete_list);
         if !batch.has_failures() && self.failed_queries == 0 {
             self.range.clear_wait_reason();
         }
@@ -173,7 +186,7 @@ impl JobRun {
         }
     }
 
-    fn end_job_if_done(&mut self, list: &mut IncompleteList, now: Now) {
+    fn end_job_if_done(&mut self, incomplete_list: &mut IncompleteList, now: Now) {
         let range = &mut self.range;
         if matches!(self.phase, JobPhase::Send(_)) || !range.job().is_open() {
             return;
@@ -184,10 +197,10 @@ impl JobRun {
             self.failed_queries >= MAX_ATTEMPTS_WHEN_CANCELED && range.has_stored_table();
 
         if is_complete || (is_canceled && !range.has_unfinished_keys()) {
-            range.end_job(list, now.wall);
+            range.end_job(incomplete_list, now.wall);
         } else if is_canceled && is_table_unreadable {
-            range.abandon_unfinished_keys(list);
-            range.end_job(list, now.wall);
+            range.abandon_unfinished_keys(incomplete_list);
+            range.end_job(incomplete_list, now.wall);
         }
     }
 
@@ -195,18 +208,20 @@ impl JobRun {
         &mut self,
         database: String,
         tables: Vec<SelectedTable>,
-        list: &mut IncompleteList,
+        incomplete_list: &mut IncompleteList,
     ) {
-        self.range.on_tables(database, tables, list);
+        self.range.on_tables(database, tables, incomplete_list);
         self.phase = JobPhase::FindKeys;
     }
 
-    pub(super) fn on_keys(&mut self, keys: Vec<ResendKey>, list: &mut IncompleteList) {
-        self.range.pass_key_if_deleted(keys.first().map(|first| first.key), list);
+    /// Takes the next keys after the cursor, and starts a batch with them. If there are none, the table is finished.
+    pub(super) fn on_keys(&mut self, keys: Vec<ResendKey>, incomplete_list: &mut IncompleteList) {
+        self.range.pass_key_if_deleted(keys.first().map(|first| first.key), incomplete_list);
         let Some(last) = keys.last() else {
-            self.range.finish_table(list);
+            self.range.finish_table(incomplete_list);
             return;
         };
+        // If an earlier release has run this job, it may have begun these keys without reserving them.
         self.range.extend_inherited_range(last.key);
 
         let batch_keys = self.leading_keys_for_batch(keys);
@@ -218,6 +233,7 @@ impl JobRun {
         }
     }
 
+    /// Returns the longest prefix of `keys` that can form one batch.
     fn leading_keys_for_batch(&self, keys: Vec<ResendKey>) -> Vec<ResendKey> {
         let mut batch_keys = Vec::new();
         let mut ordering_keys = HashSet::new();
@@ -246,11 +262,18 @@ impl JobRun {
         &mut self,
         rows: Vec<ResendRow>,
         has_all_rows: bool,
-        list: &IncompleteList,
+        incomplete_list: &IncompleteList,
     ) {
         if let JobPhase::ListRows(keys, watched) = &mut self.phase {
             let keys = std::mem::take(keys);
-            let batch = KeyBatch::new(keys, rows, has_all_rows, &watched.parked, &self.range, list);
+            let batch = KeyBatch::new(
+                keys,
+                rows,
+                has_all_rows,
+                &watched.parked,
+                &self.range,
+                incomplete_list,
+            );
             self.phase = JobPhase::Send(Box::new(batch));
         }
     }

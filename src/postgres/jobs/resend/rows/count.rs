@@ -1,4 +1,5 @@
-//! Counts the rows of a resend for its plan, grouped by the values that decide their destination.
+//! Counts the rows that `pgoutbox resend` would send, grouped by the values that decide their destination. Each such
+//! value is a *part* ([`KeyPart`]): a column, or a member of a JSON document in a column.
 //!
 //! One statement does the counting, and it locks the table no more than any `SELECT` does. The groups are
 //! streamed, so the command's memory does not grow with the table.
@@ -17,7 +18,7 @@ use crate::routing::{KeyColumns, KeyPart};
 /// Each row of the query has three counts, followed by the values of its group.
 const FIRST_VALUE_COLUMN: usize = 3;
 
-/// The size of a selection.
+/// How many events and ordering keys a resend selects.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ResendTotals {
     /// The rows that match the filter, and the later rows of their keys.
@@ -37,9 +38,10 @@ impl ResendTable {
         parts: &[KeyPart],
         mut on_group: impl FnMut(&OutboxEvent, u64),
     ) -> Result<ResendTotals, Failure> {
-        let doing = format!("counting events in `{}`", self.table.name);
+        let operation = format!("counting events in `{}`", self.table.name);
         let columns = KeyColumns { parts: self.readable_parts(parts), needed: None };
-        // A group for each document would make the server copy all of them to temporary files.
+        // If whole JSON documents are read, each row is returned as a group of one. Grouping by the documents would make the
+        // server copy all of them to temporary files.
         let reads_documents = parts.iter().any(|part| self.needs_whole_document(part, parts));
         let sql = if reads_documents {
             self.count_query(&columns.parts, "1")
@@ -51,7 +53,9 @@ impl ResendTable {
         let on_row = |row: &SimpleQueryRow| {
             let number = |column: usize| {
                 let parsed = row.get(column).and_then(|text| text.parse::<u64>().ok());
-                parsed.ok_or_else(|| Failure::definite(format!("{doing}: unexpected query result")))
+                parsed.ok_or_else(|| {
+                    Failure::definite(format!("{operation}: unexpected query result"))
+                })
             };
             let events = number(0)?;
             totals.events += events;
@@ -62,7 +66,7 @@ impl ResendTable {
             }
             Ok(())
         };
-        session.each_text(&doing, SEARCH_LIMITS, &sql, on_row).await?;
+        session.each_text(&operation, SEARCH_LIMITS, &sql, on_row).await?;
         Ok(totals)
     }
 
@@ -81,8 +85,10 @@ impl ResendTable {
         readable
     }
 
-    /// Whether `part` is a JSON member that only the router can extract. One invalid document in a column
-    /// other than `jsonb` would fail the query, and a sample event cannot have both a member and its parent.
+    /// Returns whether `part` is a JSON member whose whole column must be read, so that the router can extract it.
+    ///
+    /// That is the case if the column is not `jsonb`, because one invalid document would fail the query. It is also the
+    /// case if `parts` includes a parent of the member, because a sample event cannot be built from both.
     fn needs_whole_document(&self, part: &KeyPart, parts: &[KeyPart]) -> bool {
         if part.path.is_empty() {
             return false;
@@ -95,8 +101,11 @@ impl ResendTable {
         !is_jsonb || parts.iter().any(is_parent)
     }
 
-    /// The query without its `GROUP BY`. `group_size` is the expression for the events in one result row.
+    /// Builds the query without its `GROUP BY`. Each result row has the expression `group_size`, the total of matching rows,
+    /// the total of matching keys, and then the values of `parts`.
     fn count_query(&self, parts: &[KeyPart], group_size: &str) -> String {
+        // These are SQL for the hash of a row's key, its position in the key, whether it matches the filter, and whether it
+        // is an event of this relay at all.
         let Self { key, place, condition, are_events, .. } = self;
         let table = self.table.name.sql();
 
@@ -110,6 +119,7 @@ impl ResendTable {
         }
 
         let rows = format!("SELECT {key} AS key, {place} AS place{definitions} FROM {table}");
+        // Without `--only`, each key is resent from its first matching row to its end.
         let adds_later_rows = !self.only && condition != are_events;
         let selected = if adds_later_rows {
             format!(
@@ -152,7 +162,7 @@ impl ResendTable {
     }
 }
 
-/// The clause that groups by this many values. It is empty without any, which leaves one group.
+/// Returns the `GROUP BY` clause for this many value columns. Without any, it is empty, and all rows form one group.
 fn group_by(values: usize) -> String {
     if values == 0 {
         return String::new();

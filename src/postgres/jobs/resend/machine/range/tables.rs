@@ -1,8 +1,12 @@
-//! Moves a job from table to table, and finds its position again after a table or its routes have changed.
+//! Moves a resend job from table to table, and finds its position again after a table or its routes have changed.
 //!
 //! A cursor is valid only while its table's *signature* stays the same: the SQL expressions that hash a row's ordering key and
 //! sort the rows of a key. Otherwise the job starts that table again. If keys were only partly sent by then, it records the table
 //! as *incomplete*, which tells the operator that consumers may have outdated state.
+//!
+//! The job's *layout* stores the table and routes that the cursor refers to. `progress.started` has the table name and
+//! hash of the last key that may have been sent. The layout is *lagging* if an earlier release wrote `started`, in which
+//! case further keys may have been sent.
 
 use super::super::cursor::{JobCursor, encode_last_key};
 use super::super::interface::SelectedTable;
@@ -28,7 +32,7 @@ impl JobRange {
         &mut self,
         database: String,
         mut tables: Vec<SelectedTable>,
-        list: &mut IncompleteList,
+        incomplete_list: &mut IncompleteList,
     ) {
         let current = self.find_cursor_table(&database, &tables).map(|index| tables.remove(index));
         if let Some(table) = &current {
@@ -45,9 +49,9 @@ impl JobRange {
             // the key's later events as duplicates. Its last event would then be an old one.
             let has_rejections = self.job.progress.not_sent > 0 || !self.layout.rejected.is_empty();
             if current.is_some() && has_rejections {
-                self.record_incomplete_table(IncompleteCause::Rejected, list);
+                self.record_incomplete_table(IncompleteCause::Rejected, incomplete_list);
             } else if self.has_unfinished_keys() {
-                self.record_incomplete_table(IncompleteCause::TableChanged, list);
+                self.record_incomplete_table(IncompleteCause::TableChanged, incomplete_list);
             }
         }
 
@@ -69,10 +73,11 @@ impl JobRange {
     }
 
     /// Completes the current table, which has no further keys, and starts the next one.
-    pub fn finish_table(&mut self, list: &mut IncompleteList) {
-        list.remove(|entry| self.repairs_table(entry) && entry.slot == self.slot);
+    pub fn finish_table(&mut self, incomplete_list: &mut IncompleteList) {
+        // If the table was recorded as incomplete, resending all of its rows has resolved that.
+        incomplete_list.remove(|entry| self.repairs_table(entry) && entry.slot == self.slot);
         if sabotage::active(Fault::InventIncomplete) {
-            self.record_incomplete_table(IncompleteCause::Canceled, list);
+            self.record_incomplete_table(IncompleteCause::Canceled, incomplete_list);
         }
         self.set_cursor(JobCursor::TableEnd);
         if let Some(table) = self.tables.pop_front() {
@@ -97,6 +102,7 @@ impl JobRange {
     fn set_routes(&mut self, routes: &[u32]) {
         // An event takes the first route that matches, so appending a route changes no destination.
         if !routes.starts_with(&self.layout.routes) && self.has_unfinished_keys() {
+            // All keys up to this one may have been partly sent to a former destination.
             self.layout.rerouted = Some(encode_last_key(self.last_begun_key));
         }
         if self.layout.routes != routes {

@@ -1,4 +1,7 @@
-//! Examples of how a job's position survives restarts and changes to its table.
+//! Tests how a resend job's position survives restarts and changes to its table or routes.
+//!
+//! A key is *reserved* in the stored job before it is sent. After a restart it counts as *begun*, which means that it may
+//! be partly sent, until the job's cursor *passes* it. `KEY` is the hash of the example key, by which keys are sorted.
 
 use super::super::completeness::Completeness;
 use super::super::fixture::{KEY, key, row};
@@ -7,25 +10,27 @@ use super::*;
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::store::resend_job::TableLayout;
 
+/// Returns a table with one route, whose hash is 1. The signature stands for the SQL that groups and sorts its rows.
 fn table(name: &str) -> SelectedTable {
     let name = TableName { schema: "public".to_owned(), table: name.to_owned() };
     let layout = TableLayout { oid: 1, name, signature: "key, place".to_owned() };
     SelectedTable { layout, routes: vec![1], has_all_rows: true }
 }
 
+/// Returns the resend state of `KEY`, which has two rows.
 fn replay() -> KeyReplay {
     KeyReplay::new(key(), vec![row(1), row(2)], ReplayScope::default(), Completeness::default())
 }
 
-/// A job that has settled the first row of `KEY` in `outbox`, and finds `found` after a restart.
-fn restarted(found: SelectedTable, list: &mut IncompleteList) -> JobRange {
+/// Returns a job that has settled the first row of `KEY` in `outbox`, and has then been restarted.
+fn restarted(table_after_restart: SelectedTable, list: &mut IncompleteList) -> JobRange {
     let mut before = JobRange::new(ResendJob::default(), "slot".to_owned(), JobOrigin::Submitted);
     before.on_tables("database".to_owned(), vec![table("outbox")], list);
     before.reserve(KEY);
     before.checkpoint(&replay(), 1);
 
     let mut after = JobRange::new(before.stored_form(), "slot".to_owned(), JobOrigin::Inherited);
-    after.on_tables("database".to_owned(), vec![found], list);
+    after.on_tables("database".to_owned(), vec![table_after_restart], list);
     after
 }
 
@@ -74,9 +79,11 @@ fn a_replaced_route_leaves_a_begun_key_incomplete_but_an_appended_one_does_not()
 fn an_unfinished_key_without_further_rows_is_incomplete() {
     let mut list = IncompleteList::default();
     let mut range = restarted(table("outbox"), &mut list);
+    // The next key that has rows is still the cursor's key.
     range.pass_key_if_deleted(Some(KEY), &mut list);
     assert!(list.entries().is_empty());
 
+    // Now the next key with rows is a later one, so the remaining rows of `KEY` were deleted.
     range.pass_key_if_deleted(Some(KEY + 1), &mut list);
     assert_eq!(causes(&list), [IncompleteCause::Deleted]);
     assert_eq!(range.cursor(), Some(JobCursor::After { key: KEY }));
