@@ -1,12 +1,12 @@
-//! Removes rows of the outbox tables that are old enough and published, and looks after daily partitions.
+//! Deletes old, processed rows from the outbox tables, and creates and drops daily partitions.
 //!
-//! ```text
-//!  CleanedTable ─▶ Cleaning: some blocks of the table at a time ─▶ DELETE, or a partition that has
-//!  which rows go   readers: which relays must have published       nothing else is dropped
-//!                  proof: which rows lack a receipt
-//! ```
+//! A [`Cleaning`] is one pass over a [`CleanedTable`]. A relay runs such passes in its [`Cleaner`] task, and an operator
+//! with `pgoutbox clean`. A pass has three stages:
 //!
-//! A relay does it in a task of its own, [`Cleaner`], and an operator with `pgoutbox clean`.
+//! 1. `readers` finds the relays that read the table. All of them must have processed a row before it is deleted.
+//! 2. `proof` finds the rows that lack a receipt, which are kept.
+//! 3. `sweep` deletes the other expired rows, one range of blocks at a time. A daily partition is instead dropped as a
+//!    whole, once none of its rows must be kept.
 
 mod cleaner;
 mod partitions;

@@ -1,4 +1,8 @@
-//! Executes the steps of the [resender](super::machine) on a connection of its own.
+//! Executes the steps of the [resend state machine](super::machine) in a background task, on a connection of its own.
+//!
+//! The worker runs the queries, sends *orders* to the relay's core, and passes the core's *reports* back to the machine.
+//! An order either carries events to resend, or has the core *watch* some keys and report their new events. The worker
+//! ends with the relay's session, or when another instance has taken over the slot.
 
 use std::sync::Arc;
 
@@ -21,7 +25,7 @@ use crate::relay::resend::{
 };
 use crate::routing::Router;
 
-/// Starts the resender, which resumes an open job.
+/// Starts the worker, which resumes an unfinished job. `holder` has the slot and the epoch that fences its writes.
 pub async fn start(
     session: &SqlSession,
     connector: &Connector,
@@ -34,14 +38,16 @@ pub async fn start(
     let limits =
         ResendLimits { max_rate: config.max_rate, window_events: source.limits.window_events };
     let job = resend_job::read(session, slot).await?;
-    let list = incomplete::read(session, &set).await?;
-    let machine = ResendMachine::new(slot.clone(), limits, job, list, Instant::now());
+    let incomplete_keys = incomplete::read(session, &set).await?;
+    let machine = ResendMachine::new(slot.clone(), limits, job, incomplete_keys, Instant::now());
+
     let session = connector.session("resend");
     let router = Router::new(config);
     let config = config.clone();
     let (sender, reports) = mpsc::channel(MAX_REPORTS);
     Ok(Resender::spawn(|orders, wake| {
-        // The session's first acknowledgement can already complete a key.
+        // The core must know the incomplete keys from the start, because the session's first acknowledgement can already
+        // complete one. No reply is needed.
         let watch = WatchRequest {
             keys: Vec::new(),
             incomplete: machine.incomplete_keys(),
@@ -73,12 +79,16 @@ struct ResendWorker {
     config: Config<PostgresConfig>,
     router: Router,
     holder: ParkingHolder,
+    /// The name that the relay's shards share, under which the incomplete keys are stored.
     set: String,
+    /// The outbox tables, as the last `Describe` step found them.
     tables: Vec<ResendTable>,
     saved: Option<Box<ResendJob>>,
     orders: mpsc::Sender<ResendOrder>,
+    /// The sending end of `reports`, which the core receives with each watch request.
     sender: ReportSender,
     reports: mpsc::Receiver<ResendReport>,
+    /// Is notified when an operator may have submitted or canceled a job.
     wake: Arc<Notify>,
 }
 
@@ -91,6 +101,7 @@ impl ResendWorker {
             let step = self.machine.next_step(Now::read());
             match self.execute(step).await {
                 Ok(()) => {}
+                // Another instance has taken over the slot, or the session has ended.
                 Err(failure) if failure.peer_code() == Some(OTHER_HOLDER) => return,
                 Err(failure) => {
                     self.session.close();
@@ -126,6 +137,7 @@ impl ResendWorker {
             ResendStep::FindKeys { oid, cursor, awaits_backlog } => {
                 let session = session.get().await?;
                 let keys = table(oid)?.keys(session, router, &cursor).await?;
+                // Resent events must not overtake rows that still await their first delivery.
                 if awaits_backlog && !keys.is_empty() {
                     until_delivered(session, &holder.slot, &table(oid)?.table).await?;
                 }
@@ -144,13 +156,14 @@ impl ResendWorker {
             }
             ResendStep::ListRows { oid, keys, mut xids, awaits_backlog } => {
                 let session = session.get().await?;
+                // The slot can stream a commit before queries see it, while the commit waits for a synchronous standby.
                 xids.extend(possibly_waiting_writers(session, oid).await?);
                 until_visible(session, &xids).await?;
-                let (rows, is_all) = table(oid)?.rows(session, &keys).await?;
+                let (rows, has_all_rows) = table(oid)?.rows(session, &keys).await?;
                 if awaits_backlog {
                     until_delivered(session, &holder.slot, &table(oid)?.table).await?;
                 }
-                machine.on_rows(rows, is_all);
+                machine.on_rows(rows, has_all_rows);
             }
             ResendStep::Read { oid, rows, xids } => {
                 let session = session.get().await?;
@@ -158,16 +171,15 @@ impl ResendWorker {
                 let rows = table(oid)?
                     .read_rows(session, &holder.slot, &rows, config.source.limits.max_event_size)
                     .await?;
-                orders
-                    .send(ResendOrder::Send(machine.on_read(rows, Instant::now())))
-                    .await
-                    .map_err(|_| session_ended())?;
+                let page = machine.on_read(rows, Instant::now());
+                orders.send(ResendOrder::Send(page)).await.map_err(|_| session_ended())?;
             }
-            // A paused job writes nothing.
+            // Nothing has changed since the last save, so a read is enough to learn whether the job was canceled or ended.
             ResendStep::Save(Some(job), edits)
                 if edits.is_empty() && self.saved.as_ref() == Some(&job) =>
             {
                 let stored = resend_job::read(session.get().await?, &holder.slot).await?;
+                // The time of its request identifies a job.
                 let open = stored.filter(|it| it.is_open() && it.asked_at == job.asked_at);
                 machine.on_saved(JobState::of(open.map(|it| it.is_canceled)), Instant::now());
             }
@@ -188,6 +200,7 @@ impl ResendWorker {
         Ok(())
     }
 
+    /// Waits for a report, a wake-up or the deadline. Without a deadline no job is running, so the connection is closed.
     async fn wait(&mut self, deadline: Option<Instant>) {
         if deadline.is_none() {
             self.session.close();
@@ -201,6 +214,7 @@ impl ResendWorker {
     }
 }
 
+/// Returns the failure for a closed channel to the core. It has the code of a takeover, so that the worker ends.
 fn session_ended() -> Failure {
     Failure::transient("the relay session has ended").code(OTHER_HOLDER)
 }

@@ -1,4 +1,7 @@
-//! The task in which a relay cleans its tables, on a connection of its own that stays only while there is something to do.
+//! Runs the background task in which a relay applies retention to its tables.
+//!
+//! In each periodic *round*, the task creates upcoming daily partitions, deletes expired rows, and logs why any of them
+//! must be kept. It has a connection of its own, which it closes between rounds.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -22,35 +25,38 @@ use crate::primitives::metrics::Metrics;
 use crate::report::cleaning::CleaningReport;
 use crate::report::cleaning::HoldReason;
 
-/// Between two rounds; a table's rows stay longer than `keep` by a small part of it.
-const ROUNDS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(3600));
-const PART: u32 = 24;
+const MIN_ROUND_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_ROUND_INTERVAL: Duration = Duration::from_secs(3600);
+/// How many rounds run within the shortest retention period (`keep`), so that rows outlive it by only a small fraction.
+const ROUNDS_PER_RETENTION_PERIOD: u32 = 24;
 
-/// A relay that starts may have to stand by.
-const START: Duration = Duration::from_secs(1);
+/// How often a standby checks whether it has taken over. The first round waits this long too, because a starting
+/// instance may turn out to be a standby.
+const STANDBY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Before rows are called unpublished: a relay that has just started may only have to note that they are not.
-const AGAIN: Duration = Duration::from_secs(30);
+/// The longest wait for the next round after a table was locked, or was first seen with unprocessed expired rows.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(30);
 
-/// After a round that failed as a whole.
-const RETRY: Pauses = Pauses { first: Duration::from_secs(5), longest: Duration::from_secs(600) };
+/// The backoff after a round that failed as a whole.
+const RETRY_BACKOFF: Pauses =
+    Pauses { first: Duration::from_secs(5), longest: Duration::from_secs(600) };
 
-/// Ends the task when it is dropped.
+/// The handle of the retention task. Dropping it aborts the task.
 #[derive(Debug)]
 pub struct Cleaner {
     _task: JoinSet<()>,
 }
 
 impl Cleaner {
-    /// Begins in the current runtime. While the relay stands by, the other one cleans.
+    /// Spawns the task on the current runtime. A standby instance leaves the cleaning to the active one.
     pub fn start(
         config: &Config<PostgresConfig>,
         settings: &Settings,
         metrics: Arc<Metrics>,
-        stands_by: impl Fn() -> bool + Send + 'static,
+        is_standby: impl Fn() -> bool + Send + 'static,
     ) -> Self {
         let mut task = JoinSet::new();
-        // Nothing else knows what is published.
+        // A relay without a configured slot name stores no state, so it cannot know which rows are processed.
         if let Some(slot) = config.source.slot.clone() {
             let work = CleaningWork {
                 config: config.clone(),
@@ -62,12 +68,13 @@ impl Cleaner {
                 behind: HashSet::new(),
                 looks_again: false,
             };
-            task.spawn(work.run(stands_by));
+            task.spawn(work.run(is_standby));
         }
         Self { _task: task }
     }
 }
 
+/// Whether a warning concerns the deletion of rows or the creation of partitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Subject {
     Rows,
@@ -80,25 +87,26 @@ struct CleaningWork {
     slot: String,
     metrics: Arc<Metrics>,
     session: RenewedSession,
-    /// What was last said about each table's rows and partitions, so that it is said once.
+    /// The last warning for each table and subject, so that it is not repeated in every round.
     told: HashMap<(TableName, Subject), String>,
-    /// Tables of which a relay has not published all old rows, as of the last look.
+    /// The tables that had unprocessed expired rows when they were last cleaned.
     behind: HashSet<TableName>,
+    /// Whether the next round should follow within `RECHECK_INTERVAL`.
     looks_again: bool,
 }
 
 impl CleaningWork {
-    async fn run(mut self, stands_by: impl Fn() -> bool) {
+    async fn run(mut self, is_standby: impl Fn() -> bool) {
         let mut failures = 0;
-        sleep(START).await;
+        sleep(STANDBY_CHECK_INTERVAL).await;
         loop {
-            if stands_by() {
-                sleep(START).await;
+            if is_standby() {
+                sleep(STANDBY_CHECK_INTERVAL).await;
                 continue;
             }
-            let done = self.round().await;
+            let result = self.round().await;
             self.session.close();
-            let pause = match done {
+            let pause = match result {
                 Ok(pause) => {
                     failures = 0;
                     pause
@@ -106,64 +114,75 @@ impl CleaningWork {
                 Err(failure) => {
                     debug!(%failure, "retention cleanup postponed");
                     failures += 1;
-                    RETRY.after(failures - 1)
+                    RETRY_BACKOFF.after(failures - 1)
                 }
             };
             sleep(pause).await;
         }
     }
 
-    /// Cleans every table, and gives the pause until the next time.
+    /// Cleans every table, and returns the delay until the next round.
     async fn round(&mut self) -> Result<Duration, Failure> {
         let session = self.session.get().await?;
         StateFormat::require_current(session, &self.slot).await?;
         let tables = publication::tables(session, &self.config.source).await?;
-        let mut overdue = 0;
-        let mut missing = 0;
+
+        let mut overdue_rows = 0;
+        let mut missing_partitions = 0;
         for table in &tables {
             let name = TableName::from(table);
             match self.tend(&name).await {
-                Ok(lacks_tomorrow) => missing += i64::from(lacks_tomorrow),
+                Ok(lacks_tomorrow) if lacks_tomorrow => missing_partitions += 1,
+                Ok(_) => {}
                 Err(failure) => self.failed(&name, Subject::Partitions, failure)?,
             }
             match self.clean(table).await {
                 Ok(None) => {}
                 Ok(Some(report)) => {
-                    overdue += report.overdue;
+                    overdue_rows += report.overdue;
                     self.tell(&name, &report);
                 }
                 Err(failure) => self.failed(&name, Subject::Rows, failure)?,
             }
         }
+
         let metrics = &self.metrics.cleaning;
-        metrics.overdue_rows.set(overdue.cast_signed());
-        metrics.missing_partitions.set(missing);
-        let kept = tables.iter().filter_map(|it| Some(it.retention.as_ref()?.keep / PART));
-        let (shortest, longest) = ROUNDS;
-        let longest = if std::mem::take(&mut self.looks_again) { AGAIN } else { longest };
-        Ok(kept.min().unwrap_or(longest).clamp(shortest, longest))
+        metrics.overdue_rows.set(overdue_rows.cast_signed());
+        metrics.missing_partitions.set(missing_partitions);
+
+        let retentions = tables.iter().filter_map(|table| table.retention.as_ref());
+        let interval =
+            retentions.map(|retention| retention.keep / ROUNDS_PER_RETENTION_PERIOD).min();
+        let needs_recheck = std::mem::take(&mut self.looks_again);
+        let max_interval = if needs_recheck { RECHECK_INTERVAL } else { MAX_ROUND_INTERVAL };
+        Ok(interval.unwrap_or(max_interval).clamp(MIN_ROUND_INTERVAL, max_interval))
     }
 
-    /// Sees to it that the next days have their partitions. Gives whether tomorrow has none.
+    /// Creates the missing daily partitions, if the table uses them. Returns whether tomorrow's is still missing.
     async fn tend(&mut self, table: &TableName) -> Result<bool, Failure> {
         let session = self.session.get().await?;
-        let Some(lacking) = Days::lacking(session, table).await? else { return Ok(false) };
-        if lacking.days == 0 {
+        let Some(missing) = Days::lacking(session, table).await? else { return Ok(false) };
+        if missing.days == 0 {
             return Ok(false);
         }
         match Days::make(session, table).await {
-            Ok(made) => made.iter().for_each(|name| info!(partition = name, "created a partition")),
-            // Another relay makes them, or they are made the next time.
+            Ok(created) => {
+                for name in &created {
+                    info!(partition = name, "created a partition");
+                }
+            }
+            // Either another relay is creating them, or the next round will.
             Err(failure) if failure.class() == Class::Transient => {
                 debug!(%failure, "partition creation postponed");
             }
             Err(failure) => self.warn(table, Subject::Partitions, &failure),
         }
         let session = self.session.get().await?;
-        Ok(Days::lacking(session, table).await?.is_some_and(|lacking| lacking.tomorrow))
+        Ok(Days::lacking(session, table).await?.is_some_and(|missing| missing.tomorrow))
     }
 
-    /// `None` if there is nothing to do for this relay.
+    /// Deletes the table's expired rows. Returns `None` if the table has no retention, does not exist, is managed by
+    /// pg_partman, or is being cleaned by another process.
     async fn clean(&mut self, config: &TableConfig) -> Result<Option<CleaningReport>, Failure> {
         let Some(retention) = &config.retention else { return Ok(None) };
         let (session, mut verified_generation) = self.session.get_with_generation().await?;
@@ -173,9 +192,12 @@ impl CleaningWork {
             return Ok(None);
         };
         table.denied(&self.settings)?;
-        let mut cleaning = Cleaning::begin(session, source, table, false).await?;
+
+        let is_dry_run = false;
+        let mut cleaning = Cleaning::begin(session, source, table, is_dry_run).await?;
         let step = loop {
             let (session, generation) = self.session.get_with_generation().await?;
+            // The generation changes with each reconnect, which may reach a restarted or different server.
             if generation != verified_generation {
                 cleaning.verify_server(session).await?;
                 verified_generation = generation;
@@ -187,16 +209,18 @@ impl CleaningWork {
             if step != CleaningStep::On {
                 break step;
             }
-            // Half of the time is for others.
+            // Sleeping as long as the step took halves the load on the server.
             sleep(began.elapsed()).await;
         };
+
         let report = cleaning.report;
         self.metrics.cleaning.partitions.inc_by(report.partitions.len() as u64);
-        // Another relay that cleans the table goes on with it.
+        // If the pass was not completed, another process is cleaning the table and will finish it.
         Ok((step == CleaningStep::Done).then_some(report))
     }
 
-    /// One table that cannot be cleaned keeps no other from it. What goes away by itself is the end of the round.
+    /// Logs a failure that concerns only this table, so that the other tables are still cleaned. A transient failure other
+    /// than a lock timeout is returned, and ends the round.
     fn failed(
         &mut self,
         table: &TableName,
@@ -225,17 +249,23 @@ impl CleaningWork {
         }
     }
 
+    /// Logs what was deleted, and warns of expired rows that had to be kept.
     fn tell(&mut self, table: &TableName, report: &CleaningReport) {
         let CleaningReport { rows, partitions, held_back, overdue, .. } = report;
         if *rows > 0 || !partitions.is_empty() {
             info!(%table, rows, ?partitions, "deleted expired rows");
         }
+
+        // Unprocessed rows cause a warning only when they are seen for the second time. A relay that has just started may
+        // merely not have stored its progress yet.
         if held_back.iter().all(|it| it.reason != HoldReason::Unpublished) {
             self.behind.remove(table);
         } else if self.behind.insert(table.clone()) {
             self.looks_again = true;
             return;
         }
+
+        // `by` describes who or what needs the rows.
         let held: Vec<_> = held_back.iter().filter(|it| it.reason != HoldReason::Parked).collect();
         let by = held.iter().map(|it| it.by.as_str()).collect::<Vec<_>>().join("; ");
         if self.is_news(table, Subject::Rows, by.clone())
@@ -252,6 +282,7 @@ impl CleaningWork {
         }
     }
 
+    /// Remembers `text` as the latest warning, and returns whether it differs from the previous one.
     fn is_news(&mut self, table: &TableName, subject: Subject, text: String) -> bool {
         let before = self.told.insert((table.clone(), subject), text.clone());
         before.unwrap_or_default() != text

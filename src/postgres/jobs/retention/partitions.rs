@@ -1,7 +1,7 @@
-//! Tables in daily partitions, as `init --partitioned` makes them.
+//! Lists the expired partitions and creates the upcoming ones, for tables that `init --partitioned` has partitioned by day.
 //!
-//! The relay's role owns nothing. What only a table's owner may do is done by two functions that `init` has made for this very
-//! table (`migrations/0009_partitions.sql`).
+//! The relay's database role does not own the table. It creates and drops partitions through two functions that `init`
+//! has installed for that specific table (`migrations/0009_partitions.sql`).
 
 use std::time::Duration;
 
@@ -14,14 +14,15 @@ use crate::postgres::table::sql::Condition;
 use crate::primitives::advice::CLEAN;
 use crate::primitives::failure::Failure;
 
-/// Partitions are made for so many days after today.
+/// Partitions are created for this many days after today.
 pub const AHEAD: i32 = 7;
 
-/// A partition of this size is scanned in milliseconds: 8 MiB.
-const SMALL_BLOCKS: i64 = 1024;
+/// A partition of up to this many blocks (8 MiB) is scanned in milliseconds.
+const MAX_SMALL_PARTITION_BLOCKS: i64 = 1024;
 
-// As text, bounds have the session's time zone, which is UTC.
-const LEAVES: &str = "\
+/// Defines `leaf`: the partitions of table `$1`, with their sizes and bounds. `is_rest` identifies the default partition.
+/// The bounds are parsed from their text, which is in the SQL session's time zone, UTC.
+const WITH_PARTITIONS: &str = "\
 WITH leaf AS (
     SELECT class.oid::bigint AS oid,
            format('%I.%I', schema.nspname, class.relname) AS name,
@@ -35,43 +36,55 @@ WITH leaf AS (
     CROSS JOIN LATERAL (SELECT pg_get_expr(class.relpartbound, class.oid) AS text) AS bounds
     WHERE inhparent = to_regclass($1))";
 
-const PAST: &str = "\
+/// Selects the default partition, and the partitions whose range ended at least `$2` seconds ago.
+const SELECT_EXPIRED: &str = "\
 SELECT oid, name, is_rest, since::text, until::text FROM leaf
 WHERE is_rest OR until <= now() - $2 * interval '1 second'
 ORDER BY leaf.until";
 
-const LACKING: &str = "\
+/// Counts the days from today until `$2` days ahead that have no partition, and tells whether tomorrow is among them.
+const COUNT_MISSING_DAYS: &str = "\
 SELECT count(*) AS days, coalesce(bool_or(day = date_trunc('day', now()) + interval '1 day'), false) AS tomorrow
 FROM generate_series(date_trunc('day', now()), now() + $2 * interval '1 day', '1 day') AS day
 WHERE NOT EXISTS (SELECT FROM leaf WHERE since <= day AND until > day)";
 
-/// What is past its time, or has rows of any time.
+/// A partition that may have expired rows: either its whole day has expired, or it is the default partition.
 #[derive(Clone, Debug, Deserialize)]
 pub(super) struct Leaf {
     pub(super) oid: u32,
-    /// As SQL.
+    /// The qualified name, quoted for SQL.
     pub(super) name: String,
-    /// The default partition, which stays.
+    /// Whether this is the default partition, which is never dropped.
     pub(super) is_rest: bool,
+    /// The inclusive lower bound. The default partition has no bounds.
     since: Option<String>,
+    /// The exclusive upper bound.
     until: Option<String>,
 }
 
 impl Leaf {
+    /// Lists the expired partitions from the oldest on, followed by the default partition.
     pub(super) async fn past(
         session: &SqlSession,
         table: &TableName,
-        seconds: i64,
+        retention_seconds: i64,
     ) -> Result<Vec<Self>, Failure> {
-        let doing = format!("listing expired partitions of `{table}`");
-        session.read(&doing, &format!("{LEAVES} {PAST}"), &[&table.sql(), &seconds]).await
+        let operation = format!("listing expired partitions of `{table}`");
+        session
+            .read(
+                &operation,
+                &format!("{WITH_PARTITIONS} {SELECT_EXPIRED}"),
+                &[&table.sql(), &retention_seconds],
+            )
+            .await
     }
 
-    /// A condition in SQL for its rows, by which the server need not look at other partitions.
-    pub(super) fn condition(&self, time: &str) -> Condition {
+    /// Returns an SQL condition for the partition's rows. It uses the bounds if possible, so that the server can prune the
+    /// other partitions.
+    pub(super) fn condition(&self, time_column: &str) -> Condition {
         match (&self.since, &self.until) {
             (Some(since), Some(until)) => Condition::from_sql(format!(
-                "{time} >= {} AND {time} < {}",
+                "{time_column} >= {} AND {time_column} < {}",
                 literal(since),
                 literal(until)
             )),
@@ -80,52 +93,58 @@ impl Leaf {
     }
 }
 
-/// Days for which a table has no partition.
+/// The upcoming days for which a table has no partition.
 #[derive(Clone, Copy, Debug, Deserialize)]
 pub struct Days {
+    /// How many days lack a partition.
     pub days: i64,
-    /// Tomorrow is one of them.
+    /// Whether tomorrow is one of those days.
     pub tomorrow: bool,
 }
 
 impl Days {
-    /// `None` if `init` has not made the table in daily partitions.
+    /// Counts the missing partitions. Returns `None` unless `init` has partitioned the table by day.
     pub async fn lacking(session: &SqlSession, table: &TableName) -> Result<Option<Self>, Failure> {
+        // Only such a table has the function that drops its partitions.
         if may_drop(session, table).await?.is_none() {
             return Ok(None);
         }
-        let doing = format!("checking the upcoming partitions of `{table}`");
-        let sql = format!("{LEAVES} {LACKING}");
-        Ok(session.read(&doing, &sql, &[&table.sql(), &i64::from(AHEAD)]).await?.pop())
+        let operation = format!("checking the upcoming partitions of `{table}`");
+        let sql = format!("{WITH_PARTITIONS} {COUNT_MISSING_DAYS}");
+        Ok(session.read(&operation, &sql, &[&table.sql(), &i64::from(AHEAD)]).await?.pop())
     }
 
-    /// Makes those that are missing, and gives their names.
+    /// Creates the missing partitions, and returns their names.
     ///
     /// Attaching a partition scans the default partition under a lock that blocks its writers. So each day has its own
     /// transaction, which is limited in time unless the default partition is small.
     pub async fn make(session: &SqlSession, table: &TableName) -> Result<Vec<String>, Failure> {
-        let doing = format!("creating partitions of `{table}`");
-        let sql = format!("{LEAVES} SELECT FROM leaf WHERE is_rest AND blocks > {SMALL_BLOCKS}");
-        let is_large = session.query_opt(&doing, &sql, &[&table.sql()]).await?.is_some();
+        let operation = format!("creating partitions of `{table}`");
+        let sql = format!(
+            "{WITH_PARTITIONS} SELECT FROM leaf WHERE is_rest AND blocks > {MAX_SMALL_PARTITION_BLOCKS}"
+        );
+        let is_large = session.query_opt(&operation, &sql, &[&table.sql()]).await?.is_some();
         let limits = if is_large {
             Limits::INHERITED.with_statement(Duration::from_millis(800))
         } else {
             Limits::INHERITED
         };
-        let mut made = Vec::new();
+
+        let mut created = Vec::new();
         for days in 0..=AHEAD {
+            // The typed NULL selects the overload of the function that belongs to this table.
             let sql = format!("SELECT pgoutbox.make_partitions(NULL::{}, {days})", table.sql());
-            let rows = match session.texts(&doing, limits, &sql).await {
+            let rows = match session.texts(&operation, limits, &sql).await {
                 Err(failure) if is_large && failure.peer_code() == Some(CANCELED) => {
                     return Err(Failure::fixable(format!(
-                        "{doing}: scanning the default partition would block writers for too long"
+                        "{operation}: scanning the default partition would block writers for too long"
                     ))
                     .fix(format!("delete its published rows with `{CLEAN}`, then VACUUM it")));
                 }
                 rows => rows?,
             };
-            made.extend(rows.iter().filter_map(|row| row.get(0).map(str::to_owned)));
+            created.extend(rows.iter().filter_map(|row| row.get(0).map(str::to_owned)));
         }
-        Ok(made)
+        Ok(created)
     }
 }

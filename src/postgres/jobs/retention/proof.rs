@@ -1,4 +1,8 @@
-//! Compares a table's expired rows with the receipts before any of them is deleted.
+//! Compares a table's expired rows with the receipts, before a pass of retention deletes any of them.
+//!
+//! The pass must keep two kinds of rows. An *unaccounted* row is processed but has no receipt, and is *listed* in
+//! `pgoutbox.unaccounted` for the operator. An *uncompared* row needs a receipt, but may have been missed by the
+//! comparison, because it expired, was written or was attached too recently.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -17,16 +21,18 @@ use crate::postgres::table::sql::Condition;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 
+/// The comparison of one table with the receipts of all relays that read it.
 #[derive(Debug, Default)]
 pub(super) struct ReceiptProof {
+    /// The unfinished scans, one for each relay or set of shards.
     comparisons: VecDeque<Comparison>,
     /// The IDs of the rows without a receipt.
     unaccounted: Vec<String>,
-    /// The relays that lack them.
+    /// The names of the relays that lack those receipts.
     pub(super) relays: BTreeSet<String>,
-    /// The role can write the list of unaccounted rows.
+    /// Whether the database role may write the list of unaccounted rows.
     may_list: bool,
-    /// More rows may lack one, or those IDs no longer identify their rows.
+    /// Whether `unaccounted` is unreliable, because it has reached its size limit or the table's ID column has changed.
     is_incomplete: bool,
     /// SQL conditions for rows that need a receipt, but that the comparisons do not cover.
     uncompared: Vec<Condition>,
@@ -36,24 +42,25 @@ pub(super) struct ReceiptProof {
     recent: Option<Condition>,
 }
 
-/// SQL conditions for the rows that must stay. Never NULL.
+/// SQL conditions for the rows that must not be deleted. None of them evaluates to NULL.
 #[derive(Clone, Debug)]
 pub(super) struct KeptRows {
     pub(super) unaccounted: Condition,
-    /// The next pass compares them.
+    /// The rows that this pass has not compared, and leaves to the next one.
     pub(super) uncompared: Condition,
-    /// Those of them that wait for an open transaction.
+    /// Those uncompared rows that were written since the oldest open transaction began.
     pub(super) behind_transaction: Condition,
 }
 
 impl ReceiptProof {
-    /// This pass may delete rows from the tables or partitions with the OIDs in `parts`.
+    /// Plans the comparisons. `cleaned_oids` are the tables or partitions from which this pass may delete rows.
     pub(super) async fn begin(
         session: &SqlSession,
         table: &CleanedTable,
         readers: &[TableReader],
-        parts: &[u32],
+        cleaned_oids: &[u32],
     ) -> Result<Self, Failure> {
+        // `None` checks the privileges of the session's own database role.
         let access = ReceiptAccess::read(session, None).await?;
         let expectations = TableReader::expectations(readers);
         let progress = Progress::now(session).await?;
@@ -63,46 +70,56 @@ impl ReceiptProof {
             ..Self::default()
         };
         if access == ReceiptAccess::Denied {
+            // Without access to the receipts, cleaning fails if any row needs one or may be listed as unaccounted.
             require_unused(session, expectations.iter().any(|it| it.since.is_some())).await?;
         }
         if !access.may_read() {
             return Ok(proof);
         }
-        let keep = i64::try_from(table.keep.as_micros()).unwrap_or(i64::MAX);
+
+        let keep_micros = i64::try_from(table.keep.as_micros()).unwrap_or(i64::MAX);
         let now = receipts::current_horizon(session).await?.time;
-        let expired_at = Timestamp::from_micros(now.as_micros().saturating_sub(keep).max(0));
+        let expired_at = Timestamp::from_micros(now.as_micros().saturating_sub(keep_micros).max(0));
         let is_expired =
             format!("{} < {}::timestamptz", table.time, literal(&expired_at.to_string()));
-        // The rows that every later query sees, as they are now.
-        let is_settled = format!("NOT {}", progress.is_recent());
+        // These row versions are older than every open transaction, so all later queries see them.
+        let is_stable = format!("NOT {}", progress.is_recent());
         proof.recent =
-            Some(Condition::from_sql(format!("({is_expired} AND NOT {is_settled}) IS TRUE")));
+            Some(Condition::from_sql(format!("({is_expired} AND NOT {is_stable}) IS TRUE")));
         let members: Vec<_> =
-            parts.iter().filter(|oid| table.table.members.contains(oid)).collect();
-        let is_member = format!("tableoid = ANY (ARRAY{members:?}::oid[])");
+            cleaned_oids.iter().filter(|oid| table.table.members.contains(oid)).collect();
+        let is_in_known_partition = format!("tableoid = ANY (ARRAY{members:?}::oid[])");
+
         for mut expected in expectations {
             let findings = Findings { session, relay: &expected.relay.clone() };
             // The audit lists a row before its receipt expires, so the list is read last.
             expected.exempt_before(findings.progress().await?.expired_before);
             let listed = findings.list().await?;
-            proof.is_incomplete |= listed.len() >= MAX_UNACCOUNTED;
-            let own = listed.iter().filter(|row| row.may_be_in(&table.table, &expected.state));
-            for row in own {
-                proof.is_incomplete |= row.has_other_id_column(&table.table);
+            if listed.len() >= MAX_UNACCOUNTED {
+                proof.is_incomplete = true;
+            }
+            let listed_in_table =
+                listed.iter().filter(|row| row.may_be_in(&table.table, &expected.state));
+            for row in listed_in_table {
+                if row.has_other_id_column(&table.table) {
+                    proof.is_incomplete = true;
+                }
                 proof.unaccounted.push(row.id.clone());
                 proof.relays.insert(expected.relay.clone());
             }
+
             if expected.since.is_none() {
                 continue;
             }
+            // A row is uncompared if it is in another partition, or if it needs a receipt but is not both expired and stable.
             proof.uncompared.push(Condition::from_sql(format!(
-                "NOT {is_member} OR ({is_expired} AND {is_settled}) IS NOT TRUE AND {}",
+                "NOT {is_in_known_partition} OR ({is_expired} AND {is_stable}) IS NOT TRUE AND {}",
                 expected.rows()
             )));
             if may_have_expired_rows(table, &expected, expired_at) {
                 let files = TableFile::all(session, &table.table, table.table.oid).await?;
                 let select = |file: &TableFile| {
-                    parts.contains(&file.oid).then(|| Condition::from_sql(&is_expired))
+                    cleaned_oids.contains(&file.oid).then(|| Condition::from_sql(&is_expired))
                 };
                 proof.comparisons.push_back(
                     Comparison::begin(session, expected, &files, select, &listed).await?,
@@ -112,30 +129,34 @@ impl ReceiptProof {
         Ok(proof)
     }
 
-    /// Returns false if there was nothing left to compare.
+    /// Advances the first unfinished comparison by one step. Returns `false` if there was nothing left to compare.
     pub(super) async fn step(
         &mut self,
         session: &SqlSession,
-        is_dry: bool,
+        is_dry_run: bool,
     ) -> Result<bool, Failure> {
         let Some(comparison) = self.comparisons.front_mut() else { return Ok(false) };
-        if comparison.step(session).await? {
+        let has_more = comparison.step(session).await?;
+        if has_more {
             return Ok(true);
         }
-        if self.may_list && !is_dry {
+
+        if self.may_list && !is_dry_run {
             comparison.list_found(session).await?;
         }
         if !comparison.found.is_empty() {
             self.relays.insert(comparison.relay().to_owned());
         }
-        self.is_incomplete |= comparison.found.len() >= MAX_UNACCOUNTED;
+        if comparison.found.len() >= MAX_UNACCOUNTED {
+            self.is_incomplete = true;
+        }
         self.unaccounted.extend(comparison.found.drain(..).map(|row| row.id));
         self.comparisons.pop_front();
         Ok(true)
     }
 
-    /// Whether a row has arrived among `rows` since the comparisons. `pgoutbox.drop_partition` would miss one that has
-    /// an old `xid`.
+    /// Returns whether any of `rows` is uncompared. This is checked just before a partition is dropped, because the check
+    /// in `pgoutbox.drop_partition` would miss a new row whose `xid` column has an old value.
     pub(super) async fn has_uncompared(
         &self,
         session: &SqlSession,
@@ -151,7 +172,7 @@ impl ReceiptProof {
         session.has_rows("checking a partition for new rows", Limits::SCAN, &sql).await
     }
 
-    /// Valid once [`ReceiptProof::step`] has returned false.
+    /// Returns the rows to keep. The result is valid only once [`ReceiptProof::step`] has returned `false`.
     pub(super) fn kept_rows(&self, table: &CleanedTable) -> KeptRows {
         let unaccounted = match (self.is_incomplete, &*self.unaccounted) {
             (true, _) => "true".to_owned(),
@@ -171,12 +192,13 @@ impl ReceiptProof {
     }
 }
 
-/// Spares a scan while the horizon is younger than the retention period.
+/// Returns whether any expired row may need a receipt. This saves a scan while the receipt horizon is younger than the
+/// retention period, provided that retention and the audit use the same time column.
 fn may_have_expired_rows(
     table: &CleanedTable,
     expected: &Expectation,
     expired_at: Timestamp,
 ) -> bool {
-    let has_one_time = table.table.creation_time().is_some_and(|it| it.sql == table.time);
-    !has_one_time || expected.since < Some(expired_at)
+    let uses_same_column = table.table.creation_time().is_some_and(|it| it.sql == table.time);
+    !uses_same_column || expected.since.is_none_or(|since| since < expired_at)
 }

@@ -1,4 +1,8 @@
-//! Which relays read a table, and which of its rows they have published.
+//! Finds the relays that read a table, and the rows that each of them has processed. Retention deletes a row only once
+//! all of these *readers* have processed it. The *own* relay is the one whose configuration runs the cleaning.
+//!
+//! A status column has the configured values `unsent` and `sent`. A row with any *other status* may have been passed
+//! over without being sent, and must be kept even if it is later *reset* to `unsent`.
 
 use std::sync::Arc;
 
@@ -14,7 +18,8 @@ use crate::primitives::advice::{DROP, INIT, RECOVER, STATUS};
 use crate::primitives::failure::Failure;
 use crate::report::cleaning::{HeldBack, HoldReason};
 
-// A relay may read a parent or a partition of the table instead.
+/// Selects the tables with the OIDs `$1` and all their ancestors, except the cleaned table `$2`. A relay may read the
+/// cleaned table's rows through a parent or a partition.
 const RELATIVES: &str = "\
 WITH RECURSIVE ancestor (oid) AS (
     SELECT unnest($1::bigint[]::oid[]) UNION SELECT inhparent FROM pg_inherits JOIN ancestor ON inhrelid = oid)
@@ -25,28 +30,28 @@ SELECT oid FROM ancestor WHERE oid <> $2";
 pub(super) struct TableReader {
     slot: String,
     is_own: bool,
-    /// Its state belongs to this database.
+    /// Whether its state was written in this database, and not copied from another one.
     is_here: bool,
-    /// It polls, or its slot exists.
+    /// Whether it can still read events, because it polls or its slot exists.
     is_there: bool,
-    /// The set, if it is one of several shards or pending.
+    /// The name of its set, if it is one of several shards or a shard that is not active yet.
     set: Option<String>,
-    /// It stands for the rows that no stored shard of that set has.
+    /// Whether this is a placeholder for a shard of that set without a stored state. It has processed no row.
     is_missing: bool,
-    /// It has stopped following the table.
+    /// Whether it has pinned the table, because it may have missed rows.
     is_pinned: bool,
     /// An SQL condition for the rows that it no longer needs.
     pub(super) published: String,
-    /// See [`State::reset_rows`].
+    /// An SQL condition for the rows that count as processed, but were reset from another status and never sent.
     reset: Option<String>,
-    /// An SQL literal for a snapshot that sees no row written since.
+    /// The snapshot of its latest progress, as an SQL literal. A row that this snapshot does not see is unprocessed.
     pub(super) snapshot: String,
     /// The rows for which it must have a receipt.
     expected: Expectation,
 }
 
 impl TableReader {
-    /// Every relay that reads rows of `table`, and the configured one in any case.
+    /// Returns every relay that reads rows of `table`. The own relay always counts as a reader.
     pub(super) async fn all(
         session: &SqlSession,
         source: &PostgresConfig,
@@ -57,49 +62,59 @@ impl TableReader {
         if relays.iter().all(|relay| Some(relay.set()) != source.sharding.set.as_deref()) {
             return Err(no_relay(slot));
         }
-        let family = Catalog::of(
-            relatives(session, source, table).await?.into_iter().chain([Arc::clone(table)]),
-        );
+
+        let relatives = relatives(session, source, table).await?;
+        let family = Catalog::of(relatives.into_iter().chain([Arc::clone(table)]));
+        // This returns `None` for a relay that reads neither the table nor a parent or partition of it.
         let reader = |relay: &Stored| {
             let is_own = relay.row.slot == slot;
-            let known = relay.unverified(&family, None);
+            // `recorded` is the state exactly as it is stored. `state` also takes into account the own relay's configuration,
+            // and whether the state was copied from another database.
+            let recorded = relay.unverified(&family, None);
             let state = relay.state(&family, is_own.then_some(source));
-            // A partition that merely matches a pattern is read through its root.
-            let reads = |it: &&Arc<Table>| match it.oid == table.oid {
-                true => {
+            let reads = |member: &&Arc<Table>| {
+                let has_entry = recorded.entry(member.oid).is_some();
+                if member.oid == table.oid {
+                    let has_unknown_tables = !relay.is_trusted && relay.current().is_none();
                     is_own
-                        || known.entry(it.oid).is_some()
-                        || known.registry.matches(&it.name)
-                        || !relay.is_trusted && relay.current().is_none()
+                        || has_entry
+                        || recorded.registry.matches(&member.name)
+                        || has_unknown_tables
+                } else {
+                    // Only an exact name counts, because a partition that merely matches a pattern is read through its root.
+                    has_entry || recorded.registry.names.contains(&member.name)
                 }
-                false => known.entry(it.oid).is_some() || known.registry.names.contains(&it.name),
             };
-            let published = family
+
+            let processed = family
                 .tables
                 .values()
                 .filter(reads)
-                .map(|read| published(&state, read, table))
+                .map(|source_table| published(&state, source_table, table))
                 .reduce(|all, next| format!("{all} AND {next}"))?;
             let mut expected = Expectation::new(relay.set(), table, &state, &relays);
-            family.tables.values().filter(reads).for_each(|read| expected.add(&state, read));
-            let published = match undecided(&state, table, is_own) {
-                Some(rows) => format!("{published} AND ({rows}) IS NOT TRUE"),
-                None => published,
+            for source_table in family.tables.values().filter(reads) {
+                expected.add(&state, source_table);
+            }
+            let processed = match undecided(&state, table, is_own) {
+                Some(rows) => format!("{processed} AND ({rows}) IS NOT TRUE"),
+                None => processed,
             };
+
             Some(Self {
                 slot: relay.row.slot.clone(),
                 is_own,
                 expected,
                 set: relay
                     .membership()
-                    .filter(|it| it.of > 1 || it.is_pending)
-                    .map(|it| it.set.clone()),
+                    .filter(|membership| membership.of > 1 || membership.is_pending)
+                    .map(|membership| membership.set.clone()),
                 is_missing: false,
                 is_here: relay.is_trusted,
                 is_there: relay.source() == Source::Tables || relay.row.has_slot(),
                 is_pinned: state.pin_of(table.oid).is_some(),
                 published: if relay.is_trusted {
-                    format!("({published})")
+                    format!("({processed})")
                 } else {
                     "false".to_owned()
                 },
@@ -111,8 +126,10 @@ impl TableReader {
         };
         let (stored, mut readers): (Vec<_>, Vec<_>) =
             relays.iter().filter_map(|relay| Some((relay, reader(relay)?))).unzip();
-        if let Some((set, other)) =
-            shards::incomplete_set(&stored, &relays, table).zip(readers.first())
+
+        // If a set lacks a shard, nobody knows whether that shard's rows are processed. A placeholder keeps all rows.
+        if let Some(set) = shards::incomplete_set(&stored, &relays, table)
+            && let Some(other) = readers.first()
         {
             readers.push(Self {
                 set: Some(set.to_owned()),
@@ -125,7 +142,7 @@ impl TableReader {
         Ok(readers)
     }
 
-    /// One for each relay or set of shards.
+    /// Returns the rows that need a receipt, with one expectation for each relay or set of shards.
     pub(super) fn expectations(readers: &[Self]) -> Vec<Expectation> {
         let mut sets: Vec<Expectation> = Vec::new();
         for Self { expected, .. } in readers.iter().filter(|it| !it.is_missing) {
@@ -137,11 +154,13 @@ impl TableReader {
         sets
     }
 
-    /// The rows whose status leaves it open whether they were delivered.
+    /// Describes the rows that have or had another status, and so may not have been delivered. Returns `None` if the table
+    /// has no status column with such values.
     pub(super) fn other_status(readers: &[Self], table: &Table) -> Option<OtherStatus> {
         Some(OtherStatus::of(table)?.with_reset(readers.iter().filter_map(|it| it.reset.clone())))
     }
 
+    /// Explains to the operator why this reader keeps a number of expired `rows` from being deleted.
     pub(super) fn holds_back(&self, rows: u64) -> HeldBack {
         let slot = &self.slot;
         if let Self { set: Some(set), is_missing: true, .. } = self {
@@ -153,6 +172,7 @@ impl TableReader {
                 reason: HoldReason::Unpublished,
             };
         }
+
         let drop = DROP.with(["--slot", slot]);
         let (why, fix) = match self {
             Self { set: Some(set), .. } => (
@@ -190,32 +210,42 @@ impl TableReader {
     }
 }
 
-/// Rows that a relay may not have sent because of their status, and that [`TableReader::other_status`] does not find.
-/// `table` has the status column of the cleaning relay's configuration.
+/// Returns an SQL condition for further rows that a relay may not have sent because of their status, beyond those that
+/// [`TableReader::other_status`] finds. `table` has the status column of the own relay's configuration.
+///
+/// The state's *leftovers* record which rows had another status when the relay passed over them.
 fn undecided(state: &State, table: &Table, is_own: bool) -> Option<String> {
     if is_own {
-        return Some(Mark::of(table).ok()??.is_unsent()).filter(|_| state.lacks_leftovers(table));
+        // Until the leftovers are recorded, any `unsent` row may be one that was reset.
+        let Ok(Some(status_column)) = Mark::of(table) else { return None };
+        return state.lacks_leftovers(table).then(|| status_column.is_unsent());
     }
-    let entry = state
-        .entry(table.oid)
-        .filter(|it| it.mark.is_none() && OtherStatus::of(table).is_none())?;
-    let each = entry.leftovers.iter().filter_map(|it| it.undecided_rows(table));
-    each.reduce(|all, next| format!("{all} OR {next}"))
+
+    // Another relay's leftovers matter if it does not poll by status, and the own relay knows of no other statuses.
+    let entry = state.entry(table.oid)?;
+    if entry.mark.is_some() || OtherStatus::of(table).is_some() {
+        return None;
+    }
+    let conditions = entry.leftovers.iter().filter_map(|leftovers| leftovers.undecided_rows(table));
+    conditions.reduce(|all, next| format!("{all} OR {next}"))
 }
 
-/// Rows outside the table that the relay reads are none of its concern.
-fn published(state: &State, read: &Table, cleaned: &Table) -> String {
+/// Returns an SQL condition for the rows of `cleaned` that a relay no longer needs: those that it has processed, and
+/// those in partitions outside the `source_table` that it reads.
+fn published(state: &State, source_table: &Table, cleaned: &Table) -> String {
     let outside: Vec<_> =
-        cleaned.members.iter().filter(|oid| !read.members.contains(oid)).collect();
+        cleaned.members.iter().filter(|oid| !source_table.members.contains(oid)).collect();
+    // The rows of the last backfill are still needed while the relay may have to repeat them to restore a key's order.
     let repeated = state
-        .pending_repeat(read.oid)
-        .map_or("false".to_owned(), |it| it.progress.unpublished(read));
+        .pending_repeat(source_table.oid)
+        .map_or("false".to_owned(), |it| it.progress.unpublished(source_table));
     format!(
         "({} AND NOT {repeated} OR tableoid = ANY (ARRAY{outside:?}::oid[]))",
-        state.published(read)
+        state.published(source_table)
     )
 }
 
+/// Describes the table's ancestors and partitions.
 async fn relatives(
     session: &SqlSession,
     source: &PostgresConfig,
@@ -226,10 +256,11 @@ async fn relatives(
     if found.is_empty() {
         return Ok(Vec::new());
     }
-    let none = PostgresConfig { tables: Vec::new(), patterns: Vec::new(), ..source.clone() };
-    Ok(Catalog::read(session, &none, found.iter().map(|row| row.get(0)).collect())
-        .await?
-        .others
-        .into_values()
-        .collect())
+
+    // Without configured tables, the catalog describes only the given OIDs, and returns them in `others`.
+    let without_tables =
+        PostgresConfig { tables: Vec::new(), patterns: Vec::new(), ..source.clone() };
+    let oids = found.iter().map(|row| row.get(0)).collect();
+    let catalog = Catalog::read(session, &without_tables, oids).await?;
+    Ok(catalog.others.into_values().collect())
 }

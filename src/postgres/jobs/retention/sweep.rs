@@ -1,6 +1,10 @@
-//! Goes through a table's file, some blocks at a time: an outbox has no index that would find old rows.
+//! Counts and deletes the expired rows of a table or partition, for one pass of retention.
 //!
-//! Each look and each DELETE is a short transaction of its own. Neither waits long for a lock, so nobody waits long for it.
+//! An outbox has no index that would find old rows, so the *sweep* scans one range of blocks at a time. Each count and
+//! each DELETE is a short transaction with a short lock timeout, so it never blocks the application for long.
+//!
+//! An expired row is *deletable* if every *reader* (a relay that reads the table) has processed it, no parked event or
+//! resend needs it, and the comparison with the receipts gives no reason to keep it.
 
 use std::time::Duration;
 
@@ -19,28 +23,32 @@ use crate::postgres::table::scan::{BlockScan, REWRITTEN, ScanLimits, TableFile};
 use crate::postgres::table::sql::Condition;
 use crate::primitives::failure::Failure;
 
+/// Names the operation in error messages.
 const DELETING: &str = "deleting expired rows";
 
-const LIMITS: ScanLimits = ScanLimits {
+const SCAN_LIMITS: ScanLimits = ScanLimits {
     lock_timeout: Duration::from_millis(200),
     statement_timeout: Duration::from_secs(5),
     max_blocks: 8192,
 };
 
-// A DELETE that a crash undoes is repeated by the next pass.
-const ASYNCHRONOUS: &str = "SET LOCAL synchronous_commit = off;";
+/// Deletions need not be durable, because the next pass repeats a DELETE that a crash has undone.
+const ASYNCHRONOUS_COMMIT: &str = "SET LOCAL synchronous_commit = off;";
 
-/// Most rows of one DELETE, unless the fewest blocks have more.
-const ROWS: u64 = 5000;
+/// A range of blocks with more deletable rows than this is shortened, unless it already has the minimum length.
+const MAX_ROWS_PER_DELETE: u64 = 5000;
 
 /// Rows per transaction when each needs a subtransaction. More than 64 would slow down every snapshot on the server.
-const SUBTRANSACTIONS: usize = 60;
+const MAX_SUBTRANSACTIONS: usize = 60;
 
 /// The SQLSTATEs of timeouts and deadlocks.
-const IN_THE_WAY: [SqlState; 3] =
+const CONTENTION_SQLSTATES: [SqlState; 3] =
     [SqlState::QUERY_CANCELED, SqlState::LOCK_NOT_AVAILABLE, SqlState::T_R_DEADLOCK_DETECTED];
 
-/// A table's rows, or those of one partition.
+/// After a statement timeout, the range of blocks is shortened by this factor.
+const TIMEOUT_SHRINK_FACTOR: u64 = 8;
+
+/// A scan in progress over a table or one of its partitions.
 #[derive(Debug)]
 pub(super) struct Sweep {
     /// Selects the expired rows.
@@ -48,34 +56,41 @@ pub(super) struct Sweep {
     /// The quoted name.
     table: String,
     is_expired: Condition,
-    /// Every relay has published it.
+    /// Selects the rows that every reader has processed, except those in `has_other_status`.
     is_published: Condition,
-    /// A relay has not, or a parked event or a resend needs it: in the order of the readers, and then those two.
+    /// Selects the rows that are still needed. There is one condition for each reader's unprocessed rows, then one for the
+    /// rows that parked events need, and finally one for those that a resend needs.
     needed: Vec<Condition>,
-    /// Its status is neither `unsent` nor `sent`.
+    /// Selects the rows whose status column is or was neither `unsent` nor `sent`. They may not have been delivered.
     has_other_status: Condition,
+    /// The rows that lack a receipt, or have not been compared with the receipts.
     kept: KeptRows,
+    /// An SQL expression that tries to take the advisory lock for cleaning this table.
     lock: String,
+    /// Whether the table was rewritten, such as by `VACUUM FULL`, which ends the sweep.
     was_rewritten: bool,
-    /// Some blocks were not examined.
+    /// Whether some blocks were not examined.
     pub(super) has_skipped: bool,
 }
 
-/// Old rows of some blocks, or of all.
+/// The numbers of expired rows in one or more ranges of blocks, by the reason for which they are kept.
 #[derive(Clone, Debug, Default)]
 pub(super) struct OldRows {
-    /// Nobody needs them.
+    /// The rows that can be deleted. After a DELETE, this counts those that were.
     pub(super) free: u64,
     pub(super) unpublished: u64,
-    /// See [`Sweep::needed`]: a row may be in several.
+    /// One count for each condition in [`Sweep::needed`]. A row can be part of several counts.
     pub(super) needed: Vec<u64>,
     pub(super) with_other_status: u64,
+    /// The processed rows that lack a receipt.
     pub(super) unaccounted: u64,
+    /// The rows that have not been compared with the receipts.
     pub(super) uncompared: u64,
-    /// Published and uncompared, because an older transaction is open.
+    /// The processed rows that could not be compared, because an older transaction is open.
     pub(super) behind_transaction: u64,
-    /// A constraint or a trigger has rejected their deletion, with this error.
+    /// The rows whose deletion a constraint or a trigger has rejected.
     pub(super) rejected: u64,
+    /// The error message of the first such rejection.
     pub(super) rejection: Option<String>,
 }
 
@@ -90,21 +105,23 @@ impl OldRows {
         self.rejected += more.rejected;
         self.rejection = self.rejection.take().or_else(|| more.rejection.clone());
         self.needed.resize(more.needed.len().max(self.needed.len()), 0);
-        self.needed.iter_mut().zip(&more.needed).for_each(|(sum, more)| *sum += more);
+        for (sum, count) in self.needed.iter_mut().zip(&more.needed) {
+            *sum += count;
+        }
     }
 }
 
-/// What came of some blocks.
+/// The outcome of sweeping one range of blocks.
 enum Swept {
     Found(OldRows),
     /// The range had too many rows for one DELETE, and is shorter now.
     Shrunk,
-    /// Somebody else cleans the table.
+    /// Nothing was deleted, because another process is cleaning the table or the delete guard no longer holds.
     Busy,
 }
 
 impl Sweep {
-    /// `part` selects the rows in `files`.
+    /// Prepares a sweep of `files`. `part` is the condition for their rows within the whole table.
     pub(super) fn new(
         table: &CleanedTable,
         readers: &[TableReader],
@@ -112,30 +129,33 @@ impl Sweep {
         part: &Condition,
         files: Vec<TableFile>,
     ) -> Self {
-        let rows = &table.table;
+        let outbox = &table.table;
         let name = table.table.name.sql();
-        let published = || readers.iter().map(|reader| Condition::from_sql(&reader.published));
+        let processed_by_reader =
+            || readers.iter().map(|reader| Condition::from_sql(&reader.published));
+        // A parked event that was too large to copy refers to its row by ID.
         let is_parked = Condition::from_sql(format!(
             "concat({}) IN ({})",
-            escape_identifier(&rows.id),
-            needed_rows(rows)
+            escape_identifier(&outbox.id),
+            needed_rows(outbox)
         ));
-        let other_status = TableReader::other_status(readers, rows);
+        let other_status = TableReader::other_status(readers, outbox);
         let has_other_status =
             Condition::any(other_status.map(|it| Condition::from_sql(it.condition())));
         let lock = literal(&format!("pgoutbox clean {name}"));
         let is_old =
             format!("{} < now() - interval '{} seconds'", table.time, table.keep.as_secs());
         let is_expired = part.and(&Condition::from_sql(is_old));
+
         Self {
-            scan: BlockScan::new(rows, files, is_expired.clone(), LIMITS),
+            scan: BlockScan::new(outbox, files, is_expired.clone(), SCAN_LIMITS),
             table: name,
             is_expired,
-            needed: published()
+            needed: processed_by_reader()
                 .map(|it| it.negated())
-                .chain([is_parked, Condition::from_sql(is_resending(rows))])
+                .chain([is_parked, Condition::from_sql(is_resending(outbox))])
                 .collect(),
-            is_published: Condition::all(published()).and(&has_other_status.negated()),
+            is_published: Condition::all(processed_by_reader()).and(&has_other_status.negated()),
             has_other_status,
             kept,
             lock: format!("pg_try_advisory_xact_lock(hashtextextended({lock}, 0))"),
@@ -152,28 +172,35 @@ impl Sweep {
         self.scan.fraction_done()
     }
 
-    /// Looks at the next blocks, and deletes what is free there as long as the SQL condition `deletes` holds. `None` if it
-    /// does not, or if somebody else cleans the table.
+    /// Counts the expired rows in the next range of blocks and, if a `delete_guard` is given, deletes the deletable ones.
+    ///
+    /// The guard is an SQL condition which checks that the readers' states still apply. Returns `None` if it does not
+    /// hold, or if another process is cleaning the table.
     pub(super) async fn step(
         &mut self,
         session: &SqlSession,
-        deletes: Option<&str>,
+        delete_guard: Option<&str>,
     ) -> Result<Option<OldRows>, Failure> {
         let nothing = OldRows::default();
-        let found = match self.sweep(session, deletes).await {
+        let found = match self.sweep(session, delete_guard).await {
             Ok(Swept::Found(found)) => found,
             Ok(Swept::Busy) => return Ok(None),
             Ok(Swept::Shrunk) => return Ok(Some(nothing)),
-            Err(failure) if failure.is(SqlState::QUERY_CANCELED) && self.scan.shrink(8) => {
+            Err(failure)
+                if failure.is(SqlState::QUERY_CANCELED)
+                    && self.scan.shrink(TIMEOUT_SHRINK_FACTOR) =>
+            {
+                // The next step tries again with the shorter range.
                 return Ok(Some(nothing));
             }
-            // Those that cannot be had now are there the next time.
-            Err(failure) if failure.is_any(&IN_THE_WAY) => {
+            // These blocks are left to the next pass.
+            Err(failure) if failure.is_any(&CONTENTION_SQLSTATES) => {
                 self.has_skipped = true;
                 nothing
             }
             Err(failure) => return Err(failure),
         };
+
         match self.scan.advance(session).await {
             Err(failure) if failure.peer_code() == Some(REWRITTEN) => {
                 self.was_rewritten = true;
@@ -187,28 +214,34 @@ impl Sweep {
     async fn sweep(
         &mut self,
         session: &SqlSession,
-        deletes: Option<&str>,
+        delete_guard: Option<&str>,
     ) -> Result<Swept, Failure> {
         let found = self.look(session).await?;
-        let Some(is_current) = deletes.filter(|_| found.free > 0) else {
+        let Some(guard) = delete_guard else { return Ok(Swept::Found(found)) };
+        if found.free == 0 {
             return Ok(Swept::Found(found));
-        };
-        if found.free > ROWS && self.scan.shrink(found.free.div_ceil(ROWS)) {
+        }
+        if found.free > MAX_ROWS_PER_DELETE
+            && self.scan.shrink(found.free.div_ceil(MAX_ROWS_PER_DELETE))
+        {
             return Ok(Swept::Shrunk);
         }
+
+        // The settings give the application's triggers their usual `search_path`. The first result row says whether the lock
+        // and the guard allow the DELETE, and the second has the number of deleted rows.
         let Self { lock, table, scan, .. } = &*self;
         let sql = format!(
-            "{TRIGGER_PATH}{ASYNCHRONOUS} SELECT {lock} AND {is_current};
-             WITH gone AS (DELETE FROM {table} WHERE {} AND (SELECT {lock} AND {is_current}) RETURNING 1)
+            "{TRIGGER_PATH}{ASYNCHRONOUS_COMMIT} SELECT {lock} AND {guard};
+             WITH gone AS (DELETE FROM {table} WHERE {} AND (SELECT {lock} AND {guard}) RETURNING 1)
              SELECT count(*) FROM gone",
             scan.current_rows().and(&self.is_free())
         );
         let limits = scan.statement_limits();
         let answer = match session.texts(DELETING, limits, &sql).await {
             Err(failure) if is_rejection(&failure) => {
-                let (free, rejected) = self.delete_singly(session, is_current).await?;
+                let (deleted, rejected) = self.delete_singly(session, guard).await?;
                 let rejection = Some(failure.to_string());
-                return Ok(Swept::Found(OldRows { free, rejected, rejection, ..found }));
+                return Ok(Swept::Found(OldRows { free: deleted, rejected, rejection, ..found }));
             }
             answer => answer?,
         };
@@ -219,30 +252,33 @@ impl Sweep {
         Ok(Swept::Found(OldRows { free: text(1).parse().unwrap_or(0), ..found }))
     }
 
-    /// Deletes each free row in a subtransaction, and returns how many were deleted and how many remain.
+    /// Deletes each deletable row in its own subtransaction, so that a rejected row does not keep the others. Returns how
+    /// many rows were deleted, and how many remain.
     async fn delete_singly(
         &mut self,
         session: &SqlSession,
-        is_current: &str,
+        guard: &str,
     ) -> Result<(u64, u64), Failure> {
         let Self { lock, table, scan, is_expired, .. } = &*self;
         let limits = scan.statement_limits();
         let range = scan.current_rows();
-        let is_free = self.is_free();
-        // Newest first, because an event may reference an earlier one.
+        let is_deletable = self.is_free();
+        // The newest rows are deleted first, because an event may reference an earlier one.
         let sql = format!(
-            "SELECT tableoid, ctid FROM {table} WHERE {range} AND {is_free} ORDER BY ctid DESC"
+            "SELECT tableoid, ctid FROM {table} WHERE {range} AND {is_deletable} ORDER BY ctid DESC"
         );
         let rows = session.texts(DELETING, limits, &sql).await?;
-        for chunk in rows.chunks(SUBTRANSACTIONS) {
+
+        for chunk in rows.chunks(MAX_SUBTRANSACTIONS) {
             let values = chunk.iter().filter_map(|row| {
                 Some(format!("({}::oid, {}::tid)", literal(row.get(0)?), literal(row.get(1)?)))
             });
+            // The block checks each row again, and ignores the error if a constraint or trigger rejects its deletion.
             let body = format!(
                 "DECLARE pgoutbox_row record;
-                 BEGIN FOR pgoutbox_row IN SELECT * FROM (VALUES {}) AS found (part, location) WHERE {lock} AND {is_current} LOOP
+                 BEGIN FOR pgoutbox_row IN SELECT * FROM (VALUES {}) AS found (part, location) WHERE {lock} AND {guard} LOOP
                      BEGIN
-                         DELETE FROM {table} WHERE {is_expired} AND ctid = pgoutbox_row.location AND tableoid = pgoutbox_row.part AND {is_free};
+                         DELETE FROM {table} WHERE {is_expired} AND ctid = pgoutbox_row.location AND tableoid = pgoutbox_row.part AND {is_deletable};
                      EXCEPTION WHEN integrity_constraint_violation OR plpgsql_error THEN NULL;
                      END;
                  END LOOP; END",
@@ -250,14 +286,16 @@ impl Sweep {
             );
             let quote = dollar_quote(&body);
             let sql = format!(
-                "{TRIGGER_PATH}{ASYNCHRONOUS} SET CONSTRAINTS ALL IMMEDIATE; DO {quote} {body} {quote}"
+                "{TRIGGER_PATH}{ASYNCHRONOUS_COMMIT} SET CONSTRAINTS ALL IMMEDIATE; DO {quote} {body} {quote}"
             );
             session.execute(DELETING, limits, &sql).await?;
         }
+
         let left = self.look(session).await?.free;
         Ok(((rows.len() as u64).saturating_sub(left), left))
     }
 
+    /// Counts the expired rows in the current range of blocks.
     async fn look(&mut self, session: &SqlSession) -> Result<OldRows, Failure> {
         let kinds = [
             &self.is_free(),
@@ -271,40 +309,43 @@ impl Sweep {
                 .and(&self.is_published)
                 .and(&self.kept.unaccounted.negated()),
         ];
+        let first_needed_column = kinds.len();
         let columns: Vec<_> = kinds.into_iter().chain(&self.needed).map(Condition::count).collect();
+
         let mut counts: Vec<u64> = Vec::new();
-        let take = |row: &SimpleQueryRow| {
-            counts.extend(
-                (0..row.len())
-                    .map(|at| row.get(at).and_then(|it| it.parse::<u64>().ok()).unwrap_or(0)),
-            );
+        let on_row = |row: &SimpleQueryRow| {
+            for column in 0..row.len() {
+                let count = row.get(column).and_then(|text| text.parse::<u64>().ok());
+                counts.push(count.unwrap_or(0));
+            }
             Ok(())
         };
-        self.scan.read(session, &columns, take).await?;
-        let number = |column: usize| counts.get(column).copied().unwrap_or(0);
-        let needed = (6..columns.len()).map(number).collect();
-        let [free, unpublished, with_other_status, unaccounted, uncompared, behind_transaction] =
-            [0, 1, 2, 3, 4, 5].map(number);
+        self.scan.read(session, &columns, on_row).await?;
+
+        // The columns are in the order of `kinds`, followed by those of `needed`.
+        let count = |column: usize| counts.get(column).copied().unwrap_or(0);
         Ok(OldRows {
-            free,
-            unpublished,
-            with_other_status,
-            unaccounted,
-            uncompared,
-            behind_transaction,
-            needed,
+            free: count(0),
+            unpublished: count(1),
+            with_other_status: count(2),
+            unaccounted: count(3),
+            uncompared: count(4),
+            behind_transaction: count(5),
+            needed: (first_needed_column..columns.len()).map(count).collect(),
             ..OldRows::default()
         })
     }
 
     fn is_free(&self) -> Condition {
         let KeptRows { unaccounted, uncompared, .. } = &self.kept;
-        let reasons = self.needed.iter().rev().take(2).chain([unaccounted, uncompared]);
+        // These are the last two conditions of `needed`. `is_processed` already covers the others.
+        let needed_by_resend_or_parking = self.needed.iter().rev().take(2);
+        let reasons = needed_by_resend_or_parking.chain([unaccounted, uncompared]);
         self.is_published.and(&Condition::any(reasons.cloned()).negated())
     }
 }
 
-/// Whether a constraint or a PL/pgSQL trigger has rejected a row.
+/// Returns whether a constraint (SQLSTATE class 23) or a PL/pgSQL trigger (class P0) has rejected a row.
 fn is_rejection(failure: &Failure) -> bool {
     failure.peer_code().is_some_and(|code| code.starts_with("23") || code.starts_with("P0"))
 }

@@ -1,4 +1,5 @@
-//! One outbox table with a `retention`: which of its rows are old enough, and how they go.
+//! Inspects an outbox table before it is cleaned: which column gives a row's age, how expired rows are removed, and
+//! whether the relay's database role has the privileges for that.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,10 +13,11 @@ use crate::postgres::replication::quote::TableName;
 use crate::postgres::table::{Catalog, Table};
 use crate::primitives::failure::Failure;
 
-/// The column that says when a row was written, where the configuration names none.
+/// The column that says when a row was written, unless the configuration names another.
 const CREATED_AT: &str = "created_at";
 
-const TABLE: &str = "\
+/// Reads the [`TableFacts`] of table `$1`, whose time column is `$2`.
+const TABLE_FACTS_SQL: &str = "\
 SELECT EXISTS (SELECT FROM pg_attribute
                WHERE attrelid = class.oid AND attname = $2::text::name AND attnum > 0 AND NOT attisdropped
                  AND atttypid IN ('timestamptz'::regtype, 'timestamp'::regtype)) AS has_time,
@@ -24,8 +26,9 @@ SELECT EXISTS (SELECT FROM pg_attribute
 FROM pg_class AS class
 WHERE class.oid = to_regclass($1)";
 
-// By the catalogue, which anybody may read: the table may be that of a tenant, without a grant.
-const MAY_DROP: &str = "\
+/// Checks the privilege on the overload of `pgoutbox.drop_partition` for table `$2` in schema `$1`. It joins the catalogs,
+/// which anybody may read, because the table may be in a tenant's schema on which the role has no privilege.
+const MAY_DROP_PARTITIONS_SQL: &str = "\
 SELECT has_function_privilege(pg_proc.oid, 'EXECUTE')
 FROM pg_proc
 JOIN pg_namespace AS home ON home.oid = pronamespace
@@ -34,47 +37,50 @@ JOIN pg_namespace AS schema ON schema.oid = class.relnamespace
 WHERE home.nspname = 'pgoutbox' AND proname = 'drop_partition'
   AND schema.nspname = $1::text::name AND class.relname = $2::text::name";
 
-// The extension may be in any schema.
-const PARTMAN: &str = "\
+/// Finds pg_partman's configuration table. The extension may be installed in any schema.
+const PARTMAN_CONFIG_TABLES_SQL: &str = "\
 SELECT format('%I.%I', schema.nspname, class.relname)
 FROM pg_class AS class
 JOIN pg_namespace AS schema ON schema.oid = class.relnamespace
 JOIN pg_attribute ON attrelid = class.oid AND attname = 'parent_table'
 WHERE class.relname = 'part_config' AND class.relkind = 'r'";
 
+/// An outbox table with its retention settings.
 #[derive(Clone, Debug)]
 pub struct CleanedTable {
     pub table: Arc<Table>,
+    /// The retention period.
     pub keep: Duration,
     pub way: CleaningWay,
     may_delete: bool,
-    /// When a row was written, as SQL.
+    /// The quoted name of the column that says when a row was written.
     pub(super) time: String,
 }
 
-/// How old rows go.
+/// How expired rows are removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CleaningWay {
     Delete,
-    /// With their partition, which is that of a day: `init` has made the table.
+    /// `init` has partitioned the table by day, and expired partitions are dropped as a whole.
     Days,
-    /// `pg_partman` sees to it.
+    /// pg_partman manages the table, so the relay removes nothing.
     Partman,
 }
 
 #[derive(Deserialize)]
 struct TableFacts {
+    /// Whether the time column exists and has a timestamp type.
     has_time: bool,
     may_delete: bool,
     is_partitioned: bool,
 }
 
 impl CleanedTable {
-    /// Reads the catalogue. `None` if the table does not exist.
+    /// Describes the table from the catalog. Returns `None` if the table does not exist.
     ///
     /// # Errors
     ///
-    /// Fixable: nothing says how old a row is.
+    /// Fails if the table lacks the timestamp column that gives a row's age.
     pub async fn describe(
         session: &SqlSession,
         source: &PostgresConfig,
@@ -82,18 +88,21 @@ impl CleanedTable {
         retention: &RetentionConfig,
     ) -> Result<Option<Self>, Failure> {
         let name = TableName::from(config);
-        let doing = "inspecting a table for retention cleanup";
+        let operation = "inspecting a table for retention cleanup";
         let column = retention.column.as_deref().unwrap_or(CREATED_AT);
-        let Some(found) =
-            session.read::<TableFacts>(doing, TABLE, &[&name.sql(), &column]).await?.pop()
+        let Some(found) = session
+            .read::<TableFacts>(operation, TABLE_FACTS_SQL, &[&name.sql(), &column])
+            .await?
+            .pop()
         else {
             return Ok(None);
         };
         if !found.has_time {
             return Err(no_time(&name, retention));
         }
+
         let may_drop = if found.is_partitioned { may_drop(session, &name).await? } else { None };
-        let way = match may_drop {
+        let method = match may_drop {
             Some(_) => CleaningWay::Days,
             None if found.is_partitioned && has_partman(session, &name).await? => {
                 CleaningWay::Partman
@@ -104,17 +113,18 @@ impl CleanedTable {
         Ok(Some(Self {
             table,
             keep: retention.keep,
-            way,
+            way: method,
             may_delete: found.may_delete && may_drop != Some(false),
             time: escape_identifier(column),
         }))
     }
 
-    /// The failure if the relay's role may not delete its rows.
+    /// Fails, with the necessary `GRANT` as the fix, if the relay's role may not remove the table's rows.
     pub fn denied(&self, settings: &Settings) -> Result<(), Failure> {
         if self.may_delete || self.way == CleaningWay::Partman {
             return Ok(());
         }
+
         let table = &self.table.name;
         let role = &settings.user;
         let message =
@@ -132,30 +142,32 @@ impl CleanedTable {
     }
 }
 
-/// The function that drops partitions of the table with this name in SQL.
+/// Returns the signature of the SQL function that drops partitions of `table`, which must be a quoted name.
 pub fn drop_function(table: &str) -> String {
     format!("pgoutbox.drop_partition({table}, regclass, pg_snapshot[], text[])")
 }
 
-/// Whether the session may drop partitions; `None` if `init` has not made the table in daily ones.
+/// Returns whether the SQL session may drop the table's partitions, or `None` unless `init` has partitioned it by day.
 pub(super) async fn may_drop(
     session: &SqlSession,
     table: &TableName,
 ) -> Result<Option<bool>, Failure> {
-    let doing = "looking up functions in `pgoutbox`";
-    let found = session.query_opt(doing, MAY_DROP, &[&table.schema, &table.table]).await?;
+    let operation = "looking up functions in `pgoutbox`";
+    let found = session
+        .query_opt(operation, MAY_DROP_PARTITIONS_SQL, &[&table.schema, &table.table])
+        .await?;
     Ok(found.map(|row| row.get(0)))
 }
 
 async fn has_partman(session: &SqlSession, table: &TableName) -> Result<bool, Failure> {
-    let doing = format!("checking whether pg_partman manages `{table}`");
-    for row in session.query(&doing, PARTMAN, &[]).await? {
+    let operation = format!("checking whether pg_partman manages `{table}`");
+    for row in session.query(&operation, PARTMAN_CONFIG_TABLES_SQL, &[]).await? {
         let config: &str = row.get(0);
         let sql = format!("SELECT EXISTS (SELECT FROM {config} WHERE parent_table = $1)");
-        match session.query_one(&doing, &sql, &[&table.to_string()]).await {
+        match session.query_one(&operation, &sql, &[&table.to_string()]).await {
             Ok(row) if row.get(0) => return Ok(true),
             Ok(_) => {}
-            // Then it may be.
+            // If its configuration is unreadable, pg_partman may manage the table, so the relay leaves it alone.
             Err(failure) if failure.is(SqlState::INSUFFICIENT_PRIVILEGE) => return Ok(true),
             Err(failure) => return Err(failure),
         }
