@@ -1,6 +1,7 @@
-//! Scheduled events wait in a companion table, and one transaction moves each due row to its outbox (guarantee 17).
+//! Delivers scheduled events. They wait in a *schedule table* until their `deliver_at` time, when the *mover* task moves
+//! them to the outbox. One transaction inserts and deletes each row, so none is lost or moved twice (guarantee 17).
 //!
-//! The relay sends the move as an anonymous block, so it runs with the relay's privileges and leaves no function to migrate.
+//! The move is an anonymous `DO` block, so it runs with the relay's privileges and leaves no function to migrate.
 
 mod row_error;
 mod table;

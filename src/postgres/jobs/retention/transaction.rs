@@ -1,4 +1,4 @@
-//! Names the open transaction that keeps later rows from being deleted.
+//! Identifies the open transaction that keeps retention from deleting newer rows, so that the report can name it.
 
 use std::fmt;
 
@@ -8,7 +8,7 @@ use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::literal;
 use crate::primitives::failure::Failure;
 
-// None of these columns needs `pg_monitor`.
+/// Finds the backend or prepared transaction with the transaction ID `$1`. None of these columns needs `pg_monitor`.
 const BY_XID: &str = "\
 SELECT pid, nullif(application_name, '') AS name FROM pg_stat_activity WHERE backend_xid = $1::text::xid8::xid
 UNION ALL
@@ -16,14 +16,14 @@ SELECT NULL, gid FROM pg_prepared_xacts WHERE transaction = $1::text::xid8::xid"
 
 #[derive(Debug, Deserialize)]
 pub(super) struct OldestTransaction {
-    /// `None` if it is prepared.
+    /// The backend's process ID, or `None` for a prepared transaction.
     pid: Option<i32>,
-    /// The application's name, or the GID.
+    /// The backend's `application_name`, or the global identifier of a prepared transaction.
     name: Option<String>,
 }
 
 impl OldestTransaction {
-    /// `None` if it has ended.
+    /// Looks up the transaction `xid`. Returns `None` if it has ended.
     pub(super) async fn find(session: &SqlSession, xid: u64) -> Result<Option<Self>, Failure> {
         Ok(session.read("finding an open transaction", BY_XID, &[&xid.to_string()]).await?.pop())
     }
@@ -45,6 +45,9 @@ impl fmt::Display for OldestTransaction {
             Some(pid) => write!(f, "the open transaction of pid {pid}")?,
             None => f.write_str("a prepared transaction")?,
         }
-        self.name.iter().try_for_each(|name| write!(f, " (`{name}`)"))
+        if let Some(name) = &self.name {
+            write!(f, " (`{name}`)")?;
+        }
+        Ok(())
     }
 }

@@ -1,4 +1,9 @@
-//! One cleaning of one table, step by step, so that whoever does it can pause between two of them.
+//! Runs one pass of retention over one table. The cleaner task and `pgoutbox clean` drive it step by step, so that they
+//! can pause in between.
+//!
+//! The pass first compares the expired rows with their receipts. It then *sweeps* each *part*, which is a daily partition
+//! or the whole table, by scanning it in ranges of blocks. A sweep either deletes rows, or only counts them to find out
+//! whether their partition can be dropped. Finally, the pass reports why any expired rows were kept.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -24,32 +29,37 @@ use crate::primitives::advice::{AUDIT, PARKED_LIST, RESEND};
 use crate::primitives::failure::Failure;
 use crate::report::cleaning::{CleaningReport, HeldBack, HoldReason};
 
+/// A pass in progress.
 #[derive(Debug)]
 pub struct Cleaning {
     table: CleanedTable,
     source: PostgresConfig,
+    /// The relays that read the table. All of them must have processed a row before it is deleted.
     readers: Vec<TableReader>,
     /// An SQL condition that `readers` still applies: there was no failover, recovery or new relay since.
     is_current: String,
+    /// Identifies the server process on which the pass began.
     incarnation: Incarnation,
-    /// Precedes all parts.
+    /// The comparison with the receipts, which is completed before any part is swept.
     proof: ReceiptProof,
     planned: VecDeque<PlannedPart>,
     current: Option<CleaningPart>,
+    /// The counts of expired rows in the finished parts.
     found: OldRows,
     is_dry: bool,
     pub report: CleaningReport,
 }
 
-/// Rows that are deleted, or the partition that goes with all of its rows.
+/// A part whose sweep has not begun.
 #[derive(Debug)]
 struct PlannedPart {
     rows: Condition,
     files: Vec<TableFile>,
+    /// The partition to drop after the sweep, or `None` if the sweep deletes the rows.
     leaf: Option<Leaf>,
 }
 
-/// The same while it is under way.
+/// The part that is being swept.
 #[derive(Debug)]
 struct CleaningPart {
     sweep: Sweep,
@@ -57,64 +67,78 @@ struct CleaningPart {
     found: OldRows,
 }
 
+/// The state of a pass after a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CleaningStep {
     On,
-    /// Another one cleans the table now.
+    /// Another process is cleaning the table.
     Busy,
     Done,
 }
 
 impl PlannedPart {
-    /// Deletes the partition's rows.
-    async fn of(session: &SqlSession, table: &CleanedTable, leaf: &Leaf) -> Result<Self, Failure> {
-        let files = TableFile::all(session, &table.table, leaf.oid).await?;
-        Ok(Self { rows: leaf.condition(&table.time), files, leaf: None })
+    /// Plans to delete a partition's expired rows, without dropping it.
+    async fn of(
+        session: &SqlSession,
+        table: &CleanedTable,
+        partition: &Leaf,
+    ) -> Result<Self, Failure> {
+        let files = TableFile::all(session, &table.table, partition.oid).await?;
+        Ok(Self { rows: partition.condition(&table.time), files, leaf: None })
     }
 }
 
 impl Cleaning {
-    /// Looks what there is to do; with `is_dry`, that is all that is ever done.
+    /// Plans the pass. A dry run only counts the rows and partitions that it would remove.
     pub async fn begin(
         session: &SqlSession,
         source: &PostgresConfig,
         table: CleanedTable,
-        is_dry: bool,
+        is_dry_run: bool,
     ) -> Result<Self, Failure> {
-        let incarnation = Incarnation::read(session).await?;
+        let server_run = Incarnation::read(session).await?;
         let is_current =
-            format!("{} AND {}", incarnation.condition(), relays::unchanged(session).await?);
+            format!("{} AND {}", server_run.condition(), relays::unchanged(session).await?);
         let readers = TableReader::all(session, source, &table.table).await?;
+
         let name = &table.table.name;
         let planned: Vec<_> = match table.way {
             CleaningWay::Partman => Vec::new(),
             CleaningWay::Days => {
-                let leaves = Leaf::past(session, name, table.keep.as_secs().cast_signed()).await?;
+                let partitions =
+                    Leaf::past(session, name, table.keep.as_secs().cast_signed()).await?;
                 let mut parts = Vec::new();
-                for leaf in leaves {
-                    let part = PlannedPart::of(session, &table, &leaf).await?;
-                    parts.push(PlannedPart { leaf: Some(leaf).filter(|it| !it.is_rest), ..part });
+                for partition in partitions {
+                    let mut part = PlannedPart::of(session, &table, &partition).await?;
+                    let is_default_partition = partition.is_rest;
+                    if !is_default_partition {
+                        part.leaf = Some(partition);
+                    }
+                    parts.push(part);
                 }
                 parts
             }
             CleaningWay::Delete => {
                 let files = TableFile::all(session, &table.table, table.table.oid).await?;
-                vec![PlannedPart { rows: Condition::all([]), files, leaf: None }]
+                let all_rows = Condition::all([]);
+                vec![PlannedPart { rows: all_rows, files, leaf: None }]
             }
         };
-        let files: Vec<_> = planned.iter().flat_map(|it| &it.files).map(|it| it.oid).collect();
-        let proof = ReceiptProof::begin(session, &table, &readers, &files).await?;
+
+        let cleaned_oids: Vec<_> =
+            planned.iter().flat_map(|it| &it.files).map(|it| it.oid).collect();
+        let proof = ReceiptProof::begin(session, &table, &readers, &cleaned_oids).await?;
         let report = CleaningReport { table: name.to_string(), ..CleaningReport::default() };
         Ok(Self {
             source: source.clone(),
             is_current,
-            incarnation,
+            incarnation: server_run,
             readers,
             proof,
             planned: planned.into(),
             current: None,
             found: OldRows::default(),
-            is_dry,
+            is_dry: is_dry_run,
             report,
             table,
         })
@@ -126,24 +150,35 @@ impl Cleaning {
         self.incarnation.verify(session).await
     }
 
-    /// How much of the part that is under way is done, from 0 to 1.
+    /// Returns the progress within the current part, from 0 to 1.
     pub fn share(&self) -> f64 {
-        self.current.as_ref().map_or(f64::from(self.planned.is_empty()), |part| part.sweep.share())
+        match &self.current {
+            Some(part) => part.sweep.share(),
+            None if self.planned.is_empty() => 1.0,
+            None => 0.0,
+        }
     }
 
+    /// Compares or sweeps one range of blocks, finishes a part, or completes the report.
     pub async fn step(&mut self, session: &SqlSession) -> Result<CleaningStep, Failure> {
-        if self.proof.step(session, self.is_dry).await? {
+        let is_comparing = self.proof.step(session, self.is_dry).await?;
+        if is_comparing {
             return Ok(CleaningStep::On);
         }
-        self.current = self.current.take().or_else(|| self.next_part());
+
+        if self.current.is_none() {
+            self.current = self.next_part();
+        }
         let Some(part) = &mut self.current else {
             self.hold_back();
             self.name_transaction(session).await?;
             return Ok(CleaningStep::Done);
         };
+
         if !part.sweep.is_over() {
-            let deletes = (part.leaf.is_none() && !self.is_dry).then_some(&*self.is_current);
-            let Some(found) = part.sweep.step(session, deletes).await? else {
+            let deletes_rows = part.leaf.is_none() && !self.is_dry;
+            let delete_guard = deletes_rows.then_some(&*self.is_current);
+            let Some(found) = part.sweep.step(session, delete_guard).await? else {
                 return self.restart_if_stale(session).await;
             };
             part.found.add(&found);
@@ -152,19 +187,21 @@ impl Cleaning {
             }
             return Ok(CleaningStep::On);
         }
+
+        // The sweep is over. Its partition is dropped if every block was examined, and no row must be kept.
         if let Some(part) = self.current.take() {
             self.found.add(&part.found);
-            if let Some(leaf) = part.leaf
+            if let Some(partition) = part.leaf
                 && !part.sweep.has_skipped
                 && part.found.needed.iter().all(|rows| *rows == 0)
                 && part.found.with_other_status + part.found.unaccounted + part.found.uncompared
                     == 0
             {
-                match self.drop(session, &leaf).await {
+                match self.drop(session, &partition).await {
                     Err(failure) if failure.is(SqlState::DEPENDENT_OBJECTS_STILL_EXIST) => {
                         debug!(%failure, "deleting the rows of a partition that cannot be dropped");
                         self.planned
-                            .push_front(PlannedPart::of(session, &self.table, &leaf).await?);
+                            .push_front(PlannedPart::of(session, &self.table, &partition).await?);
                     }
                     dropped => dropped?,
                 }
@@ -174,12 +211,14 @@ impl Cleaning {
     }
 
     fn next_part(&mut self) -> Option<CleaningPart> {
-        let PlannedPart { rows, files, leaf } = self.planned.pop_front()?;
+        let PlannedPart { rows, files, leaf: partition_to_drop } = self.planned.pop_front()?;
         let sweep =
             Sweep::new(&self.table, &self.readers, self.proof.kept_rows(&self.table), &rows, files);
-        Some(CleaningPart { sweep, leaf, found: OldRows::default() })
+        Some(CleaningPart { sweep, leaf: partition_to_drop, found: OldRows::default() })
     }
 
+    /// Handles a sweep that was not allowed to delete. If `readers` is outdated, the pass starts again. Otherwise another
+    /// process holds the lock for cleaning the table.
     async fn restart_if_stale(&mut self, session: &SqlSession) -> Result<CleaningStep, Failure> {
         let sql = format!("SELECT ({}) IS TRUE", self.is_current);
         if session.query_one("checking the relay state", &sql, &[]).await?.get(0) {
@@ -190,41 +229,46 @@ impl Cleaning {
         Ok(CleaningStep::On)
     }
 
-    /// Nobody needs what was found in the partition. The function looks again, at what has come since.
-    async fn drop(&mut self, session: &SqlSession, leaf: &Leaf) -> Result<(), Failure> {
-        let rows = leaf.condition(&self.table.time);
-        let leaf = leaf.name.clone();
+    /// Tries to drop a partition in which the sweep has found nothing to keep.
+    async fn drop(&mut self, session: &SqlSession, partition: &Leaf) -> Result<(), Failure> {
+        let rows = partition.condition(&self.table.time);
+        let partition = partition.name.clone();
         if self.is_dry {
-            self.report.partitions.push(leaf);
+            self.report.partitions.push(partition);
             return Ok(());
         }
         if self.proof.has_uncompared(session, &self.table, &rows).await? {
             return Ok(());
         }
-        let seen: Vec<_> = self.readers.iter().map(|reader| &*reader.snapshot).collect();
+
+        // The SQL function checks again for rows that have arrived since the readers' snapshots, and for the IDs that parked
+        // events need. The typed NULL selects its overload for this table.
+        let snapshots: Vec<_> = self.readers.iter().map(|reader| &*reader.snapshot).collect();
         let table = &self.table.table.name;
         let sql = format!(
             "SET LOCAL synchronous_commit = off;
              SELECT pgoutbox.drop_partition(NULL::{}, {}, ARRAY[{}]::pg_snapshot[], ARRAY({})) WHERE {} AND NOT {}",
             table.sql(),
-            literal(&leaf),
-            seen.join(", "),
+            literal(&partition),
+            snapshots.join(", "),
             needed_rows(&self.table.table),
             self.is_current,
- is_resending(&self.table.table),
+            is_resending(&self.table.table),
         );
         let limits = Limits::INHERITED.with_statement(Duration::from_secs(10 * 60));
-        let answer = session.texts(&format!("dropping partition `{leaf}`"), limits, &sql).await;
+        let answer =
+            session.texts(&format!("dropping partition `{partition}`"), limits, &sql).await;
         let answer = match answer {
             Err(failure) if failure.peer_code() == Some(LOCKED) => None,
             answer => answer?.first().and_then(|row| row.get(0).map(str::to_owned)),
         };
-        debug!(partition = leaf, answer, "tried to drop an expired partition");
+
+        debug!(partition = partition, answer, "tried to drop an expired partition");
         match answer.as_deref() {
-            Some("dropped") => self.report.partitions.push(leaf),
-            // Somebody has written into it just now.
+            Some("dropped") => self.report.partitions.push(partition),
+            // A row that must be kept has arrived since the sweep.
             Some("needed") => {}
-            _ => self.report.in_use.push(leaf),
+            _ => self.report.in_use.push(partition),
         }
         Ok(())
     }
@@ -232,12 +276,14 @@ impl Cleaning {
     /// Reports a transaction that was open throughout the pass. One that has ended holds nothing back from the next pass.
     async fn name_transaction(&mut self, session: &SqlSession) -> Result<(), Failure> {
         let rows = self.found.behind_transaction;
+        // Without an `xid` column, rows that are newer than an open transaction cannot be recorded as processed.
         let delays_progress = self.found.unpublished > 0
             && self.source.mode == SourceMode::Wal
             && self.table.table.xid.is_none();
         if rows == 0 && !delays_progress {
             return Ok(());
         }
+
         let Some(open) = OldestTransaction::find(session, self.proof.horizon).await? else {
             return Ok(());
         };
@@ -250,19 +296,22 @@ impl Cleaning {
                 "; without an xid column, rows that are newer than {open} count as unpublished until it ends"
             );
         }
-        held_back.extend((rows > 0).then(|| HeldBack {
-            by: format!("{open}, which is older than they are"),
-            rows,
-            fix: open.fix(),
-            reason: HoldReason::Transaction,
-        }));
+        if rows > 0 {
+            held_back.push(HeldBack {
+                by: format!("{open}, which is older than they are"),
+                rows,
+                fix: open.fix(),
+                reason: HoldReason::Transaction,
+            });
+        }
         self.report.overdue += rows;
         Ok(())
     }
 
+    /// Adds to the report how many expired rows were kept, with an explanation and a fix for each cause.
     fn hold_back(&mut self) {
         let OldRows {
-            unpublished,
+            unpublished: unprocessed,
             needed,
             with_other_status,
             unaccounted,
@@ -270,48 +319,63 @@ impl Cleaning {
             rejection,
             ..
         } = &self.found;
-        self.report.overdue = unpublished + unaccounted + rejected;
+        self.report.overdue = unprocessed + unaccounted + rejected;
+
+        // `needed` has one count for each reader, then one for parked events, and finally one for a resend.
         let by_relays = self.readers.iter().zip(needed).filter(|(_, rows)| **rows > 0);
         self.report.held_back = by_relays.map(|(reader, rows)| reader.holds_back(*rows)).collect();
         let parked = needed.get(self.readers.len()).copied().unwrap_or(0);
-        self.report.held_back.extend((parked > 0).then(|| HeldBack {
-            by: "parked events whose values are stored only in those rows".to_owned(),
-            rows: parked,
-            fix: format!("`{PARKED_LIST}`"),
-            reason: HoldReason::Parked,
-        }));
+        if parked > 0 {
+            self.report.held_back.push(HeldBack {
+                by: "parked events whose values are stored only in those rows".to_owned(),
+                rows: parked,
+                fix: format!("`{PARKED_LIST}`"),
+                reason: HoldReason::Parked,
+            });
+        }
         let resent = needed.last().copied().unwrap_or(0);
-        self.report.held_back.extend((resent > 0).then(|| HeldBack {
-            by: "a resend of this table that is in progress".to_owned(),
-            rows: resent,
-            fix: format!("`{RESEND}` shows its progress, and `{RESEND} --cancel` ends it"),
-            reason: HoldReason::Resend,
-        }));
-        let other = TableReader::other_status(&self.readers, &self.table.table)
-            .filter(|_| *with_other_status > 0);
-        self.report.held_back.extend(other.map(|other| HeldBack {
-            by: "a status that is or was neither `unsent` nor `sent`".to_owned(),
-            rows: *with_other_status,
-            fix: other.fix(self.source.mode),
-            reason: HoldReason::OtherStatus,
-        }));
-        let other =
-            self.proof.relays.iter().find(|it| Some(*it) != self.source.sharding.set.as_ref());
-        self.report.held_back.extend((*unaccounted > 0).then(|| HeldBack {
-            by: "the audit, which has found published rows without a receipt".to_owned(),
-            rows: *unaccounted,
-            fix: other.map_or(format!("`{AUDIT}`"), |relay| {
-                format!("run `audit` with the configuration of relay `{relay}`")
-            }),
-            reason: HoldReason::Unaccounted,
-        }));
-        self.report.held_back.extend(rejection.as_ref().filter(|_| *rejected > 0).map(|error| {
-            HeldBack {
+        if resent > 0 {
+            self.report.held_back.push(HeldBack {
+                by: "a resend of this table that is in progress".to_owned(),
+                rows: resent,
+                fix: format!("`{RESEND}` shows its progress, and `{RESEND} --cancel` ends it"),
+                reason: HoldReason::Resend,
+            });
+        }
+
+        if *with_other_status > 0
+            && let Some(other_status) = TableReader::other_status(&self.readers, &self.table.table)
+        {
+            self.report.held_back.push(HeldBack {
+                by: "a status that is or was neither `unsent` nor `sent`".to_owned(),
+                rows: *with_other_status,
+                fix: other_status.fix(self.source.mode),
+                reason: HoldReason::OtherStatus,
+            });
+        }
+
+        if *unaccounted > 0 {
+            let own_relay = self.source.sharding.set.as_ref();
+            let other_relay = self.proof.relays.iter().find(|relay| Some(*relay) != own_relay);
+            self.report.held_back.push(HeldBack {
+                by: "the audit, which has found published rows without a receipt".to_owned(),
+                rows: *unaccounted,
+                fix: other_relay.map_or(format!("`{AUDIT}`"), |relay| {
+                    format!("run `audit` with the configuration of relay `{relay}`")
+                }),
+                reason: HoldReason::Unaccounted,
+            });
+        }
+
+        if *rejected > 0
+            && let Some(error) = rejection
+        {
+            self.report.held_back.push(HeldBack {
                 by: format!("the database ({error})"),
                 rows: *rejected,
                 fix: "delete the referencing rows, or change the constraint or trigger".to_owned(),
                 reason: HoldReason::Rejected,
-            }
-        }));
+            });
+        }
     }
 }

@@ -1,26 +1,30 @@
-//! Where the scan for due rows starts.
+//! Decides where in a schedule table's index each *round*, one attempt to move due rows, starts its scan.
 //!
-//! While an old snapshot holds back vacuum, the entries of moved and cancelled rows stay at the start of the index, and a scan
-//! from there visits them all. Such a full scan then runs less often, and the others start after the dead entries.
+//! While an old snapshot holds back vacuum, the entries of moved and canceled rows stay at the start of the index, and a
+//! *full scan* from there visits them all. Full scans then run less often, and other scans start after the dead entries.
+//!
+//! A row is *blocked* if it must wait for an earlier row of its key that is locked or being retried. A round visits a
+//! limited number of rows, so a scan can take several rounds to get past the blocked ones.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Before every `(deliver_at, schedule_id)`.
-const START: &str = "'-infinity', -9223372036854775808";
-/// Full scans take at most a twentieth of the time.
-const FULL_SCAN_PAUSE: u32 = 20;
-const MAX_PAUSE: Duration = Duration::from_secs(60);
-/// A full scan that takes several rounds is not restarted between them.
-const MIN_HORIZON_PAUSE: Duration = Duration::from_secs(1);
+/// A position that precedes every `(deliver_at, schedule_id)`, as SQL.
+const INDEX_START: &str = "'-infinity', -9223372036854775808";
+/// The pause between full scans is this multiple of their duration, so they take at most a twentieth of the time.
+const FULL_SCAN_PAUSE_FACTOR: u32 = 20;
+const MAX_FULL_SCAN_PAUSE: Duration = Duration::from_secs(60);
+/// While a scan needs further rounds, the next full scan stays at least this far away, so that it does not restart it.
+const MIN_PAUSE_WHILE_UNFINISHED: Duration = Duration::from_secs(1);
 
-/// The most that each round sends.
+/// The size limit of [`ScanStart::blocked_keys`], which each round sends to the server.
 const MAX_BLOCKED_KEYS_BYTES: usize = 512 * 1024;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct ScanStart {
-    /// As SQL, written by the server. Earlier rows are gone, blocked, or committed since.
+    /// The `deliver_at, schedule_id` to start from, as SQL that the server has formatted. Any row that remains before it is
+    /// blocked, or was committed after the last scan.
     pub(super) position: String,
     /// The keys of the earlier blocked rows, as JSON for `select.sql`. Only a full scan can find those rows, and so release a key.
     /// `None` if there are too many.
@@ -35,9 +39,11 @@ pub(super) struct ScanCursor {
 
 impl ScanStart {
     fn full() -> Self {
-        Self { position: START.to_owned(), blocked_keys: Some("{}".to_owned()) }
+        Self { position: INDEX_START.to_owned(), blocked_keys: Some("{}".to_owned()) }
     }
 
+    /// Builds the start of the next scan from a round's results. Once there were too many blocked keys, they stay unknown
+    /// until the next full scan.
     pub(super) fn followed_by(&self, position: &str, blocked_keys: &str) -> Self {
         let is_complete =
             self.blocked_keys.is_some() && blocked_keys.len() <= MAX_BLOCKED_KEYS_BYTES;
@@ -53,27 +59,30 @@ impl ScanCursor {
         Self { start: ScanStart::full(), next_full_scan: now }
     }
 
-    /// Where a round that begins at `began` starts.
+    /// Returns where the scan starts for a round that begins at the time `began`.
     pub(super) fn start(&self, began: Instant) -> ScanStart {
         if began >= self.next_full_scan { ScanStart::full() } else { self.start.clone() }
     }
 
-    /// The scans of that round took `cost`.
+    /// Records a round's result, and schedules the next full scan. If `next` is `None`, the start stays the same.
+    /// `hit_scan_limit` says that the round stopped at its row limit, so that the scan is unfinished.
     pub(super) fn advance(
         &mut self,
         began: Instant,
-        cost: Duration,
+        scan_time: Duration,
         next: Option<ScanStart>,
-        is_at_horizon: bool,
+        hit_scan_limit: bool,
     ) {
         if let Some(next) = next {
             self.start = next;
         }
-        if began >= self.next_full_scan || is_at_horizon {
-            let pause =
-                self.next_full_scan.duration_since(began) + cost.saturating_mul(FULL_SCAN_PAUSE);
-            let least = if is_at_horizon { MIN_HORIZON_PAUSE } else { Duration::ZERO };
-            self.next_full_scan = began + pause.clamp(least, MAX_PAUSE);
+        let was_full_scan = began >= self.next_full_scan;
+        if was_full_scan || hit_scan_limit {
+            let remaining_pause = self.next_full_scan.duration_since(began);
+            let pause = remaining_pause + scan_time.saturating_mul(FULL_SCAN_PAUSE_FACTOR);
+            let min_pause =
+                if hit_scan_limit { MIN_PAUSE_WHILE_UNFINISHED } else { Duration::ZERO };
+            self.next_full_scan = began + pause.clamp(min_pause, MAX_FULL_SCAN_PAUSE);
         }
     }
 }
@@ -83,26 +92,35 @@ mod tests {
     use super::*;
     use crate::postgres::jobs::schedule::pace::INTERVAL;
 
-    /// The rounds of a minute that scan from the start.
-    fn full_scans(cost_millis: u64, is_at_horizon: bool) -> usize {
+    const ROUNDS_PER_MINUTE: u32 = 240;
+
+    /// Simulates one minute of rounds whose scans each take `cost_millis`, and counts the full scans.
+    fn full_scans(cost_millis: u64, hit_scan_limit: bool) -> usize {
         let now = Instant::now();
         let mut cursor = ScanCursor::new(now);
-        let is_full = |began: &Instant| {
-            let is_full = cursor.start(*began) == ScanStart::full();
+        let mut count = 0;
+        for round in 0..ROUNDS_PER_MINUTE {
+            let began = now + INTERVAL * round;
+            if cursor.start(began) == ScanStart::full() {
+                count += 1;
+            }
             let later = ScanStart { position: "later".to_owned(), ..ScanStart::full() };
-            cursor.advance(*began, Duration::from_millis(cost_millis), Some(later), is_at_horizon);
-            is_full
-        };
-        (0..240).map(|round| now + INTERVAL * round).filter(is_full).count()
+            cursor.advance(began, Duration::from_millis(cost_millis), Some(later), hit_scan_limit);
+        }
+        count
     }
 
     #[test]
     fn only_an_expensive_full_scan_is_postponed() {
-        assert_eq!([1, 10, 100, 1000].map(|it| full_scans(it, false)), [240, 240, 30, 3]);
+        let hit_scan_limit = false;
+        let counts = [1, 10, 100, 1000].map(|millis| full_scans(millis, hit_scan_limit));
+        // A cheap full scan runs in every round. One of 100 ms runs every 2 s, and one of 1 s every 20 s.
+        assert_eq!(counts, [240, 240, 30, 3]);
     }
 
     #[test]
     fn an_unfinished_scan_is_not_restarted() {
-        assert_eq!([1, 1000].map(|it| full_scans(it, true)), [1, 1]);
+        let hit_scan_limit = true;
+        assert_eq!([1, 1000].map(|millis| full_scans(millis, hit_scan_limit)), [1, 1]);
     }
 }

@@ -1,4 +1,8 @@
-//! The task that moves due rows while the relay can deliver events. Each move is one round trip, so a frozen relay holds no lock.
+//! Runs the task that moves due rows from the schedule tables to their outboxes, while the relay can deliver events.
+//!
+//! In each interval, the tables share an *allowance* of rows, which depends on the relay's backlog. A *round* moves one
+//! batch of one table. The move is a single round trip, so a frozen relay holds no lock. A row that fails temporarily is
+//! *deferred* to a later retry, and *blocks* the later rows of its key until then.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,14 +24,18 @@ use crate::primitives::log_limit::LogLimit;
 use crate::primitives::metrics::Metrics;
 use crate::relay::report::state::RelayStatus;
 
-const MAX_BATCH: u64 = 2500;
+const MAX_BATCH_ROWS: u64 = 2500;
 /// A scan visits at most this many overdue rows for each row of the largest batch.
-const SCAN_FACTOR: u64 = 8;
-/// A batch that takes longer on the server is too large: a cancellation of one of its rows waits for it.
-const TARGET_TIME: Duration = Duration::from_millis(250);
+const SCANNED_ROWS_PER_BATCH_ROW: u64 = 8;
+/// A batch that takes longer on the server is too large, because an application that cancels one of its rows must wait.
+const TARGET_MOVE_TIME: Duration = Duration::from_millis(250);
+/// After a failure other than a lock timeout, the batch size is divided by this.
+const FAILURE_SHRINK_FACTOR: u64 = 8;
+const RECONNECT_DELAY: Duration = Duration::from_secs(2);
+const FAILED_ROUND_DELAY: Duration = Duration::from_secs(1);
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The task ends when the result is dropped.
+/// Spawns the task, if any outbox has a schedule table. Dropping the result aborts it.
 pub fn start_mover(
     config: &Config<PostgresConfig>,
     settings: &Settings,
@@ -54,14 +62,20 @@ async fn run(
     let mut began = Instant::now();
     let mut warnings = LogLimit::new(LOG_INTERVAL);
     loop {
-        // A round starts right after the relay has published its backlog.
+        // The relay updates its status once per interval. To see a fresh backlog, sleep for most of an interval and then
+        // wait briefly for the next update.
         sleep_until(began + INTERVAL * 3 / 4).await;
         relay.mark_unchanged();
         drop(timeout(INTERVAL / 2, relay.changed()).await);
-        let elapsed = std::mem::replace(&mut began, Instant::now()).elapsed();
+
+        let previous_began = began;
+        began = Instant::now();
+        let elapsed = previous_began.elapsed();
         let load = RelayLoad::new(metrics.events_received.get(), &relay.borrow());
         let mut allowance = pace.allowance(load, elapsed);
+
         if !relay.borrow().can_deliver {
+            // An unused connection is closed when its renewal is due, so that it cannot delay a server shutdown.
             if session.renew_at().is_some_and(|at| at <= began) {
                 session.close();
             }
@@ -71,10 +85,11 @@ async fn run(
             Ok(session) => session,
             Err(failure) => {
                 log_failure(&failure, &mut warnings);
-                sleep(Duration::from_secs(2)).await;
+                sleep(RECONNECT_DELAY).await;
                 continue;
             }
         };
+
         // The tables take turns to be first.
         tables.rotate_left(1);
         for table in &mut tables {
@@ -90,9 +105,9 @@ struct TableMover {
     cursor: ScanCursor,
     /// The largest batch that the server is expected to move in time.
     limit: u64,
-    /// After a lock timeout, a row that waits for a lock is deferred, so that other keys pass it.
+    /// Whether to defer a row whose move would wait for a lock, so that other keys pass it. A lock timeout turns this on.
     skips_locked: bool,
-    /// The last one that was logged.
+    /// The logical replication subscription that was last logged as writing this table.
     subscription: Option<String>,
     paused_until: Instant,
     warnings: LogLimit,
@@ -103,7 +118,7 @@ impl TableMover {
         Self {
             table,
             cursor: ScanCursor::new(Instant::now()),
-            limit: MAX_BATCH,
+            limit: MAX_BATCH_ROWS,
             skips_locked: false,
             subscription: None,
             paused_until: Instant::now(),
@@ -111,7 +126,8 @@ impl TableMover {
         }
     }
 
-    /// Returns the number of moved rows. One round handles only some failing, retried or blocked rows, so more rounds may follow.
+    /// Moves about `allowance` due rows at most, and returns how many it has moved. One round handles only a limited number
+    /// of failing, retried or blocked rows, so further rounds may follow for up to half an interval.
     async fn advance(&mut self, session: &SqlSession, allowance: u64) -> u64 {
         let began = Instant::now();
         let mut moved = 0;
@@ -127,6 +143,8 @@ impl TableMover {
         moved
     }
 
+    /// Runs one round, which also retries deferred rows if `includes_retries` is set. Returns `None` if the table is
+    /// paused, has nothing for this relay to move, or the round has failed.
     async fn run_round(
         &mut self,
         session: &SqlSession,
@@ -137,30 +155,29 @@ impl TableMover {
         if began < self.paused_until {
             return None;
         }
-        // A batch of one may defer its row, so only the limit leads there.
-        let batch = allowance.max(2).min(self.limit);
+        // In a batch of one, a temporary error defers the row instead of failing the batch. Only a reduced `max_batch_rows`
+        // may lead to that, and not a small allowance.
+        let batch_rows = allowance.max(2).min(self.limit);
         let round = MoveRound {
             table: &self.table,
             start: &self.cursor.start(began),
-            batch,
-            scan_limit: self.limit * SCAN_FACTOR,
+            batch: batch_rows,
+            scan_limit: self.limit * SCANNED_ROWS_PER_BATCH_ROW,
             skips_locked: self.skips_locked,
             includes_retries,
         };
         match round.run(session).await {
             Ok(RoundOutcome { next, scan_time, subscription, batch: moved }) => {
-                self.cursor.advance(
-                    began,
-                    scan_time,
-                    next,
-                    moved.as_ref().is_some_and(|it| it.is_at_horizon),
-                );
+                let hit_scan_limit = moved.as_ref().is_some_and(|moved| moved.is_at_horizon);
+                self.cursor.advance(began, scan_time, next, hit_scan_limit);
                 if let Some(name) = subscription.filter(|it| self.subscription.as_ref() != Some(it))
                 {
                     info!("{}", replicated_by(&self.table.name.to_string(), &name));
                     self.subscription = Some(name);
                 }
-                moved.inspect(|moved| self.on_moved(batch, moved))
+                let moved = moved?;
+                self.on_moved(batch_rows, &moved);
+                Some(moved)
             }
             Err(failure) => {
                 match failure.peer_code() {
@@ -169,23 +186,30 @@ impl TableMover {
                         return None;
                     }
                     Some(LOCKED) => {}
-                    _ => self.limit = batch.div_ceil(8),
+                    _ => self.limit = batch_rows.div_ceil(FAILURE_SHRINK_FACTOR),
                 }
-                // A full scan that times out must not keep the others from running.
+                // If a scan from the start of the index times out, the next such scan is postponed. The cheaper scans from the
+                // cursor's position can then still run.
                 if began.elapsed() >= SCAN_TIMEOUT {
-                    self.cursor.advance(began, began.elapsed(), None, false);
+                    let next_start = None;
+                    let hit_scan_limit = false;
+                    self.cursor.advance(began, began.elapsed(), next_start, hit_scan_limit);
                 }
                 log_failure(&failure, &mut self.warnings);
-                self.paused_until = Instant::now() + Duration::from_secs(1);
+                self.paused_until = Instant::now() + FAILED_ROUND_DELAY;
                 None
             }
         }
     }
 
-    fn on_moved(&mut self, batch: u64, moved: &MovedBatch) {
+    /// Halves the batch size after a slow move, and doubles it after a fast one.
+    fn on_moved(&mut self, batch_rows: u64, moved: &MovedBatch) {
         let MovedBatch { rows, time, has_deferred, .. } = *moved;
-        self.limit =
-            if time > TARGET_TIME { batch.div_ceil(2) } else { (self.limit * 2).min(MAX_BATCH) };
+        self.limit = if time > TARGET_MOVE_TIME {
+            batch_rows.div_ceil(2)
+        } else {
+            (self.limit * 2).min(MAX_BATCH_ROWS)
+        };
         if rows > 0 && !has_deferred {
             self.skips_locked = false;
         }

@@ -1,28 +1,32 @@
-//! Sizes the batches so that live events wait behind about two intervals of scheduled ones.
+//! Limits how many scheduled events are moved to the outbox in each interval.
+//!
+//! *Live* events, which the application inserts directly, queue behind the moved ones. The limit therefore keeps the
+//! relay's backlog at about what the sink delivers in two intervals.
 
 use std::time::Duration;
 
 use crate::relay::report::state::RelayStatus;
 
-/// Between two batches. The relay publishes its backlog at the same rate.
+/// The time between two batches. The relay reports its backlog at the same rate.
 pub(super) const INTERVAL: Duration = Duration::from_millis(250);
 /// The backlog that is allowed before the sink's rate is known.
-const INITIAL_BACKLOG: u64 = 100;
-const MIN_BATCH: u64 = 5;
+const INITIAL_BACKLOG_EVENTS: u64 = 100;
+const MIN_BATCH_ROWS: u64 = 5;
 
 /// The relay's counts of events.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct RelayLoad {
+    /// The total of events that the relay has read so far.
     received: u64,
-    /// In memory or parked. Parking an event shows no capacity of the sink.
+    /// The events that are in memory or parked. Parked ones count, because parking says nothing about the sink's capacity.
     undelivered: u64,
-    /// The part of those that new events would queue behind.
+    /// The undelivered events that a new event would queue behind.
     backlog: u64,
 }
 
 impl RelayLoad {
     pub(super) fn new(received: u64, relay: &RelayStatus) -> Self {
-        // Without WAL pressure, parked events have failed, and delay only their own keys.
+        // Unless the WAL budget is exceeded, events are parked because they have failed, and delay only their own keys.
         let has_pressure = relay.wal_budget.is_some_and(|it| it.state.is_pressure());
         let backlog = if has_pressure { relay.undelivered() } else { relay.window_events };
         Self { received, undelivered: relay.undelivered(), backlog }
@@ -31,22 +35,28 @@ impl RelayLoad {
 
 #[derive(Debug, Default)]
 pub(super) struct MovePace {
+    /// The counts at the previous call of `allowance`.
     load: RelayLoad,
     /// An estimate of the moved rows that the relay has not read yet.
     unread: u64,
 }
 
 impl MovePace {
-    /// How many rows may move now. `elapsed` is the time since the last call.
+    /// Returns how many rows may be moved now. `elapsed` is the time since the last call.
     pub(super) fn allowance(&mut self, load: RelayLoad, elapsed: Duration) -> u64 {
         let read = load.received.saturating_sub(self.load.received);
-        let settled = (read + self.load.undelivered).saturating_sub(load.undelivered);
-        let settled = (settled as f64 * INTERVAL.div_duration_f64(elapsed.max(INTERVAL))) as u64;
-        // The estimate decays, because another shard or a row filter may take the rows.
-        *self = Self { load, unread: self.unread.saturating_sub(read) * 7 / 8 };
-        let room = (settled * 2).max(INITIAL_BACKLOG).saturating_sub(load.backlog + self.unread);
-        // A permanent backlog of live events must not starve the schedule.
-        room.max(settled / 4).max(MIN_BATCH)
+        let delivered = (read + self.load.undelivered).saturating_sub(load.undelivered);
+        let delivered_per_interval =
+            (delivered as f64 * INTERVAL.div_duration_f64(elapsed.max(INTERVAL))) as u64;
+
+        self.load = load;
+        // The estimate decays by an eighth, because this relay never reads rows that another shard or a row filter takes.
+        self.unread = self.unread.saturating_sub(read) * 7 / 8;
+
+        let target_backlog = (delivered_per_interval * 2).max(INITIAL_BACKLOG_EVENTS);
+        let room = target_backlog.saturating_sub(load.backlog + self.unread);
+        // Scheduled events get at least a quarter of the throughput, so that a permanent backlog cannot starve them.
+        room.max(delivered_per_interval / 4).max(MIN_BATCH_ROWS)
     }
 
     pub(super) fn on_moved(&mut self, rows: u64) {
@@ -59,7 +69,8 @@ mod tests {
     use super::*;
     use crate::relay::report::state::{BudgetState, BudgetStatus};
 
-    /// The last batch and the backlog behind it, for a sink that settles `capacity` events per interval.
+    /// Simulates 100 intervals, in each of which the sink delivers `capacity` events and the application inserts `live`
+    /// ones. Returns the size of the last batch, and the final backlog.
     fn steady_state(capacity: u64, live: u64) -> (u64, u64) {
         let mut pace = MovePace::default();
         let mut received = 0;
@@ -77,18 +88,21 @@ mod tests {
 
     #[test]
     fn a_burst_uses_the_spare_capacity_and_keeps_the_backlog_short() {
+        // The batch is the capacity minus the live events. The backlog is twice the capacity, plus the live events.
         assert_eq!(steady_state(1000, 0), (1000, 2000));
         assert_eq!(steady_state(100, 60), (40, 260));
     }
 
     #[test]
     fn an_overloaded_sink_still_gets_scheduled_events() {
+        // They get a quarter of the capacity.
         assert_eq!(steady_state(1000, 1200).0, 250);
     }
 
     #[test]
     fn parked_events_are_a_backlog_only_under_wal_pressure() {
-        for (state, expected) in [(BudgetState::Idle, 100), (BudgetState::Parking, MIN_BATCH)] {
+        for (state, expected) in [(BudgetState::Idle, 100), (BudgetState::Parking, MIN_BATCH_ROWS)]
+        {
             let wal_budget = Some(BudgetStatus { state, ..BudgetStatus::default() });
             let mut relay = RelayStatus { wal_budget, ..RelayStatus::default() };
             relay.parked.events = 5000;

@@ -1,4 +1,12 @@
-//! The requests of one round: a probe that writes nothing and, if a row is due, a catalog query and the move of one batch.
+//! Runs the SQL of one *round*, in which the mover task moves a batch of due rows from a schedule table to its outbox.
+//!
+//! A round begins with a read-only *probe*. If a row is due, a catalog query and the move follow. A row whose move fails
+//! keeps the message in its `error` column. If that error is temporary, the row is *deferred* until `schedule_retry_at`.
+//! A deferred or locked row *blocks* the later rows of its key. A *position* is a pair `deliver_at, schedule_id`.
+//!
+//! The statements are templates with `$name$` placeholders. [`FRAGMENTS`] and [`MoveRound::sql`] fill in most of them.
+//! The table supplies its name (`$schedule$`, and `$schedule_name$` as a literal), the possible names of its aggregate ID
+//! column (`$keys$`), and a query for the logical replication subscription that writes it (`$subscription$`).
 
 use std::time::Duration;
 
@@ -12,7 +20,7 @@ use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::literal;
 use crate::primitives::failure::Failure;
 
-/// As in [`BY_INDEX`].
+/// The statement timeout of a scan for due rows. It equals that of the probe.
 pub(super) const SCAN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The limits while a batch is selected. The lock timeout is below `deadlock_timeout`, so the relay
@@ -20,41 +28,53 @@ pub(super) const SCAN_TIMEOUT: Duration = Duration::from_secs(5);
 const SELECT_LIMITS: Limits =
     Limits::INHERITED.with_statement(SCAN_TIMEOUT).with_lock(Duration::from_millis(100));
 
-/// Each retry takes a subtransaction, and half of those are left for the other rows.
-const MAX_RETRIES: &str = "25";
+/// How many deferred rows one move retries, as SQL. Each takes one of the move's 50 subtransactions, which leaves half
+/// of them for the other rows.
+const MAX_RETRIED_ROWS: &str = "25";
 
+/// Finds and locks a batch of due rows.
 const SELECT: &str = include_str!("select.sql");
+/// Inserts the locked rows into the outbox, and deletes them from the schedule table.
 const MOVE: &str = include_str!("move.sql");
+/// Returns whether any row or retry is due, the position from which to scan, and the seconds that the probe took.
 const PROBE: &str = "SELECT coalesce(due[1], ($retried_rows$ ORDER BY schedule_retry_at LIMIT 1)) IS NOT NULL, $first_due$, $elapsed$
     FROM (SELECT ARRAY($due_rows$ ORDER BY deliver_at, schedule_id LIMIT 1) AS due OFFSET 0) AS found";
-/// Not part of the probe, which an idle relay repeats four times a second.
+/// Returns the subscription that writes the table, and the name of its aggregate ID column. This is separate from the
+/// probe, which an idle relay repeats four times a second.
 const CATALOG: &str = "SELECT $subscription$,
     (SELECT name FROM unnest($keys$) AS name WHERE EXISTS (SELECT FROM pg_attribute WHERE attrelid = $schedule_name$::regclass AND attname = name) LIMIT 1)";
 
-/// Expanded in this order, so each may use the later ones.
+/// The placeholders that the statements share, with their SQL. They are expanded in order, so each may use later ones.
 const FRAGMENTS: [(&str, &str); 10] = [
     ("$due_rows$", "SELECT ctid FROM $schedule$ AS candidate WHERE error IS NULL AND (deliver_at, schedule_id) >= ($start$) AND deliver_at <= now()"),
     ("$retried_rows$", "SELECT ctid FROM $schedule$ AS candidate WHERE $is_retried$ AND schedule_retry_at <= now()"),
     ("$is_retried$", "error IS NOT NULL AND schedule_retry_at IS NOT NULL AND deliver_at <= now()"),
+    // The variable `blocked` is a JSON object that maps each blocked key to the position after which its rows must wait.
     ("$is_blocked$", "coalesce((deliver_at, schedule_id) >
         ((blocked -> candidate.$key$::text ->> 0)::timestamptz, (blocked -> candidate.$key$::text ->> 1)::bigint), false)"),
-    // Merges maps of blocked keys. Of duplicate keys, the object keeps the last.
+    // This merges such objects. Of duplicate keys an object keeps the last, which in this order is the earliest position.
     ("$earliest$", "SELECT coalesce(jsonb_object_agg(key, value ORDER BY (value ->> 0)::timestamptz DESC, (value ->> 1)::bigint DESC), '{}') FROM"),
+    // The variable `horizon` is the last position that the scan may visit.
     ("$is_in_range$", "deliver_at <= horizon.deliver_at AND (deliver_at, schedule_id) <= (horizon.deliver_at, horizon.schedule_id)"),
+    // This is the position of the first row in the array `due`, but no later than the start of the lookback period.
     ("$first_due$", "coalesce((SELECT format('%L, %s', deliver_at, schedule_id) FROM $schedule$ WHERE ctid = due[1] AND deliver_at < $lookback$), $recent$)"),
     ("$recent$", "pg_catalog.format('%L, 0', $lookback$)"),
-    // Every scan covers these rows again, because a row that is due now commits a little later.
+    // Every scan covers the last 5 s again, because a row that is due now may commit a little later.
     ("$lookback$", "now() - interval '5 s'"),
     ("$elapsed$", "extract(epoch FROM clock_timestamp() - now())"),
 ];
 
+/// The parameters of one round.
 pub(super) struct MoveRound<'a> {
     pub(super) table: &'a ScheduleTable,
     pub(super) start: &'a ScanStart,
+    /// The most rows to move.
     pub(super) batch: u64,
     /// The most overdue rows that the scan visits.
     pub(super) scan_limit: u64,
+    /// Whether a row whose move would wait for a lock is deferred, instead of failing the batch.
     pub(super) skips_locked: bool,
+    /// Whether deferred rows are retried.
     pub(super) includes_retries: bool,
 }
 
@@ -64,46 +84,51 @@ pub(super) struct RoundOutcome {
     pub(super) next: Option<ScanStart>,
     /// The server's time for finding the rows.
     pub(super) scan_time: Duration,
-    /// Set if a row is due, but this subscription writes the table. Its publisher moves the rows.
+    /// The subscription that writes the table, if a row is due. The publisher's relay then moves the rows, and not this one.
     pub(super) subscription: Option<String>,
-    /// `None` if no row was due.
+    /// The result of the move, or `None` if none was attempted.
     pub(super) batch: Option<MovedBatch>,
 }
 
 #[derive(Debug)]
 pub(super) struct MovedBatch {
     pub(super) rows: u64,
-    /// The server's time, without the scan.
+    /// How long the move took on the server, without the scan.
     pub(super) time: Duration,
-    /// A lock has made it defer a row.
+    /// Whether a row was deferred because of a lock.
     pub(super) has_deferred: bool,
-    /// A retry has succeeded.
+    /// Whether the retry of a deferred row has succeeded.
     pub(super) has_recovered: bool,
-    /// A row has failed for the first time.
+    /// Whether a row has failed for the first time.
     pub(super) has_set_aside: bool,
-    /// The scan has reached its limit among blocked rows.
+    /// Whether the scan reached its row limit before the batch was full, because it had to pass blocked rows.
     pub(super) is_at_horizon: bool,
 }
 
 impl MoveRound<'_> {
     pub(super) async fn run(&self, session: &SqlSession) -> Result<RoundOutcome, Failure> {
-        let doing = format!("moving scheduled events from `{}`", self.table.name);
-        let probed = session.texts(&doing, BY_INDEX, &self.sql(PROBE, "")).await?;
+        let operation = format!("moving scheduled events from `{}`", self.table.name);
+        // Only the move uses the key column.
+        let no_key = "";
+        let probed = session.texts(&operation, BY_INDEX, &self.sql(PROBE, no_key)).await?;
         let [is_due, position, probe_time] = values(&probed);
         let idle = RoundOutcome { scan_time: duration(probe_time), ..RoundOutcome::default() };
         if is_due != "t" {
             let next = Some(ScanStart { position: position.to_owned(), ..self.start.clone() });
             return Ok(RoundOutcome { next, ..idle });
         }
-        let catalog = session.texts(&doing, Limits::INHERITED, &self.sql(CATALOG, "")).await?;
+
+        let catalog =
+            session.texts(&operation, Limits::INHERITED, &self.sql(CATALOG, no_key)).await?;
         let [subscription, key] = values(&catalog);
         if !subscription.is_empty() {
             return Ok(RoundOutcome { subscription: Some(subscription.to_owned()), ..idle });
         }
+
         // Without an aggregate ID, each row is its own key.
         let key = escape_identifier(if key.is_empty() { "schedule_id" } else { key });
         let limits = SELECT_LIMITS.followed_by(self.move_limits());
-        let moved = session.texts(&doing, limits, &self.move_sql(&key, position)).await?;
+        let moved = session.texts(&operation, limits, &self.move_sql(&key, position)).await?;
         let [
             position,
             blocked,
@@ -130,15 +155,17 @@ impl MoveRound<'_> {
         })
     }
 
-    /// The move has its own statement timeout, because a smaller batch would not make the scan faster.
+    /// Returns the move's statement timeout. It is separate from the scan's, because a timeout shrinks the batch, which
+    /// would not make the scan faster. A single row gets more time, since its batch cannot shrink.
     fn move_limits(&self) -> Limits {
         let timeout =
             if self.batch > 1 { Duration::from_millis(800) } else { Duration::from_secs(10) };
         Limits::INHERITED.with_statement(timeout)
     }
 
-    /// One transaction that selects a batch and moves it.
-    fn move_sql(&self, key: &str, probed: &str) -> String {
+    /// Builds the transaction that selects a batch from `probed_position` on, and moves it. `DO` blocks cannot return
+    /// values, so they leave their results in `pgoutbox.*` settings, which are initialized first and selected last.
+    fn move_sql(&self, key: &str, probed_position: &str) -> String {
         format!(
             "SET LOCAL client_min_messages = error;
              SET LOCAL pgoutbox.due = '{{}}'; SET LOCAL pgoutbox.retried = '{{}}'; SET LOCAL pgoutbox.position = '';
@@ -149,13 +176,14 @@ impl MoveRound<'_> {
              SELECT current_setting('pgoutbox.position'), current_setting('pgoutbox.blocked'), current_setting('pgoutbox.scanned'), current_setting('pgoutbox.at_horizon'),
                     current_setting('pgoutbox.moved'), current_setting('pgoutbox.deferred'), current_setting('pgoutbox.recovered'), current_setting('pgoutbox.set_aside'), {}",
             literal(self.start.blocked_keys.as_deref().unwrap_or("{}")),
-            block(&self.sql(&SELECT.replace("$probed$", probed), key)),
+            block(&self.sql(&SELECT.replace("$probed$", probed_position), key)),
             self.move_limits().local_sql(),
             block(&self.sql(MOVE, key)),
             self.sql("$elapsed$", key),
         )
     }
 
+    /// Fills in all placeholders of `template`. `key` is the quoted column that has a row's key.
     fn sql(&self, template: &str, key: &str) -> String {
         let template =
             FRAGMENTS.iter().fold(template.to_owned(), |sql, (name, text)| sql.replace(name, text));
@@ -165,18 +193,19 @@ impl MoveRound<'_> {
                 .replace("$limit$", &self.batch.to_string())
                 .replace("$scan_limit$", &self.scan_limit.to_string())
                 .replace("$has_more_blocked$", &self.start.blocked_keys.is_none().to_string())
-                .replace("$retries$", if self.includes_retries { MAX_RETRIES } else { "0" })
+                .replace("$retries$", if self.includes_retries { MAX_RETRIED_ROWS } else { "0" })
                 .replace("$skips_locked$", &self.skips_locked.to_string()),
             key,
         )
     }
 }
 
+/// Returns the columns of the first row, with an empty string for NULL or a missing value.
 fn values<const N: usize>(rows: &[SimpleQueryRow]) -> [&str; N] {
     std::array::from_fn(|column| rows.first().and_then(|row| row.get(column)).unwrap_or_default())
 }
 
-/// Zero if the server's clock has stepped back.
+/// Parses a number of seconds. The result is zero if it is negative, as after the server's clock has stepped back.
 fn duration(seconds: &str) -> Duration {
     seconds.parse().ok().and_then(|it| Duration::try_from_secs_f64(it).ok()).unwrap_or_default()
 }

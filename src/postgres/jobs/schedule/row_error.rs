@@ -1,4 +1,7 @@
-//! The public form of a row's `error`. The column has the server's message, which can quote the payload.
+//! Redacts the `error` column of a schedule table for status output and logs.
+//!
+//! The column says why a row could not be moved to the outbox, as `SQLSTATE: message`. The server's message can quote the
+//! payload, so it is never shown.
 
 use serde::Deserialize;
 
@@ -12,13 +15,13 @@ struct NamedObject {
     name: String,
 }
 
-/// What `move.sql` itself stores.
+/// The errors that the relay's own SQL raises. They contain no data, and are shown unchanged.
 const OWN_ERRORS: [&str; 2] = [
     "P0001: a trigger or rule of the outbox discarded the row",
     "P0001: a trigger or rule of the schedule table prevented the deletion of the row",
 ];
 
-/// The constraints, indexes and columns of the outbox and its partitions.
+/// Lists the names of the constraints, indexes and columns of the outbox and its partitions, in that order.
 const OBJECTS: &str = "
 WITH tables AS (SELECT to_regclass($outbox_name$) AS oid UNION SELECT relid FROM pg_partition_tree(to_regclass($outbox_name$)))
 SELECT 1 AS rank, conname AS name FROM pg_constraint JOIN tables ON conrelid = tables.oid
@@ -27,7 +30,7 @@ UNION SELECT 3, attname FROM pg_attribute WHERE attrelid = to_regclass($outbox_n
 ORDER BY 1";
 
 impl ScheduleTable {
-    /// The SQLSTATE, its condition, and the object that a constraint violation names.
+    /// Reduces an error to its SQLSTATE, the name of that condition and, for a constraint violation, the object concerned.
     pub(super) async fn redact(
         &self,
         session: &SqlSession,
@@ -39,11 +42,13 @@ impl ScheduleTable {
         let is_sqlstate = |code: &str| {
             code.len() == 5 && code.bytes().all(|it| it.is_ascii_digit() || it.is_ascii_uppercase())
         };
-        // The application can write the column too.
+        // The application can write the column too, so the text may have any form.
         let Some((code, message)) = error.split_once(": ").filter(|(code, _)| is_sqlstate(code))
         else {
             return Ok(Some("see the column `error`".to_owned()));
         };
+
+        // SQLSTATE class 23 is an integrity constraint violation. Only a name that is in the catalog is safe to show.
         let mut object = String::new();
         if code.starts_with("23") {
             let rows: Vec<NamedObject> =

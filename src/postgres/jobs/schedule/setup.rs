@@ -1,4 +1,7 @@
-//! The idempotent statements that create a schedule table, repair it, and let the relay use it.
+//! Builds the idempotent statements with which `init` creates a schedule table, repairs it, and lets the relay use it.
+//!
+//! A schedule table holds the events of an outbox that are not due yet. The statements are templates, whose `$name$`
+//! placeholders [`ScheduleTable::sql`] fills in.
 
 use serde::Deserialize;
 
@@ -25,19 +28,22 @@ struct OwnerMismatch {
 
 const CREATE: &str = include_str!("../../../../migrations/0012_schedule.sql");
 
-const OWNER: &str = include_str!("owner.sql");
+/// Transfers the schedule table to the owner of the outbox.
+const TRANSFER_OWNERSHIP: &str = include_str!("owner.sql");
 
-/// One row if the outbox's owner cannot alter the schedule table.
+/// Returns a row if the outbox's owner cannot alter the schedule table.
 const WRONG_OWNER: &str = "SELECT outbox.relowner::regrole AS wanted, schedule.relowner::regrole AS actual
         FROM pg_class AS outbox, pg_class AS schedule WHERE outbox.oid = to_regclass($outbox_name$)
         AND schedule.oid = to_regclass($schedule_name$) AND NOT pg_has_role(outbox.relowner, schedule.relowner, 'USAGE')";
 
-/// One row if the sequence would repeat a pending row's key, as after a copy by logical replication. The margin covers the
-/// values that concurrent inserts take before the `setval`.
+/// Returns a `setval` statement if the sequence would repeat a pending row's `schedule_id`, as after a copy by logical
+/// replication. The margin of a million covers the values that concurrent inserts take before the `setval`.
 const STALE_SEQUENCE: &str = "SELECT format('SELECT setval(%L, %s)', sequence, highest + 1000000) AS statement
     FROM pg_get_serial_sequence($schedule_name$, 'schedule_id') AS sequence, (SELECT max(schedule_id) AS highest FROM $schedule$) AS pending
     WHERE CASE WHEN has_sequence_privilege(sequence, 'SELECT, USAGE') THEN highest > coalesce(pg_sequence_last_value(sequence::regclass), 0) END";
 
+/// Grants the relay's role what it needs to move rows. `$denied_sequences$` lists the sequences in the column defaults
+/// of `outbox` that the role cannot use yet.
 const GRANT: &str = "\
 DECLARE
     outbox oid := $outbox_name$::regclass;
@@ -52,16 +58,17 @@ BEGIN
 END";
 
 impl ScheduleTable {
-    /// Names no role or publication, so it can be part of a migration.
+    /// Returns the SQL that creates the table. It names no role or publication, so it can be part of a migration.
     pub fn create_sql(&self) -> String {
         block(&self.sql(CREATE)) + &self.owner_sql()
     }
 
-    /// Only warns if the session's role may not change the owner.
+    /// Returns the SQL that transfers the table to the outbox's owner. Without the privilege for that, it only warns.
     pub fn owner_sql(&self) -> String {
-        block(&self.sql(&OWNER.replace("$wrong_owner$", WRONG_OWNER)))
+        block(&self.sql(&TRANSFER_OWNERSHIP.replace("$wrong_owner$", WRONG_OWNER)))
     }
 
+    /// Returns the problem to report if the outbox's owner cannot alter the schedule table.
     pub async fn wrong_owner(&self, session: &SqlSession) -> Result<Option<Failure>, Failure> {
         let rows: Vec<OwnerMismatch> =
             session.fetch(&self.doing(), Limits::INHERITED, &self.sql(WRONG_OWNER)).await?;
@@ -77,14 +84,15 @@ impl ScheduleTable {
         }))
     }
 
-    /// The statement that advances the sequence of `schedule_id` past the pending rows, if that is needed.
+    /// Returns the statement that advances the sequence of `schedule_id` past the pending rows, if that is needed.
     pub async fn sequence_repair(&self, session: &SqlSession) -> Result<Option<String>, Failure> {
         let sql = self.sql(STALE_SEQUENCE);
         let mut repairs: Vec<SequenceRepair> = session.fetch(&self.doing(), BY_INDEX, &sql).await?;
         Ok(repairs.pop().map(|repair| repair.statement))
     }
 
-    /// The same, but it fails if a subscriber could stop at the new table, or receive its rows.
+    /// Returns [`Self::create_sql`] behind a check that fails if a publication with subscribers would include the new table.
+    /// Their replication could stop at the unknown table, or receive its rows. `allow_published` turns the check off.
     pub fn guarded_create_sql(&self, source: &PostgresConfig) -> String {
         let guard = format!(
             "DECLARE\n    publication text := ({});\nBEGIN\n    IF publication IS NOT NULL AND {} IS NULL THEN\n        \

@@ -1,4 +1,9 @@
-//! What the monitor, `check`, `wait` and `trace` read from a schedule table. Only `trace` reads rows that are not due.
+//! Reads the state of a schedule table, for the monitor and the commands `check`, `wait` and `trace`. Only `trace` reads
+//! rows that are not due.
+//!
+//! A row that could not be moved to the outbox has an `error`. It is *retried* if it also has a `schedule_retry_at`, and
+//! has otherwise *failed* until an operator acts. Errors are redacted, because they can quote a payload. The statements
+//! are templates, whose `$name$` placeholders [`ScheduleTable::sql`] fills in.
 
 use std::time::Duration;
 
@@ -23,7 +28,8 @@ struct UnredactedRow {
     is_retried: bool,
 }
 
-/// Stale statistics must not make the planner scan or sort the pending rows, and a policy must not hide them.
+/// The settings for queries that must use an index. Stale statistics must not make the planner scan or sort all pending
+/// rows, and row-level security must not hide any.
 pub(super) const BY_INDEX: Limits = Limits::INHERITED
     .with(Switch::NoRowSecurity)
     .with(Switch::NoSeqScan)
@@ -32,9 +38,11 @@ pub(super) const BY_INDEX: Limits = Limits::INHERITED
     .with_statement(Duration::from_secs(5))
     .with_lock(Duration::from_millis(100));
 
-/// A serial event ID does not exist before the move.
+/// The SQL for the event ID of the row `found`. It falls back to the `schedule_id`, because a serial event ID does not
+/// exist before the move.
 const EVENT_ID: &str = "coalesce(to_jsonb(found.*) ->> $id$, 'schedule_id ' || schedule_id)";
 
+/// Counts the overdue and the failed rows, and picks an example of each kind of error. Each scan stops at 10,000 rows.
 const STATUS: &str = "
 WITH due AS (
     (SELECT $due_since$ AS since FROM $schedule$ WHERE error IS NULL AND deliver_at <= now() ORDER BY deliver_at, schedule_id LIMIT 10000)
@@ -52,19 +60,21 @@ FROM due WHERE since < now() - interval '10 s'";
 #[serde(default)]
 pub struct ScheduleStatus {
     pub table: String,
+    /// How many rows have been due for more than 10 s, not counting failed ones.
     pub overdue_rows: u64,
+    /// How long the oldest of those rows has been due.
     pub overdue_seconds: f64,
     pub failed_rows: u64,
     /// The ID and error of one failed row.
     pub failure: Option<String>,
     /// The error of one row that is retried.
     pub retry_error: Option<String>,
-    /// Why no row can be moved.
+    /// A problem that keeps all rows from being moved, such as a missing privilege.
     pub obstacle: Option<String>,
-    /// The subscription that writes the table. Its publisher moves the rows.
+    /// The logical replication subscription that writes the table, if any. The publisher's relay then moves the rows.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub subscription: Option<String>,
-    /// For the obstacle, or else for the failed rows.
+    /// The fix for the obstacle, or else for the failed rows.
     pub fix: Option<String>,
 }
 
@@ -73,29 +83,31 @@ pub struct ScheduleStatus {
 struct UnredactedStatus {
     #[serde(flatten)]
     counts: ScheduleStatus,
-    /// Its ID and error.
+    /// The ID and error of one failed row.
     failed_row: Option<(String, String)>,
 }
 
-/// The values of the metrics.
+/// The values of the metrics, across all schedule tables.
 pub struct ScheduleTotals {
     pub overdue_rows: f64,
     pub overdue_seconds: f64,
     pub failed_rows: f64,
+    /// How many tables have an obstacle or failed rows.
     pub errors: f64,
 }
 
+/// A scheduled event, as `trace` shows it.
 #[derive(Debug)]
 pub struct ScheduledRow {
     pub id: String,
-    /// As text, because it may be `infinity`.
+    /// The due time. It is text, because it may be `infinity`.
     pub deliver_at: String,
     pub error: Option<String>,
     pub has_failed: bool,
 }
 
 impl ScheduleStatus {
-    /// A table that cannot be read keeps its `previous` counts.
+    /// Reads the status of every schedule table. A table that cannot be read keeps its `previous` counts.
     pub async fn read_all(
         session: &SqlSession,
         source: &PostgresConfig,
@@ -113,9 +125,9 @@ impl ScheduleStatus {
         all
     }
 
-    /// The cause and the fix of what needs an operator.
+    /// Returns the cause and the fix of a problem that needs an operator: the obstacle, or else the failed rows.
     pub fn error(&self) -> Option<(String, Option<String>)> {
-        let failed = || {
+        let describe_failed_rows = || {
             Some(format!(
                 "the outbox rejected {} in `{}`, such as {}",
                 counted(self.failed_rows, "scheduled event"),
@@ -123,7 +135,8 @@ impl ScheduleStatus {
                 self.failure.as_ref()?
             ))
         };
-        Some((self.obstacle.clone().or_else(failed)?, self.fix.clone()))
+        let cause = self.obstacle.clone().or_else(describe_failed_rows)?;
+        Some((cause, self.fix.clone()))
     }
 
     /// The SQLSTATE of `retry_error`. The schedule table stores an error as `SQLSTATE: message`, and redaction keeps that form.
@@ -132,11 +145,12 @@ impl ScheduleStatus {
         Some(sqlstate)
     }
 
-    /// Why this relay moves no rows, although nothing is wrong.
+    /// Returns a notice if this relay moves no rows because a subscription writes the table.
     pub fn replication(&self) -> Option<String> {
         Some(replicated_by(&self.table, self.subscription.as_ref()?))
     }
 
+    /// Describes the overdue rows, if there are any, with the cause if it is known.
     pub fn delay(&self) -> Option<String> {
         let retried = self.retry_error.as_ref().map(|it| format!("retrying after {it}"));
         let why = self.replication().or(retried).map(|it| format!("; {it}")).unwrap_or_default();
@@ -177,13 +191,16 @@ impl ScheduleTable {
                     rows.first().and_then(|row| row.get(0)).unwrap_or_default(),
                 )
                 .map_err(|error| Failure::definite(self.doing()).cause(error))?,
+                // The obstacle, such as a missing table, already explains the failure.
                 Err(_) if obstacle.is_some() => UnredactedStatus::default(),
                 Err(failure) => return Err(failure),
             };
+
         let (id, error) = failed_row.unzip();
         let error = self.redact(session, error).await?;
         counts.failure = id.zip(error).map(|(id, error)| format!("`{id}`: {error}"));
         counts.retry_error = self.redact(session, counts.retry_error).await?;
+
         let fix = obstacle.as_ref().and_then(Failure::known_fix).map(str::to_owned);
         Ok(ScheduleStatus {
             table: self.name.to_string(),
@@ -193,6 +210,7 @@ impl ScheduleTable {
         })
     }
 
+    /// Returns the fix that makes the relay try the failed rows again.
     pub fn retry_fix(&self) -> String {
         format!(
             "correct or delete the rows, then `UPDATE {} SET error = NULL WHERE error IS NOT NULL`",
@@ -202,22 +220,25 @@ impl ScheduleTable {
 
     /// Whether a row that was due at `time` is still in the table, with or without an error.
     pub async fn has_due(&self, session: &SqlSession, time: Timestamp) -> Result<bool, Failure> {
-        let each = ["error IS NULL", "error IS NOT NULL"].map(|index| {
-            format!("EXISTS (SELECT FROM $schedule$ WHERE {index} AND deliver_at <= '{time}' AND schedule_created_at <= '{time}')")
+        // Each of the two conditions has a partial index of its own.
+        let subqueries = ["error IS NULL", "error IS NOT NULL"].map(|index_predicate| {
+            format!("EXISTS (SELECT FROM $schedule$ WHERE {index_predicate} AND deliver_at <= '{time}' AND schedule_created_at <= '{time}')")
         });
-        let sql = self.sql(&format!("SELECT WHERE {}", each.join(" OR ")));
+        let sql = self.sql(&format!("SELECT WHERE {}", subqueries.join(" OR ")));
         session.has_rows(&self.doing(), BY_INDEX, &sql).await
     }
 
-    /// The first 20 rows with this event ID or aggregate ID.
+    /// Returns the first 20 rows that have `value` in the column for `role`, which is the event ID or the aggregate ID.
     pub async fn find(
         &self,
         session: &SqlSession,
         role: Role,
         value: &str,
     ) -> Result<Vec<ScheduledRow>, Failure> {
+        // The detour through JSON formats the time as ISO 8601.
         let select = self.sql(&format!("SELECT concat({EVENT_ID}) AS id, concat(to_json(deliver_at) #>> '{{}}') AS due_at, error, schedule_retry_at IS NOT NULL AS is_retried FROM $schedule$ AS found"));
         let limits = Limits::INHERITED.with(Switch::NoRowSecurity);
+        // The column can have one of several names, which are tried in turn.
         for column in self.columns(role) {
             let sql = format!(
                 "{select} WHERE {} = {} ORDER BY deliver_at, schedule_id LIMIT 20",
@@ -225,7 +246,7 @@ impl ScheduleTable {
                 literal(value)
             );
             let rows: Vec<UnredactedRow> = match session.fetch(&self.doing(), limits, &sql).await {
-                // The value is not of the column's type, or there is no such column or table.
+                // The value is not of the column's type (SQLSTATE class 22), or there is no such column or table.
                 Err(failure)
                     if failure.peer_code().is_some_and(|it| it.starts_with("22"))
                         || failure
@@ -235,6 +256,7 @@ impl ScheduleTable {
                 }
                 rows => rows?,
             };
+
             let mut found = Vec::new();
             for row in rows {
                 let has_failed = row.error.is_some() && !row.is_retried;
