@@ -1,15 +1,12 @@
-//! Watches the relay's slot on an ordinary connection of its own, and reports how much time is left.
+//! Monitors the relay's slot on an SQL connection of its own. It reports the lag, and forecasts when the slot will be
+//! invalidated, the WAL volume will be full, or parking will reach its limit.
 //!
-//! ```text
-//!  look (one statement) ─▶ watcher ─▶ report ─▶ watch (status, metrics, alerts), warnings in the log
-//!                          ├── age: since when the WAL has been past a position
-//!                          └── exhaustion: when the slot, the volume and parking run out
-//! ```
+//! At each interval, one statement takes a *sample* of the server. The `watcher` module compares it with earlier samples
+//! and builds a report, which a watch channel passes to the status, metrics and alerts. New dangers are also logged. A
+//! polling relay has no slot, so the monitor counts its unprocessed rows instead.
 //!
-//! Where the tables are polled there is no slot: then it counts what is not sent yet.
-//!
-//! It lives as long as the process, whatever the relay does, and needs only the slot's name from it: so it
-//! also reports on a relay that stands by, is halted or cannot start.
+//! The monitor lives as long as the process, and does not depend on a running session. It therefore also reports on a
+//! relay that stands by, is halted or cannot start.
 
 mod backfill;
 mod report;
@@ -49,31 +46,30 @@ use spill::SpillFiles;
 use tables::TableMonitor;
 use watcher::{Disk, Watcher};
 
-/// Between a look and the next one, if a change of the relay's state causes that.
-const SETTLED: Duration = Duration::from_millis(300);
+/// The minimum delay after a sample before a change of the relay's state triggers another one.
+const MIN_RESAMPLE_DELAY: Duration = Duration::from_millis(300);
 
-/// A look that takes longer has lost its connection.
-const PATIENCE: Duration = Duration::from_secs(15);
+/// If a sample takes longer than this, its connection is considered lost.
+const SAMPLE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A danger that comes and goes is logged no more often than this.
-const LOGGED_AGAIN: Duration = Duration::from_secs(600);
+const DANGER_LOG_INTERVAL: Duration = Duration::from_secs(600);
 
-/// The standbys are asked once in this many intervals.
-const STANDBY_INTERVALS: u32 = 3;
+/// The database's standbys are queried once in this many sampling intervals.
+const INTERVALS_PER_STANDBY_CHECK: u32 = 3;
 
-/// Before the next connection.
-const RECONNECT: Pauses =
+const RECONNECT_BACKOFF: Pauses =
     Pauses { first: Duration::from_secs(1), longest: Duration::from_secs(30) };
 
-/// The monitor of one relay; it ends when this is dropped.
+/// The handle of a relay's monitor task. Dropping it ends the task.
 #[derive(Debug)]
 pub struct SlotMonitor {
-    /// What it finds: the default before the first look.
+    /// The latest report, which has its default value until the first sample.
     pub reports: Receiver<SlotReport>,
     jobs: Sender<Job>,
 }
 
-/// What is watched.
+/// The relay and the server to monitor. A reload of the configuration replaces them.
 #[derive(Clone, Debug)]
 struct Job {
     config: Config<PostgresConfig>,
@@ -82,20 +78,20 @@ struct Job {
 }
 
 impl SlotMonitor {
-    /// Begins to watch the slot of `relay`. Must be called in a runtime.
+    /// Spawns the monitor task on the current Tokio runtime.
     pub fn start(
         config: &Config<PostgresConfig>,
         settings: &Settings,
         relay: Receiver<RelayStatus>,
     ) -> Self {
-        let (jobs, job) = watch::channel(Job::of(config, settings, relay));
+        let (targets, target) = watch::channel(Job::of(config, settings, relay));
         let (sender, reports) = watch::channel(SlotReport::default());
-        tokio::spawn(Monitor::new(sender, &job.borrow()).run(job.clone()));
-        Self { reports, jobs }
+        tokio::spawn(Monitor::new(sender, &target.borrow()).run(target.clone()));
+        Self { reports, jobs: targets }
     }
 
-    /// Watches for the relay that takes over in this process, with another configuration of the same name.
-    /// What was seen so far is remembered, so lag and forecast go on, and so do the reports.
+    /// Switches to the relay that replaces the current one after a reload. The reports continue on the same channel. Earlier
+    /// samples are kept if they are comparable, so that the lag and the forecasts continue too.
     pub fn turn_to(
         &self,
         config: &Config<PostgresConfig>,
@@ -115,87 +111,94 @@ impl Job {
         Self { config: config.clone(), settings: settings.clone(), relay }
     }
 
-    /// Whether positions and looks of the job `before` can be compared with this one's.
+    /// Returns whether the samples of the target `before` can be compared with this one's.
     fn continues(&self, before: &Self) -> bool {
-        let watched = |job: &Self| {
-            (job.settings.host.clone(), job.settings.port, job.config.source.slot.clone())
+        let watched = |target: &Self| {
+            (target.settings.host.clone(), target.settings.port, target.config.source.slot.clone())
         };
         watched(self) == watched(before)
             && self.config.monitor.interval == before.config.monitor.interval
     }
 }
 
-/// Waits for another state of the relay than `state`, at least a moment after the last look: what was seen in
-/// the old one, such as a slot without a reader, would contradict it until the next look.
-async fn changed(relay: &mut Receiver<RelayStatus>, state: &str) {
-    sleep(SETTLED).await;
+/// Waits until the relay has left `state`, but at least for `MIN_RESAMPLE_DELAY`. A new sample is then needed, because
+/// the old one, which may show a slot without a reader, would contradict the new state.
+async fn until_state_changes(relay: &mut Receiver<RelayStatus>, state: &str) {
+    sleep(MIN_RESAMPLE_DELAY).await;
     if relay.wait_for(|status| status.state.name() != state).await.is_err() {
+        // The relay is gone, so its state will never change.
         std::future::pending::<()>().await;
     }
 }
 
-/// What the task owns.
+/// The state of the monitor task.
 struct Monitor {
     reports: Sender<SlotReport>,
     watcher: Watcher,
+    /// Samples the outbox tables and the stored state.
     tables: TableMonitor,
+    /// Measures the files to which logical decoding spills large transactions.
     spill: SpillFiles,
-    /// The watcher's time counts from here.
+    /// The origin of the times that are passed to the watcher.
     began: Instant,
     standbys_asked: Option<Instant>,
+    /// Limits the error that the server may treat the relay as a synchronous standby.
     synchronous: LogLimit,
     wal_status: LogLimit,
 }
 
 impl Monitor {
-    fn new(reports: Sender<SlotReport>, job: &Job) -> Self {
+    fn new(reports: Sender<SlotReport>, target: &Job) -> Self {
         Self {
             reports,
-            watcher: Watcher::new(job.config.monitor.clone(), job.settings.user.clone()),
+            watcher: Watcher::new(target.config.monitor.clone(), target.settings.user.clone()),
             tables: TableMonitor::default(),
             spill: SpillFiles::default(),
             began: Instant::now(),
             standbys_asked: None,
-            synchronous: LogLimit::new(LOGGED_AGAIN),
-            wal_status: LogLimit::new(LOGGED_AGAIN),
+            synchronous: LogLimit::new(DANGER_LOG_INTERVAL),
+            wal_status: LogLimit::new(DANGER_LOG_INTERVAL),
         }
     }
 
-    /// Works until its [`SlotMonitor`] is dropped.
-    async fn run(mut self, mut jobs: Receiver<Job>) {
-        let mut job = jobs.borrow_and_update().clone();
+    /// Monitors the latest target until the [`SlotMonitor`] is dropped.
+    async fn run(mut self, mut targets: Receiver<Job>) {
+        let mut target = targets.borrow_and_update().clone();
         loop {
             tokio::select! {
-                () = self.work(&job) => {}
-                changed = jobs.changed() => if changed.is_err() {
+                () = self.work(&target) => {}
+                changed = targets.changed() => if changed.is_err() {
                     return;
                 }
             }
-            let next = jobs.borrow_and_update().clone();
+
+            let next = targets.borrow_and_update().clone();
             let config = next.config.monitor.clone();
             let role = next.settings.user.clone();
-            if next.continues(&job) {
+            if next.continues(&target) {
                 self.watcher.config = config;
                 self.watcher.role = role;
             } else {
                 self.watcher = Watcher::new(config, role);
             }
-            job = next;
+            target = next;
             self.tables = TableMonitor::default();
         }
     }
 
-    /// Takes samples forever, and pauses after each failure.
-    async fn work(&mut self, job: &Job) {
-        if job.config.source.is_preview() {
-            return self.report_no_backlog(job).await;
+    /// Takes samples forever, with backoff after each failure.
+    async fn work(&mut self, target: &Job) {
+        if target.config.source.is_preview() {
+            return self.report_no_backlog(target).await;
         }
 
-        // The name differs from that of the replication connection, by which relays recognize each other.
-        let mut connection = Connector::new(&job.config, &job.settings).session("monitor");
+        // This connection's `application_name` differs from that of the replication connection, by which relays recognize
+        // each other.
+        let mut connection = Connector::new(&target.config, &target.settings).session("monitor");
         let mut failures = 0;
         loop {
-            let Err(failure) = self.sample_until_failure(job, &mut connection, &mut failures).await;
+            let Err(failure) =
+                self.sample_until_failure(target, &mut connection, &mut failures).await;
             if failure.peer_code().is_some() {
                 // The server still answers on this connection, and may refuse another one.
                 connection.renew_soon();
@@ -208,26 +211,28 @@ impl Monitor {
             } else {
                 debug!(%failure, "slot monitoring is still failing");
             }
-            // The figures stay; their time says how old they are.
+            // The report keeps its last values, whose timestamp shows how old they are.
             self.reports.send_modify(|report| report.lag.failure = Some(failure.to_string()));
-            sleep(RECONNECT.after(failures)).await;
+            sleep(RECONNECT_BACKOFF.after(failures)).await;
             failures = failures.saturating_add(1);
         }
     }
 
-    /// Takes a sample at every interval, and of a slot also at every renewal of the connection. Each success resets `failures`.
+    /// Takes a sample at every interval. A slot is also sampled when the relay's state changes or the connection is renewed.
+    /// Each success resets `failures`.
     async fn sample_until_failure(
         &mut self,
-        job: &Job,
+        target: &Job,
         connection: &mut RenewedSession,
         failures: &mut u32,
     ) -> Result<Infallible, Failure> {
-        let has_slot = job.config.source.mode == SourceMode::Wal;
-        let mut relay = job.relay.clone();
-        let mut ticks = interval(job.config.monitor.interval);
+        let has_slot = target.config.source.mode == SourceMode::Wal;
+        let mut relay = target.relay.clone();
+        let mut ticks = interval(target.config.monitor.interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        // The connection's generation changes whenever it reconnects.
         let mut known_generation = None;
-        let mut slot_looker = None;
+        let mut slot_sampler = None;
         let mut warned_generation = None;
         loop {
             let (session, generation) = connection.get_with_generation().await?;
@@ -236,20 +241,20 @@ impl Monitor {
                 // The primary may be another server now.
                 self.standbys_asked = None;
                 if has_slot {
-                    slot_looker = Some(Looker::prepare(session).await?);
+                    slot_sampler = Some(Looker::prepare(session).await?);
                 }
                 ticks.reset();
             }
 
             // The state is read first, because it may change while the server answers.
             let state = relay.borrow().state.name();
-            match &slot_looker {
-                Some(looker) => self.sample_slot(job, session, looker).await?,
-                None => self.sample_polled_tables(job, session).await?,
+            match &slot_sampler {
+                Some(sampler) => self.sample_slot(target, session, sampler).await?,
+                None => self.sample_polled_tables(target, session).await?,
             }
             *failures = 0;
 
-            // Every connection of the relay meets the same refusal, so only the monitor reports it.
+            // A failed renewal affects every connection of the relay alike, so only the monitor reports it.
             if let Some(failure) = connection.renewal_failure()
                 && warned_generation != Some(generation)
             {
@@ -265,14 +270,14 @@ impl Monitor {
             let renew_at = connection.renew_at().unwrap_or_else(Instant::now);
             tokio::select! {
                 _ = ticks.tick() => {}
-                () = changed(&mut relay, state) => ticks.reset(),
+                () = until_state_changes(&mut relay, state) => ticks.reset(),
                 () = sleep_until(renew_at) => ticks.reset(),
             }
         }
     }
 
-    /// Reports forever that a preview has no backlog. It has neither a slot nor a position to ask the server about.
-    async fn report_no_backlog(&self, job: &Job) {
+    /// Reports an empty backlog forever. This is for a preview, which has neither a slot nor a stored position to query.
+    async fn report_no_backlog(&self, target: &Job) {
         loop {
             let lag = LagReport { looked_at: Some(Timestamp::now()), ..LagReport::default() };
             self.reports.send_replace(SlotReport {
@@ -280,25 +285,26 @@ impl Monitor {
                 is_preview: true,
                 ..SlotReport::default()
             });
-            sleep(job.config.monitor.interval).await;
+            sleep(target.config.monitor.interval).await;
         }
     }
 
     async fn sample_polled_tables(
         &mut self,
-        job: &Job,
+        target: &Job,
         session: &SqlSession,
     ) -> Result<(), Failure> {
-        let config = &job.config;
-        let looked_at = Some(Timestamp::now());
+        let config = &target.config;
+        let sampled_at = Some(Timestamp::now());
         let counted =
-            timeout(PATIENCE, self.tables.look(session, config, &job.settings.user)).await;
-        let silent = |_| Failure::transient("counting unpublished rows: timed out");
-        let (gaps, backlog) = counted.map_err(silent)??;
-        let standbys = self.standbys(job, session, None).await;
+            timeout(SAMPLE_TIMEOUT, self.tables.look(session, config, &target.settings.user)).await;
+        let timed_out = |_| Failure::transient("counting unpublished rows: timed out");
+        let (gaps, backlog) = counted.map_err(timed_out)??;
+
+        let standbys = self.standbys(target, session, None).await;
         let lag_seconds = backlog.and_then(|it| it.oldest_seconds);
         self.reports.send_replace(SlotReport {
-            lag: LagReport { looked_at, lag_seconds, ..LagReport::default() },
+            lag: LagReport { looked_at: sampled_at, lag_seconds, ..LagReport::default() },
             standbys,
             unsent_events: backlog.map(|it| it.rows),
             gaps,
@@ -315,51 +321,60 @@ impl Monitor {
 
     async fn sample_slot(
         &mut self,
-        job: &Job,
+        target: &Job,
         session: &SqlSession,
-        looker: &Looker,
+        sampler: &Looker,
     ) -> Result<(), Failure> {
-        let report = timeout(PATIENCE, self.look(job, session, looker)).await;
-        let silent = |_| Failure::transient("querying slot status: timed out");
-        self.publish(report.map_err(silent)??);
+        let report = timeout(SAMPLE_TIMEOUT, self.look(target, session, sampler)).await;
+        let timed_out = |_| Failure::transient("querying slot status: timed out");
+        self.publish(report.map_err(timed_out)??);
         Ok(())
     }
 
+    /// Samples the slot, the tables, the WAL volume and the standbys, and combines the results.
     async fn look(
         &mut self,
-        job: &Job,
+        target: &Job,
         session: &SqlSession,
-        looker: &Looker,
+        sampler: &Looker,
     ) -> Result<SlotReport, Failure> {
-        let relay = job.relay.borrow().clone();
-        // Before the slot, which a backfill creates when it ends.
-        let tables = self.tables.look(session, &job.config, &job.settings.user).await;
-        let mut look =
-            looker.look(session, relay.slot.as_deref(), job.config.monitor.all_slots).await?;
-        look.report.backfill = self.tables.backfill;
-        look.wal_budget =
-            self.tables.budget.and_then(|it| it.bytes(look.report.max_slot_wal_keep_size));
-        look.is_other_slot_a_shard = look
+        let relay = target.relay.borrow().clone();
+        // The tables are sampled before the slot. A backfill creates the slot when it ends, so the other order could see
+        // neither of them.
+        let tables = self.tables.look(session, &target.config, &target.settings.user).await;
+        let mut sample =
+            sampler.look(session, relay.slot.as_deref(), target.config.monitor.all_slots).await?;
+
+        sample.report.backfill = self.tables.backfill;
+        sample.wal_budget =
+            self.tables.budget.and_then(|it| it.bytes(sample.report.max_slot_wal_keep_size));
+        sample.is_other_slot_a_shard = sample
             .oldest_other_slot
             .as_ref()
-            .is_some_and(|it| job.config.source.sharding.has_slot(&it.0));
-        let name = format!("pgoutbox:{}", job.config.name);
-        look.report.is_synchronous = matching_standby_name(&look.standby_names, &name).is_some();
-        look.report.recovers_lost_slot = job.config.source.recovers_lost_slot;
-        look.report.streams_large_transactions = job.config.source.streams_large_transactions;
-        if let Some(slot) = look.report.slot.as_ref().filter(|_| look.lists_spill) {
-            look.report.spill_file_bytes = self.spill.bytes(session, slot).await;
+            .is_some_and(|(name, _)| target.config.source.sharding.has_slot(name));
+        let name = format!("pgoutbox:{}", target.config.name);
+        sample.report.is_synchronous =
+            matching_standby_name(&sample.standby_names, &name).is_some();
+        sample.report.recovers_lost_slot = target.config.source.recovers_lost_slot;
+        sample.report.streams_large_transactions = target.config.source.streams_large_transactions;
+        if sample.lists_spill
+            && let Some(slot) = &sample.report.slot
+        {
+            sample.report.spill_file_bytes = self.spill.bytes(session, slot).await;
         }
+
+        // The watcher records the sample. It returns a position if it needs the WAL files, for their size or that position's age.
         let now = self.began.elapsed();
         let mut disk = Disk::default();
-        if let Some(position) = self.watcher.remember(now, &look) {
+        if let Some(position) = self.watcher.remember(now, &sample) {
             disk.files = Some(wal_files(session, position).await?);
         }
-        if let Some(WalVolume::Path(path)) = &job.config.monitor.wal_volume {
+        if let Some(WalVolume::Path(path)) = &target.config.monitor.wal_volume {
             disk.free = Some(free_bytes(path.clone()).await);
         }
-        let mut report = self.watcher.report(now, look, &disk, &relay);
-        // The slot's figures matter most when other queries fail.
+        let mut report = self.watcher.report(now, sample, &disk, &relay);
+
+        // A failed query on the tables does not fail the report, because the slot's metrics matter most at such times.
         match tables {
             Ok((gaps, _)) => report.gaps = gaps,
             Err(failure) => {
@@ -367,37 +382,46 @@ impl Monitor {
                 report.missing.push(format!("table gaps: {failure}"));
             }
         }
+
         report.incomplete_keys.clone_from(&self.tables.incomplete_keys);
         report.receipts.clone_from(&self.tables.receipts);
         report.schedules.clone_from(&self.tables.schedules);
-        report.standbys = self.standbys(job, session, report.slot.as_ref()).await;
-        report.shards = match set_status(session, &job.config).await {
+        report.standbys = self.standbys(target, session, report.slot.as_ref()).await;
+        report.shards = match set_status(session, &target.config).await {
             Ok(status) => status,
             Err(_) => self.reports.borrow().shards.clone(),
         };
         Ok(report)
     }
 
-    /// Each question takes a login, so it is asked less often than the others.
+    /// Returns the state of `slot` on the other configured servers. Without a permanent slot, it only looks for other
+    /// primaries. Each check needs a login to each server, so its result is reused for several intervals.
     async fn standbys(
         &mut self,
-        job: &Job,
+        target: &Job,
         session: &SqlSession,
         slot: Option<&SlotFigures>,
     ) -> Vec<StandbySlot> {
-        let is_fresh = |at: Instant| at.elapsed() < job.config.monitor.interval * STANDBY_INTERVALS;
+        let is_fresh = |at: Instant| {
+            at.elapsed() < target.config.monitor.interval * INTERVALS_PER_STANDBY_CHECK
+        };
         if self.standbys_asked.is_some_and(is_fresh) {
             return self.reports.borrow().standbys.clone();
         }
         self.standbys_asked = Some(Instant::now());
-        let Some(slot) = slot.filter(|_| job.config.source.slot.is_some()) else {
-            return standbys::other_primaries(session, &job.settings).await.unwrap_or_default();
+        let permanent_slot = if target.config.source.slot.is_some() { slot } else { None };
+        let Some(slot) = permanent_slot else {
+            return standbys::other_primaries(session, &target.settings).await.unwrap_or_default();
         };
-        // Only the relay that reads the slot knows that it is usable.
-        let repairs = slot.active && job.relay.borrow().state == State::Streaming;
-        standbys::ask(session, &job.settings, &slot.name, repairs).await.unwrap_or_default()
+        // A standby's stale copy of the slot may be dropped only if the primary's slot is usable. Only the instance that
+        // streams from it knows that.
+        let drops_stale_copies = slot.active && target.relay.borrow().state == State::Streaming;
+        standbys::ask(session, &target.settings, &slot.name, drops_stale_copies)
+            .await
+            .unwrap_or_default()
     }
 
+    /// Sends the report to its receivers, and logs any new danger.
     fn publish(&mut self, report: SlotReport) {
         debug!(
             wal_position = %report.wal_position,
@@ -405,24 +429,28 @@ impl Monitor {
             seconds_to_exhaustion = report.seconds_to_exhaustion,
             "sampled slot status"
         );
-        // That nothing limits the WAL is in the log already, with all that `check` finds at a start.
-        let synchronous = report.synchronous();
-        let wal_status = report.of_wal_status();
+        // The danger of unlimited WAL retention is not logged here, because the checks at startup have already reported it.
+        let synchronous_danger = report.synchronous();
+        let wal_status_danger = report.of_wal_status();
         let before = self.reports.send_replace(report);
-        if let Some(danger) = news(before.synchronous(), synchronous, &mut self.synchronous) {
+        if let Some(danger) = news(before.synchronous(), synchronous_danger, &mut self.synchronous)
+        {
             error!("{}", danger.with_fix(self.reports.borrow().managed.as_ref()));
         }
-        if let Some(danger) = news(before.of_wal_status(), wal_status, &mut self.wal_status) {
+        if let Some(danger) = news(before.of_wal_status(), wal_status_danger, &mut self.wal_status)
+        {
             warn!("{}", danger.with_fix(self.reports.borrow().managed.as_ref()));
         }
     }
 }
 
-/// Every slot of the server, for a command that cannot ask a relay.
+/// Reads every slot of the server, for a command that cannot reach a running relay.
 pub async fn read_slots(settings: &Settings) -> Result<Vec<SlotFigures>, Failure> {
     let session = connect(settings, "pgoutbox status").await?;
-    let looker = Looker::prepare(&session).await?;
-    Ok(looker.look(&session, None, true).await?.report.other_slots)
+    let sampler = Looker::prepare(&session).await?;
+    let own_slot = None;
+    let includes_all_slots = true;
+    Ok(sampler.look(&session, own_slot, includes_all_slots).await?.report.other_slots)
 }
 
 async fn set_status(
@@ -433,12 +461,12 @@ async fn set_status(
     Ok(Members::read(session, set).await?.status())
 }
 
-/// The danger that is there now, if it must be logged: it was not there before, or it was another one. That is
-/// news at any time, because `wal_status` goes from bad to worse.
-fn news(before: Option<Danger>, now: Option<Danger>, limit: &mut LogLimit) -> Option<Danger> {
-    let danger = now.filter(|now| before.as_ref() != Some(now))?;
-    let is_in_time = limit.admit(Instant::now()).is_some();
-    (is_in_time || before.is_some()).then_some(danger)
+/// Returns the current danger if it must be logged. A danger that appears is subject to the rate limit. One that replaces
+/// another is always logged, because `wal_status` may have become worse.
+fn news(before: Option<Danger>, current: Option<Danger>, limit: &mut LogLimit) -> Option<Danger> {
+    let danger = current.filter(|current| before.as_ref() != Some(current))?;
+    let is_within_limit = limit.admit(Instant::now()).is_some();
+    (is_within_limit || before.is_some()).then_some(danger)
 }
 
 /// Waits for the next tick, and renews the connection whenever that is due.
@@ -460,14 +488,16 @@ async fn renew_until_tick(
 mod tests {
     use super::*;
 
-    /// How many of these `wal_status` are logged, with five seconds between two.
+    /// Samples these values of `wal_status` five seconds apart, and returns how many of them are logged.
     async fn logged<'a>(statuses: impl IntoIterator<Item = &'a str>) -> usize {
-        let mut limit = LogLimit::new(LOGGED_AGAIN);
+        let mut limit = LogLimit::new(DANGER_LOG_INTERVAL);
         let mut before = None;
         let mut logged = 0;
         for wal_status in statuses {
             let danger = Danger::of_wal_status("orders", wal_status, None);
-            logged += usize::from(news(before, danger.clone(), &mut limit).is_some());
+            if news(before, danger.clone(), &mut limit).is_some() {
+                logged += 1;
+            }
             before = danger;
             tokio::time::advance(Duration::from_secs(5)).await;
         }

@@ -1,4 +1,5 @@
-//! How old a position in the WAL is: the time since the server's WAL was first seen past it.
+//! Estimates the *age* of a WAL position: the time since the server's WAL was first seen beyond it. The slot monitor uses
+//! the age of the confirmed position to express the lag in seconds.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -6,15 +7,16 @@ use std::time::Duration;
 use crate::primitives::lsn::Lsn;
 
 /// The most samples that are kept: enough for an age of months to within a few percent.
-const MOST: usize = 512;
+const MAX_SAMPLES: usize = 512;
 
-/// Where the WAL was at which time, as far back as something is not confirmed. Pure: `now` counts from a
-/// moment of the caller's choice.
+/// The history of the WAL's end position, back to the oldest unconfirmed WAL. It reads no clock: all times are offsets
+/// from an origin that the caller chooses.
 #[derive(Debug, Default)]
 pub(super) struct Ages {
-    /// Both values grow.
+    /// The time at which each end position was first seen, in ascending order.
     samples: VecDeque<(Duration, Lsn)>,
-    /// The last position that was dropped because it was confirmed: from there on no sample is missing.
+    /// The position of the last sample that was dropped as confirmed. Ages are known from there on, and an earlier position
+    /// has only a lower bound.
     covered_from: Option<Lsn>,
 }
 
@@ -27,22 +29,21 @@ pub(super) enum Age {
 }
 
 impl Ages {
-    /// The WAL has reached `position`. If that is behind an earlier one, as on a standby that has taken
-    /// over, everything starts again.
+    /// Records that the WAL has reached `position`. If the position has moved backward, as after a failover, the history is
+    /// discarded.
     pub(super) fn look(&mut self, now: Duration, position: Lsn) {
         match self.samples.back() {
             Some((_, last)) if *last == position => return,
             Some((_, last)) if *last > position => *self = Self::default(),
             _ => {}
         }
-        if self.samples.len() == MOST {
+        if self.samples.len() == MAX_SAMPLES {
             self.thin(now);
         }
         self.samples.push_back((now, position));
     }
 
-    /// How long ago the WAL went past `confirmed`, which is the age of the oldest WAL after it; zero if
-    /// there is none. Forgets what is confirmed.
+    /// Returns the age of the oldest WAL after `confirmed`, or zero if there is none. Drops the samples up to `confirmed`.
     pub(super) fn of(&mut self, now: Duration, confirmed: Lsn) -> Age {
         // The last sample stays, so that a position that goes back is noticed.
         while self.samples.len() > 1
@@ -52,6 +53,7 @@ impl Ages {
             self.covered_from = Some(*position);
             self.samples.pop_front();
         }
+
         let Some((seen, position)) = self.samples.front() else {
             return Age::AtLeast(Duration::ZERO);
         };
@@ -65,19 +67,20 @@ impl Ages {
         }
     }
 
-    /// Drops the sample that is missed least: without it, a position looks younger by the gap, which
-    /// matters less the older the position is.
+    /// Drops the sample whose loss causes the smallest relative error. Without a sample, a position can appear younger by up
+    /// to the gap between the two neighboring samples, which matters less the older the position is.
     fn thin(&mut self, now: Duration) {
         let samples = self.samples.make_contiguous();
-        let error = |window: &[(Duration, Lsn)]| match window {
+        let relative_error = |window: &[(Duration, Lsn)]| match window {
             [(before, _), _, (after, _)] => {
                 let gap = after.saturating_sub(*before).as_secs_f64();
                 gap / now.saturating_sub(*after).as_secs_f64()
             }
             _ => f64::INFINITY,
         };
-        let errors = samples.windows(3).map(error).enumerate();
+        let errors = samples.windows(3).map(relative_error).enumerate();
         if let Some((index, _)) = errors.min_by(|(_, one), (_, other)| one.total_cmp(other)) {
+            // The sample is the middle one of its three.
             self.samples.remove(index + 1);
         }
     }
@@ -91,6 +94,7 @@ mod tests {
         Duration::from_secs(seconds)
     }
 
+    /// Builds a history from pairs of a time in seconds and an LSN.
     fn ages(samples: &[(u64, u64)]) -> Ages {
         let mut ages = Ages::default();
         for (seconds, position) in samples {
@@ -111,7 +115,7 @@ mod tests {
     fn without_unconfirmed_wal_there_is_no_age() {
         let mut ages = ages(&[(0, 100), (10, 200)]);
         assert_eq!(ages.of(at(1000), Lsn::new(200)), Age::Known(at(0)));
-        // WAL that comes after a long time of nothing is as young as it is.
+        // The idle time before new WAL does not count toward its age.
         ages.look(at(2000), Lsn::new(300));
         assert_eq!(ages.of(at(2000), Lsn::new(200)), Age::Known(at(0)));
         assert_eq!(ages.of(at(2005), Lsn::new(200)), Age::Known(at(5)));
@@ -122,7 +126,7 @@ mod tests {
         let mut ages = ages(&[(10, 200), (20, 300)]);
         assert_eq!(ages.of(at(40), Lsn::new(150)), Age::AtLeast(at(30)));
         assert_eq!(ages.of(at(40), Lsn::new(200)), Age::Known(at(20)));
-        // Servers before 17 forget what was confirmed when they start again.
+        // Before PostgreSQL 17, a restart of the server can move the confirmed position backward.
         assert_eq!(ages.of(at(40), Lsn::new(150)), Age::AtLeast(at(20)));
     }
 
@@ -136,12 +140,14 @@ mod tests {
     #[test]
     fn a_long_outage_takes_few_samples_and_has_little_error() {
         let mut ages = Ages::default();
-        for look in 0..20_000 {
-            ages.look(at(5 * look), Lsn::new(100 + look));
+        // The WAL starts at LSN 100 and grows by one byte every 5 s, for 100,000 s.
+        for index in 0..20_000 {
+            ages.look(at(5 * index), Lsn::new(100 + index));
         }
-        assert!(ages.samples.len() <= MOST);
+        assert!(ages.samples.len() <= MAX_SAMPLES);
         let now = at(100_000);
         for position in [100, 1000, 10_000, 19_000] {
+            // The true age counts from the sample that saw `position + 1`.
             let truth = now - at(5 * (position + 1 - 100));
             let Age::Known(found) = ages.of(now, Lsn::new(position)) else { panic!() };
             let error = found.abs_diff(truth).as_secs_f64() / truth.as_secs_f64();

@@ -1,4 +1,5 @@
-//! The progress of a backfill. It comes from the stored state, so standbys see it and restarts keep it.
+//! Computes the progress, rate and remaining time of a backfill, for the monitor's report. The row counts come from the
+//! stored state, so standby instances see them and they survive a restart.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -8,8 +9,8 @@ use tokio::time::Instant;
 
 use crate::primitives::unit::{counted, show_seconds};
 
-/// The rate is the average over this many advances of the cursor.
-const SAMPLES: usize = 30;
+/// The rate is averaged over this many samples. A sample is taken only when more rows have been sent.
+const MAX_RATE_SAMPLES: usize = 30;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
@@ -21,20 +22,23 @@ pub struct BackfillProgress {
     pub seconds_left: Option<f64>,
 }
 
-/// The rows that a table has sent, and its total.
+/// How many of a table's rows have been sent, and how many there are to send, once they are counted.
 pub(super) type TableProgress = (u64, Option<u64>);
 
 /// Follows one backfill across its tables.
 #[derive(Debug, Default)]
 pub(super) struct BackfillMeter {
-    /// By OID. Finished tables stay, so that the total does not shrink.
+    /// The progress by table OID. Finished tables stay, so that the total does not shrink.
     tables: BTreeMap<u32, TableProgress>,
     /// When each number of sent rows was first seen.
     samples: VecDeque<(Instant, u64)>,
 }
 
 impl BackfillMeter {
-    /// `awaits_slot`: the relay is catching up by polling, and creates its slot afterwards.
+    /// Takes the tables whose backfill is `running`, by OID. Returns the overall progress, or `None` without a backfill.
+    ///
+    /// With `awaits_slot`, the relay is catching up by polling before it creates its slot. The backfill then counts as
+    /// running even after its last table has finished.
     pub(super) fn update(
         &mut self,
         running: BTreeMap<u32, TableProgress>,
@@ -45,10 +49,15 @@ impl BackfillMeter {
             *self = Self::default();
             return None;
         }
+
+        // Every known table is first treated as finished. Those that are still running are then overwritten.
         for (done, total) in self.tables.values_mut() {
-            *done = *total.get_or_insert(*done);
+            let final_count = total.unwrap_or(*done);
+            *done = final_count;
+            *total = Some(final_count);
         }
         self.tables.extend(running);
+
         let rows_done = self.tables.values().map(|(done, _)| done).sum();
         let rows_total =
             self.tables.values().map(|(done, total)| total.map(|it| it.max(*done))).sum();
@@ -60,6 +69,7 @@ impl BackfillMeter {
         Some(BackfillProgress { seconds_left, ..progress })
     }
 
+    /// Records that `done` rows have been sent, and returns the rows per second, or `None` if no progress was seen yet.
     fn rate(&mut self, done: u64, now: Instant) -> Option<f64> {
         // A table that is counted again starts from zero.
         if self.samples.back().is_some_and(|(_, before)| *before > done) {
@@ -68,7 +78,8 @@ impl BackfillMeter {
         if self.samples.back().is_none_or(|(_, before)| *before < done) {
             self.samples.push_back((now, done));
         }
-        self.samples.drain(..self.samples.len().saturating_sub(SAMPLES));
+        self.samples.drain(..self.samples.len().saturating_sub(MAX_RATE_SAMPLES));
+
         let (since, before) = self.samples.front().filter(|(_, before)| *before < done)?;
         Some((done - before) as f64 / now.duration_since(*since).as_secs_f64())
     }
@@ -90,10 +101,13 @@ impl fmt::Display for BackfillProgress {
             }
             Some(total) => write!(f, "{done} of {} done", counted(total, "row"))?,
         }
-        self.rows_per_second.iter().try_for_each(|rate| write!(f, ", {rate:.0} rows/s"))?;
-        self.seconds_left
-            .iter()
-            .try_for_each(|left| write!(f, ", about {} left", show_seconds(left.ceil())))
+        if let Some(rate) = self.rows_per_second {
+            write!(f, ", {rate:.0} rows/s")?;
+        }
+        if let Some(seconds) = self.seconds_left {
+            write!(f, ", about {} left", show_seconds(seconds.ceil()))?;
+        }
+        Ok(())
     }
 }
 
@@ -107,22 +121,32 @@ mod tests {
     fn progress_spans_all_tables_and_ends_with_the_slot() {
         let mut meter = BackfillMeter::default();
         let start = Instant::now();
-        let mut at = |seconds, tables: &[(u32, TableProgress)], awaits_slot| {
+        let mut progress_at = |seconds, tables: &[(u32, TableProgress)], awaits_slot| {
             let now = start + Duration::from_secs(seconds);
             meter
                 .update(tables.iter().copied().collect(), awaits_slot, now)
                 .map(|it| it.to_string())
         };
-        assert_eq!(at(0, &[], true), None);
+
+        let awaits_slot = true;
+        assert_eq!(progress_at(0, &[], awaits_slot), None);
+
+        // Table 1 has 100 rows to send, and table 2 is not counted yet.
         assert_eq!(
-            at(0, &[(1, (0, Some(100))), (2, (0, None))], true).unwrap(),
+            progress_at(0, &[(1, (0, Some(100))), (2, (0, None))], awaits_slot).unwrap(),
             "0 rows done, total not known yet"
         );
+        // Table 1 has finished, and table 2 has sent 50 of 300 rows.
         assert_eq!(
-            at(15, &[(2, (50, Some(300)))], true).unwrap(),
+            progress_at(15, &[(2, (50, Some(300)))], awaits_slot).unwrap(),
             "150 of 400 rows done, 10 rows/s, about 25s left"
         );
-        assert_eq!(at(40, &[], true).unwrap(), "400 rows done, catching up with newer rows");
-        assert_eq!(at(41, &[], false), None);
+        assert_eq!(
+            progress_at(40, &[], awaits_slot).unwrap(),
+            "400 rows done, catching up with newer rows"
+        );
+
+        let awaits_slot = false;
+        assert_eq!(progress_at(41, &[], awaits_slot), None);
     }
 }

@@ -1,7 +1,9 @@
-//! The forecast: when the slot is lost, the WAL volume is full, and parking is full. Pure.
+//! Forecasts when the slot will be invalidated, the WAL volume will be full, and parking will reach its limit. It works
+//! on the monitor's samples, without I/O or a clock.
 //!
-//! The relay's slot, the oldest other slot and the archiver each retain WAL from their own position on. The slot limit bounds
-//! the first two, and parking postpones the first.
+//! The relay's slot, the oldest other slot and the archiver each retain WAL from their own position on.
+//! `max_slot_wal_keep_size` limits the slots. In addition, once the relay's lag exceeds its WAL *budget*, it parks the
+//! waiting events, which *releases* its slot to advance. That works until the parking *headroom*, in bytes, is used up.
 
 use std::time::Duration;
 
@@ -12,9 +14,10 @@ use super::report::{SlotReport, WalHolder};
 use crate::primitives::lsn::Lsn;
 use crate::relay::report::state::{BudgetState, BudgetStatus};
 
-/// From the moment at which the lag exceeds the budget until `restart_lsn` advances.
-const RELEASE_SECONDS: f64 = 120.0;
+/// How long it is expected to take from the moment at which the lag exceeds the budget until `restart_lsn` advances.
+const RELEASE_DELAY_SECONDS: f64 = 120.0;
 
+/// The trend of the WAL that each of the three holders retains.
 #[derive(Debug)]
 pub(super) struct Exhaustion {
     slot: Growth,
@@ -24,7 +27,7 @@ pub(super) struct Exhaustion {
     outage_seen_at: Option<Duration>,
 }
 
-/// The WAL's volume, in bytes.
+/// The bytes that the WAL occupies on its volume, and the bytes that are free there.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct VolumeUsage {
     pub(super) wal: u64,
@@ -32,19 +35,20 @@ pub(super) struct VolumeUsage {
 }
 
 impl Look {
-    /// Where the slot, the oldest other slot and the archiver retain WAL from.
+    /// Returns the positions from which the relay's slot, the oldest other slot and the archiver retain WAL, in that order.
     pub(super) fn retained_from(&self) -> [Option<Lsn>; 3] {
         let slot =
             self.report.slot.as_ref().filter(|it| !it.is_lost()).and_then(|it| it.restart_lsn);
         [
             slot,
-            self.oldest_other_slot.as_ref().map(|it| it.1),
+            self.oldest_other_slot.as_ref().map(|(_, restart_lsn)| *restart_lsn),
             self.archiver.as_ref().and_then(Archiver::position),
         ]
     }
 }
 
 impl Exhaustion {
+    /// Creates a forecaster that receives a sample every `interval`.
     pub(super) fn new(interval: Duration) -> Self {
         Self {
             slot: Growth::new(interval),
@@ -54,15 +58,12 @@ impl Exhaustion {
         }
     }
 
-    pub(super) fn add_sample(&mut self, now: Duration, look: &Look) {
-        let end = look.report.wal_position;
-        let [slot, other_slot, archiver] = look.retained_from();
-        self.slot.look(
-            now,
-            end,
-            slot,
-            look.report.slot.as_ref().and_then(|it| it.confirmed_flush_lsn),
-        );
+    pub(super) fn add_sample(&mut self, now: Duration, sample: &Look) {
+        let end = sample.report.wal_position;
+        let [slot, other_slot, archiver] = sample.retained_from();
+        let confirmed = sample.report.slot.as_ref().and_then(|slot| slot.confirmed_flush_lsn);
+        self.slot.look(now, end, slot, confirmed);
+        // No confirmed position is known for the other two.
         self.other_slot.look(now, end, other_slot, None);
         self.archiver.look(now, end, archiver, None);
     }
@@ -80,19 +81,24 @@ impl Exhaustion {
             self.outage_seen_at = Some(now);
             return false;
         }
-        self.outage_seen_at.is_some_and(|at| now.saturating_sub(at).as_secs_f64() < RELEASE_SECONDS)
+        self.outage_seen_at
+            .is_some_and(|at| now.saturating_sub(at).as_secs_f64() < RELEASE_DELAY_SECONDS)
     }
 
-    /// Sets the forecasts in the report of the latest sample. With `expects_release`, the slot is assumed to advance until it
-    /// retains more than the budget allows. The same holds for another shard's slot.
+    /// Writes the forecasts into the report of the latest sample.
+    ///
+    /// `expects_release` is set if an outage has just ended, or another instance is responsible for the slot. The slot is
+    /// then assumed to advance in time, unless it already retains more than the budget explains. The same is always
+    /// assumed for another shard's slot.
     pub(super) fn forecast(
         &self,
-        look: &mut Look,
+        sample: &mut Look,
         volume: Option<VolumeUsage>,
         budget: Option<BudgetStatus>,
         expects_release: bool,
     ) {
-        let budget = if expects_release && let Some(bytes) = look.wal_budget {
+        let budget = if expects_release && let Some(bytes) = sample.wal_budget {
+            // Unlimited headroom expresses that the slot will keep advancing.
             Some(BudgetStatus {
                 bytes,
                 parking_headroom: Some(u64::MAX),
@@ -101,7 +107,8 @@ impl Exhaustion {
         } else {
             budget
         };
-        let report = &mut look.report;
+
+        let report = &mut sample.report;
         report.wal_bytes_per_second = self.slot.bytes_per_second();
         report.seconds_to_full_parking =
             budget.and_then(|it| self.seconds_to_write(it.parking_headroom? as f64));
@@ -109,64 +116,87 @@ impl Exhaustion {
             true => Some(0.0),
             false => self.of_slot(report, slot.safe_wal_size?, budget),
         });
+
+        // The remaining forecast is for the WAL volume.
         let Some(VolumeUsage { wal, free }) = volume else { return };
         let room = i64::try_from(free).unwrap_or(i64::MAX);
-        // The server enforces the limit only at a checkpoint.
+        // The server enforces the slots' limit only at a checkpoint, so they can exceed it by `max_wal_size`.
         let slots_can_fill = report
             .max_slot_wal_keep_size
-            .is_none_or(|limit| limit + look.max_wal_size >= wal.saturating_add(free));
-        let archiver = look.archiver.as_ref().filter(|it| it.is_behind(report.wal_position));
-        let other_slot = look.oldest_other_slot.as_ref().filter(|(_, position)| {
-            let retained = report.wal_position.bytes_since(*position);
-            let budget = look.wal_budget.filter(|_| look.is_other_slot_a_shard);
-            slots_can_fill
-                && !budget.is_some_and(|it| parking_releases_slot(report, Some(retained), room, it))
-        });
-        let forecasts = [
-            archiver.and(self.archiver.seconds_until_full(room)).zip(Some(WalHolder::Archiver)),
-            self.of_slot(report, room, budget)
-                .filter(|_| slots_can_fill || free == 0)
-                .zip(Some(WalHolder::Slot)),
-            self.other_slot
-                .seconds_until_full(room)
-                .zip(other_slot.map(|it| WalHolder::OtherSlot(it.0.clone()))),
-        ];
+            .is_none_or(|limit| limit + sample.max_wal_size >= wal.saturating_add(free));
+
+        let mut by_archiver = None;
+        if sample.archiver.as_ref().is_some_and(|archiver| archiver.is_behind(report.wal_position))
+            && let Some(seconds) = self.archiver.seconds_until_full(room)
+        {
+            by_archiver = Some((seconds, WalHolder::Archiver));
+        }
+
+        let mut by_own_slot = None;
+        if (slots_can_fill || free == 0)
+            && let Some(seconds) = self.of_slot(report, room, budget)
+        {
+            by_own_slot = Some((seconds, WalHolder::Slot));
+        }
+
+        let mut by_other_slot = None;
+        if slots_can_fill && let Some((name, restart_lsn)) = &sample.oldest_other_slot {
+            let retained = Some(report.wal_position.bytes_since(*restart_lsn));
+            let will_be_released = sample.is_other_slot_a_shard
+                && sample
+                    .wal_budget
+                    .is_some_and(|bytes| parking_releases_slot(report, retained, room, bytes));
+            if !will_be_released && let Some(seconds) = self.other_slot.seconds_until_full(room) {
+                by_other_slot = Some((seconds, WalHolder::OtherSlot(name.clone())));
+            }
+        }
+
+        let forecasts = [by_archiver, by_own_slot, by_other_slot].into_iter().flatten();
+        let earliest = forecasts.min_by(|(one, _), (other, _)| one.total_cmp(other));
+        let (seconds, holder) = earliest.unzip();
         report.free_bytes = Some(free);
-        (report.seconds_to_full_disk, report.disk_filled_by) =
-            forecasts.into_iter().flatten().min_by(|a, b| a.0.total_cmp(&b.0)).unzip();
+        report.seconds_to_full_disk = seconds;
+        report.disk_filled_by = holder;
     }
 
-    /// The time until the relay's slot retains `room` more bytes.
+    /// Returns the seconds until the relay's slot retains `room` more bytes, or `None` if that is not foreseeable.
     fn of_slot(&self, report: &SlotReport, room: i64, budget: Option<BudgetStatus>) -> Option<f64> {
         let retained = report.slot.as_ref().and_then(|it| it.retained_wal_bytes);
         let headroom = budget
             .filter(|it| parking_releases_slot(report, retained, room, it.bytes))
             .and_then(|it| it.parking_headroom);
+        let is_parking_full = budget
+            .is_some_and(|budget| budget.state.is_pressure() && budget.parking_headroom.is_none());
         match headroom {
             Some(headroom) => self.seconds_to_write(headroom as f64 + room as f64),
-            // The trend still shows the slot's last advance, but parking has reached its limit.
-            None if budget
-                .is_some_and(|it| it.state.is_pressure() && it.parking_headroom.is_none()) =>
-            {
-                self.seconds_to_write(room.max(0) as f64)
-            }
+            // The trend still shows the slot's last advance, but from now on the slot retains all new WAL.
+            None if is_parking_full => self.seconds_to_write(room.max(0) as f64),
             None => self.slot.seconds_until_full(room),
         }
     }
 
+    /// Returns how long the server takes to write this much WAL, or `None` if that is unknown or too far ahead.
     fn seconds_to_write(&self, bytes: f64) -> Option<f64> {
-        Some(bytes / self.slot.bytes_per_second()?).filter(|it| *it <= HORIZON_SECONDS)
+        let seconds = bytes / self.slot.bytes_per_second()?;
+        (seconds <= HORIZON_SECONDS).then_some(seconds)
     }
 }
 
-/// Whether parking advances the slot before `room` is used up. Above the expected peak, something else holds it.
+/// Returns whether parking will advance a slot before it retains `room` more bytes. All sizes are in bytes.
+///
+/// The retained WAL should peak at the budget plus what is written during the release delay. If it is already above
+/// that peak, or a long transaction holds the slot back, parking does not help.
 fn parking_releases_slot(
     report: &SlotReport,
     retained: Option<u64>,
     room: i64,
     budget: u64,
 ) -> bool {
-    let peak = budget as f64 + report.wal_bytes_per_second.unwrap_or_default() * RELEASE_SECONDS;
-    retained.is_some_and(|it| (0.0..room as f64).contains(&(peak - it as f64)))
-        && report.holding.first().is_none_or(|it| it.age_seconds < RELEASE_SECONDS / 2.0)
+    let Some(retained) = retained else { return false };
+    let peak =
+        budget as f64 + report.wal_bytes_per_second.unwrap_or_default() * RELEASE_DELAY_SECONDS;
+    let growth_until_peak = peak - retained as f64;
+    let oldest_transaction = report.holding.first();
+    (0.0..room as f64).contains(&growth_until_peak)
+        && oldest_transaction.is_none_or(|oldest| oldest.age_seconds < RELEASE_DELAY_SECONDS / 2.0)
 }

@@ -1,35 +1,45 @@
-//! How long until the WAL that a slot keeps has used up its room. Pure: `now` is an argument.
+//! Forecasts when the WAL that a slot or the archiver retains will have used up the remaining space. The monitor supplies
+//! the samples and their times, so this module needs no I/O or clock.
 //!
-//! While `restart_lsn` stands still, the room shrinks by as much as the WAL grows. When it moves, it moves
-//! in steps of some 15 s (PostgreSQL records the running transactions that often), so the room of a healthy
-//! slot goes up and down all the time. A forecast that followed it would flap; so this one looks at how much
-//! of the WAL's growth the slot has made up for over several such steps.
+//! While `restart_lsn` is stalled, all new WAL is retained. Otherwise it advances in steps of about 15 s, because
+//! PostgreSQL logs the running transactions that often, so the WAL of a healthy slot rises and falls all the time. A
+//! forecast that followed this would flap. It therefore uses the share of new WAL that stays retained over several steps.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::primitives::lsn::Lsn;
 
-/// Rates cover at least this much time, and this many looks.
-const WINDOW: (Duration, u32) = (Duration::from_secs(90), 18);
-/// A slot that has not moved for this long stands still.
-const STILL: (Duration, u32) = (Duration::from_secs(45), 9);
-/// Looks before the first forecast.
-const FIRST: u32 = 6;
-/// The same as a time, if the slot is read: it may just not have made its first step.
-const FIRST_STEP: Duration = Duration::from_secs(25);
-/// A slot that leaves less than this share of the growth behind keeps up: it cannot be distinguished from
-/// one that moves in steps.
-const LEAST_SHARE: f64 = 0.25;
-/// Until an end further away than this, something else will change.
+/// A period that lasts for a number of sampling intervals, but at least for `min_duration`.
+#[derive(Clone, Copy, Debug)]
+struct SamplingPeriod {
+    min_duration: Duration,
+    intervals: u32,
+}
+
+/// The period over which rates and trends are measured.
+const TREND_WINDOW: SamplingPeriod =
+    SamplingPeriod { min_duration: Duration::from_secs(90), intervals: 18 };
+/// A slot that has not advanced for this long counts as stalled.
+const STALL_PERIOD: SamplingPeriod =
+    SamplingPeriod { min_duration: Duration::from_secs(45), intervals: 9 };
+/// How many samples the first forecast needs.
+const MIN_SAMPLES: u32 = 6;
+/// If the slot may have a reader, the first forecast also waits this long for the first step of `restart_lsn`.
+const FIRST_STEP_WAIT: Duration = Duration::from_secs(25);
+/// A slot that retains less than this share of new WAL counts as keeping up, because the steps alone can cause as much.
+const MIN_RETAINED_SHARE: f64 = 0.25;
+/// A forecast beyond 30 days is not reported, because the conditions will have changed by then.
 pub(super) const HORIZON_SECONDS: f64 = 30.0 * 86_400.0;
 
 #[derive(Clone, Copy, Debug)]
 struct Sample {
     at: Duration,
+    /// The end of the WAL.
     position: Lsn,
-    /// Where the WAL that is kept begins.
+    /// The start of the retained WAL, or `None` if none is retained.
     kept_from: Option<Lsn>,
+    /// The slot's `confirmed_flush_lsn`, if it is known.
     confirmed: Option<Lsn>,
 }
 
@@ -39,7 +49,7 @@ impl Sample {
     }
 }
 
-/// The WAL's growth, and how much of it is kept.
+/// The recent samples of the WAL's growth, and of how much of it is retained.
 #[derive(Debug)]
 pub(super) struct Growth {
     interval: Duration,
@@ -47,33 +57,32 @@ pub(super) struct Growth {
 }
 
 impl Growth {
-    /// For looks that come every `interval`.
+    /// Creates an empty history that receives a sample every `interval`.
     pub(super) fn new(interval: Duration) -> Self {
         Self { interval, samples: VecDeque::new() }
     }
 
-    /// The WAL has reached `position` and is kept from `kept_from` on, if at all; `confirmed` shows that a
-    /// slot is read before `kept_from` does. A position behind the last one is another server's, and
-    /// everything starts again.
+    /// Records that the WAL has reached `position`. `confirmed` reveals an active reader sooner than `retained_from` does.
+    /// A position before the previous one comes from another server, so the history is then discarded.
     pub(super) fn look(
         &mut self,
         now: Duration,
         position: Lsn,
-        kept_from: Option<Lsn>,
+        retained_from: Option<Lsn>,
         confirmed: Option<Lsn>,
     ) {
         if self.samples.back().is_some_and(|last| last.position > position || last.at >= now) {
             self.samples.clear();
         }
-        self.samples.push_back(Sample { at: now, position, kept_from, confirmed });
+        self.samples.push_back(Sample { at: now, position, kept_from: retained_from, confirmed });
         // One sample at the window's edge or before it stays, so that the window is always full.
-        let edge = now.saturating_sub(self.span(WINDOW));
+        let edge = now.saturating_sub(self.span(TREND_WINDOW));
         while self.samples.get(1).is_some_and(|second| second.at <= edge) {
             self.samples.pop_front();
         }
     }
 
-    /// Bytes a second, smoothed; `None` before the second look.
+    /// Returns the average rate at which WAL is written, or `None` before the second sample.
     pub(super) fn bytes_per_second(&self) -> Option<f64> {
         let first = self.samples.front()?;
         let last = self.samples.back()?;
@@ -81,50 +90,53 @@ impl Growth {
         (seconds > 0.0).then(|| last.position.bytes_since(first.position) as f64 / seconds)
     }
 
-    /// Seconds until `room` bytes are used up; 0 if they are, never negative. `None` if nothing grows, if
-    /// the slot keeps up, or before there were enough looks.
+    /// Returns the seconds until `room` more bytes are retained, or 0 if there is no room left. Returns `None` if the WAL does
+    /// not grow, the slot keeps up, or there are too few samples.
     pub(super) fn seconds_until_full(&self, room: i64) -> Option<f64> {
         if room <= 0 {
             return Some(0.0);
         }
         let share = self.share_kept()?;
         let seconds = room as f64 / (self.bytes_per_second()? * share);
-        (share >= LEAST_SHARE && seconds <= HORIZON_SECONDS).then_some(seconds)
+        (share >= MIN_RETAINED_SHARE && seconds <= HORIZON_SECONDS).then_some(seconds)
     }
 
-    /// The share of the WAL's growth that adds to what is kept, from 0 to 1.
+    /// Returns the share of new WAL that stays retained, from 0 to 1, or `None` if it is too early to tell.
     fn share_kept(&self) -> Option<f64> {
         let first = self.samples.front()?;
         let last = self.samples.back()?;
+        // There is no share either if nothing retains WAL.
         last.kept_from?;
         let span = last.at.saturating_sub(first.at);
-        let is_read = last.confirmed.is_none() || last.confirmed != first.confirmed;
-        if span < self.interval * (FIRST - 1) || (is_read && span < FIRST_STEP) {
+        let may_have_reader = last.confirmed.is_none() || last.confirmed != first.confirmed;
+        if span < self.interval * (MIN_SAMPLES - 1) || (may_have_reader && span < FIRST_STEP_WAIT) {
             return None;
         }
-        let since = last.at.saturating_sub(self.span(STILL));
-        let mut lately = self.samples.iter().filter(|sample| sample.at >= since);
-        if lately.all(|sample| sample.kept_from == last.kept_from) {
+
+        let since = last.at.saturating_sub(self.span(STALL_PERIOD));
+        let mut recent = self.samples.iter().filter(|sample| sample.at >= since);
+        let is_stalled = recent.all(|sample| sample.kept_from == last.kept_from);
+        if is_stalled {
             return Some(1.0);
         }
-        // What is kept goes up and down in steps; its low points show the trend.
+
+        // The retained WAL rises and falls in steps, so the trend is taken from its lowest point in each half of the window.
         let middle = first.at + span / 2;
-        let low = |later: bool| {
-            let half = self.samples.iter().filter(move |sample| (sample.at >= middle) == later);
-            half.min_by_key(|sample| sample.kept())
-        };
-        let before = low(false)?;
-        let after = low(true)?;
+        let first_half = self.samples.iter().filter(|sample| sample.at < middle);
+        let second_half = self.samples.iter().filter(|sample| sample.at >= middle);
+        let before = first_half.min_by_key(|sample| sample.kept())?;
+        let after = second_half.min_by_key(|sample| sample.kept())?;
         let grown = after.position.bytes_since(before.position);
-        if span < self.span(WINDOW) * 2 / 3 || grown == 0 {
+        // An advancing slot counts as keeping up until the samples cover two thirds of the window.
+        if span < self.span(TREND_WINDOW) * 2 / 3 || grown == 0 {
             return Some(0.0);
         }
         let added = after.kept().saturating_sub(before.kept());
         Some((added as f64 / grown as f64).min(1.0))
     }
 
-    fn span(&self, (least, looks): (Duration, u32)) -> Duration {
-        least.max(self.interval * looks)
+    fn span(&self, period: SamplingPeriod) -> Duration {
+        period.min_duration.max(self.interval * period.intervals)
     }
 }
 

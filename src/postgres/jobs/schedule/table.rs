@@ -1,4 +1,6 @@
-//! One schedule table, and the SQL fragments that its statements share.
+//! Describes a *schedule table*, which holds the events of one outbox until they are due and are *moved* there.
+//!
+//! All statements on such a table are templates with `$name$` placeholders, which this module fills in.
 
 use postgres_protocol::escape::escape_identifier;
 
@@ -11,25 +13,30 @@ use crate::postgres::replication::quote::{
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 
-/// A schedule table's comment has its outbox after this. Names survive a dump, and a conversion to partitions.
-const COMMENT: &str = "Scheduled events for ";
+/// A schedule table's SQL comment consists of this prefix and the name of its outbox. Unlike an OID, that name survives a
+/// dump and a conversion to partitions.
+const COMMENT_PREFIX: &str = "Scheduled events for ";
 
-/// Expanded in this order, so each may use the later ones.
+/// The placeholders that the statements share, with their SQL. They are expanded in order, so each may use later ones.
 const FRAGMENTS: [(&str, &str); 6] = [
+    // This query compares the two tables. Its first two columns are a problem that prevents any move, and its fix.
     ("$layout$", include_str!("layout.sql")),
     ("$own_columns$", "'error', 'schedule_id', 'schedule_created_at', 'schedule_retry_at'"),
-    // Polling would skip an old `xid` or sequence value, and the audit a backdated row.
+    // This holds for an outbox column that gets a fresh value at the move, instead of a copied one. Polling would skip a
+    // row with an old `xid` or sequence value, and the audit would skip a backdated row.
     ("$is_fresh$", "(attidentity <> '' OR attgenerated <> '' OR attname = $mark$
             OR attname = ANY ($times$) AND atttypid IN ('timestamptz'::regtype, 'timestamp'::regtype)
             OR EXISTS (SELECT FROM pg_attrdef WHERE adrelid = attrelid AND adnum = attnum
                        AND CASE attgenerated WHEN '' THEN pg_get_expr(adbin, 0) END ~ '^(nextval|pg_current_xact_id)[(]'))"),
+    // These are the sequences in the outbox's column defaults that the relay's role may not use.
     ("$denied_sequences$", "SELECT seqrelid::regclass FROM pg_attrdef
         JOIN pg_depend ON classid = 'pg_attrdef'::regclass AND objid = pg_attrdef.oid AND refclassid = 'pg_class'::regclass
         JOIN pg_sequence ON seqrelid = refobjid WHERE adrelid = outbox AND NOT has_sequence_privilege($role$, seqrelid, 'USAGE, UPDATE')"),
+    // This is the name of a logical replication subscription that writes the schedule table, or NULL.
     ("$subscription$", "(SELECT min(subname::text) FROM pg_subscription_rel JOIN pg_subscription AS subscription ON subscription.oid = srsubid
         WHERE srrelid = (SELECT class.oid FROM pg_class AS class
                          WHERE relnamespace = to_regnamespace('pgoutbox') AND relname = (parse_ident($schedule_name$))[2]::name))"),
-    // A row that is inserted with a past time is not late yet.
+    // A row that is inserted with a past time counts as due only from its insertion.
     ("$due_since$", "greatest(deliver_at, schedule_created_at)"),
 ];
 
@@ -37,14 +44,16 @@ const FRAGMENTS: [(&str, &str); 6] = [
 pub struct ScheduleTable {
     pub name: TableName,
     pub outbox: TableConfig,
+    /// Whether the table may be created although a publication with subscribers would include it.
     pub(super) allows_published: bool,
-    /// The relay's role, if it is not the session's.
+    /// The relay's database role, if it differs from that of the SQL session.
     role: Option<String>,
 }
 
 impl ScheduleTable {
+    /// Returns the schedule table of each outbox that is configured to have one.
     pub fn all(source: &PostgresConfig) -> Vec<Self> {
-        let of = |outbox: &TableConfig| {
+        let schedule_of = |outbox: &TableConfig| {
             let ScheduleConfig { table, allows_published } = outbox.schedule.clone()?;
             Some(Self {
                 name: TableName { schema: "pgoutbox".to_owned(), table },
@@ -53,30 +62,25 @@ impl ScheduleTable {
                 role: None,
             })
         };
-        source.tables.iter().filter_map(of).collect()
+        source.tables.iter().filter_map(schedule_of).collect()
     }
 
+    /// Makes the statements check and grant the privileges of this database role, instead of the current user's.
     pub fn for_role(self, role: &str) -> Self {
         Self { role: Some(role.to_owned()), ..self }
     }
 
-    /// Why no row can be moved.
+    /// Returns a problem that keeps all rows from being moved, such as a missing privilege or mismatched columns.
     pub async fn obstacle(&self, session: &SqlSession) -> Result<Option<Failure>, Failure> {
         let rows = session.texts(&self.doing(), Limits::INHERITED, &self.sql("$layout$")).await?;
-        Ok(rows.first().and_then(|row| {
-            let failure = Failure::fixable(format!(
-                "cannot move scheduled events from `{}`: {}",
-                self.name,
-                row.get(0)?
-            ));
-            Some(
-                failure
-                    .fix(row.get(1).map_or_else(|| format!("`{INIT} --url ADMIN`"), str::to_owned)),
-            )
-        }))
+        let Some(row) = rows.first() else { return Ok(None) };
+        let Some(problem) = row.get(0) else { return Ok(None) };
+        let message = format!("cannot move scheduled events from `{}`: {}", self.name, problem);
+        let fix = row.get(1).map_or_else(|| format!("`{INIT} --url ADMIN`"), str::to_owned);
+        Ok(Some(Failure::fixable(message).fix(fix)))
     }
 
-    /// The names that the role's column can have.
+    /// Returns the names that the column for `role` can have. There are none if the role is not read from a column.
     pub(super) fn columns(&self, role: Role) -> Vec<&str> {
         match self.outbox.columns.get(role.name()) {
             Some(ColumnConfig::Name(name)) => vec![name],
@@ -86,6 +90,7 @@ impl ScheduleTable {
         }
     }
 
+    /// Returns the words that introduce the error message of a failed query on this table.
     pub(super) fn doing(&self) -> String {
         format!("reading `{}`", self.name)
     }
@@ -95,23 +100,25 @@ impl ScheduleTable {
         self.sql_with_key(template, "")
     }
 
-    /// `key` is the quoted column of the aggregate ID.
+    /// Fills in a template that also uses `$key$`. `key` is the quoted column of the aggregate ID.
     pub(super) fn sql_with_key(&self, template: &str, key: &str) -> String {
         let template =
             FRAGMENTS.iter().fold(template.to_owned(), |sql, (name, text)| sql.replace(name, text));
         let TableConfig { mark, retention, .. } = &self.outbox;
         let outbox = qualified(&self.outbox);
         let schedule = self.name.sql();
+        // The status column's `unsent` value is quoted twice, because it becomes part of a dynamic statement.
         let unsent = mark
             .as_ref()
             .and_then(|it| it.values.as_ref())
             .map(|[unsent, _]| literal(&literal(unsent)));
-        let times = ["created_at"]
+        let time_columns = ["created_at"]
             .into_iter()
             .chain(retention.as_ref().and_then(|it| it.column.as_deref()));
         let role = |quote: fn(&str) -> String| {
             self.role.as_deref().map_or("current_user".to_owned(), quote)
         };
+
         fill(
             &template,
             &[
@@ -119,14 +126,17 @@ impl ScheduleTable {
                 ("$outbox_name$", &literal(&outbox)),
                 ("$schedule$", &schedule),
                 ("$schedule_name$", &literal(&schedule)),
-                ("$comment_prefix$", &literal(COMMENT)),
+                ("$comment_prefix$", &literal(COMMENT_PREFIX)),
                 (
                     "$comment$",
-                    &literal(&format!("{COMMENT}{}.{}", self.outbox.schema, self.outbox.table)),
+                    &literal(&format!(
+                        "{COMMENT_PREFIX}{}.{}",
+                        self.outbox.schema, self.outbox.table
+                    )),
                 ),
                 ("$mark$", &literal(mark.as_ref().map_or("processed_at", |it| &it.column))),
                 ("$unsent$", unsent.as_deref().unwrap_or("NULL")),
-                ("$times$", &text_array(times)),
+                ("$times$", &text_array(time_columns)),
                 ("$id$", &literal(&self.columns(Role::Id).concat())),
                 (
                     "$indexed$",
@@ -150,7 +160,7 @@ pub async fn existing_tables(session: &SqlSession) -> Result<Vec<TableName>, Fai
 
 /// The schedule tables whose outbox was renamed or dropped.
 pub async fn orphaned_tables(session: &SqlSession) -> Result<Vec<TableName>, Failure> {
-    let prefix = literal(COMMENT);
+    let prefix = literal(COMMENT_PREFIX);
     let sql = format!(
         "SELECT 'pgoutbox' AS schema, relname AS table FROM pg_class AS schedule, obj_description(schedule.oid, 'pg_class') AS comment
          WHERE relnamespace = to_regnamespace('pgoutbox') AND starts_with(comment, {prefix}) AND NOT EXISTS (
@@ -160,6 +170,7 @@ pub async fn orphaned_tables(session: &SqlSession) -> Result<Vec<TableName>, Fai
     session.read("listing schedule tables", &sql, &[]).await
 }
 
+/// Wraps PL/pgSQL code in a `DO` statement.
 pub(super) fn block(body: &str) -> String {
     let quote = dollar_quote(body);
     format!("DO {quote}\n{}\n{quote};\n", body.trim_end())
