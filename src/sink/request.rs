@@ -1,4 +1,5 @@
-//! The common part of sinks that send one request per event. Such a sink only implements [`Connector`] and [`Connection`].
+//! Implements the common part of the HTTP and NATS sinks, which send one request per event. Such a sink only implements
+//! [`Connector`] and [`Connection`].
 //!
 //! Each ordering key has one event in flight, because a retry would reorder pipelined requests. The relay decides which
 //! destination gets the next request slot.
@@ -29,7 +30,7 @@ pub(super) struct SinkContext<'a> {
     pub relay: &'a str,
     /// Whether the source polls its tables.
     pub is_polling: bool,
-    /// A trial creates and sends nothing.
+    /// Whether the sink is started only to test its settings, as by `check`. It then creates and sends nothing.
     pub is_trial: bool,
     /// Whether the start fails without a connection.
     pub needs_broker: bool,
@@ -37,11 +38,12 @@ pub(super) struct SinkContext<'a> {
     pub metrics: &'a SinkMetrics,
 }
 
+/// Opens the connections of one sink.
 pub(super) trait Connector: Send + Sync + 'static {
     type Connection: Connection;
 
-    /// Whether a recovery changes the deduplication IDs. A broker that remembers only recent IDs would otherwise store the old
-    /// events of a key, and discard the newest.
+    /// Whether events get new deduplication IDs when `pgoutbox recover` sends processed rows again. A broker that remembers
+    /// only recent IDs would otherwise store the old events of a key, and discard the newest.
     const RENEWS_IDS: bool = false;
 
     /// The most requests in flight.
@@ -51,19 +53,19 @@ pub(super) trait Connector: Send + Sync + 'static {
 }
 
 pub(super) trait Connection: Send + Sync + 'static {
-    /// Must end within a timeout.
+    /// Sends one event and waits for the reply. The implementation must apply a timeout, because the driver has none.
     fn send(
         &self,
         event: &RoutedEvent,
         deduplication_id: &str,
     ) -> impl Future<Output = Reply> + Send;
 
-    /// Ends once the requests in flight can get no response.
+    /// Completes when the connection is lost, so that the requests in flight can get no response.
     fn closed(&self) -> impl Future<Output = ()> + Send {
         pending()
     }
 
-    /// Called only in a trial.
+    /// Collects the broker's limits, missing objects and warnings. It is called only if [`SinkContext::is_probe`] is set.
     fn inspect(&self) -> impl Future<Output = TrialDetails> + Send {
         async { TrialDetails::default() }
     }
@@ -79,7 +81,7 @@ pub(super) enum Reply {
 }
 
 impl Reply {
-    /// The receiver may or may not have the event.
+    /// Builds the reply for a request that the receiver may or may not have accepted, as after a timeout.
     pub(super) fn unconfirmed(failure: Failure) -> Self {
         Self::Failed(failure.unconfirmed())
     }
@@ -94,18 +96,23 @@ impl Reply {
     }
 }
 
-/// Does not quote the value, which may be a secret.
+/// How much of a header's name an error message quotes.
+const MAX_QUOTED_NAME_CHARS: usize = 100;
+
+/// Builds the failure for a header that cannot be sent. It omits the header's value, which may be a secret.
 pub(super) fn invalid_header(name: &str) -> Failure {
-    let name: String = name.escape_default().take(100).collect();
+    let name: String = name.escape_default().take(MAX_QUOTED_NAME_CHARS).collect();
     Failure::new(Class::Poison, format!("header `{name}` is reserved or has invalid characters"))
         .code("invalid_header")
         .fix("change the route's `headers` or `headers_from`, or skip the event")
 }
 
+/// The relay's handle to a running sink. It queues events in the inbox, from which the driver task sends them.
 #[derive(Debug)]
 pub(super) struct RequestSink {
     inbox: Arc<RequestInbox>,
     driver: JoinHandle<()>,
+    /// The result of [`Connection::inspect`], or the default if that was not called.
     details: TrialDetails,
 }
 
@@ -121,6 +128,7 @@ impl RequestSink {
             _ => TrialDetails::default(),
         };
         context.mailbox.set_connected(connection.is_ok());
+
         let inbox = Arc::new(RequestInbox::new(context.mailbox.clone(), connector.concurrency()));
         let driver = RequestDriver {
             connector,
@@ -134,7 +142,7 @@ impl RequestSink {
     }
 }
 
-/// It holds no deliveries while it is blocked, so it has none to give back.
+// This sink holds no deliveries while it is blocked, so the relay never has to withdraw any from it.
 impl SinkClient for RequestSink {
     fn lanes(&self) -> Lanes {
         Lanes::Fixed(1)
@@ -170,7 +178,8 @@ impl SinkClient for RequestSink {
 
     fn stop(mut self: Box<Self>, grace: Duration) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            if self.inbox.finish() {
+            let may_have_deliveries = self.inbox.finish();
+            if may_have_deliveries {
                 timeout(grace, &mut self.driver).await.ok();
             }
         })

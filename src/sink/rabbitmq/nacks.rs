@@ -3,7 +3,7 @@
 //! One full queue nacks a message that the other bound queues have stored, so each retry gives those a duplicate. After a
 //! nack, the destination's events are therefore returned without being published, except for one per backoff interval.
 //!
-//! Pure: the time is an argument.
+//! `Destinations` consults this module for each message on the shared channel. It does no I/O and reads no clock.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,18 +15,20 @@ use super::gates::MOST;
 use super::message::Envelope;
 use crate::primitives::backoff::Pauses;
 
-/// No longer than the relay's backoff for one event, so that recovery is not delayed.
+/// The backoff between attempts. It is no longer than the relay's own for one event, so that recovery is not delayed.
 const BACKOFF: Pauses =
     Pauses { first: Duration::from_millis(50), longest: Duration::from_secs(1) };
 
+/// The destinations that are throttled because their last confirm was a nack.
 #[derive(Debug, Default)]
 pub(super) struct Nacks {
-    /// By exchange and routing key.
+    /// The key is the destination's exchange and routing key.
     throttled: HashMap<(Arc<str>, Arc<str>), Throttle, foldhash::fast::RandomState>,
 }
 
 #[derive(Debug)]
 struct Throttle {
+    /// How many messages were admitted since the first nack.
     attempts: u32,
     next_at: Instant,
 }
@@ -46,7 +48,9 @@ impl Nacks {
         is_due
     }
 
+    /// Starts to throttle the message's destination, unless it is throttled already.
     pub(super) fn on_nack(&mut self, envelope: &Envelope, now: Instant) {
+        // Routes can produce any number of destinations, so the map is bounded. The next nack restores a lost entry.
         if self.throttled.len() >= MOST {
             self.throttled.clear();
         }
@@ -54,6 +58,7 @@ impl Nacks {
         self.throttled.entry(key(envelope)).or_insert(throttle);
     }
 
+    /// Stops throttling the message's destination, because it has answered with something other than a nack.
     pub(super) fn on_other_outcome(&mut self, envelope: &Envelope) {
         if !self.throttled.is_empty() {
             self.throttled.remove(&key(envelope));
@@ -84,9 +89,12 @@ mod tests {
         let mut nacks = Nacks::default();
         let start = Instant::now();
         nacks.on_nack(&to("full"), start);
+
+        // Offer a message every millisecond for 10 s. Four pass while the backoff grows, and then one per second.
         let times = (0..10_000).map(|millis| start + Duration::from_millis(millis));
         assert_eq!(times.filter(|now| nacks.admit(&to("full"), *now)).count(), 13);
         assert!(nacks.admit(&to("other"), start));
+
         nacks.on_other_outcome(&to("full"));
         assert!(nacks.admit(&to("full"), start));
     }

@@ -1,5 +1,7 @@
-//! Finds out with one event whether a destination takes messages, on a channel of its own, so that a
-//! refusal harms nothing else.
+//! Probes a RabbitMQ destination: publishes one event to find out whether the destination accepts messages.
+//!
+//! The sink's driver probes a destination that has failed, may have caused a failure, or may have to be created. RabbitMQ
+//! rejects a message by closing its channel, so each probe has a channel of its own and cannot harm other messages.
 
 use std::sync::Arc;
 
@@ -12,52 +14,62 @@ use super::message::AmqpMessage;
 use crate::primitives::failure::Failure;
 use crate::sink::Outcome;
 
-/// What a probe found out.
+/// How often the timeout of a probe doubles while its destination keeps failing.
+const MAX_TIMEOUT_DOUBLINGS: u32 = 3;
+
+/// The result of a probe.
 #[derive(Debug)]
 pub(super) enum Probed {
-    /// The exchange took the message, or did not refuse it; how the delivery ended.
+    /// The exchange accepts messages. This message has the given outcome, which can still be a failure.
     Takes(Outcome),
-    /// The exchange is there, and no confirm comes.
+    /// The exchange exists, but no publisher confirm arrived in time.
     Silent(Failure),
-    /// The exchange takes no messages.
+    /// Publishing to the exchange failed, and the message itself is not at fault.
     Refuses(Failure),
-    /// What the message needs is missing, and cannot be created.
+    /// An exchange, queue or binding that the message needs could not be created.
     Uncreated(Failure),
 }
 
-/// Publishes `message`, after `tries` probes of its destination that failed. What it needs is created first, if
-/// the configuration says how.
+/// Publishes `message` on a new channel, and waits for its confirm. If the sink is configured to create exchanges and
+/// queues, the missing ones are created first. `failed_probes` counts the earlier failures of this destination.
 pub(super) async fn probe(
     broker: Arc<BrokerConnection>,
     message: AmqpMessage,
-    tries: u32,
+    failed_probes: u32,
 ) -> Probed {
     let envelope = message.envelope.clone();
     let size = message.body.len();
-    let site = &broker.site;
+    // This turns AMQP errors into failures that name the broker and the destination.
+    let error_context = &broker.site;
     let exchange = &envelope.exchange;
-    if let Some(how) = &site.create
-        && let Err(failure) = broker.create(how, exchange, &envelope.routing_key, false).await
+
+    let is_dry_run = false;
+    if let Some(create_settings) = &error_context.create
+        && let Err(failure) =
+            broker.create(create_settings, exchange, &envelope.routing_key, is_dry_run).await
     {
         return Probed::Uncreated(failure);
     }
+
     let published = async {
         let channel = broker.open_confirming().await?;
         let is_ack = publish(&channel, message).await?;
         let returned = broker.take_returns(&channel).next().map(|(_, failure)| failure);
         Ok(error::outcome(&envelope, returned, is_ack))
     };
-    // A queue that is merely slow gets the time that it needs in the end.
-    match timeout(ANSWER * (1 << tries.min(3)), published).await {
+
+    // The timeout grows with each failure, so that a queue that is merely slow eventually gets enough time.
+    let confirm_timeout = ANSWER * (1 << failed_probes.min(MAX_TIMEOUT_DOUBLINGS));
+    match timeout(confirm_timeout, published).await {
         Ok(Ok(outcome)) => Probed::Takes(outcome),
-        // Alone on its channel: it is the message that is refused.
+        // The error blames a message, and this was the only one on the channel.
         Ok(Err(error)) if error::is_about_message(&error) => {
-            Probed::Takes(Outcome::Rejected(site.message(&envelope, size, &error)))
+            Probed::Takes(Outcome::Rejected(error_context.message(&envelope, size, &error)))
         }
         Ok(Err(error)) => {
-            Probed::Refuses(site.exchange(exchange, Some(&envelope.routing_key), &error))
+            Probed::Refuses(error_context.exchange(exchange, Some(&envelope.routing_key), &error))
         }
-        // A refusal would have come by now.
-        Err(_) => Probed::Silent(site.unconfirmed(&envelope)),
+        // The broker would have reported a missing or forbidden exchange by now.
+        Err(_) => Probed::Silent(error_context.unconfirmed(&envelope)),
     }
 }

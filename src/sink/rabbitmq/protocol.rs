@@ -1,4 +1,8 @@
-//! The inputs and outputs of [`PublishState`](super::state::PublishState).
+//! Defines the inputs and outputs of [`PublishState`](super::state::PublishState), the RabbitMQ sink's state machine.
+//!
+//! The sink's driver passes it commands and broker events, and carries out the actions that it returns. Messages are
+//! normally published on one *shared channel*. A *probe* publishes a single message on a separate channel, to test a
+//! destination that may fail.
 
 use std::time::Duration;
 
@@ -8,49 +12,54 @@ use super::message::{AmqpMessage, Envelope, MessageLimits};
 use super::probe::Probed;
 use crate::primitives::failure::Failure;
 
-/// From the relay.
+/// An input from the relay.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Command {
-    /// Withdraw all deliveries, and accept none until the broker answers.
+    /// Hand all deliveries back to the relay, so that it can park them, and accept none until the broker answers.
     Withdraw,
     /// End the backoff of every destination.
     RetryNow,
-    /// The messages in flight have until then.
+    /// Shut down by this deadline. Until then, wait for the confirms of the messages in flight.
     Stop(Instant),
 }
 
-/// From the broker, and from the driver's timers.
+/// An input from the broker, or from one of the driver's timers.
 #[derive(Debug)]
 pub(super) enum BrokerEvent {
-    /// `basic.return`, which precedes the message's ack.
+    /// The broker could not route a message (`basic.return`). The message's ack follows.
     Returned(Envelope, Failure),
+    /// The broker has acked or nacked the message that [`Action::Publish`] gave this `tag`.
     Confirmed {
         tag: u64,
         is_ack: bool,
     },
+    /// The running probe has ended.
     Probed(Probed),
-    /// `connection.blocked`.
+    /// The broker has stopped reading from the connection (`connection.blocked`).
     Blocked(Failure),
     Unblocked,
-    /// About once per second, with the server's address.
+    /// The timer that drives the timeouts fires, about once per second. It carries the server's address for error messages.
     Tick(String),
-    /// The reply code blames either one of the unconfirmed messages, or one of their exchanges.
+    /// The broker has closed the shared channel.
     ChannelClosed {
+        /// Whether the reply code blames one of the unconfirmed messages. Otherwise it blames one of their exchanges.
         is_about_message: bool,
     },
     ChannelOpened,
     ConnectionLost(Failure),
-    /// An attempt takes so long that the lost connection must be reported.
+    /// Reconnecting takes so long that the relay must be told about the lost connection.
     ConnectIsSlow,
     ConnectFailed(Failure),
+    /// A new connection and its shared channel are open, and have these size limits.
     Connected(MessageLimits),
 }
 
+/// An instruction from the state machine to the driver.
 #[derive(Debug)]
 pub(super) enum Action {
-    /// Publish on the shared channel, in this order, and report the confirm with this tag.
+    /// Publish the message on the shared channel, in the order of the actions. The number is the tag for its confirm.
     Publish(u64, AmqpMessage),
-    /// Publish on a separate channel, after this many failed probes of the destination.
+    /// Publish the message on a separate channel. The number counts the destination's failed probes.
     Probe(AmqpMessage, u32),
     /// Replace the shared channel after this delay, and cancel the probe.
     OpenChannel(Duration),
@@ -58,5 +67,6 @@ pub(super) enum Action {
     Disconnect(Failure),
     /// Connect after this delay.
     Connect(Duration),
+    /// Close the connection, and end the driver.
     Exit,
 }

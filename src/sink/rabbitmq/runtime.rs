@@ -1,4 +1,7 @@
-//! tokio as lapin wants it, except that lapin is given its socket and never connects by itself.
+//! Adapts tokio to the runtime traits of lapin, the AMQP client.
+//!
+//! The sink opens each socket itself, so that it can set up TLS and let [`tap`] inspect the incoming frames. This runtime
+//! therefore provides only tasks and timers, and fails if lapin tries to open a socket.
 
 use std::future::{Future, ready};
 use std::io::{self, Read, Write};
@@ -18,19 +21,19 @@ use tokio_util::io::InspectReader;
 
 use super::tap;
 
-/// A connection to a broker, plain or with TLS, whose bytes the tap is shown.
+/// A plain or TLS connection to a broker. All bytes that are read from it are also passed to a callback.
 pub(super) type BrokerStream =
     Compat<InspectReader<Either<TcpStream, TlsStream<TcpStream>>, tap::OnRead>>;
 
-/// What lapin runs on.
+/// The runtime that lapin's connections use.
 pub(super) type BrokerRuntime = Runtime<RuntimeParts<Tokio, GivenSockets>>;
 
-/// The runtime that this is called in.
+/// Wraps the current tokio runtime for lapin.
 pub(super) fn current() -> BrokerRuntime {
     Runtime::new(RuntimeParts::new(Tokio::current(), GivenSockets(Tokio::current())))
 }
 
-/// tokio's timers, and no sockets but those that lapin is given.
+/// A reactor that provides tokio's timers, and returns `Unsupported` for every socket operation.
 #[derive(Clone, Debug)]
 pub(super) struct GivenSockets(Tokio);
 

@@ -1,4 +1,4 @@
-//! The state of a sink's connection, its channel and its unconfirmed messages.
+//! Tracks a RabbitMQ sink's connection, its channel and its unconfirmed messages, and decides what to publish next.
 //!
 //! ```text
 //!  Withdrawn ◀── Withdraw ── Open ── ChannelClosed ──▶ OpeningChannel
@@ -7,10 +7,14 @@
 //!                              └─ Connected ── Connecting ◀── ConnectionLost, in any phase
 //! ```
 //!
-//! A closed channel ends its unconfirmed messages without an outcome. Each return to `Open` therefore reports a reset, and no
-//! message is accepted until the relay has taken it: the relay would hand over later events before the earlier ones.
+//! Messages normally use one shared channel. If a destination may fail, a *probe* first publishes one of its messages on
+//! a separate channel. Only one probe runs at a time. The relay *withdraws* its deliveries in order to park or skip them.
 //!
-//! Pure: the time is an argument. The [driver](super::driver) supplies the events and carries out the actions.
+//! A closed channel ends its unconfirmed messages without an outcome. Each return to `Open` therefore reports a *reset*,
+//! which tells the relay to enqueue them again. No message is accepted until the relay has taken that report from the
+//! mailbox, because later events would overtake the earlier ones. Reports are numbered from 1 for this purpose.
+//!
+//! This module does no I/O and reads no clock. The [driver](super::driver) supplies the events and carries out the actions.
 
 #[cfg(test)]
 mod tests;
@@ -34,12 +38,13 @@ use crate::sink::{DeliveryId, Outcome, Pace, Report};
 /// each cumulative ack.
 pub(super) const WINDOW: usize = 1000;
 
-/// The part of a grace period that is kept for closing the connection.
+/// The part of the shutdown grace period that is reserved for closing the connection.
 const CLOSE_TIME: Duration = Duration::from_millis(1200);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PublishSettings {
     pub(super) window: usize,
+    /// How long the oldest message may wait for its confirm before the connection counts as lost.
     pub(super) confirm_timeout: Duration,
     /// A key may have several messages in flight, so none may overtake a message that waits for a probe.
     pub(super) is_pipelined: bool,
@@ -48,13 +53,15 @@ pub(super) struct PublishSettings {
 #[derive(Debug)]
 enum Phase {
     Open,
-    /// Confirms are awaited and ignored. After a disconnect, the broker could store those messages behind their successors.
+    /// The relay has withdrawn its deliveries, and their confirms are awaited but not reported. Disconnecting instead would
+    /// be unsafe, because the broker could still store those messages, behind their successors.
     Withdrawn,
     OpeningChannel,
-    /// With the last failure.
+    /// There is no connection. The failure says why it was lost, or why the last attempt failed.
     Connecting(Failure),
 }
 
+/// A message on the shared channel that waits for its publisher confirm.
 #[derive(Debug)]
 pub(super) struct Unconfirmed {
     pub(super) id: DeliveryId,
@@ -67,23 +74,27 @@ pub(super) struct PublishState {
     settings: PublishSettings,
     limits: MessageLimits,
     phase: Phase,
-    /// The number of the report that the relay must take before it may send. `None` until that report is delivered.
+    /// How many reports the relay must have taken before it may send, so that it has seen the last reset. It is `None` from
+    /// the end of `Open` until the reports of the next `Open` are in the mailbox.
     opened_by: Option<u64>,
-    /// Nothing was accepted since the last withdrawal.
+    /// Whether nothing was admitted since the last withdrawal, so that another one has nothing to do.
     is_withdrawn: bool,
-    /// The relay was refused because the window was full.
+    /// Whether a message was refused because too many were in flight, so that the relay waits for `Report::Room`.
     awaits_room: bool,
-    /// Accepted, and not yet examined.
+    /// The messages from the relay that `dispatch` has not examined yet.
     accepted: Vec<AmqpMessage>,
+    /// The messages that wait for the running probe to end, oldest first.
     awaiting_probe: VecDeque<AmqpMessage>,
+    /// The message of the running probe, if there is one.
     probe: Option<(DeliveryId, Envelope)>,
-    /// By tag, so the oldest is first. A returned message has its failure.
+    /// The published messages by tag, so the oldest is first. The failure is set if the broker has returned the message.
     unconfirmed: BTreeMap<u64, (Unconfirmed, Option<Failure>)>,
     next_tag: u64,
+    /// Knows which destinations fail or need a probe.
     destinations: Destinations,
     /// When the broker last confirmed the oldest message, or resumed. `None` while it blocks the connection.
     progress_at: Option<Instant>,
-    /// Closed channels and connection attempts since the last acknowledgement.
+    /// The number of closed channels and connection attempts since the last acknowledgement. It determines the backoff.
     retries: u32,
     deadline: Option<Instant>,
     actions: Vec<Action>,
@@ -122,25 +133,31 @@ impl PublishState {
         self.limits
     }
 
-    /// When a stop gives up waiting for confirms.
+    /// Returns when the sink stops waiting for confirms, or `None` if it was not told to stop.
     pub(super) fn deadline(&self) -> Option<Instant> {
         self.deadline
     }
 
-    /// The limits of a message, if there is room for one beside the relay's `batch`. Otherwise, `Room` or a reset follows.
-    pub(super) fn admit(&mut self, batch: usize, reports_taken: u64) -> Option<MessageLimits> {
-        if reports_taken < self.opened_by? {
+    /// Decides whether the relay may add a message to its batch, and if so returns the size limits for that message. After
+    /// `None`, `Report::Room` or a reset follows. `reports_taken` counts the reports that the relay has taken from the mailbox.
+    pub(super) fn admit(&mut self, batch_len: usize, reports_taken: u64) -> Option<MessageLimits> {
+        let required_reports = self.opened_by?;
+        if reports_taken < required_reports {
             return None;
         }
         self.is_withdrawn = false;
-        let has_room = self.in_flight() + batch < self.settings.window;
-        self.awaits_room |= !has_room;
-        has_room.then_some(self.limits)
+        let has_room = self.in_flight() + batch_len < self.settings.window;
+        if !has_room {
+            self.awaits_room = true;
+            return None;
+        }
+        Some(self.limits)
     }
 
-    /// Empties `batch`. If the channel has closed since its admission, the next reset covers it.
+    /// Takes the admitted messages out of `batch` to publish them. If the channel has closed since their admission, they are
+    /// discarded, because the next reset makes the relay enqueue them again.
     pub(super) fn accept(&mut self, batch: &mut Vec<AmqpMessage>, reports_taken: u64) {
-        if self.opened_by.is_some_and(|number| reports_taken >= number) {
+        if self.opened_by.is_some_and(|required| reports_taken >= required) {
             self.accepted.append(batch);
         }
         batch.clear();
@@ -148,8 +165,9 @@ impl PublishState {
 
     pub(super) fn on_command(&mut self, command: Command, now: Instant) {
         match command {
-            Command::Withdraw if mem::replace(&mut self.is_withdrawn, true) => {}
+            Command::Withdraw if self.is_withdrawn => {}
             Command::Withdraw => {
+                self.is_withdrawn = true;
                 if matches!(self.phase, Phase::Open) {
                     self.stop_accepting(Phase::Withdrawn);
                 }
@@ -166,8 +184,11 @@ impl PublishState {
         match event {
             BrokerEvent::Returned(envelope, failure) => {
                 // A return has no tag. If several messages match it, all are retried.
-                let matching = self.unconfirmed.values_mut().filter(|it| it.0.envelope == envelope);
-                matching.for_each(|(_, returned)| *returned = Some(failure.clone()));
+                for (sent, returned) in self.unconfirmed.values_mut() {
+                    if sent.envelope == envelope {
+                        *returned = Some(failure.clone());
+                    }
+                }
             }
             BrokerEvent::Confirmed { tag, is_ack } => self.on_confirm(tag, is_ack, now),
             BrokerEvent::Probed(probed) => {
@@ -187,9 +208,13 @@ impl PublishState {
             BrokerEvent::ChannelClosed { is_about_message } => {
                 let unconfirmed = self.close_channel(Phase::OpeningChannel);
                 self.destinations.suspect(is_about_message, &unconfirmed, now);
-                let delay = (self.retries > 0).then(|| backoff(self.retries, Class::Transient));
+                let delay = if self.retries > 0 {
+                    backoff(self.retries, Class::Transient)
+                } else {
+                    Duration::ZERO
+                };
                 self.retries = self.retries.saturating_add(1);
-                self.actions.push(Action::OpenChannel(delay.unwrap_or_default()));
+                self.actions.push(Action::OpenChannel(delay));
             }
             BrokerEvent::ChannelOpened => self.open(),
             BrokerEvent::ConnectionLost(failure) => {
@@ -216,17 +241,19 @@ impl PublishState {
     pub(super) fn next_actions(&mut self, now: Instant, actions: &mut Vec<Action>) {
         self.dispatch(now);
         let is_idle = self.in_flight() == 0;
-        if matches!(self.phase, Phase::Withdrawn) && is_idle && self.progress_at.is_some() {
+        let is_blocked = self.progress_at.is_none();
+        if matches!(self.phase, Phase::Withdrawn) && is_idle && !is_blocked {
             self.open();
         }
         if self.deadline.is_some_and(|at| is_idle || now >= at) {
+            // A sink that exits starts no more probes, channels or connections.
             self.actions.retain(|it| matches!(it, Action::Publish(..)));
             self.actions.push(Action::Exit);
         }
         actions.append(&mut self.actions);
     }
 
-    /// `deliver` puts the reports in the mailbox, and returns the number of the last one.
+    /// Passes the pending reports to `deliver`, which must move them to the mailbox and return the number of the last one.
     pub(super) fn flush(&mut self, deliver: impl FnOnce(&mut Vec<Report>) -> u64) {
         if self.reports.is_empty() {
             return;
@@ -237,11 +264,14 @@ impl PublishState {
         }
     }
 
+    /// Counts the accepted messages that have no outcome yet.
     fn in_flight(&self) -> usize {
-        let unpublished = self.accepted.len() + self.awaiting_probe.len();
-        unpublished + self.unconfirmed.len() + usize::from(self.probe.is_some())
+        let waiting = self.accepted.len() + self.awaiting_probe.len();
+        let probing = usize::from(self.probe.is_some());
+        waiting + self.unconfirmed.len() + probing
     }
 
+    /// Routes the messages that were waiting for a probe, and then the newly accepted ones.
     fn dispatch(&mut self, now: Instant) {
         while let Some(message) = self.awaiting_probe.pop_front() {
             if let Some(message) = self.route(message, now) {
@@ -249,23 +279,30 @@ impl PublishState {
                 break;
             }
         }
+
         let mut accepted = mem::take(&mut self.accepted);
         for message in accepted.drain(..) {
             let must_wait = self.settings.is_pipelined && !self.awaiting_probe.is_empty();
-            let waiting = if must_wait { Some(message) } else { self.route(message, now) };
-            self.awaiting_probe.extend(waiting);
+            if must_wait {
+                self.awaiting_probe.push_back(message);
+            } else if let Some(waiting) = self.route(message, now) {
+                self.awaiting_probe.push_back(waiting);
+            }
         }
+        // Keep the allocation for the next batch.
         self.accepted = accepted;
     }
 
-    /// Returns the message if it must wait for the current probe.
+    /// Publishes the message, probes with it or reports it as failed. Returns it instead if it must wait for the running probe.
     fn route(&mut self, message: AmqpMessage, now: Instant) -> Option<AmqpMessage> {
         let id = message.id;
         let envelope = &message.envelope;
         let may_probe = self.probe.is_none();
+        // A suspect is a message that may have closed a channel. It is probed alone, and nothing may overtake it.
         if self.settings.is_pipelined && !may_probe && self.destinations.has_suspects() {
             return Some(message);
         }
+
         match self.destinations.way(id, envelope, may_probe, now) {
             Way::Open if self.destinations.admit(envelope, now) => {
                 let sent = Unconfirmed { id, envelope: envelope.clone(), at: now };
@@ -273,27 +310,33 @@ impl PublishState {
                 self.unconfirmed.insert(self.next_tag, (sent, None));
                 self.actions.push(Action::Publish(self.next_tag, message));
             }
+            // The destination is throttled after a nack.
             Way::Open => self.report(id, Outcome::Returned(error::nacked(envelope))),
-            Way::Try(tries) => {
+            Way::Try(failed_probes) => {
                 self.probe = Some((id, envelope.clone()));
-                self.actions.push(Action::Probe(message, tries));
+                self.actions.push(Action::Probe(message, failed_probes));
             }
             Way::Wait => return Some(message),
+            // The destination is known to fail, so the message is not published.
             Way::Back(failure) => self.report(id, Outcome::Returned(failure)),
         }
         None
     }
 
     fn on_confirm(&mut self, tag: u64, is_ack: bool, now: Instant) {
-        if self.unconfirmed.keys().next() == Some(&tag) {
-            self.progress_at = self.progress_at.and(Some(now));
+        let is_oldest = self.unconfirmed.keys().next() == Some(&tag);
+        let is_blocked = self.progress_at.is_none();
+        if is_oldest && !is_blocked {
+            self.progress_at = Some(now);
         }
+
         let Some((sent, returned)) = self.unconfirmed.remove(&tag) else { return };
         let outcome = error::outcome(&sent.envelope, returned, is_ack);
         let outcome = self.destinations.confirmed(&sent.envelope, outcome, now);
         self.report(sent.id, outcome);
     }
 
+    /// Queues a delivery's outcome for the relay, unless the relay has withdrawn the delivery.
     fn report(&mut self, id: DeliveryId, outcome: Outcome) {
         if matches!(self.phase, Phase::Withdrawn) {
             return;
@@ -302,15 +345,25 @@ impl PublishState {
             self.retries = 0;
         }
         self.reports.push(Report::Outcome(id, outcome));
-        self.reports.extend(mem::take(&mut self.awaits_room).then_some(Report::Room));
+        if self.awaits_room {
+            self.awaits_room = false;
+            self.reports.push(Report::Room);
+        }
     }
 
+    /// Expires old suspicions about messages, and drops the connection if the oldest confirm is overdue.
     fn on_tick(&mut self, server: &str, now: Instant) {
         self.destinations.forget(now);
-        let oldest = self.unconfirmed.values().next().zip(self.progress_at);
-        let waited = oldest.map(|((sent, _), since)| now.duration_since(sent.at.max(since)));
-        if waited >= Some(self.settings.confirm_timeout) {
-            self.unconfirmed.values().for_each(|(it, _)| self.destinations.doubt(&it.envelope));
+
+        let Some((oldest, _)) = self.unconfirmed.values().next() else { return };
+        // The timeout does not run while the broker blocks the connection.
+        let Some(progress_at) = self.progress_at else { return };
+        let waited = now.duration_since(oldest.at.max(progress_at));
+        if waited >= self.settings.confirm_timeout {
+            // Any of these destinations may have stalled the channel, so each must pass a probe.
+            for (sent, _) in self.unconfirmed.values() {
+                self.destinations.doubt(&sent.envelope);
+            }
             let message = format!("RabbitMQ at `{server}` is not sending publisher confirms");
             self.on_event(
                 BrokerEvent::ConnectionLost(Failure::transient(message).unconfirmed()),
@@ -319,6 +372,7 @@ impl PublishState {
         }
     }
 
+    /// Enters `phase`, and discards the messages that were not yet published.
     fn stop_accepting(&mut self, phase: Phase) {
         self.phase = phase;
         self.opened_by = None;
@@ -326,6 +380,7 @@ impl PublishState {
         self.awaiting_probe.clear();
     }
 
+    /// Enters `phase` and forgets all messages. Returns those that were unconfirmed on the shared channel.
     fn close_channel(&mut self, phase: Phase) -> Vec<Unconfirmed> {
         self.stop_accepting(phase);
         self.probe = None;
@@ -345,7 +400,7 @@ impl PublishState {
 }
 
 fn backoff(retries: u32, class: Class) -> Duration {
-    // Any other failure waits for an operator.
+    // A failure that is not transient needs an operator, so it is retried less often.
     let longest = Duration::from_secs(if class == Class::Transient { 5 } else { 30 });
     Pauses { first: Duration::from_millis(100), longest }.after(retries.saturating_sub(1))
 }

@@ -1,4 +1,4 @@
-//! What a server says that lapin keeps to itself, read on its way to lapin.
+//! Inspects the frames that the broker sends to lapin, the AMQP client. The sink needs two facts that lapin hides:
 //!
 //! - `connection.start` names the server's version and its SASL mechanisms.
 //! - RabbitMQ returns a message that no queue takes, and then acknowledges it like any other. lapin
@@ -16,58 +16,59 @@ use parking_lot::Mutex;
 
 use super::message::Envelope;
 
-/// What was read of one connection.
+/// The facts collected from one connection's incoming frames.
 #[derive(Debug, Default)]
 pub(super) struct Tap {
     greeting: OnceLock<Greeting>,
-    /// By channel.
+    /// The returned messages that the sink has not taken yet, by channel number.
     returns: Mutex<HashMap<u16, Vec<(Envelope, basic::Return)>>>,
 }
 
-/// What `connection.start` says that matters here.
+/// The server's description of itself in `connection.start`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Greeting {
-    /// `RabbitMQ`
+    /// The product name, such as `RabbitMQ`.
     pub(super) product: String,
-    /// `4.0.5`
+    /// The product version, such as `4.0.5`.
     pub(super) version: String,
     /// SASL mechanisms, with a space between them.
     pub(super) mechanisms: String,
 }
 
-/// Is shown everything that is read from the server.
+/// A callback that receives all bytes that are read from the server.
 pub(super) type OnRead = Box<dyn FnMut(&[u8]) + Send>;
 
 impl Tap {
-    /// Reads what the server sends, in whatever pieces it comes.
+    /// Returns the callback that feeds this tap. It buffers incomplete frames, so the bytes may arrive in chunks of any size.
     pub(super) fn reader(self: &Arc<Self>) -> OnRead {
         let tap = Arc::clone(self);
-        let mut bytes = Vec::new();
-        let mut returned = HashMap::new();
-        Box::new(move |read| {
-            bytes.extend_from_slice(read);
-            let mut rest = bytes.as_slice();
-            // lapin reads the same bytes, and ends the connection over a frame that is invalid or too large.
-            while let Ok((behind, frame)) = parse_frame(rest) {
-                tap.note(frame, &mut returned);
-                rest = behind;
+        let mut buffer = Vec::new();
+        let mut awaiting_header = HashMap::new();
+        Box::new(move |chunk| {
+            buffer.extend_from_slice(chunk);
+            let mut rest = buffer.as_slice();
+            // Parse errors need no handling: lapin reads the same bytes, and disconnects if a frame is invalid or too large.
+            while let Ok((after_frame, frame)) = parse_frame(rest) {
+                tap.note(frame, &mut awaiting_header);
+                rest = after_frame;
             }
-            let done = bytes.len() - rest.len();
-            bytes.drain(..done);
+            let parsed_len = buffer.len() - rest.len();
+            buffer.drain(..parsed_len);
         })
     }
 
-    /// `returned` has the returns whose properties are still to come, by channel.
-    fn note(&self, frame: AMQPFrame, returned: &mut HashMap<u16, basic::Return>) {
+    /// Records a greeting or a returned message. The message ID of a `basic.return` follows in a header frame, and until then
+    /// the return is kept in `awaiting_header` under its channel number.
+    fn note(&self, frame: AMQPFrame, awaiting_header: &mut HashMap<u16, basic::Return>) {
         match frame {
             AMQPFrame::Method(_, AMQPClass::Connection(connection::AMQPMethod::Start(start))) => {
                 self.greeting.get_or_init(|| Greeting::new(&start));
             }
             AMQPFrame::Method(channel, AMQPClass::Basic(basic::AMQPMethod::Return(method))) => {
-                returned.insert(channel, method);
+                awaiting_header.insert(channel, method);
             }
             AMQPFrame::Header(channel, header) => {
-                let Some(method) = returned.remove(&channel) else { return };
+                let Some(method) = awaiting_header.remove(&channel) else { return };
                 let message_id = header.properties.message_id().clone().unwrap_or_default();
                 let envelope = Envelope {
                     exchange: method.exchange.as_str().into(),
@@ -80,7 +81,7 @@ impl Tap {
         }
     }
 
-    /// What the server said first, once it has.
+    /// Returns the server's greeting, or `None` if it has not arrived.
     pub(super) fn greeting(&self) -> Option<&Greeting> {
         self.greeting.get()
     }
@@ -121,6 +122,9 @@ mod tests {
 
     use super::*;
 
+    const NO_ROUTE_REPLY_CODE: u16 = 312;
+    const BASIC_CLASS_ID: u16 = 60;
+
     fn bytes(frames: &[AMQPFrame]) -> Vec<u8> {
         let write = |bytes, frame| gen_frame(frame)(bytes).unwrap();
         frames.iter().fold(Vec::new().into(), write).into_inner().0
@@ -141,16 +145,16 @@ mod tests {
         AMQPFrame::Method(0, AMQPClass::Connection(connection::AMQPMethod::Start(start)))
     }
 
-    /// A message comes back on `channel`.
+    /// Builds the frames with which the broker returns the message `id` as unroutable.
     fn returned(channel: u16, id: u8) -> [AMQPFrame; 3] {
         let method = basic::Return {
-            reply_code: 312,
+            reply_code: NO_ROUTE_REPLY_CODE,
             reply_text: "NO_ROUTE".into(),
             exchange: "x".into(),
             routing_key: "k".into(),
         };
         let header = AMQPContentHeader {
-            class_id: 60,
+            class_id: BASIC_CLASS_ID,
             body_size: 3,
             properties: BasicProperties::default().with_message_id(id.to_string().into()),
         };
@@ -176,9 +180,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_returned_is_known_however_it_comes(
+        fn the_greeting_and_returns_are_recorded_for_any_chunk_size(
+            // Each message has a channel number, and is either returned or not.
             messages in prop::collection::vec((1_u16..4, any::<bool>()), 0..20),
-            size in 1_usize..300,
+            chunk_size in 1_usize..300,
         ) {
             let mut frames = vec![start()];
             for (id, (channel, is_returned)) in (0..).zip(&messages) {
@@ -187,16 +192,18 @@ mod tests {
                 }
                 frames.push(ack(*channel));
             }
+
             let tap = Arc::new(Tap::default());
             let mut reader = tap.reader();
-            bytes(&frames).chunks(size).for_each(&mut reader);
+            bytes(&frames).chunks(chunk_size).for_each(&mut reader);
+
             let greeting = tap.greeting().unwrap();
             prop_assert_eq!((&*greeting.product, &*greeting.version), ("RabbitMQ", "4.0.5"));
             prop_assert_eq!(&greeting.mechanisms, "PLAIN AMQPLAIN");
             for channel in 1..4 {
-                let returned = (0..).zip(&messages).filter(|(_, it)| **it == (channel, true));
-                let expected: Vec<_> = returned.map(|(id, _)| (envelope(id), 312)).collect();
-                let taken = tap.take_returns(channel).into_iter().map(|(it, method)| (it, method.reply_code));
+                let returned = (0..).zip(&messages).filter(|(_, (sent_on, is_returned))| *sent_on == channel && *is_returned);
+                let expected: Vec<_> = returned.map(|(id, _)| (envelope(id), NO_ROUTE_REPLY_CODE)).collect();
+                let taken = tap.take_returns(channel).into_iter().map(|(message, method)| (message, method.reply_code));
                 prop_assert_eq!(taken.collect::<Vec<_>>(), expected);
                 prop_assert!(tap.take_returns(channel).is_empty(), "once");
             }

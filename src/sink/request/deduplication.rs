@@ -1,4 +1,5 @@
-//! The ID by which a receiver recognizes a redelivery.
+//! Computes the ID by which an HTTP or NATS receiver recognizes a redelivered event. The request driver sends it with
+//! each event. It stays the same across retries and restarts, and differs between messages.
 
 use std::borrow::Cow;
 
@@ -8,46 +9,66 @@ use crate::outbox::Role;
 use crate::primitives::timestamp::Timestamp;
 use crate::routing::{RESENT, RoutedEvent};
 
+/// How many bytes of the SHA-256 hash form the ID.
+const ID_BYTES: usize = 16;
+
+/// The length prefix of a NULL field, which distinguishes it from an empty one.
+const NULL_LENGTH: u64 = u64::MAX;
+
+/// Returns the ID of `event` as 32 hexadecimal digits. `relay` is the relay's name.
+///
 /// A receiver acknowledges and discards an ID that it has seen, so a collision is a silent loss. Event IDs repeat across
-/// tables and after a sequence restarts, so the hash covers the whole message, except a read time. Resends, dead letters and the repeats of a
-/// Cassandra sweep differ in a header.
+/// tables and after a sequence restarts, so the hash covers the whole message, except the time at which a poller read it.
+/// Resends, dead letters and events that the Cassandra backend repeats on purpose differ in a header, and so get new IDs.
 pub(super) fn deduplication_id(relay: &str, is_polling: bool, event: &RoutedEvent) -> String {
-    let read_at = is_polling.then(|| read_time(event)).flatten();
-    let stable = |part| without(part, read_at.as_deref());
+    let read_at = if is_polling { read_time(event) } else { None };
+    let without_read_time = |part| without(part, read_at.as_deref());
     let mut hash = Context::new(&SHA256);
-    let mut add = |part: Option<&[u8]>| {
-        hash.update(&part.map_or(u64::MAX, |it| it.len() as u64).to_be_bytes());
+    // Each field is prefixed with its length, so that the boundaries between fields affect the hash.
+    let mut hash_field = |part: Option<&[u8]>| {
+        let length = part.map_or(NULL_LENGTH, |bytes| bytes.len() as u64);
+        hash.update(&length.to_be_bytes());
         hash.update(part.unwrap_or_default());
     };
+
     let row = &event.event;
     for text in [relay, &row.shape.schema, &row.shape.table, &event.destination.name()] {
-        add(Some(text.as_bytes()));
+        hash_field(Some(text.as_bytes()));
     }
-    add(Some(&event.id));
-    add(row.text(Role::AggregateId));
-    add(Some(&row.created_at_micros().unwrap_or_default().to_be_bytes()));
-    add(event.value.as_deref().map(stable).as_deref());
+    hash_field(Some(&event.id));
+    hash_field(row.text(Role::AggregateId));
+    hash_field(Some(&row.created_at_micros().unwrap_or_default().to_be_bytes()));
+    hash_field(event.value.as_deref().map(without_read_time).as_deref());
     for (name, value) in event.headers.iter() {
-        add(Some(name.as_bytes()));
-        add(value.map(|it| stable(it)).as_deref());
+        hash_field(Some(name.as_bytes()));
+        hash_field(value.map(|it| without_read_time(it)).as_deref());
     }
-    let prefix = hash
-        .finish()
-        .as_ref()
-        .iter()
-        .take(16)
-        .fold(0_u128, |all, byte| all << 8 | u128::from(*byte));
+
+    let digest = hash.finish();
+    let mut prefix = 0_u128;
+    for byte in digest.as_ref().iter().take(ID_BYTES) {
+        prefix = (prefix << 8) | u128::from(*byte);
+    }
     format!("{prefix:032x}")
 }
 
-/// A polled row without a creation time is dated by its read, which differs after a restart. A resend has the time of its request.
+/// Returns the time at which a polled row was read, if its message may contain that time, which differs after a restart.
+///
+/// The poller uses the read time as the commit time. It dates the message unless the row has a creation time, or the
+/// message is a resend, which has the time of its request.
 fn read_time(event: &RoutedEvent) -> Option<String> {
-    let is_dated = event.event.created_at_micros().is_some()
+    let has_stable_time = event.event.created_at_micros().is_some()
         || event.headers.iter().any(|(name, _)| name == RESENT);
-    (!is_dated).then(|| Timestamp::from_micros(event.transaction.commit_time_micros).to_string())
+    (!has_stable_time)
+        .then(|| Timestamp::from_micros(event.transaction.commit_time_micros).to_string())
 }
 
+/// Removes every occurrence of `time` from `part`. Bytes that are not UTF-8 are returned unchanged.
 fn without<'a>(part: &'a [u8], time: Option<&str>) -> Cow<'a, [u8]> {
-    let rest = time.and_then(|time| Some(str::from_utf8(part).ok()?.replace(time, "")));
-    rest.map_or(Cow::Borrowed(part), |it| Cow::Owned(it.into_bytes()))
+    if let Some(time) = time
+        && let Ok(text) = str::from_utf8(part)
+    {
+        return Cow::Owned(text.replace(time, "").into_bytes());
+    }
+    Cow::Borrowed(part)
 }

@@ -1,4 +1,5 @@
-//! The task that sends the requests and reconnects.
+//! Runs the background task of an HTTP or NATS sink. It takes events from the inbox, sends one request for each, reports
+//! the outcomes to the relay's mailbox, and reconnects with backoff. Retrying an event is left to the relay.
 
 use std::iter;
 use std::pin::pin;
@@ -21,26 +22,31 @@ use crate::sink::{DeliveryId, Report};
 
 const RECONNECT: Pauses =
     Pauses { first: Duration::from_millis(100), longest: Duration::from_secs(5) };
-/// A failure that lowers no limit, such as status 500, keeps its slot this long. That bounds the load until a breaker opens.
+/// How long a request still counts as in flight after it found the receiver unavailable, as with status 500. Such a failure
+/// does not make the relay lower its concurrency, so this delay bounds the load until a circuit breaker opens.
 const FAILURE_DELAY: Duration = Duration::from_millis(50);
 
 pub(super) struct RequestDriver<C> {
     pub connector: C,
     pub inbox: Arc<RequestInbox>,
     pub relay: String,
+    /// Whether the source polls its tables, which affects the deduplication IDs.
     pub is_polling: bool,
     pub metrics: SinkMetrics,
+    /// The events whose `Retry-After` has not passed yet.
     pub throttled: ThrottledEvents,
 }
 
 impl<C: Connector> RequestDriver<C> {
+    /// Sends events until the sink stops. `connection` is the result of the first attempt to connect.
     pub(super) async fn run(self, mut connection: Result<C::Connection, Failure>) {
         let mut failures = 0;
         loop {
             self.inbox.mailbox.set_connected(connection.is_ok());
             match connection {
                 Ok(connection) => {
-                    self.inbox.open(failures > 0);
+                    let was_blocked = failures > 0;
+                    self.inbox.open(was_blocked);
                     self.serve(&connection).await;
                     self.inbox.close();
                     failures = 0;
@@ -53,33 +59,41 @@ impl<C: Connector> RequestDriver<C> {
             if self.inbox.is_finishing() {
                 return;
             }
+
+            // Wait for the backoff, unless an operator asks for a retry first.
             timeout(RECONNECT.after(failures), self.inbox.hurried.notified()).await.ok();
-            connection =
-                Box::pin(self.connector.connect()).await.inspect(|_| self.metrics.reconnects.inc());
+            connection = Box::pin(self.connector.connect()).await;
+            if connection.is_ok() {
+                self.metrics.reconnects.inc();
+            }
         }
     }
 
-    /// Before a reconnect it awaits the requests in flight, so that none can arrive after its retry.
+    /// Sends events on `connection` until it closes, the receiver is unreachable or the sink stops. In the last two cases, it
+    /// first awaits the requests in flight, so that none can arrive after its retry.
     async fn serve(&self, connection: &C::Connection) {
         let mut in_flight = FuturesUnordered::new();
-        let mut is_interrupted = false;
+        let mut must_reconnect = false;
         let mut closed = pin!(connection.closed());
         let mut reports = Vec::new();
         loop {
-            if !is_interrupted {
+            if !must_reconnect {
                 let events = self.inbox.take(self.connector.concurrency() - in_flight.len());
                 in_flight
                     .extend(events.into_iter().map(|(id, event)| self.send(connection, id, event)));
             }
             self.inbox.mailbox.put_all(reports.drain(..));
-            if in_flight.is_empty() && (is_interrupted || self.inbox.is_finishing()) {
+            if in_flight.is_empty() && (must_reconnect || self.inbox.is_finishing()) {
                 return;
             }
             tokio::select! {
                 Some(first) = in_flight.next() => {
+                    // Collect the other replies that have arrived too, to report them in one batch.
                     let ready = iter::from_fn(|| in_flight.next().now_or_never().flatten());
                     for (id, reply) in iter::once(first).chain(ready) {
-                        is_interrupted |= matches!(reply, Reply::Unreachable(_));
+                        if matches!(reply, Reply::Unreachable(_)) {
+                            must_reconnect = true;
+                        }
                         reports.push(Report::Outcome(id, reply.into_outcome()));
                     }
                 }
@@ -89,21 +103,24 @@ impl<C: Connector> RequestDriver<C> {
         }
     }
 
+    /// Sends one event. If its `Retry-After` has not passed, repeats its last failure instead.
     async fn send(
         &self,
         connection: &C::Connection,
         id: DeliveryId,
         event: RoutedEvent,
     ) -> (DeliveryId, Reply) {
-        let mut hash = deduplication_id(&self.relay, self.is_polling, &event);
+        let mut dedup_id = deduplication_id(&self.relay, self.is_polling, &event);
+        // Rows that `pgoutbox recover` sends again need new IDs, or the receiver would discard them.
         if C::RENEWS_IDS
             && let Some(count) = self.inbox.recoveries_of(&event.event.shape)
         {
-            hash = format!("{hash}-{count}");
+            dedup_id = format!("{dedup_id}-{count}");
         }
-        let reply = match self.throttled.pending(&hash) {
+
+        let reply = match self.throttled.pending(&dedup_id) {
             Some(reply) => reply,
-            None => self.throttled.record(&hash, connection.send(&event, &hash).await),
+            None => self.throttled.record(&dedup_id, connection.send(&event, &dedup_id).await),
         };
         if matches!(&reply, Reply::Failed(failure) if failure.kind() == FailureKind::Unavailable) {
             sleep(FAILURE_DELAY).await;

@@ -1,4 +1,7 @@
-//! The state machine between models of a relay, a driver and a broker.
+//! Tests the RabbitMQ state machine against models of the relay, the sink's driver and the broker.
+//!
+//! Each delivery must end with one truthful outcome or with a *reset*, the report that tells the relay to enqueue all
+//! unsettled deliveries again. A *probe* is a single message on a separate channel, which tests a destination.
 
 use std::collections::BTreeSet;
 
@@ -13,27 +16,38 @@ const LIMITS: MessageLimits = MessageLimits { frame: 4096, body: 100 };
 const SMALL_WINDOW: usize = 5;
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The value of [`Step::EndProbe`] with which the broker stores and acknowledges the message.
+const PROBE_ACKNOWLEDGED: u8 = 0;
+
+/// One thing that the relay or the broker does. A step that is impossible in the current state has no effect.
 #[derive(Clone, Copy, Debug)]
 enum Step {
-    /// With the message ID, which deliveries can share.
+    /// The relay adds a message with this message ID to its batch. Several deliveries can share an ID.
     Enqueue(u8),
+    /// The relay hands its batch to the sink.
     Seal,
     TakeReports,
+    /// The relay takes all its deliveries back.
     Withdraw,
     RetryNow,
-    /// These three take an index into the unconfirmed messages.
+    /// The broker acks a message. Like `Nack` and `Return`, it has an index into the unconfirmed ones, modulo their count.
     Ack(usize),
     Nack(usize),
     Return(usize),
+    /// The running probe is acknowledged (0), has its message rejected (1), times out (2) or has its exchange rejected (3).
     EndProbe(u8),
+    /// The broker closes the channel, and blames a message (`true`) or an exchange (`false`).
     CloseChannel(bool),
     LoseConnection,
     Block,
     Unblock,
+    /// The attempt to reopen the channel or the connection succeeds (`true`) or fails (`false`).
     Recover(bool),
+    /// This many seconds pass.
     Wait(u64),
 }
 
+/// The state of the connection and its shared channel.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Link {
     Up,
@@ -41,6 +55,7 @@ enum Link {
     NeedsConnection,
 }
 
+/// A message that the broker has received, but not yet confirmed.
 struct Published {
     tag: u64,
     id: DeliveryId,
@@ -48,20 +63,24 @@ struct Published {
     is_returned: bool,
 }
 
+/// The state machine, together with the state of the simulated broker and relay.
 struct Model {
     state: PublishState,
     now: Instant,
     link: Link,
     is_blocked: bool,
     published: Vec<Published>,
+    /// The delivery of the running probe.
     probe: Option<DeliveryId>,
+    /// The deliveries that the broker has stored in a queue.
     stored: BTreeSet<DeliveryId>,
     mailbox: Vec<Report>,
     taken: u64,
     batch: Vec<AmqpMessage>,
     next_id: u64,
-    /// Handed over, and neither reported nor covered by a reset.
+    /// The deliveries that the relay has enqueued, and for which it has seen neither an outcome nor a reset.
     unsettled: BTreeSet<DeliveryId>,
+    /// Whether the sink has refused a message, and has not reported `Room` since.
     is_refused: bool,
     acknowledged: usize,
 }
@@ -92,9 +111,17 @@ impl Model {
         }
     }
 
+    fn without_pipelining() -> Self {
+        let is_pipelined = false;
+        Self::new(is_pipelined)
+    }
+
+    /// Applies each step, and then carries out the reports and actions that it causes.
     fn run(&mut self, steps: impl IntoIterator<Item = Step>) {
         for step in steps {
-            if let Some(event) = self.relay(step).and_then(|step| self.broker(step)) {
+            if let Some(broker_step) = self.relay(step)
+                && let Some(event) = self.broker(broker_step)
+            {
                 self.state.on_event(event, self.now);
             }
             let mut actions = Vec::new();
@@ -109,18 +136,22 @@ impl Model {
         }
     }
 
-    /// Returns a step that is not the relay's.
+    /// Applies `step` if it is one of the relay's. Otherwise returns it, so that the broker can apply it.
     fn relay(&mut self, step: Step) -> Option<Step> {
         match step {
             Step::Enqueue(_) if self.state.admit(self.batch.len(), self.taken).is_none() => {
                 self.is_refused = true;
             }
-            Step::Enqueue(name) => {
+            Step::Enqueue(message_number) => {
                 self.next_id += 1;
                 let id = DeliveryId(self.next_id);
-                let exchange = (name % 2).to_string().into();
-                let envelope =
-                    Envelope { exchange, routing_key: "k".into(), message_id: vec![name].into() };
+                // The messages are spread over two exchanges.
+                let exchange = (message_number % 2).to_string().into();
+                let envelope = Envelope {
+                    exchange,
+                    routing_key: "k".into(),
+                    message_id: vec![message_number].into(),
+                };
                 let properties = lapin::BasicProperties::default();
                 self.batch.push(AmqpMessage { id, envelope, properties, body: Bytes::new() });
                 self.unsettled.insert(id);
@@ -158,6 +189,7 @@ impl Model {
         }
     }
 
+    /// Applies `step` to the broker. Returns the event that the sink sees, or `None` if the step is impossible now.
     fn broker(&mut self, step: Step) -> Option<BrokerEvent> {
         let failure = || Failure::transient("injected");
         let count = self.published.len();
@@ -180,7 +212,9 @@ impl Model {
             (Step::Ack(index) | Step::Nack(index), _) => {
                 let sent = self.published.remove(index.checked_rem(count)?);
                 let is_ack = matches!(step, Step::Ack(_));
-                self.stored.extend((is_ack && !sent.is_returned).then_some(sent.id));
+                if is_ack && !sent.is_returned {
+                    self.stored.insert(sent.id);
+                }
                 BrokerEvent::Confirmed { tag: sent.tag, is_ack }
             }
             (Step::Return(index), _) => {
@@ -190,9 +224,11 @@ impl Model {
             }
             (Step::EndProbe(result), _) => {
                 let id = self.probe.take()?;
-                self.stored.extend((result == 0).then_some(id));
+                if result == PROBE_ACKNOWLEDGED {
+                    self.stored.insert(id);
+                }
                 BrokerEvent::Probed(match result {
-                    0 => Probed::Takes(Outcome::Acknowledged),
+                    PROBE_ACKNOWLEDGED => Probed::Takes(Outcome::Acknowledged),
                     1 => Probed::Takes(Outcome::Rejected(failure())),
                     2 => Probed::Silent(failure()),
                     _ => Probed::Refuses(failure()),
@@ -233,6 +269,7 @@ impl Model {
         }
     }
 
+    /// Asserts that publishing `id` now neither exceeds the in-flight limit nor risks reordering.
     fn check_publish(&self, id: DeliveryId) {
         assert_eq!(self.link, Link::Up);
         assert!(self.unsettled.contains(&id), "{id:?} is published after its reset");
@@ -251,14 +288,16 @@ impl Model {
         self.published.clear();
     }
 
+    /// Restores the connection, and acknowledges every message that can still be in flight.
     fn heal(&mut self) {
         self.run([Step::Seal, Step::Recover(true), Step::Unblock, Step::RetryNow]);
         for _ in 0..=SMALL_WINDOW {
-            self.run([Step::Ack(0), Step::EndProbe(0), Step::TakeReports]);
+            self.run([Step::Ack(0), Step::EndProbe(PROBE_ACKNOWLEDGED), Step::TakeReports]);
         }
     }
 }
 
+/// Generates a random step. The weights favor normal traffic over faults.
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         14 => (0..4_u8).prop_map(Step::Enqueue),
@@ -292,6 +331,8 @@ proptest! {
         model.heal();
         prop_assert!(model.unsettled.is_empty(), "{:?} are stuck", model.unsettled);
         prop_assert!(!model.is_refused, "the relay waits for room");
+
+        // Whatever happened before, the sink must still deliver a new message.
         let acknowledged = model.acknowledged;
         model.run([Step::Enqueue(0)]);
         model.heal();
@@ -301,7 +342,7 @@ proptest! {
 
 #[test]
 fn the_confirm_timeout_excludes_the_time_in_which_the_broker_blocks() {
-    let mut model = Model::new(false);
+    let mut model = Model::without_pipelining();
     model.run([Step::Enqueue(0), Step::Seal, Step::Block, Step::Wait(100), Step::Unblock]);
     model.run([Step::Wait(CONFIRM_TIMEOUT.as_secs() - 1)]);
     assert_eq!(model.link, Link::Up);
@@ -312,7 +353,7 @@ fn the_confirm_timeout_excludes_the_time_in_which_the_broker_blocks() {
 #[test]
 fn only_a_confirm_of_the_oldest_message_restarts_the_confirm_timeout() {
     for (index, link) in [(0, Link::Up), (1, Link::NeedsConnection)] {
-        let mut model = Model::new(false);
+        let mut model = Model::without_pipelining();
         let wait = Step::Wait(CONFIRM_TIMEOUT.as_secs() - 1);
         model.run([Step::Enqueue(0), Step::Enqueue(1), Step::Seal, wait, Step::Ack(index), wait]);
         assert_eq!(model.link, link);
@@ -321,8 +362,9 @@ fn only_a_confirm_of_the_oldest_message_restarts_the_confirm_timeout() {
 
 #[test]
 fn a_stop_waits_for_confirms_until_its_deadline() {
+    // Of the 10 s of grace, 1.2 s are reserved for closing the connection, so the wait for confirms is over after 9 s.
     for (step, exits) in [(Step::Wait(1), false), (Step::Wait(9), true), (Step::Ack(0), true)] {
-        let mut model = Model::new(false);
+        let mut model = Model::without_pipelining();
         let mut actions = Vec::new();
         model.state.on_command(Command::Stop(model.now + Duration::from_secs(10)), model.now);
         model.run([Step::Enqueue(0), Step::Seal, step]);
