@@ -1,5 +1,5 @@
-//! The PostgreSQL backend. A folder uses only those above it, and `source` and `jobs` do not use each other.
-//! ARCHITECTURE.md has a diagram, and `tests/layering` enforces it.
+//! Implements the PostgreSQL backend. Each module below uses only those that are declared before it, and `source` and
+//! `jobs` do not use each other. ARCHITECTURE.md describes them, and `tests/layering` enforces the order.
 
 pub mod client;
 pub mod replication;

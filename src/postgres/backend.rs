@@ -1,4 +1,12 @@
-//! PostgreSQL as a backend of the relay: chooses between the slot and polling, waits in standby, and explains failures.
+//! Implements the relay's [`Backend`] for PostgreSQL. The supervisor calls it to open each session, and after one fails.
+//!
+//! It waits as a standby while another instance is active, chooses between the slot and polling, and explains failures.
+//!
+//! - The *lease* is the expiring claim of an instance that reads the tables, and so does not hold the slot.
+//! - The *epoch* is a number in the stored state that each session raises, to fence off earlier sessions.
+//! - A *setback* is a failure that keeps the relay halted until a session gets past the position where it occurred.
+//! - A row is *unsendable* if the walsender fails whenever it tries to send that row.
+//! - A *preview* is a read-only trial. A *printing trial* advances a stored position, but only prints the events.
 
 mod comparison;
 mod source;
@@ -43,15 +51,18 @@ use crate::relay::resend::Resender;
 use crate::relay::store::{SessionStart, Store, StoreContent};
 use crate::report::finding::Finding;
 
+/// The backend's settings, and the state that it carries from one session to the next.
 #[derive(Debug)]
 pub struct Postgres {
     pub source: PostgresConfig,
     pub settings: Settings,
-    /// How the last stream failed. Without it, the next one starts at the slot's position.
+    /// How the previous session failed. If this is `None`, the next stream starts at the slot's position.
     lost: Option<Lost>,
-    /// The last failure that was not transient, until a stream gets past it.
+    /// The last session whose failure was not transient. It is kept until a stream gets past that failure.
     setback: Option<Lost>,
+    /// What this instance has observed of the slot's holder while waiting for it.
     standby: Standby,
+    /// Identifies the events that were read from the tables, and that the slot may stream again.
     overlap: Overlap,
     receipts: SessionReceipts,
 }
@@ -60,7 +71,7 @@ impl Backend for Postgres {
     type Source = PostgresSource;
 
     fn cursor_name(&self) -> Option<String> {
-        self.source.slot.clone().filter(|_| self.source.mode == SourceMode::Wal)
+        if self.source.mode == SourceMode::Wal { self.source.slot.clone() } else { None }
     }
 
     async fn preflight(&self, config: &Config) -> Result<Vec<Notice>, Failure> {
@@ -72,12 +83,16 @@ impl Backend for Postgres {
         }
         let report = checked(config, &self.settings).await?;
         let text = |finding: &Finding| format!("{}: {}", finding.subject, finding.message);
-        let warnings =
-            report.warnings().map(|it| Notice::Warning { message: text(it), fix: it.fix.clone() });
-        Ok(warnings.chain(report.restricted.iter().map(|it| Notice::Info(text(it)))).collect())
+        let warnings = report
+            .warnings()
+            .map(|finding| Notice::Warning { message: text(finding), fix: finding.fix.clone() });
+        // These findings describe what is deliberately left out of a table.
+        let restrictions = report.restricted.iter().map(|finding| Notice::Info(text(finding)));
+        Ok(warnings.chain(restrictions).collect())
     }
 
     async fn is_over_budget(&self, config: &Config) -> Result<bool, Failure> {
+        // Only a permanent slot retains WAL.
         if self.cursor_name().is_none() {
             return Ok(false);
         }
@@ -91,17 +106,23 @@ impl Backend for Postgres {
         if let Some(TrialSource::Preview(start)) = &config.source.trial {
             return open_preview(context, start).await;
         }
-        self.setback.take_if(|_| !context.has_setback);
+
+        if !context.has_setback {
+            self.setback = None;
+        }
         let mut report = self.checked_and_free(context).await?;
         self.receipts.store_unrecorded(&self.settings, &context.config.source).await?;
         let skipped = Box::pin(first_start::skipped_rows(&self.settings, &config, &report)).await?;
-        let opened = match report
-            .view
-            .as_mut()
-            .map_or(Action::Stream, |view| take::plan(&context.config.source, view))
-        {
-            action @ (Action::Poll | Action::Backfill) => {
-                self.tell_what_a_failover_lost(None, context.journal).await;
+
+        let action = match &mut report.view {
+            Some(view) => take::plan(&context.config.source, view),
+            // The relay has no stored state.
+            None => Action::Stream,
+        };
+        let opened = match action {
+            Action::Poll | Action::Backfill => {
+                let known_primary = None;
+                self.tell_what_a_failover_lost(known_primary, context.journal).await;
                 self.start_polling(context, action).await?
             }
             action => match self.start_streaming(context, &report, action).await {
@@ -111,6 +132,7 @@ impl Backend for Postgres {
                 }
             },
         };
+
         if matches!(opened, Opened::Stream(_)) {
             self.lost = None;
             self.standby = Standby::default();
@@ -131,44 +153,51 @@ impl Backend for Postgres {
     ) -> (Failure, Option<Setback>) {
         let config = &config.for_postgres(&self.source);
         self.receipts.unrecorded.extend(unrecorded);
-        let left = source.abandon().await;
-        let mut lost = Lost {
+        let remains = source.abandon().await;
+        let mut failed = Lost {
             failure: Box::pin(self.retry_if_recoverable(config, failure)).await,
             position,
-            left,
+            left: remains,
         };
-        let is_lasting = lost.failure.class() != Class::Transient;
-        let is_row = is_lasting && lost.left.unsendable.is_some();
+        let is_permanent = failed.failure.class() != Class::Transient;
+        let is_row_unsendable = is_permanent && failed.left.unsendable.is_some();
         self.overlap = Overlap::default();
-        if (is_row || publication::is_missing(&lost.failure))
-            && self.replace_slot(config, &lost).await.unwrap_or(false)
+
+        if (is_row_unsendable || publication::is_missing(&failed.failure))
+            && self.replace_slot(config, &failed).await.unwrap_or(false)
         {
             self.lost = None;
             self.setback = None;
             return (
-                Failure::transient("replacing the slot as `recover` requested").cause(lost.failure),
+                Failure::transient("replacing the slot as `recover` requested")
+                    .cause(failed.failure),
                 None,
             );
         }
-        let failure = self.explain(config, &lost, is_row).await;
+
+        let failure = self.explain(config, &failed, is_row_unsendable).await;
         if failure.class() != Class::Transient {
-            lost.failure = failure.clone();
+            failed.failure = failure.clone();
         }
-        let setback = is_lasting.then(|| {
-            self.setback = Some(lost.clone());
-            // Further polled rows at the same LSN are not past it.
-            Setback {
-                failure: lost.failure.clone(),
-                position: Position::new(lost.left.heard.as_u64(), u64::MAX),
-            }
-        });
-        self.lost = Some(lost);
+        let setback = if is_permanent {
+            self.setback = Some(failed.clone());
+            // A position is an LSN and an ordinal. With the highest ordinal, further polled rows at the same LSN do not count
+            // as getting past the failure.
+            let last_received_lsn = failed.left.heard;
+            Some(Setback {
+                failure: failed.failure.clone(),
+                position: Position::new(last_received_lsn.as_u64(), u64::MAX),
+            })
+        } else {
+            None
+        };
+        self.lost = Some(failed);
         (failure, setback)
     }
 }
 
 impl Postgres {
-    /// Parses the connection string; connects to nothing.
+    /// Parses the connection string, but does not connect.
     pub fn new(config: &Config<PostgresConfig>) -> Result<Self, Failure> {
         Ok(Self {
             source: config.source.clone(),
@@ -181,7 +210,8 @@ impl Postgres {
         })
     }
 
-    /// The same as [`checked`], once no other process holds the lease or the slot.
+    /// Waits until no other process holds the lease or the slot, and returns the preflight report that shows this. It also
+    /// waits for the handover to a new shard, and recovers an invalidated slot if the configuration asks for that.
     async fn checked_and_free(
         &mut self,
         context: OpenContext<'_, PostgresConfig>,
@@ -190,17 +220,20 @@ impl Postgres {
             let report = checked(context.config, &self.settings).await?;
             let Some(slot) = &context.config.source.slot else { return Ok(report) };
             let needs_slot = !matches!(report.decision, Some(Decision::RunFromTables));
-            let is_in_use = report.lease_holder.is_some()
-                || needs_slot && report.slot.as_ref().is_some_and(|slot| slot.holder.is_some());
+            let is_slot_held = report.slot.as_ref().is_some_and(|slot| slot.holder.is_some());
+            let is_in_use = report.lease_holder.is_some() || (needs_slot && is_slot_held);
             if is_in_use && let Some(view) = &report.view {
                 Box::pin(self.settle_ownership(context.config, &view.stored)).await?;
             }
-            if report.is_pending(&context.config.source) {
+
+            let awaits_reshard = report.is_pending(&context.config.source);
+            if awaits_reshard {
                 standby::wait_for_handover(context, &self.settings).await?;
             } else if report.lease_holder.is_some() {
                 standby::wait_for_lease(context, &self.settings, slot).await?;
             } else if is_in_use {
-                self.tell_what_a_failover_lost(None, context.journal).await;
+                let known_primary = None;
+                self.tell_what_a_failover_lost(known_primary, context.journal).await;
                 self.standby.wait_for_slot(context, &self.settings, slot).await?;
             } else if report.recovers_slot {
                 self.receipts.store_unrecorded(&self.settings, &context.config.source).await?;
@@ -216,6 +249,9 @@ impl Postgres {
         }
     }
 
+    /// Fails if this process is a printing trial and the stored state belongs to another deployment. If the state belongs
+    /// to a printing trial that this relay succeeds, takes it over.
+    ///
     /// Call this before standing by. A printing trial must not become the standby of a relay that
     /// delivers, and such a relay must not wait for a printing trial.
     async fn settle_ownership(
@@ -231,21 +267,22 @@ impl Postgres {
         Ok(())
     }
 
-    /// An invalidation can end a stream with an error that would halt the relay. Another replica may have recovered it already.
+    /// Makes `failure` transient if it comes from a lost slot that `on_slot_lost: recover` will replace, or that another
+    /// instance is already replacing. The failure would otherwise halt the relay. Any other failure is returned unchanged.
     async fn retry_if_recoverable(
         &self,
         config: &Config<PostgresConfig>,
         failure: Failure,
     ) -> Failure {
-        let is_of_slot = failure.is_any(&[
+        let may_be_lost_slot = failure.is_any(&[
             SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE,
             SqlState::UNDEFINED_FILE,
             SqlState::UNDEFINED_OBJECT,
         ]);
-        let recovers = |it: Preflight| {
-            it.recovers_slot || matches!(it.decision, Some(Decision::RunFromTables))
+        let recovers = |report: Preflight| {
+            report.recovers_slot || matches!(report.decision, Some(Decision::RunFromTables))
         };
-        if is_of_slot
+        if may_be_lost_slot
             && config.source.recovers_lost_slot
             && self.cursor_name().is_some()
             && checked(config, &self.settings).await.is_ok_and(recovers)
@@ -255,36 +292,45 @@ impl Postgres {
         failure
     }
 
-    /// Gives up a slot that the server cannot decode any further, if `recover` has permitted that.
+    /// Records in the stored state that a slot which the server cannot decode any further is abandoned, if `pgoutbox recover`
+    /// has permitted that. Returns whether it did, in which case the next session replaces the slot.
     async fn replace_slot(
         &self,
         config: &Config<PostgresConfig>,
-        lost: &Lost,
+        failed: &Lost,
     ) -> Result<bool, Failure> {
-        let Some((slot, (epoch, _))) = config.source.slot.as_ref().zip(lost.left.written) else {
-            return Ok(false);
-        };
+        let Some(slot) = &config.source.slot else { return Ok(false) };
+        let Some((epoch, _stored_position)) = failed.left.written else { return Ok(false) };
+
         let session = client::connect(&self.settings, "pgoutbox check").await?;
-        let mut edit = Edit::begin(&session, slot).await?;
+        let mut transaction = Edit::begin(&session, slot).await?;
         let View { stored, mut state, catalog, .. } =
             View::require(&session, &config.source).await?;
-        let failed_at = lost.left.unsendable.unwrap_or(lost.left.heard.max(lost.position.lsn()));
-        // What was read before the failure may exist nowhere else.
-        let is_drained = lost.left.eventful <= lost.position.lsn() || self.setback.is_some();
-        if !(is_drained
-            && stored.is_trusted
-            && stored.row.epoch == epoch
-            && failed_at < state.checkpoint.replace_before)
-        {
+
+        let settled_lsn = failed.position.lsn();
+        let last_received_lsn = failed.left.heard;
+        let last_event_lsn = failed.left.eventful;
+        let failed_at = failed.left.unsendable.unwrap_or(last_received_lsn.max(settled_lsn));
+        // Events that were read before the failure may exist only in the slot. They must be settled first, unless an earlier
+        // session has already ended in a setback.
+        let is_drained = last_event_lsn <= settled_lsn || self.setback.is_some();
+        let still_owns_state = stored.is_trusted && stored.row.epoch == epoch;
+        let is_permitted = failed_at < state.checkpoint.replace_before;
+        if !(is_drained && still_owns_state && is_permitted) {
             return Ok(false);
         }
+
         state.abandon_slot("the server cannot decode the slot");
         state.checkpoint.position = functions::wal_end(&session).await?;
-        edit.take(&mut state, &catalog).await?;
-        edit.commit(&state).await.map(|()| true)
+        // This raises the epoch.
+        transaction.take(&mut state, &catalog).await?;
+        transaction.commit(&state).await?;
+        Ok(true)
     }
 
-    /// Reads the parked events, which `owner` now owns, and starts the workers. `position` is where the source begins.
+    /// Loads the parked events, and starts the store and resend workers. `position` is where the source begins.
+    ///
+    /// Returns the `storage`, `store` and `resender` of a [`Stream`]. Both workers are always present.
     async fn open_store(
         &self,
         config: &Config<PostgresConfig>,
@@ -298,6 +344,7 @@ impl Postgres {
         let content = store::worker::content(session, &holder, position).await?;
         let content =
             StoreContent { takes_receipts: receipts.is_some(), start: start.into(), ..content };
+
         let connector = Connector::new(config, &self.settings);
         let resender = resend::worker::start(session, &connector, config, holder.clone()).await?;
         let store = store::worker::start(
@@ -311,28 +358,37 @@ impl Postgres {
         Ok((Storage::Ready(content), Some(store), Some(resender)))
     }
 
-    /// What the end of a stream means, where the server's own words say less than the catalog; `is_row` if the
-    /// server could not send a row.
-    async fn explain(&self, config: &Config<PostgresConfig>, lost: &Lost, is_row: bool) -> Failure {
+    /// Returns the best explanation of a session's failure. For an unsendable row or a missing publication, the server's
+    /// message says little, so this queries the catalog and the tables. If those queries fail, the original failure stands.
+    async fn explain(
+        &self,
+        config: &Config<PostgresConfig>,
+        failed: &Lost,
+        is_row_unsendable: bool,
+    ) -> Failure {
         let source = &config.source;
-        let failure = &lost.failure;
-        let (Some(slot), true) = (&source.slot, is_row || publication::is_missing(failure)) else {
+        let failure = &failed.failure;
+        let Some(slot) = &source.slot else { return failure.clone() };
+        if !is_row_unsendable && !publication::is_missing(failure) {
             return failure.clone();
-        };
-        // The publication is gone, for one.
+        }
+
+        // The preflight checks may find the cause, such as a dropped publication.
         if let Err(found) = checked(config, &self.settings).await {
             return found;
         }
+
         let explained = async {
             let session = client::connect(&self.settings, "pgoutbox check").await?;
             let view = View::read(&session, source).await?;
-            let unsent = Unsent::count(&session, source, view.as_ref()).await?;
-            if is_row {
-                return unsent.unsendable(&session, failure).await;
+            let unprocessed = Unsent::count(&session, source, view.as_ref()).await?;
+            if is_row_unsendable {
+                return unprocessed.unsendable(&session, failure).await;
             }
+            // The publication exists now, so it must have been created after the slot's position.
             let name = &source.publication;
-            let position = lost.position.lsn();
-            let explained = store::made_after_slot(name, slot, position, &unsent);
+            let position = failed.position.lsn();
+            let explained = store::made_after_slot(name, slot, position, &unprocessed);
             Ok::<_, Failure>(explained.cause(failure.clone()))
         };
         explained.await.unwrap_or_else(|_| failure.clone())
@@ -354,11 +410,12 @@ async fn open_preview(
     })))
 }
 
-/// Everything that `run` needs of PostgreSQL, or the first thing that is missing.
+/// Runs the preflight checks. Returns their report if they pass, and their first error otherwise.
 async fn checked(
     config: &Config<PostgresConfig>,
     settings: &Settings,
 ) -> Result<Preflight, Failure> {
+    // The slot may still hold older rows, so a column that the table lacks today is only a warning.
     let (report, _) = preflight(config, settings, Reading::Old).await?;
     match report.first_error() {
         Some(failure) => Err(failure),

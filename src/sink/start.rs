@@ -1,4 +1,7 @@
-//! Starts the configured sinks: the one place that knows them all.
+//! Starts the configured sinks. This is the only module that knows every kind of sink.
+//!
+//! The supervisor starts them for delivery. `check`, reloads and standby instances also *probe* them: each sink is started
+//! and stopped without creating or sending anything, to find out whether its settings work.
 
 use std::time::Duration;
 
@@ -12,16 +15,16 @@ use crate::sink::rabbitmq::{self, RabbitMqSink};
 use crate::sink::request::SinkContext;
 use crate::sink::{Mailbox, Sink, SinkClient, TrialDetails, http, stdout};
 
-/// How long a sink that was only tried may take to stop: nothing was sent.
+/// How long a probed sink may take to stop. This is short, because nothing was sent.
 const TRIAL_GRACE: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StartMode {
-    /// Creates nothing. A destination that fails is reported to the mailbox as blocked.
+    /// The sink needs its broker, but creates nothing. A destination that fails is reported to the mailbox as blocked.
     Trial,
-    /// Fails unless the broker is reachable.
+    /// The start fails unless the broker is reachable.
     WithBroker,
-    /// Keeps connecting in the background.
+    /// The start succeeds even if the broker is unavailable, and the sink keeps connecting in the background.
     Regardless,
 }
 
@@ -36,14 +39,21 @@ pub async fn start(
     let Some((name, sink)) = config.sinks.get(index) else {
         return Err(Failure::configuration("there is no such sink"));
     };
-    let is_trial = mode == StartMode::Trial;
+    let is_probe = mode == StartMode::Trial;
     let needs_broker = mode != StartMode::Regardless;
     let is_polling = config.source.postgres().is_some_and(|it| it.mode == SourceMode::Table);
-    let context =
-        SinkContext { relay: &config.name, is_polling, is_trial, needs_broker, mailbox, metrics };
+    let context = SinkContext {
+        relay: &config.name,
+        is_polling,
+        is_trial: is_probe,
+        needs_broker,
+        mailbox,
+        metrics,
+    };
     let mailbox = mailbox.clone();
     let metrics = metrics.clone();
-    let sink = match sink {
+
+    let started = match sink {
         SinkConfig::Kafka(kafka) => {
             let mut kafka = kafka.clone();
             if sink.batches_adaptively() {
@@ -57,7 +67,7 @@ pub async fn start(
                 window_bytes: config.source.limits().window_bytes,
                 max_event_size: config.source.limits().max_event_size,
                 topics: &literal_destinations(config, index),
-                is_trial,
+                is_trial: is_probe,
                 needs_broker,
                 mailbox,
                 metrics,
@@ -71,7 +81,7 @@ pub async fn start(
                 connection_name: &format!("pgoutbox:{}", config.name),
                 exchanges: &literal_destinations(config, index),
                 queues: &literal_queues(config, index),
-                is_trial,
+                is_trial: is_probe,
                 needs_broker,
                 mailbox,
                 metrics,
@@ -99,14 +109,15 @@ pub async fn start(
             NullSink::start(mailbox).map(boxed)
         }
     };
-    sink.map_err(|error| Failure::transient("cannot start a thread").cause(error))
+    // Only the stdout and null sinks get here, and they fail only if their thread cannot be spawned.
+    started.map_err(|error| Failure::transient("cannot start a thread").cause(error))
 }
 
 fn boxed(sink: impl SinkClient + 'static) -> Sink {
     Box::new(sink)
 }
 
-/// How a sink's start went.
+/// The result of probing one sink.
 #[derive(Debug)]
 pub struct Trial {
     /// The sink's name.
@@ -117,9 +128,10 @@ pub struct Trial {
 /// Destinations that are the same for every event of a route, and so are known before the first one.
 #[derive(Debug)]
 pub struct FixedDestinations {
-    /// In the singular, such as `topic`.
+    /// The sink's word for a destination, in the singular, such as `topic`.
     pub kind: &'static str,
     pub names: Vec<String>,
+    /// The broker's limits, missing objects and warnings that the probe has found.
     pub details: TrialDetails,
 }
 
@@ -127,26 +139,31 @@ pub struct FixedDestinations {
 ///
 /// # Errors
 ///
-/// If two sinks have the same name.
+/// Fails if two sinks have the same name. The failure of a sink itself is part of its result.
 pub async fn try_sinks(config: &Config) -> Result<Vec<Trial>, Failure> {
-    Ok(trials(config).await?.into_iter().map(|(trial, _)| trial).collect())
+    Ok(trials(config).await?.into_iter().map(|(probe, _)| probe).collect())
 }
 
-/// The failures of [`try_sinks`], in a form that can be compared between configurations.
+/// Probes the sinks, and returns their failures in a form that a reload can compare with those of the running configuration.
 pub async fn faults(config: &Config) -> Result<Vec<SinkFault<'_>>, Failure> {
-    let trials = trials(config).await?.into_iter().zip(&config.sinks);
-    let faults = trials.filter_map(|((trial, mailbox), (_, sink))| {
-        Some(SinkFault::new(sink, trial.outcome.err()?, &mailbox))
-    });
-    Ok(faults.collect())
+    let probes = trials(config).await?;
+    let mut faults = Vec::new();
+    for ((probe, mailbox), (_, sink)) in probes.into_iter().zip(&config.sinks) {
+        if let Err(failure) = probe.outcome {
+            faults.push(SinkFault::new(sink, failure, &mailbox));
+        }
+    }
+    Ok(faults)
 }
 
+/// Probes the sinks in their configured order. Each result comes with the mailbox that holds the sink's reports.
 async fn trials(config: &Config) -> Result<Vec<(Trial, Mailbox)>, Failure> {
     let names = config.sinks.iter().map(|(name, _)| name.as_str());
     let metrics = Metrics::new(&config.name, names).map_err(|error| {
         Failure::configuration("cannot register the sinks' metrics").cause(error)
     })?;
-    let mut trials = Vec::new();
+
+    let mut probes = Vec::new();
     for (index, (name, settings)) in config.sinks.iter().enumerate() {
         let Some(metrics) = metrics.sink(name) else { continue };
         let mailbox = Mailbox::default();
@@ -159,15 +176,15 @@ async fn trials(config: &Config) -> Result<Vec<(Trial, Mailbox)>, Failure> {
             }
             Err(failure) => Err(failure),
         };
-        trials.push((Trial { sink: name.clone(), outcome }, mailbox));
+        probes.push((Trial { sink: name.clone(), outcome }, mailbox));
     }
-    Ok(trials)
+    Ok(probes)
 }
 
-/// The topics or exchanges that routes to `sink` name without a placeholder. Without the default exchange,
-/// which always exists.
-pub fn literal_destinations(config: &Config, sink: usize) -> Vec<String> {
-    let names = config.targets(sink).filter_map(|target| match target {
+/// Returns the sink's topics or exchanges whose names have no template placeholder, sorted and without duplicates.
+/// RabbitMQ's default exchange is left out, because it always exists.
+pub fn literal_destinations(config: &Config, sink_index: usize) -> Vec<String> {
+    let names = config.targets(sink_index).filter_map(|target| match target {
         TargetConfig::Topic { topic, .. } => topic.literal(),
         TargetConfig::Exchange { exchange, .. } => {
             exchange.literal().filter(|name| !name.is_empty())
@@ -180,9 +197,10 @@ pub fn literal_destinations(config: &Config, sink: usize) -> Vec<String> {
     names
 }
 
-/// The queues that routes to `sink` name without a placeholder: as routing keys of the default exchange.
-fn literal_queues(config: &Config, sink: usize) -> Vec<String> {
-    let names = config.targets(sink).filter_map(|target| match target {
+/// Returns the RabbitMQ queues that the sink's routes address directly: the routing keys without a placeholder that are
+/// used with the default exchange, whose name is empty.
+fn literal_queues(config: &Config, sink_index: usize) -> Vec<String> {
+    let names = config.targets(sink_index).filter_map(|target| match target {
         TargetConfig::Exchange { exchange, routing_key } if exchange.parts.is_empty() => {
             routing_key.literal()
         }

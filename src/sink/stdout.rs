@@ -1,8 +1,7 @@
-//! One line an event: JSON for a pipe, and on a terminal what a person looks for.
+//! Implements the sink that writes one line per event to standard output: JSON for a pipe, and a summary for a terminal.
 //!
-//! A pipe whose reader sleeps blocks its writer for as long as it likes, so a thread of its own does
-//! the writing. An event is acknowledged once its line has been written and flushed; after the reader
-//! has gone, nothing is acknowledged.
+//! A write blocks for as long as nobody reads the pipe, so a separate writer thread does the writing. An event is
+//! acknowledged once its line has been written and flushed. After the pipe is closed, nothing is acknowledged.
 
 mod line;
 mod glance;
@@ -24,31 +23,32 @@ use crate::primitives::failure::{Class, Failure};
 use crate::primitives::terminal::terminal_size;
 use crate::routing::RoutedEvent;
 
-/// Bytes of lines that may wait for the writer; the last event may exceed it.
+/// How much output may wait for the writer thread. The last accepted event may exceed this limit.
 const MAX_WAITING: usize = 1 << 20;
 
 #[derive(Debug)]
 pub struct StdoutSink {
     is_terminal: bool,
+    /// The lines that have not been passed to the writer thread yet.
     gathered: Lines,
     lines: Sender<Lines>,
-    /// Bytes in `lines`.
+    /// The size of the batches that are in the channel `to_writer`.
     waiting: Arc<AtomicUsize>,
-    /// Ends with the writer.
+    /// Completes when the writer thread exits.
     writer: oneshot::Receiver<()>,
     mailbox: Mailbox,
 }
 
-/// Lines on their way to the writer, with their deliveries.
+/// A batch of output lines, with the deliveries to acknowledge once they are written.
 #[derive(Debug, Default)]
 struct Lines {
     text: Vec<u8>,
     deliveries: Vec<DeliveryId>,
-    /// An event found no room after these, and is owed a [`Report::Room`].
+    /// Whether an event was refused after these lines, so that the relay waits for a [`Report::Room`].
     refused: bool,
 }
 
-/// Standard output, with what it shows best: lines for people if it is a terminal.
+/// Starts the sink on standard output. It writes summaries if that is a terminal, and JSON otherwise.
 pub fn start(mailbox: Mailbox) -> io::Result<StdoutSink> {
     let output = io::stdout();
     let is_terminal = output.is_terminal();
@@ -56,30 +56,41 @@ pub fn start(mailbox: Mailbox) -> io::Result<StdoutSink> {
 }
 
 impl StdoutSink {
-    /// Starts a writer of JSON to `output`: the process's standard output, but for tests.
+    /// Starts a sink that writes JSON to `output`, which is standard output except in tests.
     ///
     /// # Errors
     ///
-    /// If the system has no thread left.
+    /// Fails if the writer thread cannot be spawned.
     pub fn start(output: impl Write + Send + 'static, mailbox: Mailbox) -> io::Result<Self> {
-        #[expect(clippy::disallowed_methods, reason = "`MAX_WAITING` bounds what is in it")]
-        let (lines, taken) = mpsc::channel();
-        let waiting = Arc::<AtomicUsize>::default();
-        let (alive, writer) = oneshot::channel::<()>();
-        let left = Arc::clone(&waiting);
-        let reports = mailbox.clone();
+        #[expect(clippy::disallowed_methods, reason = "`MAX_WAITING_BYTES` bounds what is in it")]
+        let (to_writer, batches) = mpsc::channel();
+        let waiting_bytes = Arc::<AtomicUsize>::default();
+        let (exit_guard, writer_exited) = oneshot::channel::<()>();
+
+        let writer_waiting_bytes = Arc::clone(&waiting_bytes);
+        let writer_mailbox = mailbox.clone();
         thread::Builder::new().name("stdout-sink".to_owned()).spawn(move || {
-            write_lines(&taken, &left, output, &reports);
-            drop(alive);
+            write_lines(&batches, &writer_waiting_bytes, output, &writer_mailbox);
+            drop(exit_guard);
         })?;
-        let gathered = Lines::default();
-        Ok(Self { is_terminal: false, gathered, lines, waiting, writer, mailbox })
+
+        let batch = Lines::default();
+        Ok(Self {
+            is_terminal: false,
+            gathered: batch,
+            lines: to_writer,
+            waiting: waiting_bytes,
+            writer: writer_exited,
+            mailbox,
+        })
     }
 }
 
 impl SinkClient for StdoutSink {
     fn lane(&mut self, _: &RoutedEvent) -> (Lane, bool) {
-        (Lane(0), true)
+        // All events share one lane, because the output is a single ordered stream.
+        let is_open = true;
+        (Lane(0), is_open)
     }
 
     fn lanes(&self) -> Lanes {
@@ -94,7 +105,8 @@ impl SinkClient for StdoutSink {
             return false;
         }
         if self.is_terminal {
-            self.gathered.text.extend_from_slice(glance(event, terminal_size().0).as_bytes());
+            let columns = terminal_size().0;
+            self.gathered.text.extend_from_slice(glance(event, columns).as_bytes());
             self.gathered.deliveries.push(id);
         } else if let Err(failure) = self.gathered.push(id, event) {
             self.mailbox.outcome(id, Outcome::Rejected(failure));
@@ -102,16 +114,16 @@ impl SinkClient for StdoutSink {
         true
     }
 
-    /// Lets everything taken so far be written.
+    /// Passes the current batch to the writer thread.
     fn seal(&mut self) {
         let lines = mem::take(&mut self.gathered);
         self.waiting.fetch_add(lines.text.len(), Ordering::Relaxed);
-        // A writer that has ended has reported why.
+        // Sending fails only if the writer has exited, and it has reported the reason itself.
         self.lines.send(lines).ok();
     }
 
-    /// Writes what was taken, for at most `grace`. A pipe that is not read keeps its thread, which
-    /// ends with the process.
+    /// Waits for at most `grace` until the accepted events are written. If nobody reads the pipe, the writer thread stays
+    /// blocked until the process exits.
     fn stop(mut self: Box<Self>, grace: Duration) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             self.seal();
@@ -140,29 +152,34 @@ impl Lines {
     fn append(&mut self, mut later: Self) {
         self.text.append(&mut later.text);
         self.deliveries.append(&mut later.deliveries);
-        self.refused |= later.refused;
+        if later.refused {
+            self.refused = true;
+        }
     }
 }
 
-/// Writes until the sink closes or `output` fails.
+/// Runs the writer thread: writes and acknowledges batches until the sink is dropped or `output` fails.
 fn write_lines(
-    lines: &Receiver<Lines>,
-    waiting: &AtomicUsize,
+    batches: &Receiver<Lines>,
+    waiting_bytes: &AtomicUsize,
     mut output: impl Write,
     mailbox: &Mailbox,
 ) {
-    while let Ok(mut taken) = lines.recv() {
-        // Whatever gathered during the last write is written at once.
-        lines.try_iter().for_each(|later| taken.append(later));
-        waiting.fetch_sub(taken.text.len(), Ordering::Relaxed);
-        if taken.refused {
+    while let Ok(mut batch) = batches.recv() {
+        // Combine all batches that arrived during the previous write.
+        for later in batches.try_iter() {
+            batch.append(later);
+        }
+        waiting_bytes.fetch_sub(batch.text.len(), Ordering::Relaxed);
+        if batch.refused {
             mailbox.put(Report::Room);
         }
-        if let Err(error) = output.write_all(&taken.text).and_then(|()| output.flush()) {
+
+        if let Err(error) = output.write_all(&batch.text).and_then(|()| output.flush()) {
             mailbox.put(Report::Blocked { destination: None, failure: refusal(error) });
             return;
         }
-        let written = taken.deliveries.into_iter();
+        let written = batch.deliveries.into_iter();
         mailbox.put_all(written.map(|id| Report::Outcome(id, Outcome::Acknowledged)));
     }
 }

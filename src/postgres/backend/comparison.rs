@@ -1,6 +1,11 @@
-//! Removes the parked copies of rows that are about to be read from their tables, before the core loads its queues.
+//! Compares parked events with their tables at the start of a session, before the core loads its parked queues.
 //!
-//! If that fails for a table, the session neither reads it nor retries its parked events: either could overtake the other.
+//! A *copy* is a parked event whose row is about to be read from its table. Copies are removed, because an earlier row of
+//! the same key would otherwise queue behind them. While a backfill replaces a slot, some copies are kept to preserve their
+//! commit order, and the backfill omits their rows instead.
+//!
+//! If the comparison fails for a table, the session neither reads it nor retries its parked events, because either could
+//! overtake the other.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -31,13 +36,15 @@ const RETRY: Pauses = Pauses { first: Duration::from_millis(500), longest: Durat
 #[derive(Debug, Default)]
 pub struct UncomparedTables {
     pub(super) failures: HashMap<TableName, Failure>,
-    /// By OID, the digests of the copies that stay. They are read now, because the core may deliver some before the backfill starts.
+    /// The digests (identifying hashes) of the kept copies, by table OID. They are read during the comparison, because the
+    /// core may deliver some copies before the backfill starts.
     pub(super) kept_copies: HashMap<u32, Vec<u64>>,
     has_recovered: Arc<AtomicBool>,
     probe: JoinSet<()>,
 }
 
 impl UncomparedTables {
+    /// Removes the copies of every table that has parked events, and returns the tables for which that failed.
     pub(super) async fn release_copies(
         session: &SqlSession,
         settings: &Settings,
@@ -45,23 +52,33 @@ impl UncomparedTables {
         owner: &Owner,
         catalog: &Catalog,
     ) -> Result<Self, Failure> {
-        let mut this = Self::default();
-        let parked = owner.holder.tables_with_queues(session).await?;
-        for table in catalog.tables.values().filter(|it| parked.contains(&it.name)) {
-            match compare(session, &config.source, &owner.holder, owner.state(), table, false).await
+        let mut uncompared = Self::default();
+        let tables_with_parked_events = owner.holder.tables_with_queues(session).await?;
+        let is_dry_run = false;
+        for table in
+            catalog.tables.values().filter(|it| tables_with_parked_events.contains(&it.name))
+        {
+            match compare(session, &config.source, &owner.holder, owner.state(), table, is_dry_run)
+                .await
             {
                 Err(_) if sabotage::active(Fault::IgnoreFailedComparison) => {}
+                // Only this table is affected, so the session can start without it.
                 Err(failure) if is_of_table(&failure) => {
                     warn!(table = %table.name, %failure, "cannot compare parked events with their table; both wait until it is readable");
-                    this.failures.insert(table.name.clone(), failure);
+                    uncompared.failures.insert(table.name.clone(), failure);
                 }
-                compared => this.kept_copies.extend(compared?.map(|it| (table.oid, it))),
+                Err(failure) => return Err(failure),
+                Ok(Some(digests)) => {
+                    uncompared.kept_copies.insert(table.oid, digests);
+                }
+                Ok(None) => {}
             }
         }
-        if !this.failures.is_empty() {
-            this.start_probe(settings.clone(), config.clone(), owner.holder.clone());
+
+        if !uncompared.failures.is_empty() {
+            uncompared.start_probe(settings.clone(), config.clone(), owner.holder.clone());
         }
-        Ok(this)
+        Ok(uncompared)
     }
 
     /// Whether a new session could compare one of the tables.
@@ -69,6 +86,7 @@ impl UncomparedTables {
         self.has_recovered.load(Ordering::Relaxed)
     }
 
+    /// Spawns the task that repeats the failed comparisons as dry runs, and sets `has_recovered` once one succeeds.
     fn start_probe(
         &mut self,
         settings: Settings,
@@ -78,19 +96,22 @@ impl UncomparedTables {
         let names = Vec::from_iter(self.failures.keys().cloned());
         let has_recovered = Arc::clone(&self.has_recovered);
         self.probe.spawn(async move {
-            let mut took = Duration::ZERO;
+            let mut last_probe_duration = Duration::ZERO;
             for attempt in 0..u32::MAX {
-                sleep(RETRY.after(attempt) + took).await;
+                // A slow probe lengthens the wait, which limits the load on the server.
+                sleep(RETRY.after(attempt) + last_probe_duration).await;
                 let began = Instant::now();
                 if can_compare_any(&settings, &config, &holder, &names).await.unwrap_or(false) {
-                    return has_recovered.store(true, Ordering::Relaxed);
+                    has_recovered.store(true, Ordering::Relaxed);
+                    return;
                 }
-                took = began.elapsed();
+                last_probe_duration = began.elapsed();
             }
         });
     }
 }
 
+/// Returns whether any of the tables `names` can be compared now, or is gone and so needs no comparison.
 async fn can_compare_any(
     settings: &Settings,
     config: &Config<PostgresConfig>,
@@ -103,45 +124,60 @@ async fn can_compare_any(
         let Some(table) = catalog.tables.values().find(|it| it.name == *name) else {
             return Ok(true);
         };
-        if compare(&session, &config.source, holder, &state, table, true).await.is_ok() {
+        let is_dry_run = true;
+        if compare(&session, &config.source, holder, &state, table, is_dry_run).await.is_ok() {
             return Ok(true);
         }
     }
     Ok(false)
 }
 
-/// Returns the copies that stay, if the tables replace a slot.
+/// Removes the copies of one table's rows. A dry run fails for the same reasons, but removes nothing.
+///
+/// Returns the digests of the kept copies if the table's backfill replaces a slot, and `None` otherwise.
 async fn compare(
     session: &SqlSession,
     source: &PostgresConfig,
     holder: &ParkingHolder,
     state: &State,
     table: &Table,
-    is_dry: bool,
+    is_dry_run: bool,
 ) -> Result<Option<Vec<u64>>, Failure> {
+    // This SQL condition selects those unprocessed rows that are certain to be read from the table.
     let will_be_read = match (state.checkpoint.source, table.transaction_columns()) {
-        // The slot may have passed parked rows that came after the backfill was measured.
+        // A backfill beside the slot reads only its measured extent, the target. The slot may have passed later parked rows.
         (Source::Slot, _) if state.backfills(source, table) => {
             state.target(source, table).map_or("true".to_owned(), |target| target.rows(table))
         }
         _ if state.backfills(source, table) => "true".to_owned(),
+        // Polling by a status column reads every unprocessed row.
         (Source::Tables, _) if state.mark(table).is_some() => "true".to_owned(),
+        // Polling by transaction ID reads the rows whose transactions its snapshot sees.
         (Source::Tables, Some((xid, _))) => {
             format!("pg_visible_in_snapshot({xid}, pg_current_snapshot())")
         }
         _ => return Ok(None),
     };
     table.check_shape().map_err(|failure| failure.code(CHANGED))?;
+
+    // The slot streams the events from this position on again. Without a slot, no position is repeated.
     let repeated_from = match state.checkpoint.source {
         Source::Slot => state.checkpoint.position,
         Source::Tables => Lsn::new(u64::MAX),
     };
-    // A status column that is about to be adopted may say that the row was sent.
-    let adopted = table.polling_mark().ok().flatten().filter(|_| source.mode == SourceMode::Table);
-    let is_unsent = adopted.map_or("true".to_owned(), |mark| mark.is_unsent());
-    let condition = format!("{} AND {will_be_read} AND {is_unsent}", state.pending(table));
+
+    // The poller may be about to adopt a status column, and will not read the rows that it marks as processed.
+    let status_column = table.polling_mark().ok().flatten();
+    let is_unmarked = match status_column {
+        Some(column) if source.mode == SourceMode::Table => column.is_unsent(),
+        _ => "true".to_owned(),
+    };
+    let condition = format!("{} AND {will_be_read} AND {is_unmarked}", state.pending(table));
+
     let kept_before = state.keeps_parked_before(source, table);
-    holder.release_copies(session, table, &condition, repeated_from, kept_before, is_dry).await?;
+    holder
+        .release_copies(session, table, &condition, repeated_from, kept_before, is_dry_run)
+        .await?;
     match kept_before {
         Some(_) => {
             holder.copies(session, source, table, state.pending(table).as_str()).await.map(Some)

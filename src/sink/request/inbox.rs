@@ -1,4 +1,7 @@
-//! The queue between the relay and the driver.
+//! Queues events between the relay and the driver task of an HTTP or NATS sink.
+//!
+//! The inbox is open while the driver has a connection. Closing it reports a *reset*, which tells the relay to enqueue all
+//! unsettled events again. If the inbox refuses an event, `Report::Room` later tells the relay to continue.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -12,10 +15,15 @@ use crate::sink::{DeliveryId, Mailbox, Pace, Recoveries, Report};
 
 #[derive(Debug)]
 pub(super) struct RequestInbox {
+    /// Carries the sink's reports to the relay.
     pub mailbox: Mailbox,
+    /// Wakes the driver when events are queued or the sink stops.
     pub filled: Notify,
+    /// Ends the driver's reconnect backoff when an operator asks for a retry.
     pub hurried: Notify,
+    /// The maximum number of queued events.
     pub capacity: usize,
+    /// How often `pgoutbox recover` has requested processed rows again, by schema and table.
     pub recoveries: Mutex<Recoveries>,
     state: Mutex<InboxState>,
 }
@@ -23,52 +31,67 @@ pub(super) struct RequestInbox {
 #[derive(Debug, Default)]
 struct InboxState {
     queue: VecDeque<(DeliveryId, RoutedEvent)>,
-    /// The relay must have taken this many reports, or it would still send its new events again after an earlier reset.
+    /// How many reports the relay must have taken from the mailbox before it may push, or `None` while the inbox is closed.
+    /// A reset that the relay has not seen yet would otherwise make it send the new events twice.
     open_after: Option<u64>,
+    /// Whether an event was refused, so that the relay waits for `Report::Room`.
     owes_room: bool,
+    /// Whether the driver was told to end once it is idle.
     is_finishing: bool,
 }
 
 impl RequestInbox {
     pub(super) fn new(mailbox: Mailbox, capacity: usize) -> Self {
-        let (filled, hurried, recoveries, state) = Default::default();
-        Self { mailbox, filled, hurried, capacity, recoveries, state }
+        Self {
+            mailbox,
+            filled: Notify::new(),
+            hurried: Notify::new(),
+            capacity,
+            recoveries: Mutex::default(),
+            state: Mutex::default(),
+        }
     }
 
+    /// Queues an event. Returns `false` if the inbox is full or closed, or the relay has not yet seen it open.
     pub(super) fn push(&self, id: DeliveryId, event: &RoutedEvent) -> bool {
         let mut state = self.state.lock();
         let has_room = state.queue.len() < self.capacity
-            && state.open_after.is_some_and(|it| it <= self.mailbox.taken());
+            && state.open_after.is_some_and(|required| required <= self.mailbox.taken());
         if has_room {
             state.queue.push_back((id, event.clone()));
+        } else {
+            state.owes_room = true;
         }
-        state.owes_room |= !has_room;
         has_room
     }
 
+    /// Returns the number of recoveries of the table that `shape` describes, or `None` if it has had none.
     pub(super) fn recoveries_of(&self, shape: &Shape) -> Option<u32> {
         self.recoveries.lock().get(&shape.schema)?.get(&shape.table).copied()
     }
 
-    pub(super) fn take(&self, most: usize) -> Vec<(DeliveryId, RoutedEvent)> {
+    /// Removes the oldest events from the queue, for the driver to send.
+    pub(super) fn take(&self, max_events: usize) -> Vec<(DeliveryId, RoutedEvent)> {
         let mut state = self.state.lock();
-        let count = most.min(state.queue.len());
-        if count > 0 && mem::take(&mut state.owes_room) {
+        let count = max_events.min(state.queue.len());
+        if count > 0 && state.owes_room {
+            state.owes_room = false;
             self.mailbox.put(Report::Room);
         }
         state.queue.drain(..count).collect()
     }
 
+    /// Starts to accept events. `was_blocked` says that the driver has reported the sink as blocked, which this revokes.
     pub(super) fn open(&self, was_blocked: bool) {
         let mut state = self.state.lock();
-        let reports = was_blocked
-            .then_some(Report::Unblocked { destination: None })
-            .into_iter()
-            .chain([Report::Room]);
-        self.mailbox.put_all_numbered(reports, |number| state.open_after = Some(number));
+        let unblocked = was_blocked.then_some(Report::Unblocked { destination: None });
+        let reports = unblocked.into_iter().chain([Report::Room]);
+        self.mailbox.put_all_numbered(reports, |last_report_number| {
+            state.open_after = Some(last_report_number)
+        });
     }
 
-    /// Returns every delivery to the relay. No request may be in flight.
+    /// Stops accepting events, and returns every delivery to the relay. No request may be in flight.
     pub(super) fn close(&self) {
         let mut state = self.state.lock();
         state.open_after = None;
@@ -76,7 +99,7 @@ impl RequestInbox {
         self.mailbox.put_all([Report::Withdrawn(unsent), Report::Reset(Pace::SlowStart)]);
     }
 
-    /// Tells the driver to end once it is idle. Returns whether it may have deliveries.
+    /// Tells the driver to end once it is idle. Returns whether the inbox is open, in which case deliveries may be pending.
     pub(super) fn finish(&self) -> bool {
         let mut state = self.state.lock();
         state.is_finishing = true;

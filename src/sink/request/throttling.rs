@@ -1,4 +1,7 @@
-//! Honors each event's own `Retry-After`, also across parking. The relay pauses a destination only for a key's first failure.
+//! Remembers each event's `Retry-After`, so that the request driver does not send the event again too early.
+//!
+//! The relay itself pauses a destination only for the first failure of an ordering key. This module covers the later ones
+//! too. It identifies events by their deduplication ID, which stays the same when an event is parked and retried.
 
 use std::collections::HashMap;
 
@@ -8,21 +11,26 @@ use tokio::time::Instant;
 use super::Reply;
 use crate::primitives::failure::Failure;
 
+/// How many events are remembered. At this limit all are forgotten, which at worst lets them be retried early.
 const MAX_EVENTS: usize = 4096;
 
-/// By deduplication ID, with the end of each event's pause.
+/// Maps an event's deduplication ID to its last failure, and to the time at which it may be sent again.
 #[derive(Default)]
 pub(super) struct ThrottledEvents(Mutex<HashMap<String, (Failure, Instant)>>);
 
 impl ThrottledEvents {
-    /// The reply for an event that must not be sent yet.
+    /// Repeats the event's last failure, with the remaining delay. Returns `None` if the event may be sent now.
     pub(super) fn pending(&self, id: &str) -> Option<Reply> {
         let events = self.0.lock();
         let (failure, until) = events.get(id)?;
-        (Instant::now() < *until)
-            .then(|| Reply::Failed(failure.clone().with_retry_after(*until - Instant::now())))
+        if Instant::now() >= *until {
+            return None;
+        }
+        let remaining = *until - Instant::now();
+        Some(Reply::Failed(failure.clone().with_retry_after(remaining)))
     }
 
+    /// Throttles the event if `reply` has a `Retry-After`. Returns `reply` unchanged.
     pub(super) fn record(&self, id: &str, reply: Reply) -> Reply {
         let Reply::Failed(failure) = &reply else { return reply };
         let Some(pause) = failure.retry_after() else { return reply };

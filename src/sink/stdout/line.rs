@@ -1,4 +1,4 @@
-//! An event as one JSON object.
+//! Serializes an event as one JSON object, for the stdout sink and for `pgoutbox tail`.
 
 use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD;
@@ -8,10 +8,10 @@ use crate::outbox::Role;
 use crate::primitives::timestamp::Timestamp;
 use crate::routing::{Content, Destination, Headers, RoutedEvent};
 
-/// The line of one event, without its end.
+/// An event that serializes as one JSON object, without a trailing newline.
 ///
-/// A field whose bytes are not UTF-8 is there in base64, under its name with `_base64`; a payload
-/// out of a `bytea` column always is, so that a reader need not guess.
+/// A field that is not valid UTF-8 is written in base64, and `_base64` is appended to its name. A binary payload, as from a
+/// `bytea` column, is always written that way, so that a consumer need not guess.
 pub struct Line<'a>(pub &'a RoutedEvent);
 
 impl Serialize for Line<'_> {
@@ -22,6 +22,7 @@ impl Serialize for Line<'_> {
         text_entry(&mut line, "aggregate_type", event.event.text(Role::AggregateType))?;
         text_entry(&mut line, "aggregate_id", event.event.text(Role::AggregateId))?;
         text_entry(&mut line, "event_type", event.event.text(Role::EventType))?;
+
         match &event.destination {
             Destination::Topic(topic) => {
                 line.serialize_entry("topic", &**topic)?;
@@ -33,14 +34,17 @@ impl Serialize for Line<'_> {
             }
         }
         line.serialize_entry("headers", &HeaderLine(&event.headers))?;
+
         let is_binary = event.content == Content::Binary;
         match event.value.as_deref() {
             Some(payload) if is_binary => base64_entry(&mut line, "payload", payload)?,
             payload => text_entry(&mut line, "payload", payload)?,
         }
+
         line.serialize_entry("lsn", &format_args!("{}", event.transaction.commit_lsn))?;
         let commit_time = Timestamp::from_micros(event.transaction.commit_time_micros);
         line.serialize_entry("commit_time", &commit_time)?;
+        // The message's timestamp is shown only if it differs from the commit time.
         let timestamp = event.timestamp_micros.map(Timestamp::from_micros);
         if timestamp != Some(commit_time) {
             line.serialize_entry("timestamp", &timestamp)?;
@@ -52,6 +56,7 @@ impl Serialize for Line<'_> {
     }
 }
 
+/// The headers of an event, which serialize as a JSON object.
 struct HeaderLine<'a>(&'a Headers);
 
 impl Serialize for HeaderLine<'_> {
@@ -64,6 +69,7 @@ impl Serialize for HeaderLine<'_> {
     }
 }
 
+/// Writes `value` as a string, as `null` if it is `None`, or in base64 if it is not UTF-8.
 fn text_entry<M: SerializeMap>(
     map: &mut M,
     name: &str,

@@ -1,4 +1,4 @@
-//! Lines, and a reader that is slow or gone.
+//! Tests the output formats of the stdout sink, and its behavior when the pipe is blocked or closed.
 
 use bytes::Bytes;
 use smallvec::smallvec;
@@ -8,9 +8,13 @@ use crate::outbox::{Column, OutboxEvent, RoleSource, Shape, Transaction, Tuple, 
 use crate::primitives::lsn::Lsn;
 use crate::routing::{Content, Destination, Headers, RouteIndex, SinkIndex};
 
+// These are PostgreSQL's type OIDs.
+const UUID: u32 = 2950;
+const TEXT: u32 = 25;
 const JSONB: u32 = 3802;
 const BYTEA: u32 = 17;
 
+/// Builds an event of order 42 that has no event type, and was committed at 2026-01-02 03:04:05.000006 UTC.
 fn event(payload_type: u32, payload: Option<&'static [u8]>) -> RoutedEvent {
     let column = |name: &str, type_oid| Column { name: name.to_owned(), type_oid };
     let shape = Shape {
@@ -18,11 +22,12 @@ fn event(payload_type: u32, payload: Option<&'static [u8]>) -> RoutedEvent {
         schema: "public".to_owned(),
         table: "outbox".to_owned(),
         columns: vec![
-            column("id", 2950),
-            column("aggregate_id", 25),
-            column("event_type", 25),
+            column("id", UUID),
+            column("aggregate_id", TEXT),
+            column("event_type", TEXT),
             column("payload", payload_type),
         ],
+        // The roles are the ID, the aggregate type, the aggregate ID, the event type and the payload.
         roles: [
             RoleSource::Column(0),
             RoleSource::Literal(Bytes::from_static(b"order")),
@@ -47,6 +52,7 @@ fn event(payload_type: u32, payload: Option<&'static [u8]>) -> RoutedEvent {
         partition: None,
         headers: Headers {
             names: ["id".into(), "eventType".into()].into(),
+            // Each value has the index of its name.
             values: smallvec![(0, Some(Bytes::from_static(b"7b0f"))), (1, None)],
         },
         event: OutboxEvent { shape: Arc::new(shape), tuple: Tuple::from_values(row) },
@@ -63,10 +69,10 @@ fn line(event: &RoutedEvent) -> String {
     serde_json::to_string(&Line(event)).unwrap()
 }
 
-/// Every report that came until one fits.
-async fn reports_until(mailbox: &Mailbox, fits: impl Fn(&Report) -> bool) -> Vec<Report> {
+/// Waits until a report satisfies `is_expected`, and returns all reports that have arrived by then.
+async fn reports_until(mailbox: &Mailbox, is_expected: impl Fn(&Report) -> bool) -> Vec<Report> {
     let mut all = Vec::new();
-    while !all.iter().any(&fits) {
+    while !all.iter().any(&is_expected) {
         mailbox.arrived().await;
         let mut reports = Vec::new();
         mailbox.take(&mut reports);
@@ -79,17 +85,18 @@ fn acknowledges(report: &Report, id: u64) -> bool {
     matches!(report, Report::Outcome(DeliveryId(found), Outcome::Acknowledged) if *found == id)
 }
 
-/// An output that tells what it was given, once it is allowed to take it.
+/// A fake pipe in which each write blocks until the test sends a permit. Dropping the permits' sender closes the pipe.
 struct Gate {
     open: mpsc::Receiver<()>,
     written: mpsc::SyncSender<Vec<u8>>,
 }
 
 impl Gate {
+    /// Returns the pipe, the sender of its permits, and the receiver of the written chunks.
     fn new() -> (Self, mpsc::SyncSender<()>, mpsc::Receiver<Vec<u8>>) {
-        let (permits, open) = mpsc::sync_channel(100);
+        let (permits, permit_receiver) = mpsc::sync_channel(100);
         let (written, chunks) = mpsc::sync_channel(100);
-        (Self { open, written }, permits, chunks)
+        (Self { open: permit_receiver, written }, permits, chunks)
     }
 }
 
@@ -156,9 +163,11 @@ async fn lines_are_written_in_order_and_acknowledged_once_they_are() {
         assert!(sink.enqueue(DeliveryId(id), Lane(0), &event(JSONB, Some(payload))));
     }
     sink.seal();
+
     permits.send(()).unwrap();
     let reports = reports_until(&mailbox, |report| acknowledges(report, 2)).await;
     assert!((0..3).zip(&reports).all(|(id, report)| acknowledges(report, id)), "{reports:?}");
+
     let written = String::from_utf8(chunks.recv().unwrap()).unwrap();
     let payloads: Vec<String> = written
         .lines()
@@ -173,19 +182,21 @@ async fn a_reader_that_sleeps_stops_the_taking_and_room_follows() {
     let mailbox = Mailbox::default();
     let mut sink = StdoutSink::start(gate, mailbox.clone()).unwrap();
     let large = event(JSONB, Some(&[b'x'; 100_000]));
-    let mut take_all =
+    let mut enqueue_until_full =
         || (0..100).take_while(|id| sink.enqueue(DeliveryId(*id), Lane(0), &large)).count();
     let is_room = |report: &Report| matches!(report, Report::Room);
 
-    // The writer takes these and stays in its write; what comes after waits.
-    assert_eq!(take_all(), 11);
+    // Eleven events of 100 kB reach the limit of 1 MiB. The writer takes the first eleven and blocks in its write, so the
+    // next eleven stay queued.
+    assert_eq!(enqueue_until_full(), 11);
     reports_until(&mailbox, is_room).await;
-    assert_eq!(take_all(), 11);
+    assert_eq!(enqueue_until_full(), 11);
 
+    // Once that write completes, the writer takes the queued events, which makes room again.
     permits.send(()).unwrap();
     let reports = reports_until(&mailbox, is_room).await;
     assert!(acknowledges(&reports[0], 0), "{reports:?}");
-    assert_eq!(take_all(), 11);
+    assert_eq!(enqueue_until_full(), 11);
 }
 
 #[tokio::test]
