@@ -1,8 +1,8 @@
-//! How PostgreSQL is reached: connection settings, TLS, ordinary SQL sessions, its errors by class.
+//! Connects to PostgreSQL for the rest of the backend. It covers connection settings, TLS, SQL sessions and the
+//! classification of errors.
 //!
-//! The replication connection speaks its own protocol but takes the same [`Settings`], the same
-//! [`tls::session`] and the same classes of SQLSTATE, so that the two kinds of connection can
-//! never disagree about where they go or what an answer means.
+//! Replication connections have their own protocol implementation, but use the same [`Settings`], TLS setup and SQLSTATE
+//! classification. The two kinds of connection therefore always agree on the server and on the meaning of an error.
 
 mod conninfo;
 mod defaults;

@@ -1,4 +1,10 @@
-//! Finds the rows that a relay skips if `init` has not set it up, and so has not reported them.
+//! Finds the existing rows that a relay skips at its first start, so that the backend can warn about them.
+//!
+//! `pgoutbox init` normally reports these rows. It has not done so in three cases:
+//!
+//! - The relay was set up by running the SQL from `init --print`.
+//! - The relay *adopts* a slot that another client has created.
+//! - The relay takes over from a *printing trial*, which has advanced the position, but only printed the events.
 
 use crate::config::{Config, PostgresConfig};
 use crate::postgres::client::{self, Settings};
@@ -11,13 +17,14 @@ use crate::primitives::failure::Failure;
 
 const APPLICATION_NAME: &str = "pgoutbox check";
 
-/// `None` unless the next session is the first after `init --print`, adopts a slot, or succeeds a printing trial.
+/// Returns a notice about the rows that the next session skips, or `None` if there is nothing to report.
 pub(super) async fn skipped_rows(
     settings: &Settings,
     config: &Config<PostgresConfig>,
     report: &Preflight,
 ) -> Result<Option<SkipNotice>, Failure> {
     let source = &config.source;
+    // `report.view` is the relay's stored state with its tables, or `None` if it has no state yet.
     if let Some(view) = &report.view
         && view.stored.recorded_deployment().is_some_and(Deployment::is_printing_trial)
         && Deployment::of(config).delivers()
@@ -25,28 +32,34 @@ pub(super) async fn skipped_rows(
         let session = client::connect(settings, APPLICATION_NAME).await?;
         return Ok(rows_passed_by_trial(&session, source, view).await);
     }
-    let is_first = match &report.view {
+
+    let is_first_session = match &report.view {
+        // Each session raises the epoch.
         Some(View { stored, .. }) => stored.row.epoch == 0,
         None => matches!(report.decision, Some(Decision::Adopt)),
     };
-    if !is_first {
+    if !is_first_session {
         return Ok(None);
     }
+
     let session = &client::connect(settings, APPLICATION_NAME).await?;
     Ok(match &report.view {
         None => {
             let catalog = Catalog::read(session, source, Vec::new()).await?;
             SkipNotice::of_adopted_slot(session, source, &catalog).await
         }
-        // This format has no epoch.
+        // The oldest state format has no epoch, so this need not be the first session.
         Some(_) if StateFormat::of_table(session).await? == StateFormat::V0 => None,
+        // Only a slot that pgoutbox has created has a creation time.
         Some(View { stored, catalog, .. }) if stored.row.created_at.is_none() => {
             SkipNotice::of_adopted_slot(session, source, catalog).await
         }
         Some(View { state, catalog, .. }) => {
+            // No session has run yet, so the rows that already count as processed are the skipped ones.
             let tables = catalog.tables.values();
-            let rows: Vec<_> =
-                tables.map(|it| SkippedRows::existing(it, state.published(it).as_str())).collect();
+            let rows: Vec<_> = tables
+                .map(|table| SkippedRows::existing(table, state.published(table).as_str()))
+                .collect();
             SkipNotice::count(session, source, catalog, &rows, ", because they predate the relay")
                 .await
         }

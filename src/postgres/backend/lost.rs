@@ -1,4 +1,5 @@
-//! How a session lost its source, and what the next one makes of that.
+//! Records how a session failed. The backend uses this to decide where the next session resumes, whether a retry can
+//! succeed, and whether a failover has lost transactions that were already read.
 
 use tracing::info;
 
@@ -12,27 +13,35 @@ use crate::postgres::store::View;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 
+/// A session whose source has failed.
 #[derive(Clone, Debug)]
 pub struct Lost {
     pub failure: Failure,
-    /// Everything before it is settled.
+    /// All events before this position are settled.
     pub position: Position,
+    /// What the source knew when it ended: its server, and how far it had read and stored its progress.
     pub left: Remains,
 }
 
 impl Lost {
-    /// Where to continue, if the slot has had no other reader since, and the server was not put back to an
-    /// earlier state. Otherwise only the slot knows; format 0 cannot tell.
+    /// Returns the server that the session read from, and the position at which to continue there.
+    ///
+    /// `view` is the current stored state. The result is `None` unless it proves that the slot has had no other reader since,
+    /// and that the server was not restored to an earlier state. The stream must then start at the slot's own position. The
+    /// oldest state format can never prove this, because it lacks the epoch, a number that each new session raises.
     pub fn resume(
         &self,
         source: &PostgresConfig,
         view: Option<&View>,
     ) -> Option<(Identity, Position)> {
         if let Some(slot) = &source.slot {
-            let (epoch, stored) = self.left.written?;
+            let (epoch, stored_position) = self.left.written?;
             let checkpoint =
                 view.and_then(|view| view.stored.current()).map(|state| &state.checkpoint);
-            if checkpoint.is_none_or(|it| it.epoch != Some(epoch) || it.position < stored) {
+            let is_unchanged = checkpoint.is_some_and(|current| {
+                current.epoch == Some(epoch) && current.position >= stored_position
+            });
+            if !is_unchanged {
                 info!(
                     slot,
                     "the relay state changed since this relay last wrote it; resuming from the slot's position"
@@ -43,42 +52,49 @@ impl Lost {
         Some((self.left.server.clone(), self.position))
     }
 
-    /// What the primary lacks after a failover to a standby that was behind: events of transactions that are gone with
-    /// the old primary may have been sent. `now` is the primary, if it is known. Blocks.
+    /// Returns a warning if a lagging standby was promoted, and lacks transactions whose events this session has read and may
+    /// have delivered. `primary` is the current primary, if the caller knows it.
+    ///
+    /// This blocks while it reads the timeline history over a replication connection.
     pub fn overtook(
         &self,
         settings: &Settings,
-        now: Option<Identity>,
+        primary: Option<Identity>,
     ) -> Result<Option<String>, Failure> {
-        let Remains { server: old, eventful, .. } = &self.left;
-        let is_promoted = |now: &Identity| {
-            old.system_identifier == now.system_identifier && old.timeline != now.timeline
+        let Remains { server: old_primary, eventful: last_event_lsn, .. } = &self.left;
+        let is_promoted = |primary: &Identity| {
+            old_primary.system_identifier == primary.system_identifier
+                && old_primary.timeline != primary.timeline
         };
-        if *eventful == Lsn::ZERO || now.is_some_and(|now| !is_promoted(&now)) {
+        let has_read_events = *last_event_lsn != Lsn::ZERO;
+        if !has_read_events || primary.is_some_and(|primary| !is_promoted(&primary)) {
             return Ok(None);
         }
+
         let mut connection = Connection::connect(settings, "pgoutbox timeline", None)?;
-        let now = connection.identify()?;
-        if !is_promoted(&now) {
+        let primary = connection.identify()?;
+        if !is_promoted(&primary) {
             return Ok(None);
         }
-        let end = connection.end_of_timeline(old.timeline, now.timeline)?;
-        Ok(end.filter(|end| eventful > end).map(|end| {
+
+        let end = connection.end_of_timeline(old_primary.timeline, primary.timeline)?;
+        Ok(end.filter(|end| last_event_lsn > end).map(|end| {
             format!(
                 "the failover has lost transactions whose events may have been published: this \
                  server has timeline {} up to {end}, but the relay had read events up to \
-                 {eventful}",
-                old.timeline
+                 {last_event_lsn}",
+                old_primary.timeline
             )
         }))
     }
 
-    /// Whether another try is useless: it would only send the events before a row again that the server cannot
-    /// send, until an operator has moved the slot past it.
+    /// Returns whether the session failed at a row that the server cannot send, and `slot` has not moved past that row. Until
+    /// an operator moves it, a retry would only redeliver the events before the row.
     pub fn is_final(&self, slot: Option<&SlotInfo>) -> bool {
-        // A temporary slot is made again, and begins after it.
+        // Without a permanent slot, the retry creates a temporary one, which starts after the row.
         let Some(slot) = slot else { return false };
-        self.left.unsendable.is_some_and(|commit| slot.confirmed_flush_lsn <= Some(commit))
+        let Some(unsendable_commit) = self.left.unsendable else { return false };
+        slot.confirmed_flush_lsn.is_none_or(|confirmed| confirmed <= unsendable_commit)
     }
 }
 
@@ -88,19 +104,19 @@ mod tests {
 
     #[test]
     fn a_row_that_cannot_be_sent_is_waited_for_until_the_slot_is_past_it() {
-        let lost = |unsendable| Lost {
+        let failed_session = |unsendable| Lost {
             failure: Failure::definite("no"),
             position: Position::default(),
             left: Remains { unsendable, ..Remains::default() },
         };
-        let slot = |position| SlotInfo {
+        let slot_at = |position| SlotInfo {
             confirmed_flush_lsn: Some(Lsn::new(position)),
             ..SlotInfo::default()
         };
-        let at_a_row = lost(Some(Lsn::new(10)));
-        assert!(at_a_row.is_final(Some(&slot(10))));
-        assert!(!at_a_row.is_final(Some(&slot(11))));
-        assert!(!at_a_row.is_final(None));
-        assert!(!lost(None).is_final(Some(&slot(1))));
+        let failed_at_row = failed_session(Some(Lsn::new(10)));
+        assert!(failed_at_row.is_final(Some(&slot_at(10))));
+        assert!(!failed_at_row.is_final(Some(&slot_at(11))));
+        assert!(!failed_at_row.is_final(None));
+        assert!(!failed_session(None).is_final(Some(&slot_at(1))));
     }
 }

@@ -1,4 +1,7 @@
-//! Opens a session that reads the tables: to poll them, or to backfill some while the slot waits.
+//! Opens a session that reads rows directly from the outbox tables. The backend does this for two actions:
+//!
+//! - `Action::Poll` reads all tables. In WAL mode, it does so only until a new slot exists.
+//! - `Action::Backfill` reads the pinned tables, while the slot retains all later changes.
 
 use std::sync::Arc;
 
@@ -22,6 +25,7 @@ use crate::relay::backend::{OpenContext, Opened, Stream};
 use crate::routing::Router;
 
 impl Postgres {
+    /// Takes over the stored state, and starts the poller and the store's workers.
     pub(super) async fn start_polling(
         &mut self,
         context: OpenContext<'_, PostgresConfig>,
@@ -32,28 +36,33 @@ impl Postgres {
         let application_name = format!("pgoutbox:{}", config.name);
         let session = client::connect(&self.settings, &application_name).await?;
         if mode == SourceMode::Wal && action == Action::Poll {
-            // Before the tables are polled on the way to a slot that this role may not make.
+            // This session will end by creating a slot, so fail now if the role cannot use replication.
             may_replicate(self.settings.clone()).await?;
         }
-        let Takeover { mut owner, catalog, mut uncompared, start: facts } =
-            self.take(context, &session, action, None).await?;
+
+        let walsender = None;
+        let Takeover { mut owner, catalog, mut uncompared, start: session_start } =
+            self.take(context, &session, action, walsender).await?;
         if action == Action::Poll {
             dispose_of_slot(&session, &mut owner, mode).await?;
         }
         let (start, repeated_from) = positions(&session, &owner, action).await?;
         let (storage, store, resender) =
-            self.open_store(config, &session, &owner, repeated_from, facts).await?;
-        let overlap = (mode == SourceMode::Wal || action == Action::Backfill)
-            .then(|| Arc::clone(&self.overlap.digests));
+            self.open_store(config, &session, &owner, repeated_from, session_start).await?;
+
+        // If a slot is streamed afterwards, it may repeat these events. The poller records their hashes to recognize them.
+        let is_followed_by_stream = mode == SourceMode::Wal || action == Action::Backfill;
+        let overlap = is_followed_by_stream.then(|| Arc::clone(&self.overlap.digests));
         let polling = Polling {
             settings: self.settings.clone(),
             application_name,
             source: config.source.clone(),
             overlap,
+            // The poller must omit the tables that could not be compared with their parked events, and the rows that stay parked.
             uncompared: uncompared.failures.clone(),
             kept_copies: std::mem::take(&mut uncompared.kept_copies),
         };
-        let (table, batches) = TableSource::start(
+        let (poller, batches) = TableSource::start(
             polling,
             session,
             owner,
@@ -62,33 +71,40 @@ impl Postgres {
             context.window.clone(),
             Router::new(config),
         );
-        let source = PostgresSource::Table(table, uncompared);
+        let source = PostgresSource::Table(poller, uncompared);
         Ok(Opened::Stream(Box::new(Stream { source, batches, start, store, storage, resender })))
     }
 }
 
-/// Where the session starts, and the position from which the slot will repeat parked events. Its events come after the
-/// parked ones that the source has passed, and before the slot's next commit.
+/// Returns the position from which the session numbers its events, and the LSN from which the slot will stream parked events
+/// again. That LSN is the maximum for `Action::Poll`, where no slot repeats anything.
+///
+/// The session's events are numbered after the parked events that will not be repeated, and before the slot's next commit.
 async fn positions(
     session: &SqlSession,
     owner: &Owner,
     action: Action,
 ) -> Result<(Position, Lsn), Failure> {
     let position = owner.state().checkpoint.position;
-    let never = Lsn::new(u64::MAX);
+    let max_lsn = Lsn::new(u64::MAX);
     if action == Action::Poll {
-        let parked = owner.holder.last_place(session, never).await?.unwrap_or_default();
-        return Ok((position.max(parked.commit_lsn).plus(1).into(), never));
+        let last_parked = owner.holder.last_place(session, max_lsn).await?.unwrap_or_default();
+        let start = position.max(last_parked.commit_lsn).plus(1);
+        return Ok((start.into(), max_lsn));
     }
-    let before = Lsn::new(position.as_u64().saturating_sub(1));
-    let last_parked = owner.holder.last_place(session, before).await?;
+
+    let just_before_slot = Lsn::new(position.as_u64().saturating_sub(1));
+    let last_parked = owner.holder.last_place(session, just_before_slot).await?;
     Ok((backfill_start(position, last_parked), position))
 }
 
+/// Fails unless the role can open a replication connection.
 async fn may_replicate(settings: Settings) -> Result<(), Failure> {
-    let connect = move || Connection::connect(&settings, "pgoutbox check", None).map(drop);
-    let stopped = |error| Failure::transient("connecting for replication").cause(error);
-    tokio::task::spawn_blocking(connect).await.map_err(stopped)?
+    let wal_sender_timeout = None;
+    let connect =
+        move || Connection::connect(&settings, "pgoutbox check", wal_sender_timeout).map(drop);
+    let join_failure = |error| Failure::transient("connecting for replication").cause(error);
+    tokio::task::spawn_blocking(connect).await.map_err(join_failure)?
 }
 
 /// Drops the relay's own slot if it was drained, is unusable or was discarded. In WAL mode, claims the name for a new one.
@@ -103,11 +119,13 @@ async fn dispose_of_slot(
         SourceMode::Wal => checkpoint.discards_slot || slot.is_lost(),
         SourceMode::Table => checkpoint.owns_slot,
     };
+    // A slot of this name may also belong to another database or output plugin. It is then not local, and is left alone.
     if slot::describe(session, name)
         .await?
         .is_some_and(|slot| slot.is_local() && is_obsolete(&slot))
     {
-        // Fenced: a process that was frozen here must not drop its successor's slot.
+        // The drop is conditional on this session still owning the state, so that a process that was suspended here cannot
+        // drop its successor's slot.
         match slot::drop_slot(session, name, &owner.holder.locks_epoch()).await {
             Ok(()) => {
                 info!(slot = name, "dropped the replication slot; reading events from the tables");
@@ -123,6 +141,7 @@ async fn dispose_of_slot(
             }
         }
     }
+
     owner
         .update(session, |state| {
             state.checkpoint.owns_slot = mode == SourceMode::Wal;

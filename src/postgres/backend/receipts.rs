@@ -1,4 +1,5 @@
-//! Carries receipts from one session to the next, and tells the stored state which rows need one.
+//! Manages receipts across the backend's sessions. It stores those that a failed session left behind, decides whether the
+//! next session writes receipts, and records in the stored state which rows need one.
 
 use tracing::{info, warn};
 
@@ -14,16 +15,19 @@ use crate::relay::receipt::ReceiptBatch;
 
 #[derive(Debug, Default)]
 pub(super) struct SessionReceipts {
-    /// What a lost session had settled but not stored.
+    /// The receipts of events that a failed session had settled, but whose receipts it had not stored.
     pub(super) unrecorded: Vec<ReceiptBatch>,
+    /// Tracks the receipts that could not be stored, so that their rows become exempt from the audit.
     pub(super) discarded: DiscardedReceipts,
+    /// Since when writing receipts has been failing, if it is.
     failing_since: FailingSince,
-    /// For the session that is starting.
+    /// Whether the session that is starting writes receipts. `prepare` sets this.
     is_enabled: bool,
 }
 
 impl SessionReceipts {
-    /// Must precede the next session, which starts after these events.
+    /// Stores the receipts that a failed session left behind, or exempts their rows if the insert fails. Call this before the
+    /// next session, which starts after these events and so would never write their receipts.
     pub(super) async fn store_unrecorded(
         &mut self,
         settings: &Settings,
@@ -33,6 +37,7 @@ impl SessionReceipts {
             return Ok(());
         }
         let session = client::connect(settings, "pgoutbox check").await?;
+        // All shards of a set store their receipts under the set's name.
         let relay = source.sharding.set.as_deref().unwrap_or_default();
         if let Err(failure) = receipts::insert(&session, relay, &self.unrecorded).await {
             warn!(%failure, "cannot store the receipts of the previous session; their rows are exempt from the audit");
@@ -43,7 +48,8 @@ impl SessionReceipts {
         Ok(())
     }
 
-    /// Prepares the state that a new session is about to write.
+    /// Decides whether the new session writes receipts, and sets or clears the receipt horizon in `view` to match. The caller
+    /// then stores that state.
     pub(super) async fn prepare(
         &mut self,
         session: &SqlSession,
@@ -51,36 +57,43 @@ impl SessionReceipts {
         view: &mut View,
     ) -> Result<(), Failure> {
         let View { state, catalog, .. } = view;
+        // With `None`, the privileges are those of the connected role.
         self.is_enabled = schema::is_wanted(source)
             && match ReceiptAccess::read(session, None).await? {
                 ReceiptAccess::Ready => true,
                 ReceiptAccess::Missing => false,
-                // A revoked privilege is a failure to store receipts, which leaves earlier rows protected.
+                // If receipts were in use, a revoked privilege counts as a failure to store them. Disabling them instead would
+                // take the earlier rows out of the audit.
                 ReceiptAccess::Denied | ReceiptAccess::ReadOnly => {
                     state.registry.receipts.is_some()
                 }
             };
-        // The slot omits replicated rows, and nothing in the table tells which they are.
+
+        // With an origin filter, the slot omits rows that were replicated from elsewhere. The audit cannot tell these from
+        // missed rows, so it must be off.
         let is_audited = self.is_enabled && source.origin == Origin::Any;
-        let before = state.registry.receipts;
         if !is_audited {
             state.expect_no_receipts();
+            return Ok(());
         }
-        if is_audited {
-            let timeline = match state.checkpoint.source {
-                Source::Slot => Some(functions::timeline(session).await?),
-                Source::Tables => None,
-            };
-            let now = receipts::current_horizon(session).await?;
-            state.expect_receipts(now, timeline, catalog);
-            if before.map(|it| it.horizon) != state.registry.receipts.map(|it| it.horizon) {
-                info!(horizon = %now.time, "rows need a receipt from now on");
-            }
+
+        let old_horizon = state.registry.receipts.map(|period| period.horizon);
+        // A new timeline reveals a failover, after which the slot may have passed events whose receipts were lost.
+        let timeline = match state.checkpoint.source {
+            Source::Slot => Some(functions::timeline(session).await?),
+            Source::Tables => None,
+        };
+        let now = receipts::current_horizon(session).await?;
+        state.expect_receipts(now, timeline, catalog);
+
+        let new_horizon = state.registry.receipts.map(|period| period.horizon);
+        if old_horizon != new_horizon {
+            info!(horizon = %now.time, "rows need a receipt from now on");
         }
         Ok(())
     }
 
-    /// The writer of the session that has stored the prepared state.
+    /// Creates the new session's receipt writer, or returns `None` if it writes none. Call this once the prepared state is stored.
     pub(super) fn writer(&self, source: &PostgresConfig, owner: &Owner) -> Option<ReceiptWriter> {
         self.is_enabled.then(|| {
             ReceiptWriter::new(

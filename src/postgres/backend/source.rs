@@ -1,4 +1,4 @@
-//! An open stream of any kind: the slot, polling or the read-only preview.
+//! Implements the relay's [`Source`] by delegating to the session's reader: the slot, the poller or a read-only preview.
 
 use std::time::Duration;
 
@@ -12,6 +12,10 @@ use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
 use crate::relay::source::{Health, Source};
 
+/// The event source of one session.
+///
+/// [`UncomparedTables`] lists the tables that the session leaves out, because it could not compare them with their parked
+/// events. Once one of them is readable again, the source asks for a new session.
 #[derive(Debug)]
 pub enum PostgresSource {
     Wal(Wal, UncomparedTables),
@@ -84,7 +88,8 @@ impl Source for PostgresSource {
 }
 
 impl PostgresSource {
-    /// Ends without another word, and leaves what a later session must know. Drop its changes before.
+    /// Ends the source, ignoring any error, and returns what the next session must know about it. Drop the receiver
+    /// of the source's batches first.
     pub(super) async fn abandon(self) -> Remains {
         match self {
             Self::Wal(wal, _) => wal.abandon().await,

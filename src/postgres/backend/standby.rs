@@ -1,8 +1,8 @@
-//! Waiting for a slot or a lease that another process holds.
+//! Lets the backend wait as a standby until the slot or the lease is free, or until `reshard` hands over to this shard.
+//! The *lease* is the expiring claim of an instance that reads the tables, and so does not hold the slot.
 //!
-//! The waiting relay asks only who holds the slot, often and on one connection: so it takes over soon, and the server has
-//! neither much to do nor a failed try in its log. Everything else was checked before, and is checked again when the slot
-//! is free, or after a minute.
+//! A standby repeats one cheap query on one connection. It thus takes over quickly, without loading the server or filling
+//! its log with failed attempts. Each wait ends after a minute at most, and the backend then repeats all preflight checks.
 
 use std::time::Duration;
 
@@ -20,10 +20,10 @@ use crate::primitives::unit::show_duration;
 use crate::relay::backend::OpenContext;
 use crate::relay::report::state::State;
 
-/// Between two looks at the slot: nothing flows from its holder's end to the next one.
+/// How often a standby checks whether it can take over. No events flow between the holder's exit and the next check.
 const LOOK: Duration = Duration::from_millis(500);
-/// A relay reports to its server at least every ten seconds. If one does not, it is gone, and the server
-/// has not noticed yet.
+/// A relay sends its walsender a status update at least every 10 s. A holder that sends none for this long is presumed dead,
+/// although the server has not noticed yet.
 const SILENT: Duration = Duration::from_secs(15);
 /// SQLSTATE of a slot that another process holds.
 pub const SLOT_ACTIVE: &str = "55006";
@@ -52,17 +52,26 @@ impl StandbyWait {
     }
 }
 
-/// What a relay that waits for its slot knows.
+/// The last known holder of the slot, and when its latest status update was first seen.
+#[derive(Debug)]
+struct HolderObservation {
+    /// This is `None` if the holder had just released the slot.
+    holder: Option<Holder>,
+    unchanged_since: Instant,
+    /// The wall-clock time of `unchanged_since`, for messages.
+    last_update_at: Timestamp,
+}
+
+/// Observes the slot's holder, to tell a healthy instance of this relay from a dead one or from another client.
 #[derive(Debug, Default)]
 pub struct Standby {
-    /// Who was last seen to hold the slot (`None` had just let it go), and since when with the same report.
-    seen: Option<(Option<Holder>, Instant, Timestamp)>,
-    /// How long the server believes in a silent holder; zero for ever.
+    seen: Option<HolderObservation>,
+    /// How long the server keeps a silent holder connected. Zero means forever, and `None` that it has not been read yet.
     timeout: Option<Duration>,
 }
 
 impl Standby {
-    /// Follows who holds the slot, and returns once nobody does, or when everything should be checked again.
+    /// Waits until the slot is free or the preflight checks are due again. Meanwhile it keeps the relay's status current.
     pub async fn wait_for_slot(
         &mut self,
         context: OpenContext<'_, PostgresConfig>,
@@ -71,9 +80,10 @@ impl Standby {
     ) -> Result<(), Failure> {
         let config = context.config;
         let wait = StandbyWait::begin(config, settings).await?;
-        let timeout = wait.session.query_one("reading `wal_sender_timeout`", TIMEOUT, &[]).await?;
-        let timeout = Duration::from_millis(timeout.get::<_, i64>(0).unsigned_abs());
-        self.timeout = Some(config.source.wal_sender_timeout.unwrap_or(timeout));
+        let row = wait.session.query_one("reading `wal_sender_timeout`", TIMEOUT, &[]).await?;
+        let server_timeout = Duration::from_millis(row.get::<_, i64>(0).unsigned_abs());
+        self.timeout = Some(config.source.wal_sender_timeout.unwrap_or(server_timeout));
+
         while let Some(session) = wait.session() {
             let found = slot::describe(session, slot).await?;
             let Some(holder) = found.and_then(|slot| slot.holder) else { break };
@@ -83,36 +93,50 @@ impl Standby {
         Ok(())
     }
 
-    /// The state of the relay `name` while `holder` has `slot`. It is ready if that is another relay of this name,
-    /// because it would take over at once.
+    /// Records that `holder` has `slot`, and returns the status that the relay `name` should show.
+    ///
+    /// That is `Standby` if the holder is a live instance of the same relay, and `Blocked` otherwise. `holder` is `None` if the
+    /// slot was in use, but was released before its holder could be looked up.
     pub fn state(&mut self, name: &str, slot: &str, holder: Option<Holder>) -> State {
-        let text = text(holder.as_ref());
-        let last = self.seen.take();
-        if last.as_ref().is_none_or(|(last, ..)| self::text(last.as_ref()) != text) {
+        let holder_text = text(holder.as_ref());
+        let previous = self.seen.take();
+        let is_new_holder =
+            previous.as_ref().is_none_or(|seen| text(seen.holder.as_ref()) != holder_text);
+        if is_new_holder {
             warn!(
                 slot,
-                holder = text,
+                holder = holder_text,
                 sqlstate = SLOT_ACTIVE,
                 "the slot is held by another process; waiting for it"
             );
         }
-        let report = |it: &Option<Holder>| it.as_ref().map(|it| (it.pid, it.reported.clone()));
-        let same = last.filter(|(last, ..)| report(last) == report(&holder));
-        let (since, heard_at) =
-            same.map_or_else(|| (Instant::now(), Timestamp::now()), |(_, since, at)| (since, at));
-        self.seen = Some((holder.clone(), since, heard_at));
 
-        let held = format!("slot `{slot}` is held by {text}");
+        // The holder's silence lasts as long as its PID and the time of its last status update stay the same.
+        let last_update = |holder: &Option<Holder>| {
+            holder.as_ref().map(|known| (known.pid, known.reported.clone()))
+        };
+        let (unchanged_since, last_update_at) = match previous {
+            Some(seen) if last_update(&seen.holder) == last_update(&holder) => {
+                (seen.unchanged_since, seen.last_update_at)
+            }
+            _ => (Instant::now(), Timestamp::now()),
+        };
+        self.seen =
+            Some(HolderObservation { holder: holder.clone(), unchanged_since, last_update_at });
+
+        let held = format!("slot `{slot}` is held by {holder_text}");
         let Some(holder) = holder else { return State::Blocked { reason: held } };
-        let end =
+        let terminate =
             format!("terminate its connection: `SELECT pg_terminate_backend({})`", holder.pid);
+        // Status updates are visible only with `pg_monitor`, and a busy walsender may not have read them yet.
+        let can_see_updates = holder.reported.is_some() && !holder.is_busy;
         let reason = if holder.application_name != Some(format!("pgoutbox:{name}")) {
             format!(
-                "{held}, which is not a relay with this name: wait for it to disconnect, or {end}"
+                "{held}, which is not a relay with this name: wait for it to disconnect, or {terminate}"
             )
-        } else if since.elapsed() > SILENT && holder.reported.is_some() && !holder.is_busy {
-            let silent = heard_at.second();
-            let ends = match self.timeout.unwrap_or_default() {
+        } else if unchanged_since.elapsed() > SILENT && can_see_updates {
+            let silent_since = last_update_at.second();
+            let timeout_clause = match self.timeout.unwrap_or_default() {
                 Duration::ZERO => "the server will not disconnect it without a".to_owned(),
                 timeout => {
                     format!(
@@ -122,17 +146,17 @@ impl Standby {
                 }
             };
             format!(
-                "{held}, a relay that has sent no status update since {silent}: {ends} \
-                 `wal_sender_timeout`; or {end}"
+                "{held}, a relay that has sent no status update since {silent_since}: {timeout_clause} \
+                 `wal_sender_timeout`; or {terminate}"
             )
         } else {
-            return State::Standby { holder: text };
+            return State::Standby { holder: holder_text };
         };
         State::Blocked { reason }
     }
 }
 
-/// Returns once no other process holds the lease, or when everything should be checked again.
+/// Waits until no other process holds the lease, or the preflight checks are due again.
 pub async fn wait_for_lease(
     context: OpenContext<'_, PostgresConfig>,
     settings: &Settings,
@@ -148,7 +172,7 @@ pub async fn wait_for_lease(
     Ok(())
 }
 
-/// Returns once this shard is no longer pending, or when everything should be checked again.
+/// Waits until `reshard` has handed the outbox over to this shard, or the preflight checks are due again.
 pub async fn wait_for_handover(
     context: OpenContext<'_, PostgresConfig>,
     settings: &Settings,

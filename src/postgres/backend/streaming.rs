@@ -1,4 +1,9 @@
-//! Opens a stream from the replication slot.
+//! Opens a session that streams from the replication slot. The backend does this for `Action::Stream`, and for
+//! `Action::Drain`, which streams what the slot still retains before the relay switches to polling.
+//!
+//! The slot is acquired first. Only then does the session take over the stored state by raising its *epoch*, the number that
+//! fences off earlier sessions. With a temporary slot or the oldest state format (`V0`), there is no state to take over, and
+//! the session cannot park events.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -33,6 +38,7 @@ use crate::relay::report::journal::{Journal, Tone};
 const VERSION: &str = "SELECT current_setting('server_version_num')::integer";
 
 impl Postgres {
+    /// Starts the WAL reader, its guard and the store's workers. Returns `Opened::Standby` if another process holds the slot.
     pub(super) async fn start_streaming(
         &mut self,
         context: OpenContext<'_, PostgresConfig>,
@@ -40,33 +46,47 @@ impl Postgres {
         action: Action,
     ) -> Result<Opened<PostgresSource>, Failure> {
         let config = context.config;
+
+        // If an earlier session failed at a row that the server cannot send, this one would too. It is worth starting only if
+        // `pgoutbox recover` has since permitted replacing the slot at that position.
         let replace_before = report.view.as_ref().map(|view| view.state.checkpoint.replace_before);
         if let Some(setback) = &self.setback
             && setback.is_final(report.slot.as_ref())
-            && replace_before <= setback.left.unsendable
+            && let Some(unsendable_commit) = setback.left.unsendable
+            && replace_before.is_none_or(|limit| limit <= unsendable_commit)
         {
             return Err(setback.failure.clone());
         }
-        let name = format!("pgoutbox:{}", config.name);
-        let session = client::connect(&self.settings, &format!("{name} guard")).await?;
+
+        let application_name = format!("pgoutbox:{}", config.name);
+        let session = client::connect(&self.settings, &format!("{application_name} guard")).await?;
         let format = match &config.source.slot {
             Some(slot) => StateFormat::read(&session, slot).await?,
             None => StateFormat::default(),
         };
-        let resume =
-            self.lost.as_ref().and_then(|lost| lost.resume(&config.source, report.view.as_ref()));
-        let drain = match report.view.as_ref().filter(|_| action == Action::Drain) {
-            Some(view) => Some(drain_until(&session, config, view).await?),
-            None => None,
+        let resume = self
+            .lost
+            .as_ref()
+            .and_then(|failed| failed.resume(&config.source, report.view.as_ref()));
+        let drain = match &report.view {
+            Some(view) if action == Action::Drain => {
+                Some(drain_until(&session, config, view).await?)
+            }
+            _ => None,
         };
         let coverage = report.coverage.as_ref();
-        let view = report.view.iter().filter(|_| format != StateFormat::V0);
-        let names: HashMap<_, _> = view
-            .flat_map(|it| &it.catalog.tables)
-            .map(|(oid, table)| (*oid, table.name.clone()))
-            .collect();
+        let mut table_names = HashMap::new();
+        if format != StateFormat::V0
+            && let Some(view) = &report.view
+        {
+            for (oid, table) in &view.catalog.tables {
+                table_names.insert(*oid, table.name.clone());
+            }
+        }
+
         let mut source = config.source.clone();
-        // A change of protocol needs the stored epoch to prove that nobody else has used the slot.
+        // Streaming large transactions needs pgoutput protocol 2, and may have to reconnect with protocol 1. That switch needs
+        // the stored epoch to prove that nobody else has used the slot in between.
         source.streams_large_transactions = source.streams_large_transactions
             && source.slot.is_some()
             && format != StateFormat::V0
@@ -74,22 +94,26 @@ impl Postgres {
             && can_stream(
                 session.query_one("reading the server version", VERSION, &[]).await?.get(0),
             );
-        let left = self.lost.as_ref().map(|lost| lost.left.clone()).unwrap_or_default();
+
+        let previous_session =
+            self.lost.as_ref().map(|failed| failed.left.clone()).unwrap_or_default();
         let subscription = Subscription {
-            timeouts: left.timeouts,
-            protocol: if source.streams_large_transactions && !left.has_fallen_back {
+            timeouts: previous_session.timeouts,
+            protocol: if source.streams_large_transactions && !previous_session.has_fallen_back {
                 Protocol::V2
             } else {
                 Protocol::V1
             },
-            names: names.clone(),
+            names: table_names.clone(),
             settings: self.settings.clone(),
-            application_name: name,
+            application_name,
             source,
+            // A trial's temporary slot can start as a copy of an existing slot.
             copied: match &config.source.trial {
                 Some(TrialSource::CopyOfSlot(slot)) => Some(slot.clone()),
                 _ => None,
             },
+            // These are the columns of each table that must stay published.
             needed: report.needed.clone(),
             partitions: coverage.map(|it| it.partitions.clone()).unwrap_or_default(),
             interval: config.monitor.interval,
@@ -97,6 +121,7 @@ impl Postgres {
             budget: SlotBudget::new(config, report.view.as_ref().map(|it| &it.stored)),
             drain,
         };
+
         let window = context.window.clone();
         let metrics = Arc::clone(context.metrics);
         let started = Wal::start(subscription, resume, window, metrics).await;
@@ -112,32 +137,41 @@ impl Postgres {
             }
             Err(failure) => return Err(failure),
         };
+
         self.tell_what_a_failover_lost(Some(wal.server().clone()), context.journal).await;
-        let confirmed = slot::untagged(
-            report.slot.as_ref().and_then(|slot| slot.confirmed_flush_lsn).unwrap_or_default(),
-        );
+        // The relay encodes flags in the position that it confirms, as a small offset that must be undone here.
+        let confirmed_flush_lsn = report.slot.as_ref().and_then(|slot| slot.confirmed_flush_lsn);
+        let confirmed = slot::untagged(confirmed_flush_lsn.unwrap_or_default());
         if let Some(slot) = &config.source.slot {
             note_slot(&session, &config.source, slot, report, confirmed, wal.server().timeline)
                 .await?;
         }
         let confirmed = Position::from(confirmed).max(wal.start);
-        let (owned, uncompared, facts) =
-            match config.source.slot.is_some() && format != StateFormat::V0 {
-                true => {
-                    let (Takeover { owner, catalog, uncompared, start }, overlap) =
-                        self.take_streaming(context, &session, action, &wal, confirmed).await?;
-                    (Some((owner, catalog, overlap)), uncompared, start)
+
+        // `uncompared` has the tables that the session leaves out, because they could not be compared with their parked events.
+        let has_state = config.source.slot.is_some() && format != StateFormat::V0;
+        let (owned_state, uncompared, session_start) = if has_state {
+            let (takeover, overlap) =
+                self.take_streaming(context, &session, action, &wal, confirmed).await?;
+            let Takeover { owner, catalog, uncompared, start } = takeover;
+            (Some((owner, catalog, overlap)), uncompared, start)
+        } else {
+            (None, Default::default(), Default::default())
+        };
+        if let Some((_, catalog, _)) = &owned_state {
+            for table in catalog.tables.values() {
+                if table_names.get(&table.oid).is_some_and(|name| *name != table.name) {
+                    return Err(Failure::transient(
+                        "a table was renamed while the session started",
+                    ));
                 }
-                false => Default::default(),
-            };
-        let mut tables = owned.iter().flat_map(|(_, catalog, _)| catalog.tables.values());
-        if tables.any(|table| names.get(&table.oid).is_some_and(|name| *name != table.name)) {
-            return Err(Failure::transient("a table was renamed while the session started"));
+            }
         }
-        let holder = owned.as_ref().map(|(owner, ..)| owner.holder.clone());
-        let (storage, store, resender) = match &owned {
+
+        let holder = owned_state.as_ref().map(|(owner, ..)| owner.holder.clone());
+        let (storage, store, resender) = match &owned_state {
             Some((owner, ..)) => {
-                self.open_store(config, &session, owner, confirmed.lsn(), facts).await?
+                self.open_store(config, &session, owner, confirmed.lsn(), session_start).await?
             }
             None if format == StateFormat::V0 => {
                 (Storage::Unavailable(StateFormat::migration_needed()), None, None)
@@ -148,11 +182,13 @@ impl Postgres {
                 None,
             ),
         };
-        wal.watch(session, owned);
-        if let Some(marker) =
-            holder.and_then(|holder| RowMarker::new(&self.settings, config, holder))
+
+        // Start the guard and, if a status column is configured, the task that marks the processed rows.
+        wal.watch(session, owned_state);
+        if let Some(holder) = holder
+            && let Some(marker) = RowMarker::new(&self.settings, config, holder)
         {
-            wal.accompany(|published| marker.run(published));
+            wal.accompany(|processed| marker.run(processed));
         }
         let source = PostgresSource::Wal(wal, uncompared);
         Ok(Opened::Stream(Box::new(Stream {
@@ -165,7 +201,8 @@ impl Postgres {
         })))
     }
 
-    /// Also returns the events that a backfill has settled and the slot may repeat.
+    /// Takes over the stored state for a stream that begins at `start`. Also returns the *overlap*: the events that a backfill
+    /// has already settled, and that the slot may repeat.
     async fn take_streaming(
         &mut self,
         context: OpenContext<'_, PostgresConfig>,
@@ -174,41 +211,46 @@ impl Postgres {
         wal: &Wal,
         start: Position,
     ) -> Result<(Takeover, BackfillOverlap), Failure> {
-        let mut taken = self.take(context, session, action, Some(wal.server())).await?;
-        let Checkpoint { position, overlap_until, .. } = taken.owner.state().checkpoint;
+        let mut takeover = self.take(context, session, action, Some(wal.server())).await?;
+        let Checkpoint { position, overlap_until, .. } = takeover.owner.state().checkpoint;
         // `start` was read before the slot was acquired, perhaps from the previous primary.
         if start.lsn() > position.max(wal.start.lsn()) {
             return Err(Failure::transient("the slot moved while the session started"));
         }
+
         let settled = self.overlap.digests.lock().iter().copied().collect();
         let mut overlap = BackfillOverlap::new(settled, overlap_until);
         if start.lsn() < overlap_until {
+            // The events in the parking table may come from that backfill too.
             let source = &context.config.source;
             let before = position.max(start.lsn());
-            let add = |it: &_| overlap.add_stored(it, &mut taken.start.repeated_keys);
-            taken.owner.holder.each_before(session, source, before, add).await?;
+            let add_to_overlap =
+                |parked: &_| overlap.add_stored(parked, &mut takeover.start.repeated_keys);
+            takeover.owner.holder.each_before(session, source, before, add_to_overlap).await?;
         }
-        Ok((taken, overlap))
+        Ok((takeover, overlap))
     }
 
-    /// Reports it once. Only the previous reader knows it, whether or not it gets the slot again.
+    /// Warns, once, if a failover has lost transactions whose events the failed session had read. Only this instance knows how
+    /// far it had read, so it must check even if it becomes a standby. `known_primary` is the current primary, if known.
     pub(super) async fn tell_what_a_failover_lost(
         &mut self,
-        now: Option<Identity>,
+        known_primary: Option<Identity>,
         journal: &Journal,
     ) {
-        let Some(lost) = &mut self.lost else { return };
+        let Some(failed) = &mut self.lost else { return };
         let settings = self.settings.clone();
-        let known = lost.clone();
-        match spawn_blocking(move || known.overtook(&settings, now)).await {
-            Ok(Ok(Some(span))) => {
-                lost.left.eventful = Lsn::ZERO;
+        let failed_copy = failed.clone();
+        match spawn_blocking(move || failed_copy.overtook(&settings, known_primary)).await {
+            Ok(Ok(Some(warning))) => {
+                // Forget the position of the last event read, so that the warning is not repeated.
+                failed.left.eventful = Lsn::ZERO;
                 let fix = format!(
                     "`pgoutbox verify` lists published events that have no row; to prevent this, \
                  set `synchronized_standby_slots` (see `{CHECK}`)"
                 );
-                warn!(fix, "{span}");
-                journal.note(Tone::Warning, span);
+                warn!(fix, "{warning}");
+                journal.note(Tone::Warning, warning);
             }
             Ok(Err(failure)) => debug!(%failure, "cannot read the server's timeline history"),
             Ok(Ok(None)) | Err(_) => {}
@@ -216,7 +258,7 @@ impl Postgres {
     }
 }
 
-/// Creates the row of a slot that has none, and records a new timeline.
+/// Creates the relay's state row if the slot has none, and stores the server's timeline if it has changed.
 async fn note_slot(
     session: &SqlSession,
     source: &PostgresConfig,
@@ -230,26 +272,31 @@ async fn note_slot(
             // A handover may have deleted the state after the preflight checked the set.
             shards::verify_member(session, source).await?;
             info!(slot, %position, "adopting a slot that pgoutbox did not create");
-            store::create_relay(session, slot, position, false).await?;
+            let is_own_slot = false;
+            store::create_relay(session, slot, position, is_own_slot).await?;
         }
         Some(stored) if stored.row.timeline == timeline => return Ok(()),
+        // This is no promotion: no timeline was stored yet, or the server has a new system identifier.
         Some(stored) if stored.row.timeline == 0 || stored.has_moved() => {}
         Some(_) => info!(slot, "the cluster was promoted and kept the slot"),
     }
     store::set_timeline(session, slot, timeline).await
 }
 
-/// The snapshot at which polling takes over. Fails if the slot has logical messages, which `mode: table` cannot configure.
+/// Returns the snapshot up to which the slot is drained, and at which polling takes over. Fails if the slot has undelivered
+/// logical messages, because a relay with `mode: table` cannot be configured to deliver them.
 async fn drain_until(
     session: &SqlSession,
     config: &Config<PostgresConfig>,
     view: &View,
 ) -> Result<WalSnapshot, Failure> {
     let slot = &view.stored.row.slot;
-    let prefixes = &view.state.registry.prefixes;
+    let message_prefixes = &view.state.registry.prefixes;
+    // The query can also evaluate an SQL condition, which is not needed here.
     let (now, _) = read_snapshot(session, "true").await?;
-    if !prefixes.is_empty()
-        && slot::count_events(session, &config.source, prefixes, false).await? > 0
+    let with_rows = false;
+    if !message_prefixes.is_empty()
+        && slot::count_events(session, &config.source, message_prefixes, with_rows).await? > 0
     {
         return Err(undrained(slot, Failure::fixable("it has undelivered logical messages")));
     }

@@ -1,4 +1,10 @@
-//! Takes over the relay's state at the start of a session.
+//! Takes over the relay's stored state at the start of a streaming or polling session, and prepares its parked events.
+//!
+//! The takeover raises the *epoch*, a number that fences off the writes of earlier sessions. A session that reads the tables
+//! does not hold the slot, so it also takes the *lease*, an expiring claim that keeps other instances waiting.
+//!
+//! The *overlap* is the events that were read from the tables, and that the slot may stream again. It ends at the
+//! checkpoint's `overlap_until`.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -26,35 +32,44 @@ use crate::relay::report::journal::Tone;
 use crate::relay::report::state::State;
 use crate::relay::store::SessionStart;
 
-/// Stands for the end of the WAL until a streaming session can read it.
+/// The end of the overlap while the tables are still being read. The next streaming session replaces it with the end of the WAL.
 const UNKNOWN: Lsn = Lsn::new(u64::MAX);
 
 /// From this many parked events on, reading them delays a session noticeably.
 const MANY_PARKED_EVENTS: u64 = 1000;
 
-/// The digests of the events that consecutive sessions of this process have read from the tables.
+/// The events that consecutive sessions of this process have read from the tables.
 #[derive(Debug, Default)]
 pub(super) struct Overlap {
+    /// The epoch of this process's last session, and the run of the server (from start to shutdown) that it used.
     session: Option<(i64, Incarnation)>,
+    /// A hash of each event, by which a stream recognizes it.
     pub(super) digests: Arc<Mutex<VecDeque<u64>>>,
 }
 
+/// What a session has once it owns the stored state.
 pub(super) struct Takeover {
+    /// The handle through which the session writes the state.
     pub(super) owner: Owner,
     pub(super) catalog: Catalog,
+    /// The tables that the session must leave out, because they could not be compared with their parked events.
     pub(super) uncompared: UncomparedTables,
+    /// What the core is told at the start of the session.
     pub(super) start: SessionStart,
 }
 
-/// The next session's action.
+/// Decides whether the next session streams, drains, backfills or polls. This may adjust the state in `view`, but stores nothing.
 pub(super) fn plan(source: &PostgresConfig, view: &mut View) -> Action {
     let has_usable_slot = view.has_usable_slot();
     next_session(source, &mut view.state, &view.catalog, has_usable_slot)
 }
 
 impl Postgres {
-    /// Raises the epoch, provided that `action` is still the right one. A stream's `walsender` must have acquired the
-    /// slot: until then, the slot could be replaced.
+    /// Makes this session the owner of the stored state. Fails with a transient error if another process is active, or if
+    /// `action` is no longer the right one.
+    ///
+    /// `walsender` is `None` for a session that reads the tables. Otherwise it must already have acquired the slot, because
+    /// until then the slot could be replaced.
     pub(super) async fn take(
         &mut self,
         context: OpenContext<'_, PostgresConfig>,
@@ -63,19 +78,26 @@ impl Postgres {
         walsender: Option<&Identity>,
     ) -> Result<Takeover, Failure> {
         let source = &context.config.source;
-        let name = source.slot.as_deref().unwrap_or_default();
-        let edit = Edit::begin(session, name).await?;
-        // Without state, the next attempt reports the cause, such as a reshard.
-        let changed = || Failure::transient("the relay state changed while the session started");
+        let slot = source.slot.as_deref().unwrap_or_default();
+        let transaction = Edit::begin(session, slot).await?;
+
+        // Check again within the transaction. If the state is gone, or is that of a shard which awaits its handover, the next
+        // attempt reports the cause, such as a reshard.
+        let state_changed =
+            || Failure::transient("the relay state changed while the session started");
         let view = View::read(session, source).await?.filter(|it| !it.state.is_pending());
-        let mut view = view.ok_or_else(changed)?;
+        let mut view = view.ok_or_else(state_changed)?;
+        // Pin all tables if the state comes from an earlier release that did not stop cleanly.
         view.doubt_imported_slot();
         let is_free = (action == Action::Poll || has_slot(session, &view, walsender).await?)
-            && lease::other_holder(session, name).await?.is_none();
-        if !(is_free && view.stored.is_trusted && plan(source, &mut view) == action) {
-            return Err(changed());
+            && lease::other_holder(session, slot).await?.is_none();
+        // The state is not trusted if it was restored from a dump.
+        if !is_free || !view.stored.is_trusted || plan(source, &mut view) != action {
+            return Err(state_changed());
         }
         deployment::refuse_foreign_state(session, context.config, &view.stored).await?;
+
+        // Update the state in memory.
         deployment::record_takeover(session, context.config, &view.stored, &mut view.state).await?;
         let checkpoint = &mut view.state.checkpoint;
         let has_overlap = checkpoint.position < checkpoint.overlap_until;
@@ -86,11 +108,18 @@ impl Postgres {
         };
         self.receipts.prepare(session, source, &mut view).await?;
         report(context, &view);
+
+        // Store it under a new epoch. A stream needs no lease, because it holds the slot.
         let lease = if walsender.is_some() { Duration::ZERO } else { LEASE };
         let leased_at = Now::read();
-        let mut owner =
-            Owner::take(edit, view.state, &view.catalog, lease, self.receipts.discarded.clone())
-                .await?;
+        let mut owner = Owner::take(
+            transaction,
+            view.state,
+            &view.catalog,
+            lease,
+            self.receipts.discarded.clone(),
+        )
+        .await?;
         if walsender.is_none() {
             owner.renew_in_background(
                 &self.settings,
@@ -99,30 +128,36 @@ impl Postgres {
             );
         }
         owner.holder.streams = action == Action::Stream;
+
+        // The overlap's digests stay valid only if no other session and no server restart came in between.
         let epoch = owner.holder.epoch;
-        let incarnation = &owner.holder.incarnation;
-        let continues_overlap = self.overlap.session.replace((epoch, incarnation.clone()))
-            == Some((epoch - 1, incarnation.clone()))
-            && has_overlap;
+        let server_run = &owner.holder.incarnation;
+        let last_session = self.overlap.session.replace((epoch, server_run.clone()));
+        let is_consecutive = last_session == Some((epoch - 1, server_run.clone()));
+        let continues_overlap = is_consecutive && has_overlap;
         if !continues_overlap {
             self.overlap.digests = Arc::default();
         }
+
+        // Apply the current routes to the parked events, and remove those whose rows will be read from the tables again.
         let config = context.config;
         let catalog = view.catalog;
-        announce_loading(context, session, name).await?;
+        announce_loading(context, session, slot).await?;
         parked::reroute(session, &owner.holder, config).await?;
         let uncompared =
             UncomparedTables::release_copies(session, &self.settings, config, &owner, &catalog)
                 .await?;
-        let pair = |name: &TableName| (name.schema.clone(), name.table.clone());
+
+        let schema_and_table = |name: &TableName| (name.schema.clone(), name.table.clone());
         let mut start = SessionStart {
             continues_overlap,
-            deferred_tables: uncompared.failures.keys().map(pair).collect(),
+            deferred_tables: uncompared.failures.keys().map(schema_and_table).collect(),
             ..SessionStart::default()
         };
+        // Sinks derive deduplication IDs from how often `pgoutbox recover` has requested each table's rows again.
         for entry in owner.state().registry.tables.values() {
             if let Some(count) = entry.recoveries {
-                let (schema, table) = pair(&entry.name);
+                let (schema, table) = schema_and_table(&entry.name);
                 start.recoveries.entry(schema).or_default().insert(table, count);
             }
         }
@@ -130,8 +165,8 @@ impl Postgres {
     }
 }
 
-/// Publishes the state `starting` if the session must first read many parked events. The relay would otherwise keep its previous
-/// state meanwhile, and call itself a standby although it holds the slot.
+/// Reports the status `starting` if the session must first read many parked events. The relay would otherwise keep its previous
+/// status meanwhile, and call itself a standby although it holds the slot.
 async fn announce_loading(
     context: OpenContext<'_, PostgresConfig>,
     session: &SqlSession,
@@ -147,7 +182,7 @@ async fn announce_loading(
     Ok(())
 }
 
-/// Whether no other client holds the slot. A walsender releases it at its first error, which the session must still reach.
+/// Returns whether the slot exists, and is either free or held by this session's `walsender`.
 async fn has_slot(
     session: &SqlSession,
     view: &View,
@@ -156,6 +191,8 @@ async fn has_slot(
     let Some(slot) = &view.slot else { return Ok(false) };
     Ok(match (&slot.holder, walsender) {
         (Some(holder), _) => walsender.is_some_and(|it| it.walsender == holder.pid),
+        // Our walsender releases the slot at its first error. The session must still start, to read up to that error, provided
+        // that both connections are to the same server.
         (None, Some(server)) => {
             server.system_identifier == view.stored.system
                 && server.timeline == functions::timeline(session).await?
@@ -164,6 +201,7 @@ async fn has_slot(
     })
 }
 
+/// Logs what has happened since the state was stored: a server upgrade, a lost slot or a replaced slot.
 fn report(context: OpenContext<'_, PostgresConfig>, View { stored, state, .. }: &View) {
     let slot = &stored.row.slot;
     if stored.has_moved() {
@@ -175,8 +213,11 @@ fn report(context: OpenContext<'_, PostgresConfig>, View { stored, state, .. }: 
             "the slot is lost, so polling starts with a backfill; deleted rows and logical messages cannot be recovered"
         );
     }
-    let known = stored.current().and_then(|known| known.checkpoint.replaced_at);
-    if let Some(gap) = state.replaced_slot().filter(|_| known != state.checkpoint.replaced_at) {
+    let stored_replaced_at = stored.current().and_then(|previous| previous.checkpoint.replaced_at);
+    let is_newly_replaced = stored_replaced_at != state.checkpoint.replaced_at;
+    if let Some(gap) = state.replaced_slot()
+        && is_newly_replaced
+    {
         error!(slot, fix = gap.fix, "{}", gap.reason);
         context.journal.note(Tone::Warning, gap.reason);
     }

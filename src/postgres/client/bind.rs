@@ -1,21 +1,23 @@
-//! The types of query parameters, which an unnamed statement must declare.
+//! Infers the PostgreSQL types of query parameters from their Rust values.
+//!
+//! `SqlSession` sends unnamed statements in one round trip, so it must declare the types instead of asking the server.
 
 use bytes::BytesMut;
 use tokio_postgres::types::{ToSql, Type};
 
-/// The types of parameters in our SQL, the usual ones first.
+/// The parameter types that the relay's queries use. The most frequent ones are tried first.
 const TYPES: [Type; 7] =
     [Type::TEXT, Type::INT8, Type::INT4, Type::BOOL, Type::TEXT_ARRAY, Type::INT8_ARRAY, Type::OID];
 
-/// Each parameter with the first type that it can be written as.
+/// Pairs each parameter with the first of [`TYPES`] that it can be encoded as, or else with `UNKNOWN`.
 pub(super) fn typed<'a>(
     parameters: &[&'a (dyn ToSql + Sync)],
 ) -> Vec<(&'a (dyn ToSql + Sync), Type)> {
-    let fits = |parameter: &dyn ToSql, kind: &Type| {
-        parameter.to_sql_checked(kind, &mut BytesMut::new()).is_ok()
+    let can_encode = |parameter: &dyn ToSql, sql_type: &Type| {
+        parameter.to_sql_checked(sql_type, &mut BytesMut::new()).is_ok()
     };
     let type_of = |parameter: &(dyn ToSql + Sync)| {
-        TYPES.into_iter().find(|kind| fits(parameter, kind)).unwrap_or(Type::UNKNOWN)
+        TYPES.into_iter().find(|sql_type| can_encode(parameter, sql_type)).unwrap_or(Type::UNKNOWN)
     };
     parameters.iter().map(|parameter| (*parameter, type_of(*parameter))).collect()
 }
@@ -26,7 +28,8 @@ mod tests {
 
     #[test]
     fn a_parameter_has_the_type_that_our_sql_expects() {
-        let (text, none): (String, Option<&str>) = ("a".to_owned(), None);
+        let text = "a".to_owned();
+        let none: Option<&str> = None;
         let texts: &[&str] = &["a"];
         let parameters: [&(dyn ToSql + Sync); 9] = [
             &text,
@@ -39,20 +42,18 @@ mod tests {
             &vec![7_i64],
             &vec![text.clone()],
         ];
-        let types: Vec<_> = typed(&parameters).into_iter().map(|(_, kind)| kind).collect();
-        let text = Type::TEXT;
-        let texts = Type::TEXT_ARRAY;
-        let int8 = Type::INT8;
+        let types: Vec<_> = typed(&parameters).into_iter().map(|(_, sql_type)| sql_type).collect();
+
         let expected = [
-            text.clone(),
-            text,
-            texts.clone(),
-            int8,
+            Type::TEXT,
+            Type::TEXT,
+            Type::TEXT_ARRAY,
+            Type::INT8,
             Type::INT4,
             Type::OID,
             Type::BOOL,
             Type::INT8_ARRAY,
-            texts,
+            Type::TEXT_ARRAY,
         ];
         assert_eq!(types, expected);
     }

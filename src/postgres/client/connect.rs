@@ -1,4 +1,7 @@
-//! Opens an SQL session on the first suitable server.
+//! Opens an SQL session on the first suitable server of a connection string.
+//!
+//! A server is suitable if it matches `target_session_attrs`. The session overrides the parameters that the relay's SQL
+//! depends on, so it inherits none of them from its role or database.
 
 use std::time::Duration;
 
@@ -16,69 +19,81 @@ use super::session::SqlSession;
 use super::settings::Settings;
 use crate::primitives::failure::Failure;
 
-/// While a primary is wanted, a server that is silent for this long does not delay the next one any further.
+/// During the search for the primary, how long a server may take before the next one is tried in parallel.
 const HEAD_START: Duration = Duration::from_secs(3);
 
-/// Connects to the first server that will do, logs in and overrides inherited parameters, for each server within
-/// `settings.connect_timeout`. A failure names the server, never the password.
+/// Connects and logs in to the first suitable server. Each server gets `settings.connect_timeout`. A failure names the
+/// server, but never the password.
 pub async fn connect(settings: &Settings, application_name: &str) -> Result<SqlSession, Failure> {
-    let renewed = &password::renewed(settings).await?;
-    let mut servers = Servers::of(renewed);
+    let with_password = &password::renewed(settings).await?;
+    let mut servers = Servers::of(with_password);
     let mut attempts = FuturesUnordered::new();
-    let mut refusal = None;
+    // A failure that ends the search, such as a wrong password. It is held back while another attempt may still succeed.
+    let mut fatal_failure: Option<Failure> = None;
     loop {
-        // A later server's refusal does not count while an earlier one may still answer.
-        if let Some(failure) = refusal.take_if(|_| attempts.is_empty()) {
+        if attempts.is_empty()
+            && let Some(failure) = fatal_failure.take()
+        {
             return Err(failure);
         }
         if attempts.is_empty() || servers.has_next() {
+            // If no server is left, this returns the failures of all of them.
             let server = servers.try_next()?;
             attempts.push(async move { (connect_to(&server, application_name).await, server) });
         }
-        let ended = tokio::select! {
-            ended = attempts.next() => ended,
+
+        let finished_attempt = tokio::select! {
+            finished_attempt = attempts.next() => finished_attempt,
             () = sleep(HEAD_START), if settings.follows_primary() && servers.has_next() => None,
         };
-        match ended {
+        match finished_attempt {
             Some((Ok(session), server)) => {
                 servers.accept(&server);
                 return Ok(session.following(settings, &server));
             }
             Some((Err(failure), server)) => {
-                refusal = refusal.or(servers.pass_over(&server, failure).err());
+                if let Err(fatal) = servers.pass_over(&server, failure) {
+                    fatal_failure.get_or_insert(fatal);
+                }
             }
+            // The running attempts are slow, so the next iteration starts another.
             None => {}
         }
     }
 }
 
-/// Looks for the primary. If that is another server now, the sessions on the previous one end.
+/// Logs in once to find the current primary. If that is a different server now, the login closes all SQL sessions that these
+/// settings have opened on the previous one.
 pub(super) fn probe(settings: &Settings) -> BoxFuture<'_, ()> {
     Box::pin(async { drop(connect(settings, "pgoutbox probe").await) })
 }
 
+/// Opens a session on the single server that `settings` name.
 async fn connect_to(settings: &Settings, application_name: &str) -> Result<SqlSession, Failure> {
     let doing = format!("connecting to `{settings}`");
     let connected = async {
-        let explained = |failure| settings.explained(failure);
+        let explain_pooler = |failure| settings.explained(failure);
+        // A connection that must be direct sends a startup option that no pooler forwards, and checks for it below.
         let options = if settings.may_be_pooled { "" } else { MARK };
         let logged_in = log_in(settings, application_name, options, &doing).await;
-        let (client, connection) = logged_in.map_err(explained)?;
+        let (client, connection) = logged_in.map_err(explain_pooler)?;
         let session = SqlSession::start(client, connection);
         session.check_role(&doing, settings).await?;
-        let parameters = Parameters::of(&session, &doing).await.map_err(explained)?;
+
+        let parameters = Parameters::of(&session, &doing).await.map_err(explain_pooler)?;
         if settings.may_be_pooled {
             return Ok(session.with_preamble(parameters.for_transaction()));
         }
-        let pin = format!("{NEED_MARK}; {}", parameters.for_session());
-        session.batch(&doing, &pin).await.map_err(explained)?;
+        let setup_sql = format!("{NEED_MARK}; {}", parameters.for_session());
+        session.batch(&doing, &setup_sql).await.map_err(explain_pooler)?;
         Ok(session)
     };
+
     let done = timeout(settings.connect_timeout, connected).await;
     done.unwrap_or_else(|_| Err(late(settings, &doing)))
 }
 
-/// The failure if it takes longer than it may.
+/// Builds the failure for a connection attempt that exceeded `connect_timeout`. `doing` begins the message.
 pub(super) fn late(settings: &Settings, doing: &str) -> Failure {
     let seconds = settings.connect_timeout.as_secs();
     Failure::transient(format!("{doing}: no response within {seconds} s"))

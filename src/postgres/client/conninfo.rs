@@ -1,8 +1,8 @@
-//! A connection string as libpq's keys and values.
+//! Parses a connection string into libpq's keys and values, from which `Settings` is built.
 //!
-//! Reads both of libpq's forms (PostgreSQL manual, "Connection Strings") and translates those of other drivers.
-//! Nothing that could be part of a password is ever quoted in an error: a
-//! password with an unescaped `/`, `@` or blank ends up in other parts of the string.
+//! It reads libpq's URL and `key=value` forms (PostgreSQL manual, "Connection Strings"), and translates those of JDBC,
+//! Npgsql, SQLAlchemy and Prisma. An error never quotes anything that could be part of a password, because a password with
+//! an unescaped `/`, `@` or space ends up in other parts of the string.
 
 mod keywords;
 mod prisma;
@@ -17,10 +17,10 @@ mod tests;
 use super::settings::is_key;
 use crate::config::PercentError;
 
-/// A later pair of the same key overrides an earlier one.
+/// Connection parameters as libpq keys with their values. A later pair overrides an earlier one with the same key.
 pub(super) type Pairs = Vec<(String, String)>;
 
-/// What is wrong with the string; the text never holds a part of it that may be secret.
+/// Why a connection string is invalid. The message never contains a part of the string that may be secret.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum ConninfoError {
     #[error(transparent)]
@@ -60,10 +60,12 @@ pub(super) enum ConninfoError {
     Value(&'static str),
 }
 
+/// Detects the format of the connection string `text`, and parses it.
 pub(super) fn pairs(text: &str) -> Result<Pairs, ConninfoError> {
     if let Some(rest) = text.strip_prefix("jdbc:postgresql:") {
         return jdbc::pairs(rest);
     }
+    // In the `key=value` forms, `://` can occur inside a value.
     let is_scheme = |text: &str| !text.contains('=');
     match text.split_once("://").filter(|(scheme, _)| is_scheme(scheme)) {
         Some(("postgres" | "postgresql", rest)) => url::pairs(rest),
@@ -77,17 +79,18 @@ pub(super) fn pairs(text: &str) -> Result<Pairs, ConninfoError> {
     }
 }
 
-/// The first key that libpq does not know, unless it may be part of a password with an unescaped separator.
+/// Returns the first key that libpq does not know, if it is safe to print. It is not if it may be part of a password with an
+/// unescaped separator.
 pub(super) fn printable_unknown_key(pairs: &[(String, String)]) -> Option<&str> {
-    let at = pairs.iter().position(|(key, _)| !is_key(key))?;
-    let (before, [(key, _), ..]) = pairs.split_at(at) else { return None };
+    let index = pairs.iter().position(|(key, _)| !is_key(key))?;
+    let (before, [(key, _), ..]) = pairs.split_at(index) else { return None };
     let follows_secret = before.last().is_some_and(|(key, _)| is_secret(key));
-    // In `postgres://relay:12?ab=c`, all that follows the colon may be a password.
-    let is_complete = ["user", "dbname"].iter().any(|key| last(pairs, key).is_some());
-    (is_complete && !follows_secret && is_name(key)).then_some(key)
+    // Without a user or a database, the URL may be misread. In `postgres://relay:12?ab=c`, `12?ab=c` may be a password.
+    let has_user_or_database = ["user", "dbname"].iter().any(|key| last(pairs, key).is_some());
+    (has_user_or_database && !follows_secret && is_name(key)).then_some(key)
 }
 
-/// Whether libpq could connect with these. `host=db; port=5432` has its syntax, but is meant for .NET.
+/// Returns whether libpq could connect with `pairs`. `host=db; port=5432` has libpq's syntax, but is meant for .NET.
 fn is_libpq(pairs: &Pairs) -> bool {
     let is_valid = |(key, value): &(String, String)| {
         is_key(key) && !(matches!(&**key, "host" | "port") && value.contains(';'))
@@ -99,17 +102,20 @@ fn is_secret(key: &str) -> bool {
     matches!(key, "password" | "sslpassword")
 }
 
+/// Text that is longer than this is not taken for a parameter name.
+const MAX_NAME_BYTES: usize = 40;
+
 fn is_name(text: &str) -> bool {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.' | ' ');
-    (1..=40).contains(&text.len()) && text.chars().all(is_allowed)
+    (1..=MAX_NAME_BYTES).contains(&text.len()) && text.chars().all(is_allowed)
 }
 
-/// The value of `key` that is in effect.
+/// Returns the last value of `key`, which overrides any earlier ones.
 fn last<'a>(pairs: &'a [(String, String)], key: &str) -> Option<&'a str> {
     pairs.iter().rfind(|(known, _)| known == key).map(|(_, value)| value.as_str())
 }
 
-/// The same, after which `pairs` no longer have the key.
+/// Removes every pair with `key`, and returns the value that was in effect.
 fn remove(pairs: &mut Pairs, key: &str) -> Option<String> {
     let value = last(pairs, key).map(str::to_owned);
     pairs.retain(|(known, _)| known != key);
