@@ -1,4 +1,7 @@
-//! DDL that needs a lock on one of the application's tables. Writers queue behind a statement that waits for such a lock.
+//! Runs DDL that needs a lock on one of the application's tables.
+//!
+//! The application's writers queue behind a statement that waits for such a lock. Each attempt therefore waits only briefly,
+//! and is retried with backoff.
 
 use std::time::Duration;
 
@@ -14,16 +17,18 @@ use crate::primitives::unit::show_duration;
 const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 const RETRY: Pauses = Pauses { first: Duration::from_millis(200), longest: Duration::from_secs(2) };
 
+/// The query that the fix suggests for finding the transactions that hold the lock.
 const OLDEST_TRANSACTIONS: &str = "\
 SELECT pid, xact_start, query FROM pg_stat_activity WHERE datname = current_database() ORDER BY xact_start LIMIT 5";
 
 impl SqlSession {
     /// Runs `sql` as one transaction that waits 500 ms for a lock, and retries it for up to `timeout`.
+    /// `doing` describes the operation, and begins the message of a failure.
     pub async fn ddl(&self, doing: &str, sql: &str, timeout: Duration) -> Result<(), Failure> {
         self.ddl_with_limits(doing, Limits::INHERITED, sql, timeout).await
     }
 
-    /// Like [`ddl`](Self::ddl), whose lock timeout replaces that of `limits`.
+    /// Runs `sql` like [`ddl`](Self::ddl), but under `limits`. Their lock timeout is replaced with the 500 ms.
     pub async fn ddl_with_limits(
         &self,
         doing: &str,

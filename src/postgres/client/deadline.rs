@@ -1,4 +1,7 @@
-//! How long the client waits for an answer. `statement_timeout` cannot end a query on a server that is frozen.
+//! Computes how long an `SqlSession` waits for the server's response.
+//!
+//! `statement_timeout` cannot end a query on a frozen server, so the client needs a deadline of its own. That deadline is
+//! always longer than any `statement_timeout` that may be in effect.
 
 use std::time::Duration;
 
@@ -6,14 +9,14 @@ use parking_lot::Mutex;
 
 use super::limits::Limits;
 
-/// The sessions' `statement_timeout`.
+/// The `statement_timeout` with which every SQL session starts.
 const USUAL: Duration = Duration::from_secs(30);
-/// For the server to report its own timeout.
+/// The extra time that the server gets to report its own timeout.
 const GRACE: Duration = Duration::from_secs(5);
-/// Stands for a `statement_timeout` of 0.
+/// The wait for a statement that has no timeout (`statement_timeout = 0`), which is one week.
 pub(super) const UNLIMITED: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
-/// Follows the `statement_timeout` that the statements of one session inherit.
+/// Tracks the `statement_timeout` that the statements of one SQL session inherit.
 #[derive(Debug)]
 pub(super) struct Deadline(Mutex<InheritedTimeouts>);
 
@@ -21,6 +24,7 @@ pub(super) struct Deadline(Mutex<InheritedTimeouts>);
 #[derive(Debug)]
 struct InheritedTimeouts {
     session: Duration,
+    /// This is zero if no transaction is open, or if it has set no timeout.
     open_transaction: Duration,
 }
 
@@ -31,17 +35,19 @@ impl Default for Deadline {
 }
 
 impl Deadline {
-    /// The time to wait for each answer to a statement with these limits.
+    /// Returns how long to wait for each response to a statement with these limits.
     pub(super) fn of(&self, limits: Limits) -> Duration {
         let inherited = self.0.lock();
         longest_timeout(inherited.session.max(inherited.open_transaction), limits) + GRACE
     }
 
+    /// Records that `limits` were applied with `SET`, and so last until the connection closes.
     pub(super) fn on_set_for_session(&self, limits: Limits) {
         let mut inherited = self.0.lock();
         inherited.session = longest_timeout(inherited.session, limits);
     }
 
+    /// Records that `limits` were applied with `SET LOCAL`, and so last until the transaction ends.
     pub(super) fn on_set_for_transaction(&self, limits: Limits) {
         let mut inherited = self.0.lock();
         inherited.open_transaction = longest_timeout(inherited.open_transaction, limits);
@@ -64,17 +70,21 @@ mod tests {
     #[test]
     fn the_deadline_follows_the_statement_timeout() {
         let deadline = Deadline::default();
-        let seconds = |limits| (deadline.of(limits) - GRACE).as_secs();
+        let wait_seconds = |limits| (deadline.of(limits) - GRACE).as_secs();
         let timeout = |seconds| Limits::INHERITED.with_statement(Duration::from_secs(seconds));
-        assert_eq!(seconds(timeout(600)), 600);
-        assert_eq!(seconds(timeout(5).followed_by(timeout(600))), 600);
-        assert_eq!(seconds(timeout(5)), 30);
+
+        // A statement's own timeouts can lengthen the default of 30 s, but not shorten it.
+        assert_eq!(wait_seconds(timeout(600)), 600);
+        assert_eq!(wait_seconds(timeout(5).followed_by(timeout(600))), 600);
+        assert_eq!(wait_seconds(timeout(5)), 30);
+
+        // A timeout of the session is inherited from then on, and that of a transaction until it ends.
         deadline.on_set_for_session(timeout(90));
-        assert_eq!(seconds(Limits::INHERITED), 90);
+        assert_eq!(wait_seconds(Limits::INHERITED), 90);
         deadline.on_set_for_transaction(timeout(3600));
-        assert_eq!(seconds(Limits::INHERITED), 3600);
+        assert_eq!(wait_seconds(Limits::INHERITED), 3600);
         deadline.on_transaction_end();
-        assert_eq!(seconds(Limits::INHERITED), 90);
-        assert_eq!(seconds(timeout(0)), UNLIMITED.as_secs());
+        assert_eq!(wait_seconds(Limits::INHERITED), 90);
+        assert_eq!(wait_seconds(timeout(0)), UNLIMITED.as_secs());
     }
 }

@@ -1,5 +1,5 @@
-//! What the connection string leaves out: libpq's environment variables and service files say it (PostgreSQL
-//! manual, "Environment Variables" and "The Connection Service File").
+//! Fills in the parameters that a connection string omits, as libpq does. They come from the environment, a service file and
+//! `~/.postgresql` (PostgreSQL manual, "Environment Variables" and "The Connection Service File").
 
 use std::path::Path;
 use std::{fs, io};
@@ -7,8 +7,8 @@ use std::{fs, io};
 use super::conninfo::Pairs;
 use crate::primitives::failure::Failure;
 
-/// libpq's variables for the keys that the relay honors, and for those that it must not ignore without a warning: they
-/// decide on security, or on which server is reached.
+/// Maps libpq's environment variables to their keys. Besides those that the relay supports, it lists those that affect
+/// security or the choice of server, because they must not be ignored without a warning.
 const VARIABLES: [(&str, &str); 29] = [
     ("PGHOST", "host"),
     ("PGPORT", "port"),
@@ -41,33 +41,40 @@ const VARIABLES: [(&str, &str); 29] = [
     ("PGHOSTADDR", "hostaddr"),
 ];
 
-/// `own`, the pairs of a connection string, behind the ones that they override: those of the environment, and of
-/// the service that is named.
+/// Adds the defaults to `explicit`, the pairs of a connection string. `environment` looks up a variable.
+///
+/// A later pair overrides an earlier one, so the result has the environment first, then the service, and then `explicit`.
+/// Default TLS files follow for the keys that are still unset.
 pub(super) fn complete(
-    own: Pairs,
+    explicit: Pairs,
     environment: &dyn Fn(&str) -> Option<String>,
 ) -> Result<Pairs, Failure> {
-    let variable = |(name, key): &(&str, &str)| {
+    let read_variable = |(name, key): &(&str, &str)| {
         let value = environment(name).filter(|value| !value.is_empty())?;
         Some(((*key).to_owned(), value))
     };
     let mut pairs = Pairs::new();
-    // The predecessor of `PGSSLMODE`.
+    // `PGREQUIRESSL` is the deprecated predecessor of `PGSSLMODE`, which overrides it.
     if environment("PGREQUIRESSL").is_some_and(|value| value.starts_with('1')) {
         pairs.push(("sslmode".to_owned(), "require".to_owned()));
     }
-    pairs.extend(VARIABLES.iter().filter_map(variable));
-    let last = |key: &str| {
-        let named = pairs.iter().chain(&own).rfind(|(known, _)| known == key);
+    pairs.extend(VARIABLES.iter().filter_map(read_variable));
+
+    let effective_value = |key: &str| {
+        let named = pairs.iter().chain(&explicit).rfind(|(known, _)| known == key);
         named.map(|(_, value)| value.clone())
     };
-    if let Some(name) = last("service") {
-        let place = |name: &str, file: &str| Some(format!("{}/{file}", environment(name)?));
-        let of_user = last("servicefile").or_else(|| place("HOME", ".pg_service.conf"));
-        let of_system = place("PGSYSCONFDIR", "pg_service.conf");
-        pairs.extend(service(&name, &[of_user, of_system])?);
+    if let Some(name) = effective_value("service") {
+        let file_in = |directory_variable: &str, file: &str| {
+            Some(format!("{}/{file}", environment(directory_variable)?))
+        };
+        let user_file =
+            effective_value("servicefile").or_else(|| file_in("HOME", ".pg_service.conf"));
+        let system_file = file_in("PGSYSCONFDIR", "pg_service.conf");
+        pairs.extend(service(&name, &[user_file, system_file])?);
     }
-    pairs.extend(own);
+
+    pairs.extend(explicit);
     if let Some(home) = environment("HOME") {
         pairs.extend(usual_files(&pairs, &home));
     }
@@ -79,33 +86,42 @@ pub(super) fn variable(key: &str) -> Option<&'static str> {
     VARIABLES.iter().find(|(_, it)| *it == key).map(|(name, _)| *name)
 }
 
-/// The files in `~/.postgresql` that exist and that `pairs` do not replace.
+/// Returns a pair for each default TLS file in `~/.postgresql` that exists, unless `pairs` already sets its key.
 fn usual_files(pairs: &Pairs, home: &str) -> Pairs {
-    let given = |key: &str| {
+    let configured = |key: &str| {
         let pair = pairs.iter().rfind(|(known, _)| known == key);
         pair.map(|(_, value)| value.clone()).filter(|value| !value.is_empty())
     };
-    let file = |key: &str, name: &str| {
-        let usual = format!("{home}/.postgresql/{name}");
-        let path = given(key).or_else(|| Path::new(&usual).exists().then_some(usual))?;
+    let configured_or_default = |key: &str, name: &str| {
+        let default_path = format!("{home}/.postgresql/{name}");
+        let path = configured(key)
+            .or_else(|| Path::new(&default_path).exists().then_some(default_path))?;
         Some((key.to_owned(), path))
     };
+
     let mut files = Pairs::new();
-    if let (Some(certificate), Some(key)) =
-        (file("sslcert", "postgresql.crt"), file("sslkey", "postgresql.key"))
-    {
+    if let (Some(certificate), Some(key)) = (
+        configured_or_default("sslcert", "postgresql.crt"),
+        configured_or_default("sslkey", "postgresql.key"),
+    ) {
         files.extend([certificate, key]);
     }
-    // The usual revocation list belongs to a root file.
-    if let Some(root) = file("sslrootcert", "root.crt").filter(|(_, path)| path != "system") {
+    // The default revocation list applies only together with a CA file, and only if no directory of lists is configured.
+    if let Some(root) =
+        configured_or_default("sslrootcert", "root.crt").filter(|(_, path)| path != "system")
+    {
         files.push(root);
-        files.extend(file("sslcrl", "root.crl").filter(|_| given("sslcrldir").is_none()));
+        if let Some(revocation_list) = configured_or_default("sslcrl", "root.crl")
+            && configured("sslcrldir").is_none()
+        {
+            files.push(revocation_list);
+        }
     }
-    files.retain(|(key, _)| given(key).is_none());
+    files.retain(|(key, _)| configured(key).is_none());
     files
 }
 
-/// The pairs of a service, from the first of the files that has it.
+/// Reads the service `name` from the first of `files` that defines it. A file is `None` if its location is unknown.
 fn service(name: &str, files: &[Option<String>]) -> Result<Pairs, Failure> {
     for file in files.iter().flatten() {
         match fs::read_to_string(file) {
@@ -121,15 +137,17 @@ fn service(name: &str, files: &[Option<String>]) -> Result<Pairs, Failure> {
             }
         }
     }
+
     let files = files.iter().flatten().map(|file| format!("`{file}`")).collect::<Vec<_>>();
     let message = format!("service `{name}` not found in {}", files.join(" or "));
     Err(Failure::configuration(message)
         .fix(format!("add a `[{name}]` section to the service file")))
 }
 
-/// The lines `key=value` below `[name]`.
+/// Returns the `key=value` lines of the section `[name]` of a service file, or `None` if there is no such section.
 pub(super) fn section(text: &str, name: &str) -> Option<Pairs> {
     let mut lines = text.lines().map(str::trim);
+    // Advance to the line after the section's header.
     lines.find(|line| {
         line.strip_prefix('[').and_then(|line| line.strip_suffix(']')) == Some(name)
     })?;
@@ -181,7 +199,7 @@ mod tests {
             found.into_iter().map(|(key, _)| key).collect::<Vec<_>>()
         };
         assert!(keys().is_empty());
-        // A certificate is of no use without its key.
+        // The files are added one by one. A certificate counts only with its key, and a revocation list only with a CA file.
         for (name, expected) in [
             ("postgresql.crt", vec![]),
             ("postgresql.key", vec!["sslcert", "sslkey"]),

@@ -1,4 +1,4 @@
-//! From an address to a connected socket, for both kinds of connection.
+//! Opens the TCP or Unix socket to a PostgreSQL server, for both SQL and replication connections.
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -12,7 +12,7 @@ use crate::primitives::failure::Failure;
 
 /// Connects to the first address of the host that answers. `prepare` gets each TCP socket before it connects.
 ///
-/// It blocks until `deadline` at most, or for as long as the system takes to look up a name.
+/// It blocks until `deadline` at most, except that the DNS lookup has no timeout.
 pub fn dial(
     settings: &Settings,
     deadline: Instant,
@@ -30,11 +30,11 @@ pub fn dial(
     };
     let failed =
         |error| Failure::transient(format!("cannot connect to `{host}` port {port}")).cause(error);
-    let dial_tcp = |address: SocketAddr, left: Duration| {
+    let dial_tcp = |address: SocketAddr, time_left: Duration| {
         let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
         prepare(&socket);
         settings.keepalive.set_on(&socket)?;
-        socket.connect_timeout(&address.into(), left)?;
+        socket.connect_timeout(&address.into(), time_left)?;
         socket.set_tcp_nodelay(true)?;
         Ok(socket)
     };
@@ -42,13 +42,14 @@ pub fn dial(
     first_to_answer(&addresses, deadline, dial_tcp).map_err(failed)
 }
 
-/// Each address gets an equal share of the time that is left, so that a silent one does not hide the others.
+/// Calls `connect` with each address and a timeout, until one call succeeds. Each address gets an equal share of the remaining
+/// time, so that one that does not respond cannot use it all.
 fn first_to_answer<T>(
     addresses: &[SocketAddr],
     deadline: Instant,
     mut connect: impl FnMut(SocketAddr, Duration) -> io::Result<T>,
 ) -> io::Result<T> {
-    let mut last =
+    let mut last_error =
         io::Error::new(io::ErrorKind::NotFound, "the host name did not resolve to any address");
     for (tried, address) in addresses.iter().enumerate() {
         let untried = u32::try_from(addresses.len() - tried).unwrap_or(u32::MAX);
@@ -58,22 +59,23 @@ fn first_to_answer<T>(
         }
         match connect(*address, share) {
             Ok(connected) => return Ok(connected),
-            Err(error) => last = error,
+            Err(error) => last_error = error,
         }
     }
-    Err(last)
+    Err(last_error)
 }
 
-/// A path that begins with `@` is a name in Linux's abstract namespace, as in libpq.
+/// Connects to a Unix socket. As in libpq, a path that begins with `@` is a name in Linux's abstract namespace.
 fn dial_unix(path: &str, deadline: Instant) -> io::Result<Socket> {
     let address = match path.strip_prefix('@') {
         Some(name) => SockAddr::unix(format!("\0{name}"))?,
         None => SockAddr::unix(path)?,
     };
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
-    // A server that accepts nobody would keep us for ever.
-    let left = deadline.saturating_duration_since(Instant::now());
-    socket.set_write_timeout(Some(left.max(Duration::from_micros(1))))?;
+    // `connect` blocks while the server's listen queue is full, and the write timeout limits that wait. A timeout of zero
+    // would mean no limit.
+    let time_left = deadline.saturating_duration_since(Instant::now());
+    socket.set_write_timeout(Some(time_left.max(Duration::from_micros(1))))?;
     socket.connect(&address)?;
     Ok(socket)
 }
@@ -91,6 +93,7 @@ mod tests {
             shares.push(share.as_secs());
             if address.port() == 3 { Ok(3) } else { Err(io::ErrorKind::ConnectionRefused.into()) }
         });
+        // The clock is paused, so all 12 s remain each time. They are divided among three addresses, then two, then one.
         assert_eq!((port.unwrap(), shares), (3, vec![4, 6, 12]));
     }
 }

@@ -1,7 +1,9 @@
-//! What a PostgreSQL error means, judged by its SQLSTATE alone.
+//! Converts PostgreSQL's errors to [`Failure`]s, and classifies them by their SQLSTATE.
 //!
-//! Texts differ between versions and languages. If one SQLSTATE has several causes (55000, 42704), the
-//! caller asks the catalogue and makes the better [`Failure`] itself.
+//! The text is never used for that, because it differs between versions and languages. If a SQLSTATE has several causes, as
+//! `undefined_object` does, the caller queries the catalog and builds a more precise failure itself.
+//!
+//! The parameter `doing` describes the operation that failed, such as "reading slot `orders`", and begins the message.
 
 use std::error::Error as StdError;
 use std::io;
@@ -12,11 +14,11 @@ use super::server_error::ServerError;
 use super::tls;
 use crate::primitives::failure::{Class, Failure};
 
-/// The class of errors that the server calls its own.
+/// The first two characters of the SQLSTATEs of internal errors.
 pub const INTERNAL: &str = "XX";
 /// The SQLSTATE of `lock_timeout`.
 pub const LOCKED: &str = "55P03";
-/// A configured limit, such as `temp_file_limit`.
+/// The SQLSTATE of exceeding a configured limit, such as `temp_file_limit`.
 pub const LIMIT_EXCEEDED: &str = "53400";
 /// The SQLSTATE of `statement_timeout` and of a cancel request.
 pub const CANCELED: &str = "57014";
@@ -38,47 +40,52 @@ impl HasSqlState for Failure {
     }
 }
 
-/// Sorts a SQLSTATE (PostgreSQL manual, "PostgreSQL Error Codes").
+/// Classifies a SQLSTATE (PostgreSQL manual, "PostgreSQL Error Codes"). A `Transient` failure is retried, a `Fixable` one
+/// needs an operator, and a `Definite` one cannot be overcome by retrying.
 ///
-/// Anything unknown is [`Class::Fixable`]: it does not go away by itself, so an operator must see it.
+/// An unknown code is `Fixable`, because it may never clear without help, so an operator must see it.
 fn classify(sqlstate: &str) -> Class {
     match sqlstate {
-        // Dropped databases stay dropped, though their class is "operator intervention".
+        // The database was dropped. Unlike the rest of class 57, that is permanent.
         "57P04" => Class::Fixable,
         // WAL that a slot needs was removed.
         "58P01" => Class::Definite,
-        // Locks, and slots that another client holds.
+        // Another client holds a lock or the slot.
         LOCKED | "55006" => Class::Transient,
         _ => match sqlstate.get(..2).unwrap_or_default() {
-            // Connection, rollback (deadlock), resources (53300, 53400: no slot or walsender free),
-            // operator intervention (shutdown, start-up, cancel), system and internal errors.
+            // These classes are connection errors (08), rollbacks such as deadlocks (40), a lack of resources such as slots or
+            // walsenders (53), shutdowns, startups and cancellations (57), system errors (58) and internal errors.
             "08" | "40" | "53" | "57" | "58" | INTERNAL => Class::Transient,
             _ => Class::Fixable,
         },
     }
 }
 
-/// Whether the server will answer the same however often it is asked: the error is in the data or in the
-/// server itself.
+/// Returns whether a retry would fail in the same way, because the cause is in the data or in the server itself.
 pub fn is_lasting(failure: &Failure) -> bool {
     let is_internal = failure.peer_code().is_some_and(|code| code.starts_with(INTERNAL));
     is_internal || failure.class() == Class::Fixable
 }
 
-/// A [`Failure`] from an ErrorResponse: `doing: message: detail`, the SQLSTATE as its code and the server's hint as
-/// its fix. It never quotes a row.
+/// Converts an ErrorResponse to a failure with the text `doing: message: detail`. The SQLSTATE becomes its code, and the
+/// server's hint its fix. It never quotes a row.
 pub fn from_server(doing: &str, error: &ServerError<'_>) -> Failure {
     let (text, hint) = error.redacted(doing);
     let failure = Failure::new(classify(error.sqlstate), format!("{doing}: {text}"));
-    hint.into_iter().fold(failure.code(error.sqlstate), Failure::fix)
+    let failure = failure.code(error.sqlstate);
+    match hint {
+        Some(hint) => failure.fix(hint),
+        None => failure,
+    }
 }
 
-/// A [`Failure`] from an error of the ordinary connection; `doing` says what failed, as in
-/// "reading slot `orders`".
+/// Converts an error of an SQL connection to a failure, if no statement is known to have caused it.
 pub fn failure(doing: &str, error: &tokio_postgres::Error) -> Failure {
     statement_failure(doing, None, error)
 }
 
+/// Converts an error of an SQL connection to a failure. `statement` is the SQL that failed, if known. Names that occur in it
+/// are not row data, so the message may quote them.
 pub(super) fn statement_failure(
     doing: &str,
     statement: Option<&str>,
@@ -87,6 +94,7 @@ pub(super) fn statement_failure(
     if let Some(db) = error.as_db_error() {
         return from_server(doing, &ServerError::new(db, statement));
     }
+
     // The cause is copied as text: tokio-postgres' error cannot be cloned into the failure.
     let mut text = format!("{doing}: {error}");
     let mut source = error.source();
@@ -94,6 +102,7 @@ pub(super) fn statement_failure(
         text = format!("{text}: {cause}");
         source = cause.source();
     }
+
     let failure = Failure::new(class_without_sqlstate(error), text);
     match tls::fix(error) {
         Some(fix) => failure.fix(fix),
@@ -101,8 +110,8 @@ pub(super) fn statement_failure(
     }
 }
 
-/// Sockets come back. A refused client certificate or a missing password does not until an operator
-/// fixes it.
+/// Classifies an error that the client has detected. A lost connection is transient. Anything else needs an operator, such as
+/// a rejected client certificate or a missing password.
 fn class_without_sqlstate(error: &tokio_postgres::Error) -> Class {
     if tls::fix(error).is_some() {
         return Class::Fixable;

@@ -1,10 +1,10 @@
-//! JDBC URLs, with the meaning that pgjdbc gives their parameters.
+//! Translates a JDBC URL into libpq's keys and values. Each parameter keeps the meaning that it has in the pgjdbc driver.
 
 use super::url::{self, Url};
 use super::{ConninfoError, Pairs, last, remove};
 use crate::postgres::client::settings::is_key;
 
-/// pgjdbc's names, and libpq's.
+/// Each entry has pgjdbc's name of a parameter, and then libpq's.
 const RENAMED: [(&str, &str); 7] = [
     ("ApplicationName", "application_name"),
     ("channelBinding", "channel_binding"),
@@ -15,7 +15,7 @@ const RENAMED: [(&str, &str); 7] = [
     ("targetServerType", "target_session_attrs"),
 ];
 
-/// They tune the driver, and affect neither the server that is reached nor the connection's security.
+/// These parameters only tune pgjdbc. They affect neither the server that is reached nor the connection's security.
 const IGNORED: &str = "\
     assumeMinServerVersion autosave binaryTransfer cancelSignalTimeout characterEncoding currentSchema \
     defaultRowFetchSize hostRecheckSeconds loadBalanceHosts loggerFile loggerLevel loginTimeout \
@@ -23,17 +23,25 @@ const IGNORED: &str = "\
     preparedStatementCacheSizeMiB prepareThreshold readOnly readOnlyMode reWriteBatchedInserts \
     serverTimezone socketTimeout stringtype tcpKeepAlive tcpNoDelay useUnicode";
 
-/// `rest` follows `jdbc:postgresql:`.
+/// Parses `rest`, the part of the URL after `jdbc:postgresql:`.
 pub(super) fn pairs(rest: &str) -> Result<Pairs, ConninfoError> {
+    // Without `//`, the URL names only a database on the local host.
     let rest = rest.strip_prefix("//").map_or_else(|| format!("localhost/{rest}"), str::to_owned);
     let Url { mut pairs, query } = Url::split(&rest, is_parameter)?;
     for parameter in query {
         // A bare `ssl` is `ssl=true`.
         let parameter = if matches!(parameter, "ssl" | "ssl=") { "ssl=true" } else { parameter };
-        pairs.extend(url::pair(&parameter.replace('+', " "))?.and_then(translated));
+        // JDBC encodes a space as `+`.
+        if let Some(pair) = url::pair(&parameter.replace('+', " "))?
+            && let Some(libpq_pair) = translated(pair)
+        {
+            pairs.push(libpq_pair);
+        }
     }
-    let mode = ssl_mode(&mut pairs)?;
-    pairs.extend(mode.map(|mode| ("sslmode".to_owned(), mode)));
+
+    if let Some(mode) = ssl_mode(&mut pairs)? {
+        pairs.push(("sslmode".to_owned(), mode));
+    }
     Ok(pairs)
 }
 
@@ -46,6 +54,7 @@ fn is_ignored(key: &str) -> bool {
     IGNORED.split_whitespace().any(|it| it == key)
 }
 
+/// Translates a pgjdbc parameter into libpq's key and value. Returns `None` if the parameter is ignored.
 fn translated((key, value): (String, String)) -> Option<(String, String)> {
     let Some((_, key)) = RENAMED.iter().find(|(name, _)| *name == key) else {
         return (!is_ignored(&key)).then_some((key, value));
@@ -60,9 +69,10 @@ fn translated((key, value): (String, String)) -> Option<(String, String)> {
     Some(((*key).to_owned(), value.to_owned()))
 }
 
-/// Takes `ssl` and `sslfactory` out of `pairs`. Unlike libpq, pgjdbc reads `ssl=true` as `verify-full`.
+/// Removes `ssl` and `sslfactory` from `pairs`, and returns the equivalent `sslmode`, or `None` for the default. Unlike libpq,
+/// pgjdbc reads `ssl=true` as `verify-full`.
 fn ssl_mode(pairs: &mut Pairs) -> Result<Option<String>, ConninfoError> {
-    let is_on = match remove(pairs, "ssl").map(|it| it.to_ascii_lowercase()).as_deref() {
+    let is_ssl_on = match remove(pairs, "ssl").map(|it| it.to_ascii_lowercase()).as_deref() {
         None | Some("false") => false,
         Some("true") => true,
         Some(_) => return Err(ConninfoError::Value("`ssl` must be true or false")),
@@ -70,10 +80,11 @@ fn ssl_mode(pairs: &mut Pairs) -> Result<Option<String>, ConninfoError> {
     let mode = last(pairs, "sslmode").map(str::to_ascii_lowercase);
     let factory = remove(pairs, "sslfactory");
     let factory = factory.as_deref().map(|it| it.trim_start_matches("org.postgresql.ssl."));
+
     let mode = match (factory, mode.as_deref()) {
-        (None | Some("LibPQFactory"), None) => is_on.then_some("verify-full"),
-        (Some("NonValidatingFactory"), None) => is_on.then_some("require"),
-        // It verifies the certificate in every mode.
+        (None | Some("LibPQFactory"), None) => is_ssl_on.then_some("verify-full"),
+        (Some("NonValidatingFactory"), None) => is_ssl_on.then_some("require"),
+        // This factory verifies the certificate in every mode.
         (Some("DefaultJavaSSLFactory"), None | Some("allow" | "prefer" | "require")) => {
             Some("verify-full")
         }

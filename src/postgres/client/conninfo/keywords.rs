@@ -1,8 +1,9 @@
-//! libpq's `host=db user=relay`.
+//! Parses libpq's keyword/value form of a connection string, such as `host=db user=relay`.
 
 use super::{ConninfoError, Pairs};
 
-/// `key = value` with blanks between; `'…'` around a value with blanks; `\` before `'` and `\`.
+/// Parses `key=value` pairs that are separated by whitespace. Spaces may surround the `=`. A value that contains spaces must
+/// be in single quotes, and a backslash escapes the next character.
 pub(super) fn pairs(text: &str) -> Result<Pairs, ConninfoError> {
     let mut pairs = Vec::new();
     let mut rest = text.trim_start();
@@ -19,7 +20,7 @@ pub(super) fn pairs(text: &str) -> Result<Pairs, ConninfoError> {
     Ok(pairs)
 }
 
-/// One value and what follows it.
+/// Parses the value at the start of `text`. Returns it without quotes and escapes, together with the remaining text.
 fn value(text: &str) -> Result<(String, &str), ConninfoError> {
     let (quoted, body) = match text.strip_prefix('\'') {
         Some(body) => (true, body),
@@ -29,7 +30,11 @@ fn value(text: &str) -> Result<(String, &str), ConninfoError> {
     let mut chars = body.char_indices();
     while let Some((index, char)) = chars.next() {
         match char {
-            '\\' => value.extend(chars.next().map(|(_, char)| char)),
+            '\\' => {
+                if let Some((_, escaped)) = chars.next() {
+                    value.push(escaped);
+                }
+            }
             '\'' if quoted => return Ok((value, body.get(index + 1..).unwrap_or(""))),
             char if char.is_whitespace() && !quoted => {
                 return Ok((value, body.get(index..).unwrap_or("")));

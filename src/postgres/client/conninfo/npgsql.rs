@@ -1,10 +1,12 @@
-//! .NET connection strings, `Host=db;Username=relay`, with the meaning that Npgsql 8 gives their keywords.
+//! Translates a .NET connection string, such as `Host=db;Username=relay`, into libpq's keys and values. Each keyword keeps
+//! the meaning that it has in version 8 of the Npgsql driver.
 
 use std::net::Ipv6Addr;
 
 use super::{ConninfoError, Pairs, is_name, is_secret, last, remove, url};
 
-/// Npgsql's keywords, in lowercase and without spaces, and libpq's key. `trust` is resolved here.
+/// Each entry has the space-separated synonyms of an Npgsql keyword, in normalized form, and then libpq's key. `trust` is not
+/// a libpq key: [`parse_pairs`] turns it into an `sslmode`.
 const KEYWORDS: [(&str, &str); 21] = [
     ("host server", "host"),
     ("port", "port"),
@@ -29,7 +31,7 @@ const KEYWORDS: [(&str, &str); 21] = [
     ("requireauth", "require_auth"),
 ];
 
-/// They tune the driver, and affect neither the server that is reached nor the connection's security.
+/// These keywords only tune Npgsql. They affect neither the server that is reached nor the connection's security.
 const IGNORED: &str = "\
     arraynullabilitymode autoprepareminusages cancellationtimeout commandtimeout connectionidlelifetime \
     connectionlifetime connectionpruninginterval efadmindatabase eftemplatedatabase encoding enlist \
@@ -39,7 +41,7 @@ const IGNORED: &str = "\
     searchpath servercompatibilitymode socketreceivebuffersize socketsendbuffersize tcpkeepalive \
     tcpkeepaliveinterval tcpkeepalivetime timezone writebuffersize";
 
-/// Security features that the relay lacks, accepted only if they are off.
+/// The keywords of security features that the relay lacks, each with its error message. They are accepted only if off.
 const UNSUPPORTED: [(&str, &str); 2] = [
     ("integratedsecurity", "`Integrated Security` is not supported; use a password or certificate"),
     (
@@ -48,7 +50,7 @@ const UNSUPPORTED: [(&str, &str); 2] = [
     ),
 ];
 
-/// Whether `text` names a host between semicolons.
+/// Returns whether `text` looks like a .NET connection string: it has semicolon-separated entries, and one names the host.
 pub(super) fn has_host(text: &str) -> bool {
     let is_host = |(keyword, value): (&str, &str)| {
         key(&folded(keyword)) == Some("host") && !value.contains('=')
@@ -62,32 +64,40 @@ pub(super) fn pairs(text: &str) -> Result<Pairs, ConninfoError> {
     for (keyword, value) in entries(text)? {
         let name = folded(keyword);
         if let Some(key) = key(&name) {
-            pairs.extend((!value.is_empty()).then(|| (key.to_owned(), translated(key, &value))));
-        } else if let Some((_, message)) = UNSUPPORTED.iter().find(|(it, _)| *it == name) {
+            if !value.is_empty() {
+                pairs.push((key.to_owned(), translated(key, &value)));
+            }
+        } else if let Some((_, message)) =
+            UNSUPPORTED.iter().find(|(unsupported, _)| *unsupported == name)
+        {
             if !is_false(&value) {
                 return Err(ConninfoError::Value(message));
             }
         } else if !IGNORED.split_whitespace().any(|it| it == name) {
-            return Err(match follows_secret || !is_name(keyword) {
-                true => ConninfoError::Semicolon,
-                false => ConninfoError::Keyword(keyword.to_owned()),
-            });
+            // The unknown keyword must not be printed if it may be the rest of a password with an unquoted semicolon.
+            if follows_secret || !is_name(keyword) {
+                return Err(ConninfoError::Semicolon);
+            }
+            return Err(ConninfoError::Keyword(keyword.to_owned()));
         }
         follows_secret = key(&name).is_some_and(is_secret);
     }
-    // Before version 8, this asked for verification.
-    let distrusts = remove(&mut pairs, "trust").is_some_and(|it| is_false(&it));
-    if distrusts && last(&pairs, "sslmode") == Some("require") {
+
+    // Before Npgsql 8, `SSL Mode=Require` with `Trust Server Certificate=false` verified the certificate, so that is kept.
+    let wants_verification = remove(&mut pairs, "trust").is_some_and(|it| is_false(&it));
+    if wants_verification && last(&pairs, "sslmode") == Some("require") {
         pairs.push(("sslmode".to_owned(), "verify-full".to_owned()));
     }
     with_ports(pairs)
 }
 
+/// Returns libpq's key for the normalized Npgsql keyword `name`, if it has one.
 fn key(name: &str) -> Option<&'static str> {
     let is_listed = |names: &str| names.split(' ').any(|it| it == name);
     KEYWORDS.iter().find(|(names, _)| is_listed(names)).map(|(_, key)| *key)
 }
 
+/// Converts `keyword` to lowercase, and removes its whitespace.
 fn folded(keyword: &str) -> String {
     keyword.split_whitespace().collect::<String>().to_ascii_lowercase()
 }
@@ -96,7 +106,8 @@ fn is_false(value: &str) -> bool {
     ["false", "no"].iter().any(|it| it.eq_ignore_ascii_case(value))
 }
 
-/// Npgsql's enumerations are in PascalCase, and case-insensitive.
+/// Converts the value of `key` to libpq's spelling, such as `VerifyFull` to `verify-full`. Npgsql's enumerations are in
+/// PascalCase, and case-insensitive.
 fn translated(key: &str, value: &str) -> String {
     let lower = value.to_ascii_lowercase();
     match key {
@@ -110,26 +121,29 @@ fn translated(key: &str, value: &str) -> String {
     }
 }
 
-/// Each host may have its own port, which overrides `Port`.
+/// Splits a host list such as `a:1,b` into libpq's `host` and `port` lists. A host's own port overrides `Port`.
 fn with_ports(mut pairs: Pairs) -> Result<Pairs, ConninfoError> {
     let Some(hosts) = remove(&mut pairs, "host") else { return Ok(pairs) };
-    let server = |text| match str::parse::<Ipv6Addr>(text) {
+    // The colons of a bare IPv6 address do not introduce a port.
+    let split_server = |text| match str::parse::<Ipv6Addr>(text) {
         Ok(_) => Ok((text, "")),
         Err(_) => url::host_and_port(text),
     };
-    let servers = hosts.split(',').map(str::trim).map(server).collect::<Result<Vec<_>, _>>()?;
+    let servers =
+        hosts.split(',').map(str::trim).map(split_server).collect::<Result<Vec<_>, _>>()?;
     let (hosts, ports): (Vec<_>, Vec<_>) = servers.into_iter().unzip();
+
     if ports.iter().any(|port| !port.is_empty()) {
-        let common = remove(&mut pairs, "port").unwrap_or_default();
+        let default_port = remove(&mut pairs, "port").unwrap_or_default();
         let ports: Vec<_> =
-            ports.iter().map(|it| if it.is_empty() { &*common } else { it }).collect();
+            ports.iter().map(|port| if port.is_empty() { &*default_port } else { port }).collect();
         pairs.push(("port".to_owned(), ports.join(",")));
     }
     pairs.push(("host".to_owned(), hosts.join(",")));
     Ok(pairs)
 }
 
-/// ADO.NET's syntax: `keyword=value` between semicolons, where surrounding spaces do not count.
+/// Splits `text` into keywords and values. In ADO.NET's syntax, semicolons separate them, and surrounding spaces are ignored.
 fn entries(text: &str) -> Result<Vec<(&str, String)>, ConninfoError> {
     let mut entries = Vec::new();
     let mut rest = text;
@@ -145,12 +159,14 @@ fn entries(text: &str) -> Result<Vec<(&str, String)>, ConninfoError> {
     }
 }
 
-/// One value and what follows it. Between `"` or `'`, that quote is doubled.
+/// Parses the value at the start of `text`. Returns it without its quotes, together with the remaining text.
 fn value(text: &str) -> Result<(String, &str), ConninfoError> {
     let Some(quote) = text.chars().next().filter(|c| matches!(c, '"' | '\'')) else {
         let (value, tail) = text.split_once(';').unwrap_or((text, ""));
         return Ok((value.trim_end().to_owned(), tail));
     };
+
+    // A quote inside a quoted value is doubled. `"a""b"` is thus read as two quoted parts, which are joined with a quote.
     let mut parts = Vec::new();
     let mut rest = text;
     while let Some(body) = rest.strip_prefix(quote) {

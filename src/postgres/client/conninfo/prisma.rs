@@ -1,12 +1,14 @@
-//! The parameters that Prisma adds to a PostgreSQL URL.
+//! Translates the parameters that the Prisma ORM adds to a PostgreSQL URL, so that the relay can use an application's URL.
 
 use super::{ConninfoError, Pairs, last, remove};
 
-/// They configure Prisma's pool and queries. The relay's table names always include their schema.
+/// These parameters only configure Prisma's pool and queries. `schema` does not matter, because the relay always qualifies
+/// its table names.
 const IGNORED: &str = "\
     connection_limit max_connection_lifetime max_idle_connection_lifetime pgbouncer pool_timeout schema \
     socket_timeout statement_cache_size";
 
+/// Returns whether `key` is specific to Prisma.
 pub(super) fn is_parameter(key: &str) -> bool {
     is_ignored(key) || matches!(key, "sslaccept" | "sslidentity")
 }
@@ -15,7 +17,7 @@ fn is_ignored(key: &str) -> bool {
     IGNORED.split_whitespace().any(|it| it == key)
 }
 
-/// The same connection in libpq's terms. Pairs without a parameter of Prisma are unchanged.
+/// Replaces Prisma's parameters with libpq's equivalents. If `pairs` has none of them, it is returned unchanged.
 pub(super) fn translated(mut pairs: Pairs) -> Result<Pairs, ConninfoError> {
     if !pairs.iter().any(|(key, _)| is_parameter(key)) {
         return Ok(pairs);
@@ -27,20 +29,25 @@ pub(super) fn translated(mut pairs: Pairs) -> Result<Pairs, ConninfoError> {
         ));
     }
     pairs.retain(|(key, _)| !is_ignored(key));
-    // For Prisma, `sslcert` is the server's CA.
-    let is_libpq = ["sslkey", "sslrootcert"].iter().any(|key| last(&pairs, key).is_some());
-    let root = if is_libpq { None } else { remove(&mut pairs, "sslcert") };
-    let verifies = match remove(&mut pairs, "sslaccept").as_deref() {
+
+    // For Prisma, `sslcert` is the server's CA. Beside libpq's other certificate keys, it stays the client's certificate.
+    let has_libpq_certificate_keys =
+        ["sslkey", "sslrootcert"].iter().any(|key| last(&pairs, key).is_some());
+    let ca_file = if has_libpq_certificate_keys { None } else { remove(&mut pairs, "sslcert") };
+    let must_verify = match remove(&mut pairs, "sslaccept").as_deref() {
         Some("strict") => true,
         Some("accept_invalid_certs") => false,
-        None => root.is_some(),
+        None => ca_file.is_some(),
         Some(_) => {
             return Err(ConninfoError::Value("`sslaccept` must be strict or accept_invalid_certs"));
         }
     };
-    pairs.extend(root.map(|root| ("sslrootcert".to_owned(), root)));
+    if let Some(ca_file) = ca_file {
+        pairs.push(("sslrootcert".to_owned(), ca_file));
+    }
+
     let mode = last(&pairs, "sslmode");
-    if verifies && matches!(mode, None | Some("allow" | "prefer" | "require" | "verify-ca")) {
+    if must_verify && matches!(mode, None | Some("allow" | "prefer" | "require" | "verify-ca")) {
         pairs.push(("sslmode".to_owned(), "verify-full".to_owned()));
     }
     Ok(pairs)

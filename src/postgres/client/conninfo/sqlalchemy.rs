@@ -1,10 +1,10 @@
-//! SQLAlchemy's URLs, `postgresql+DRIVER://`.
+//! Translates a SQLAlchemy URL, which starts with `postgresql+DRIVER://`, into libpq's keys and values.
 
 use super::url::{self, Url};
 use super::{ConninfoError, Pairs};
 use crate::postgres::client::settings::is_key;
 
-/// They tune asyncpg or psycopg.
+/// These parameters only tune the Python drivers asyncpg and psycopg.
 const IGNORED: [&str; 4] = [
     "async_fallback",
     "prepare_threshold",
@@ -12,16 +12,17 @@ const IGNORED: [&str; 4] = [
     "statement_cache_size",
 ];
 
-/// `rest` follows `://`.
+/// Parses `rest`, the part of the URL after `://`.
 pub(super) fn pairs(rest: &str) -> Result<Pairs, ConninfoError> {
     let is_parameter = |key: &str| is_key(key) || key == "ssl" || IGNORED.contains(&key);
     let Url { mut pairs, query } = Url::split(rest, is_parameter)?;
     let mut hosts = Vec::new();
     for parameter in query {
+        // SQLAlchemy encodes a space as `+`. A parameter with an empty value is skipped.
         let Some((key, value)) = url::pair(&parameter.replace('+', " "))? else { continue };
         match &*key {
             "host" => hosts.push(value),
-            // asyncpg's name.
+            // `ssl` is asyncpg's name for `sslmode`, and also accepts `true`.
             "ssl" if !value.eq_ignore_ascii_case("true") => {
                 pairs.push(("sslmode".to_owned(), value));
             }
@@ -33,10 +34,12 @@ pub(super) fn pairs(rest: &str) -> Result<Pairs, ConninfoError> {
     with_hosts(pairs, &hosts)
 }
 
-/// Several servers are written as `host=a:5432&host=b:5433`.
+/// Adds the query's `host` values to `pairs`, as libpq's `host` and `port` lists. SQLAlchemy writes several servers as
+/// `host=a:5432&host=b:5433`.
 fn with_hosts(mut pairs: Pairs, hosts: &[String]) -> Result<Pairs, ConninfoError> {
     match hosts {
         [] => {}
+        // A single host name, IPv6 address or socket directory has no port to split off.
         [host] if host.matches(':').count() != 1 || host.starts_with('/') => {
             pairs.push(("host".to_owned(), host.clone()));
         }

@@ -1,3 +1,7 @@
+//! Tests the parsing of libpq's connection strings, and the translation of other drivers' formats.
+//!
+//! The word `hush` stands for a secret, which must never appear in an error.
+
 use super::*;
 use crate::postgres::client::Settings;
 
@@ -77,11 +81,12 @@ fn broken_strings_are_refused_without_their_text() {
     }
 }
 
+/// Parses `text` without a separate password, and with an empty environment.
 fn settings(text: &str) -> Settings {
     Settings::complete(text, None, &|_| None).unwrap_or_else(|error| panic!("{text}: {error}"))
 }
 
-/// Each string, and libpq's for the same connection.
+/// Asserts for each case that another driver's string gives the same settings as the libpq string beside it.
 #[track_caller]
 fn mean(cases: &[(&str, &str)]) {
     for (text, libpq) in cases {
@@ -89,7 +94,7 @@ fn mean(cases: &[(&str, &str)]) {
     }
 }
 
-/// The `sslmode` of `base` with each ending.
+/// Asserts for each case that `base` followed by the case's ending results in the case's `sslmode`.
 #[track_caller]
 fn modes(base: &str, cases: &[(&str, &str)]) {
     for (ending, mode) in cases {

@@ -1,4 +1,5 @@
-//! libpq's `postgres://user@host/db?key=value`, and the syntax that other drivers' URLs share with it.
+//! Parses libpq's URL form of a connection string, `postgres://user@host/db?key=value`. The parsers for other drivers'
+//! formats reuse its parts.
 
 use super::{ConninfoError, Pairs, prisma};
 use crate::config::percent_decode;
@@ -6,25 +7,30 @@ use crate::postgres::client::settings::is_key;
 
 /// A URL without its scheme.
 pub(super) struct Url<'a> {
-    /// What precedes the query.
+    /// The decoded user, password, hosts, ports and database, under libpq's keys. Empty ones are left out.
     pub(super) pairs: Pairs,
-    /// Each `key=value`, still encoded.
+    /// The `key=value` parameters of the query, still percent-encoded.
     pub(super) query: Vec<&'a str>,
 }
 
 impl<'a> Url<'a> {
-    /// An `@` among known parameters is taken for part of a value, and not for the end of a password that contains
-    /// `?`.
+    /// Splits `rest`, the part of a URL after `://`, into its components.
+    ///
+    /// An `@` after the host suggests a password with an unescaped `/` or `?`, and is an error. It is allowed only in the query,
+    /// as in `?user=me@corp`, and only if every parameter there satisfies `is_known_key`.
     pub(super) fn split(
         rest: &'a str,
-        is_known: impl Fn(&str) -> bool,
+        is_known_key: impl Fn(&str) -> bool,
     ) -> Result<Self, ConninfoError> {
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (authority, dbname) = rest.split_once('/').unwrap_or((rest, ""));
-        let is_known = |it: &str| it.split_once('=').is_some_and(|(key, _)| is_known(key));
-        if dbname.contains('@') || query.contains('@') && !query.split('&').all(is_known) {
+        let has_known_key =
+            |parameter: &str| parameter.split_once('=').is_some_and(|(key, _)| is_known_key(key));
+        let query_may_hold_password = query.contains('@') && !query.split('&').all(has_known_key);
+        if dbname.contains('@') || query_may_hold_password {
             return Err(ConninfoError::Authority);
         }
+
         let (login, hosts) = authority.rsplit_once('@').unwrap_or(("", authority));
         let (user, password) = login.split_once(':').unwrap_or((login, ""));
         let mut pairs = Pairs::new();
@@ -38,7 +44,7 @@ impl<'a> Url<'a> {
     }
 }
 
-/// `rest` follows `://`.
+/// Parses `rest`, the part of the URL after `://`. The extra parameters of the Prisma ORM are translated too.
 pub(super) fn pairs(rest: &str) -> Result<Pairs, ConninfoError> {
     let Url { mut pairs, query } = Url::split(rest, is_parameter)?;
     for parameter in query {
@@ -47,22 +53,23 @@ pub(super) fn pairs(rest: &str) -> Result<Pairs, ConninfoError> {
     prisma::translated(with_jdbc_ssl(pairs))
 }
 
-/// Whether a `postgres://` URL can have `key`.
+/// Returns whether `key` is a known query parameter of a `postgres://` URL.
 pub(in crate::postgres::client) fn is_parameter(key: &str) -> bool {
     is_key(key) || key == "ssl" || prisma::is_parameter(key)
 }
 
-/// One `key=value` of the query, unless the value is empty.
+/// Splits and percent-decodes one `key=value` of a query. Returns `None` if the value is empty.
 pub(super) fn pair(parameter: &str) -> Result<Option<(String, String)>, ConninfoError> {
     let (key, value) = parameter.split_once('=').ok_or(ConninfoError::NoEquals)?;
     decoded(&percent_decode(key)?, value)
 }
 
+/// Pairs `key` with the percent-decoded `value`. Returns `None` if the value is empty.
 fn decoded(key: &str, value: &str) -> Result<Option<(String, String)>, ConninfoError> {
     Ok(if value.is_empty() { None } else { Some((key.to_owned(), percent_decode(value)?)) })
 }
 
-/// `host` and, if any server has one, `port` for `a:1,b:2`.
+/// Converts a list such as `a:1,b:2` to `host=a,b` and `port=1,2`. `port` is left out if no server has one.
 pub(super) fn servers(list: &str) -> Result<Pairs, ConninfoError> {
     let servers = list.split(',').map(host_and_port).collect::<Result<Vec<_>, _>>()?;
     let (hosts, ports): (Vec<_>, Vec<_>) = servers.into_iter().unzip();
@@ -73,7 +80,7 @@ pub(super) fn servers(list: &str) -> Result<Pairs, ConninfoError> {
     Ok(pairs)
 }
 
-/// libpq reads JDBC's `ssl=true` as `sslmode=require`. Here it does not weaken a stricter mode before it.
+/// Replaces JDBC's `ssl=true` with `sslmode=require`, as libpq does. Unlike libpq, it keeps a stricter mode that precedes it.
 fn with_jdbc_ssl(pairs: Pairs) -> Pairs {
     let mut mode = "require".to_owned();
     let translate = |(key, value): (String, String)| match (&*key, &*value) {
@@ -87,7 +94,7 @@ fn with_jdbc_ssl(pairs: Pairs) -> Pairs {
     pairs.into_iter().map(translate).collect()
 }
 
-/// `host:port`, `[::1]:port`, or either part alone.
+/// Splits `host:port` or `[::1]:port` into the host and the port. A missing part is returned as an empty string.
 pub(super) fn host_and_port(text: &str) -> Result<(&str, &str), ConninfoError> {
     if let Some(rest) = text.strip_prefix('[') {
         let (host, rest) = rest.split_once(']').ok_or(ConninfoError::Bracket)?;
