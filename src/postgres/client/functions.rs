@@ -1,4 +1,4 @@
-//! Calls of PostgreSQL's built-in functions.
+//! Wraps the built-in PostgreSQL functions that the backend and the commands call, each in a single query.
 
 use super::SqlSession;
 use crate::primitives::failure::Failure;
@@ -13,17 +13,17 @@ const DATA_EXCEPTION: &str = "22";
 
 const END: &str = "SELECT pg_terminate_backend($1)";
 
-/// Validates the given `pg_snapshot`, or returns the current one.
+/// Returns the text of the `given` snapshot after the server has validated it, or of the current snapshot if none is given.
 pub async fn snapshot(session: &SqlSession, given: Option<&str>) -> Result<String, Failure> {
     Ok(session.query_one("reading a snapshot", SNAPSHOT, &[&given]).await?.get(0))
 }
 
-/// The server's time, as it prints it.
+/// Returns the server's current time in PostgreSQL's text format.
 pub async fn now(session: &SqlSession) -> Result<String, Failure> {
     Ok(session.query_one("reading the time", "SELECT now()::text", &[]).await?.get(0))
 }
 
-/// The end of the WAL. Not for polling: some servers refuse the WAL functions.
+/// Returns the WAL insert position. Do not call this in polling mode, which must work on servers that forbid the WAL functions.
 pub async fn wal_end(session: &SqlSession) -> Result<Lsn, Failure> {
     let doing = "reading the current WAL position";
     let sql = "SELECT pg_current_wal_insert_lsn()::text";
@@ -31,18 +31,22 @@ pub async fn wal_end(session: &SqlSession) -> Result<Lsn, Failure> {
     end.map_err(|_| Failure::transient(format!("{doing}: unexpected query result")))
 }
 
-/// The timeline being written. `pg_control_checkpoint` reports the old one for a while after a promotion.
+/// Returns the timeline that the server is writing.
 pub async fn timeline(session: &SqlSession) -> Result<u32, Failure> {
+    // The timeline is the first 8 hexadecimal digits of the current WAL file's name, and the cast to `oid` makes it a `u32`.
+    // `pg_control_checkpoint` would report the old timeline for a while after a promotion.
     let sql =
         "SELECT ('x' || substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8))::bit(32)::bigint::oid";
     Ok(session.query_one("reading the timeline", sql, &[]).await?.get(0))
 }
 
+/// Terminates the server process `pid`. `doing` describes the operation, and begins the message of a failure.
 pub async fn terminate_backend(session: &SqlSession, doing: &str, pid: i32) -> Result<(), Failure> {
     session.query(doing, END, &[&pid]).await.map(drop)
 }
 
-/// A time as PostgreSQL reads it, or so long ago.
+/// Parses a time that the user has given: an age such as `2h`, or any timestamp that PostgreSQL accepts. Returns `None` only
+/// if `text` is `None`.
 pub async fn parse_time(
     session: &SqlSession,
     text: Option<&str>,
@@ -52,15 +56,16 @@ pub async fn parse_time(
         let ago = i64::try_from(ago.as_micros()).unwrap_or(i64::MAX);
         return Ok(Some(Timestamp::from_micros(Timestamp::now().as_micros().saturating_sub(ago))));
     }
+
     let sql = "SELECT (extract(epoch FROM $1::text::timestamptz) * 1000000)::bigint";
-    let read = session.query_one(&format!("parsing the time `{text}`"), sql, &[&text]).await;
-    let read = read.map_err(|failure| {
-        // The server's message for a data exception is withheld, although it quotes only `text`.
+    let result = session.query_one(&format!("parsing the time `{text}`"), sql, &[&text]).await;
+    let row = result.map_err(|failure| {
+        // The client redacts every data exception, in case it quotes a row, so an invalid time needs a message of its own.
         if !failure.peer_code().is_some_and(|code| code.starts_with(DATA_EXCEPTION)) {
             return failure;
         }
         Failure::fixable(format!("`{text}` is not a time"))
             .fix("use a timestamp or an age, such as `--since '2026-01-02 03:04'` or `--since 2h`")
     })?;
-    Ok(Some(Timestamp::from_micros(read.get(0))))
+    Ok(Some(Timestamp::from_micros(row.get(0))))
 }

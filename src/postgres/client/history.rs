@@ -1,4 +1,5 @@
-//! What the connections made from one connection string have learned about its servers.
+//! Remembers the logins that were made with one connection string. Later connections use this to try the last primary first,
+//! to notice a failover, and to tell a password rotation from a wrong password.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,12 +14,15 @@ use crate::primitives::sabotage;
 /// How long a rejected password is retried, so that its file or command can catch up with a rotation.
 const ROTATION: Duration = Duration::from_secs(60);
 
+/// A server's host and port.
 pub(super) type Address = (Host, u16);
 
-/// Shared by all copies of the settings, and ignored when they are compared.
+/// The outcome of recent logins. All clones of a `Settings` share it. Any two histories are equal, so that comparing settings
+/// ignores them.
 #[derive(Clone, Debug, Default)]
 pub struct LoginHistory {
     last_server: watch::Sender<Option<Address>>,
+    /// When the password was first rejected, or `None` if that has not happened since the last successful login.
     rejected_since: Arc<Mutex<Option<Instant>>>,
 }
 
@@ -38,7 +42,11 @@ impl LoginHistory {
 
     pub(super) fn logged_in(&self, server: Address) {
         *self.rejected_since.lock() = None;
-        self.last_server.send_if_modified(|last| last.replace(server.clone()) != Some(server));
+        self.last_server.send_if_modified(|last| {
+            let has_changed = last.as_ref() != Some(&server);
+            *last = Some(server);
+            has_changed
+        });
     }
 
     /// Returns once a login has succeeded on another server than `server`.
@@ -50,7 +58,9 @@ impl LoginHistory {
     /// Records a rejected password, and returns whether that may be a rotation in progress.
     pub(super) fn may_be_rotating(&self) -> bool {
         let since = *self.rejected_since.lock().get_or_insert_with(Instant::now);
-        self.last_server().is_some() && since.elapsed() < ROTATION.min(sabotage::max_wait())
+        let has_logged_in = self.last_server().is_some();
+        // Tests can shorten the grace period through `max_wait`.
+        has_logged_in && since.elapsed() < ROTATION.min(sabotage::max_wait())
     }
 }
 

@@ -1,4 +1,4 @@
-//! The timeouts and planner settings of a statement.
+//! Defines the timeouts and planner settings that a caller of `SqlSession` can give a statement.
 //!
 //! A session derives both the server's settings and its own deadline from one [`Limits`], so the
 //! client never gives up on a statement that the server still allows to run.
@@ -15,9 +15,9 @@ pub struct Limits {
     statement_millis: Option<u32>,
     lock_millis: Option<u32>,
     idle_in_transaction_millis: Option<u32>,
-    /// See [`Limits::followed_by`].
+    /// The `statement_timeout` to which the SQL text itself switches partway through. See [`Limits::followed_by`].
     later_statement_millis: Option<u32>,
-    /// One bit for each [`Switch`].
+    /// The settings to apply, with one bit for each [`QuerySetting`].
     switches: u16,
 }
 
@@ -55,7 +55,7 @@ impl Switch {
 }
 
 impl Limits {
-    /// Overrides nothing.
+    /// The limits that override nothing.
     pub const INHERITED: Self = Self {
         statement_millis: None,
         lock_millis: None,
@@ -64,22 +64,22 @@ impl Limits {
         switches: 0,
     };
 
-    /// For a statement that must not read a whole table if an index will do.
+    /// The limits for a statement that must use an index, if there is one, instead of reading a whole table.
     pub const LOOKUP: Self = Self::INHERITED
         .with(Switch::NoRowSecurity)
         .with(Switch::NoSeqScan)
         .with_statement(Duration::from_secs(30));
 
-    /// For one page of a table's rows. One locked table must not delay the others.
+    /// The limits for reading one page of rows. The lock timeout is short, so that one locked table does not delay the others.
     pub const PAGE: Self = Self::LOOKUP.with_lock(Duration::from_millis(100));
 
-    /// For a statement that may read a whole table.
+    /// The limits for a statement that may read a whole table.
     pub const SCAN: Self = Self::INHERITED
         .with(Switch::NoRowSecurity)
         .with_statement(Duration::from_secs(10 * 60))
         .with_lock(Duration::from_millis(200));
 
-    /// For a count that is not worth a long wait.
+    /// The limits for a count that is not worth a long wait.
     pub const COUNT: Self = Self::SCAN.with_statement(Duration::from_secs(5));
 
     /// Sets `statement_timeout`.
@@ -97,8 +97,8 @@ impl Limits {
         Self { idle_in_transaction_millis: Some(millis(timeout)), ..self }
     }
 
-    pub const fn with(self, switch: Switch) -> Self {
-        Self { switches: self.switches | switch.bit(), ..self }
+    pub const fn with(self, setting: Switch) -> Self {
+        Self { switches: self.switches | setting.bit(), ..self }
     }
 
     /// Declares that a string of several statements changes to the limits `later` partway through. The caller must put their
@@ -123,11 +123,12 @@ impl Limits {
         timeouts.map(|millis| Duration::from_millis(u64::from(millis)))
     }
 
-    fn assignments(self, set: &str) -> String {
+    /// Returns one statement for each overridden setting. `command` is `SET` or `SET LOCAL`.
+    fn assignments(self, command: &str) -> String {
         let mut sql = String::new();
-        for (switch, assignment) in ASSIGNMENTS {
-            if self.switches & switch.bit() != 0 {
-                sql.push_str(&format!("{set} {assignment}; "));
+        for (setting, assignment) in ASSIGNMENTS {
+            if self.switches & setting.bit() != 0 {
+                sql.push_str(&format!("{command} {assignment}; "));
             }
         }
 
@@ -138,7 +139,7 @@ impl Limits {
         ];
         for (name, millis) in timeouts {
             if let Some(millis) = millis {
-                sql.push_str(&format!("{set} {name} = {millis}; "));
+                sql.push_str(&format!("{command} {name} = {millis}; "));
             }
         }
         sql

@@ -1,4 +1,4 @@
-//! A session that hears NOTIFY.
+//! Opens an SQL session that runs `LISTEN`, so that a `NOTIFY` can wake the poller before its next interval.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -17,51 +17,55 @@ use super::session::SqlSession;
 use super::settings::Settings;
 use crate::primitives::failure::Failure;
 
-/// A session that tells `heard` of each notification on `channel`. There is `None` behind a pooler, where the notifications
-/// of one session may reach another client.
+/// Listens on `channel` on the first suitable server, and signals `notified` for each notification until the returned session
+/// is dropped. Returns `None` behind a connection pooler, where the notifications could reach another client.
 pub async fn listen(
     settings: &Settings,
     application_name: &str,
     channel: &str,
-    heard: Arc<Notify>,
+    notified: Arc<Notify>,
 ) -> Result<Option<SqlSession>, Failure> {
     let settings = &password::renewed(settings).await?;
     let mut servers = Servers::of(settings);
     loop {
         let server = servers.try_next()?;
-        match listen_on(&server, application_name, channel, Arc::clone(&heard)).await {
-            Ok(session) => return Ok(session.map(|it| it.following(settings, &server))),
+        match listen_on(&server, application_name, channel, Arc::clone(&notified)).await {
+            Ok(session) => return Ok(session.map(|session| session.following(settings, &server))),
             Err(failure) => servers.pass_over(&server, failure)?,
         }
     }
 }
 
+/// Does the work of [`listen`] on the single server that `settings` name.
 async fn listen_on(
     settings: &Settings,
     application_name: &str,
     channel: &str,
-    heard: Arc<Notify>,
+    notified: Arc<Notify>,
 ) -> Result<Option<SqlSession>, Failure> {
     let doing = format!("listening on `{settings}`");
     let listening = async {
+        // No pooler forwards this startup option, so the check before `LISTEN` fails behind one.
         let (client, mut connection) = log_in(settings, application_name, MARK, &doing).await?;
         let session = SqlSession::start(client, async move {
             while let Some(message) = poll_fn(|context| connection.poll_message(context)).await {
                 if let AsyncMessage::Notification(_) = message? {
-                    heard.notify_one();
+                    notified.notify_one();
                 }
             }
             Ok(())
         });
+
         session.check_role(&doing, settings).await?;
         let channel = escape_identifier(channel);
         let listen = format!("{NEED_MARK}; SET idle_session_timeout = 0; LISTEN {channel}");
         session.batch(&doing, &listen).await?;
         Ok(Some(session))
     };
-    let done = timeout(settings.connect_timeout, listening).await;
-    match done.unwrap_or_else(|_| Err(late(settings, &doing))) {
+
+    let result = timeout(settings.connect_timeout, listening).await;
+    match result.unwrap_or_else(|_| Err(late(settings, &doing))) {
         Err(failure) if pooler::is_behind(&failure) => Ok(None),
-        done => done,
+        result => result,
     }
 }

@@ -1,4 +1,7 @@
 //! Opens the socket of an SQL session, negotiates TLS and logs in.
+//!
+//! TLS is negotiated here and not by tokio-postgres, so that it behaves as in libpq and as on replication connections. The
+//! parameter `doing` describes the operation, and begins the message of a failure.
 
 mod stream;
 
@@ -24,15 +27,19 @@ use super::tls::{self, Fallback};
 use crate::primitives::failure::Failure;
 use stream::{Negotiated, SqlSocket, SqlStream};
 
-/// How tokio-postgres says that the server asks for one.
+/// The error text of tokio-postgres if the server asks for a password and none is configured.
 const PASSWORD_MISSING: &str = "password missing";
 
 type LoggedIn = (Client, Connection<SqlStream, SqlStream>);
 
-/// Where an attempt ended, which decides on a second one.
+/// The stage at which an attempt failed. It determines whether a second attempt is made with the other choice of encryption.
 enum Failed {
     Handshake(Failure),
-    Login { was_encrypted: bool, failure: Failure },
+    Login {
+        was_encrypted: bool,
+        failure: Failure,
+    },
+    /// The attempt failed before the TLS handshake or the login, so no second one follows.
     Otherwise(Failure),
 }
 
@@ -44,7 +51,9 @@ impl Failed {
     }
 }
 
-/// Connects, and logs in with `options` besides those of the settings.
+/// Connects and logs in. `options` is appended to the startup options of `settings`.
+///
+/// With `sslmode=prefer` or `allow`, a failed attempt may be followed by a fallback, respectively without or with TLS.
 pub(super) async fn log_in(
     settings: &Settings,
     application_name: &str,
@@ -54,6 +63,8 @@ pub(super) async fn log_in(
     settings.warnings.log();
     let config = config(settings, application_name, options);
     let deadline = Instant::now() + settings.connect_timeout;
+
+    // The constructors of `Fallback` return the failure if it permits no second attempt.
     let fallback = match Box::pin(attempt(settings, &config, deadline, doing)).await {
         Ok(logged_in) => return Ok(logged_in),
         Err(Failed::Handshake(failure)) => Fallback::after_handshake(settings, failure)?,
@@ -74,10 +85,11 @@ fn config(settings: &Settings, application_name: &str, options: &str) -> Config 
         .dbname(&settings.dbname)
         .application_name(settings.application_name.as_deref().unwrap_or(application_name))
         .channel_binding(settings.encryption.channel_binding)
-        // With these, tokio-postgres sends no SSLRequest and takes the stream from `Negotiated`.
+        // These two settings make tokio-postgres skip its SSLRequest and call our no-op TLS connector, which returns the
+        // stream as it is, encrypted or not.
         .ssl_negotiation(SslNegotiation::Direct)
         .ssl_mode(TlsUse::Require);
-    // Some poolers refuse them even if they are empty.
+    // Some poolers reject the `options` parameter even if it is empty.
     if !options.trim().is_empty() {
         config.options(options.trim());
     }
@@ -93,17 +105,19 @@ async fn attempt(
     deadline: Instant,
     doing: &str,
 ) -> Result<LoggedIn, Failed> {
-    let otherwise = |failure: Failure| Failed::Otherwise(failure.while_doing(doing));
+    let setup_failure = |failure: Failure| Failed::Otherwise(failure.while_doing(doing));
     let mut socket = socket(settings, deadline, doing).await.map_err(Failed::Otherwise)?;
-    let is_encrypted = request_tls(settings, &mut socket).await.map_err(otherwise)?;
+    let is_encrypted = request_tls(settings, &mut socket).await.map_err(setup_failure)?;
     let transport = if is_encrypted {
-        let ours = settings.clone();
-        let session = blocking(move || tls::session(&ours)).await.map_err(otherwise)?;
+        let owned_settings = settings.clone();
+        let session =
+            blocking(move || tls::session(&owned_settings)).await.map_err(setup_failure)?;
         let encrypted = handshake(settings, session, socket).await;
         Either::Right(encrypted.map_err(|failure| Failed::Handshake(failure.while_doing(doing)))?)
     } else {
         Either::Left(socket)
     };
+
     let stream = SqlStream::new(transport, settings.require_auth);
     config.connect_raw(stream, Negotiated).await.map_err(|error| Failed::Login {
         was_encrypted: is_encrypted,
@@ -112,46 +126,49 @@ async fn attempt(
 }
 
 async fn socket(settings: &Settings, deadline: Instant, doing: &str) -> Result<SqlSocket, Failure> {
-    let ours = settings.clone();
-    let socket = blocking(move || dial(&ours, deadline, |_| ())).await?;
-    let adopted = socket.set_nonblocking(true).and_then(|()| match settings.host {
+    let owned_settings = settings.clone();
+    let socket =
+        blocking(move || dial(&owned_settings, deadline, |_unconnected_socket| ())).await?;
+    let async_socket = socket.set_nonblocking(true).and_then(|()| match settings.host {
         Host::Tcp(_) => TcpStream::from_std(socket.into()).map(Either::Left),
         Host::Unix(_) => UnixStream::from_std(socket.into()).map(Either::Right),
     });
-    adopted.map_err(|error| {
+    async_socket.map_err(|error| {
         Failure::transient(format!("{doing}: cannot set up the socket")).cause(error)
     })
 }
 
-/// Whether a handshake follows.
+/// Sends an SSLRequest if the settings call for one, which direct TLS does not. Returns whether a TLS handshake must follow.
 async fn request_tls(settings: &Settings, socket: &mut SqlSocket) -> Result<bool, Failure> {
     if !tls::is_wanted(settings) || settings.encryption.is_direct {
         return Ok(settings.encryption.is_direct);
     }
-    let lost = |error: io::Error| Failure::transient("cannot request TLS").cause(error);
+    let io_failure = |error: io::Error| Failure::transient("cannot request TLS").cause(error);
     let mut request = BytesMut::new();
     frontend::ssl_request(&mut request);
-    socket.write_all(&request).await.map_err(lost)?;
-    // One byte and no more: what follows it must not be taken for the server's first encrypted words.
-    tls::is_granted(settings, socket.read_u8().await.map_err(lost)?)
+    socket.write_all(&request).await.map_err(io_failure)?;
+    // Read exactly one byte. Any plaintext that follows it must not be buffered and mistaken for encrypted data.
+    tls::is_granted(settings, socket.read_u8().await.map_err(io_failure)?)
 }
 
+/// Performs the TLS handshake, and verifies the server as `sslmode` requires.
 async fn handshake(
     settings: &Settings,
     session: openssl::ssl::Ssl,
     socket: SqlSocket,
 ) -> Result<SslStream<BufReader<SqlSocket>>, Failure> {
-    // OpenSSL reads each record's header and body separately.
+    // The socket is buffered, because OpenSSL reads each record's header and body separately.
     let mut stream = SslStream::new(session, BufReader::new(socket))
         .map_err(|error| tls::handshake_interrupted(settings, error.into()))?;
-    let shaken = Pin::new(&mut stream).connect().await;
-    shaken.map_err(|error| tls::handshake_failed(settings, stream.ssl(), error))?;
+    let result = Pin::new(&mut stream).connect().await;
+    result.map_err(|error| tls::handshake_failed(settings, stream.ssl(), error))?;
     tls::accept(settings, stream.ssl())?;
     Ok(stream)
 }
 
 fn login_failure(settings: &Settings, doing: &str, error: &tokio_postgres::Error) -> Failure {
     let Some(cause) = error.source() else { return failure(doing, error) };
+    // `SqlStream` reports a violation of `require_auth` as a `Failure` inside an I/O error.
     let inner = cause.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
     match inner.and_then(|inner| inner.downcast_ref::<Failure>()) {
         Some(refusal) => refusal.clone().while_doing(doing),

@@ -1,5 +1,6 @@
-//! Who manages the server: a cloud or a cluster's manager, which has a way of its own to change settings, and refuses
-//! or undoes ALTER SYSTEM.
+//! Detects the platform that manages the server: a cloud service or a cluster manager.
+//!
+//! These platforms reject or undo `ALTER SYSTEM`, so the fix of a finding must use their own way of changing a setting.
 
 use super::SqlSession;
 use crate::primitives::failure::Failure;
@@ -16,18 +17,19 @@ pub enum Manager {
     CloudNativePg,
 }
 
-/// Each with a role that it makes, and a setting that it adds.
+/// Each entry has a platform, a role that it creates and a setting that it defines. Both must exist for it to be detected.
 const MARKS: [(Manager, &str, &str); 6] = [
     (Manager::Rds, "rds_superuser", "rds.logical_replication"),
     (Manager::CloudSql, "cloudsqlsuperuser", "cloudsql.logical_decoding"),
     (Manager::Azure, "azure_pg_admin", "azure.extensions"),
     (Manager::Neon, "neon_superuser", "neon.timeline_id"),
-    // Its own settings are only there once something has loaded `supautils`.
+    // Supabase's own settings exist only once `supautils` is loaded, so this names a setting that every server has.
     (Manager::Supabase, "supabase_admin", "wal_level"),
     (Manager::CloudNativePg, "streaming_replica", "cnpg.config_sha256"),
 ];
 
-// Patroni gives these to the server on its command line, where nobody else has a reason to.
+/// Returns the cluster's name, whether Patroni runs the server, and those of the roles `$1` that exist together with their
+/// setting in `$2`. Patroni is recognized by three settings that only it passes on the server's command line.
 const MANAGER: &str = "\
 SELECT current_setting('cluster_name'),
        (SELECT count(*) = 3 FROM pg_settings
@@ -37,39 +39,48 @@ SELECT current_setting('cluster_name'),
              JOIN pg_roles ON pg_roles.rolname = mark.role
              WHERE current_setting(mark.setting, true) IS NOT NULL)";
 
-/// A manager with the name of its cluster, which is empty in a cloud.
+/// A server that a platform manages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Managed {
     pub by: Manager,
+    /// The server's `cluster_name`, which is empty on a cloud service.
     pub cluster: String,
 }
 
 impl Managed {
+    /// Detects the platform of the connected server. Returns `None` if it is self-managed.
     pub async fn find(session: &SqlSession) -> Result<Option<Self>, Failure> {
         let (roles, settings): (Vec<_>, Vec<_>) =
             MARKS.iter().map(|(_, role, setting)| (*role, *setting)).unzip();
         let doing = "detecting the hosting platform";
         let row = session.query_one(doing, MANAGER, &[&roles, &settings]).await?;
-        let found: Vec<&str> = row.get(2);
-        let marked = MARKS.iter().find(|(_, role, _)| found.contains(role)).map(|(by, ..)| *by);
-        let by = marked.or_else(|| row.get::<_, bool>(1).then_some(Manager::Patroni));
-        Ok(by.map(|by| Self { by, cluster: row.get(0) }))
+
+        let found_roles: Vec<&str> = row.get(2);
+        let is_patroni: bool = row.get(1);
+        let platform = match MARKS.iter().find(|(_, role, _)| found_roles.contains(role)) {
+            Some((platform, ..)) => *platform,
+            None if is_patroni => Manager::Patroni,
+            None => return Ok(None),
+        };
+        Ok(Some(Self { by: platform, cluster: row.get(0) }))
     }
 
-    /// How to change a setting under this manager.
+    /// Returns the instructions for changing the setting `name` to `value` on this platform.
     pub(super) fn set(&self, name: &str, value: &str) -> String {
-        let is_level = name == "wal_level";
+        let is_wal_level = name == "wal_level";
         let (name, value) = match self.by {
-            Manager::Rds if is_level => ("rds.logical_replication", "1".to_owned()),
-            Manager::CloudSql if is_level => ("cloudsql.logical_decoding", "on".to_owned()),
+            Manager::Rds if is_wal_level => ("rds.logical_replication", "1".to_owned()),
+            Manager::CloudSql if is_wal_level => ("cloudsql.logical_decoding", "on".to_owned()),
             Manager::Rds | Manager::CloudSql | Manager::Azure => (name, in_megabytes(value)),
             _ => (name, value.to_owned()),
         };
+
         let cluster = &self.cluster;
         let assignment = format!("{name}={value}");
-        let command = |fixed: &str, arguments: &[&str]| {
-            format!("`{}`", shell::command(fixed.split(' ').chain(arguments.iter().copied())))
+        let command = |prefix: &str, arguments: &[&str]| {
+            format!("`{}`", shell::command(prefix.split(' ').chain(arguments.iter().copied())))
         };
+
         match self.by {
             Manager::Rds => format!(
                 "set `{name}` to `{value}` in the DB parameter group (on Aurora, the DB cluster \
@@ -84,7 +95,7 @@ impl Managed {
                 "az postgres flexible-server parameter set --resource-group GROUP",
                 &["--server-name", "SERVER", "--name", name, "--value", &value],
             ),
-            Manager::Neon if is_level => {
+            Manager::Neon if is_wal_level => {
                 "enable Logical Replication in the project settings of the Neon console".to_owned()
             }
             Manager::Neon => format!("ask Neon support to set `{name}` to `{value}`"),
@@ -92,7 +103,7 @@ impl Managed {
                 "supabase postgres-config update --experimental --project-ref PROJECT",
                 &["--config", &assignment],
             ),
-            // It differs per member, and a member's own file overrides the cluster's configuration.
+            // This setting differs between the members, and a member's own file overrides the cluster's configuration.
             Manager::Patroni if name == "synchronized_standby_slots" => format!(
                 "set `{name}: '{value}'` under `postgresql.parameters` in the primary's own Patroni file, where each member \
                  lists only its peers, then {}",
@@ -107,13 +118,14 @@ impl Managed {
     }
 }
 
-/// Clouds take only a number, in the setting's own unit.
+/// Converts a size such as `5GB` to a bare number of megabytes, and returns any other value unchanged. Cloud services accept
+/// only a number in the setting's own unit.
 fn in_megabytes(value: &str) -> String {
-    let number = |unit, factor: u64| {
+    let convert = |unit, factor: u64| {
         let number: u64 = value.strip_suffix(unit)?.parse().ok()?;
         Some((number * factor).to_string())
     };
-    number("GB", 1024).or_else(|| number("MB", 1)).unwrap_or_else(|| value.to_owned())
+    convert("GB", 1024).or_else(|| convert("MB", 1)).unwrap_or_else(|| value.to_owned())
 }
 
 #[cfg(test)]
@@ -135,6 +147,7 @@ mod tests {
             assert!(["verify-full", "verify-ca"].contains(&settings.encryption.mode.name()));
             count += 1;
         }
+        // The page has five examples, and none may be missed by the search above.
         assert_eq!(count, 5);
     }
 }

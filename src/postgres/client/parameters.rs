@@ -1,10 +1,12 @@
-//! The server parameters that our SQL depends on. A role, a database or a pooler's other clients may have set any of them.
+//! Builds the statements with which each SQL session overrides the server parameters that the relay's SQL depends on. A role,
+//! a database or a pooler's other clients may have changed any of them.
 
 use super::limits::Limits;
 use super::session::SqlSession;
 use crate::primitives::failure::Failure;
 
-/// `search_path` is empty because every name in our SQL is qualified. JIT compilation takes longer than our queries.
+/// The name and SQL value of each parameter. `search_path` is empty because every name in the relay's SQL is qualified. JIT is
+/// off because compiling would take longer than the queries.
 const PARAMETERS: [(&str, &str); 13] = [
     ("statement_timeout", "'30s'"),
     ("lock_timeout", "'10s'"),
@@ -21,25 +23,27 @@ const PARAMETERS: [(&str, &str); 13] = [
     ("jit", "off"),
 ];
 
+/// Returns whether the server is a standby, and whether it has the setting `transaction_timeout`.
 const SERVER: &str = "\
 SELECT pg_catalog.pg_is_in_recovery(), pg_catalog.current_setting('transaction_timeout', true) IS NOT NULL";
 
-/// The statements that set the parameters on one server.
+/// The properties of a server that determine which parameters can be set on it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Parameters {
     is_standby: bool,
-    /// PostgreSQL 17 or later.
+    /// Whether the setting `transaction_timeout` exists, as it does from PostgreSQL 17 on.
     has_transaction_timeout: bool,
 }
 
 impl Parameters {
+    /// Queries the properties of the connected server. `doing` begins the message of a failure.
     pub(super) async fn of(session: &SqlSession, doing: &str) -> Result<Self, Failure> {
         let rows = session.texts(doing, Limits::INHERITED, SERVER).await?;
         let is_true = |column: usize| rows.first().and_then(|row| row.get(column)) == Some("t");
         Ok(Self { is_standby: is_true(0), has_transaction_timeout: is_true(1) })
     }
 
-    /// For a direct connection.
+    /// Returns the statements that set the parameters once, for a connection that does not go through a pooler.
     pub(super) fn for_session(self) -> String {
         format!(
             "SET default_transaction_isolation = 'read committed'; SET default_transaction_read_only = off; \
@@ -48,10 +52,10 @@ impl Parameters {
         )
     }
 
-    /// For the start of each transaction on a connection that may be pooled.
+    /// Returns the statements that must start each transaction on a connection that may be pooled.
     ///
-    /// A stricter isolation level keeps a snapshot from before a lock wait, in which a rewritten table is empty. SERIALIZABLE
-    /// would also make the application's transactions fail.
+    /// They select READ COMMITTED. A stricter level would keep its snapshot during a lock wait, and a table that was rewritten
+    /// meanwhile would appear empty. SERIALIZABLE would also make the application's transactions fail.
     pub(super) fn for_transaction(self) -> String {
         let access = if self.is_standby { "" } else { ", READ WRITE" };
         format!(
@@ -60,9 +64,10 @@ impl Parameters {
         )
     }
 
-    fn assignments(self, set: &str) -> String {
+    /// Returns one statement for each parameter. `command` is `SET` or `SET LOCAL`.
+    fn assignments(self, command: &str) -> String {
         let timeout = self.has_transaction_timeout.then_some(("transaction_timeout", "0"));
         let all = timeout.into_iter().chain(PARAMETERS);
-        all.map(|(name, value)| format!("{set} {name} = {value}; ")).collect()
+        all.map(|(name, value)| format!("{command} {name} = {value}; ")).collect()
     }
 }

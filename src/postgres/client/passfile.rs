@@ -1,4 +1,5 @@
-//! The password in libpq's password file (PostgreSQL manual, "The Password File").
+//! Looks up a password in libpq's password file, `~/.pgpass` by default (PostgreSQL manual, "The Password File"). It is used
+//! for each connection that has no other password.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -10,14 +11,20 @@ use super::settings::{Host, Settings};
 use crate::config::Secret;
 use crate::primitives::shell;
 
-/// Where a server of the list has its socket unless somebody says otherwise; the file calls that `localhost`.
+/// The default directories of the server's Unix socket. A connection through one of them matches `localhost` in the file.
 const USUAL_DIRECTORIES: [&str; 2] = ["/var/run/postgresql", "/tmp"];
 
-/// The password for the first server of `settings`. The file is read each time, so that it may change. As with
-/// libpq, one that others may read does not count.
+/// The permission bits that give the group or other users access to a file.
+const GROUP_AND_WORLD_ACCESS: u32 = 0o077;
+
+/// The host, port, database and user precede the password in each line.
+const FIELDS_BEFORE_PASSWORD: usize = 4;
+
+/// Returns the password for the first server of `settings`. The file is read on each call, so that changes take effect. As in
+/// libpq, it is ignored if other users have access to it.
 pub(super) fn password(settings: &Settings) -> Option<Secret> {
-    let usual = || Some(env::home_dir()?.join(".pgpass"));
-    let path = settings.passfile.clone().or_else(usual)?;
+    let default_path = || Some(env::home_dir()?.join(".pgpass"));
+    let path = settings.passfile.clone().or_else(default_path)?;
     match read(&path) {
         Ok(text) => find(&text, settings),
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -34,7 +41,7 @@ fn read(path: &Path) -> io::Result<String> {
     if !metadata.is_file() {
         return Err(io::Error::other("not a regular file"));
     }
-    if metadata.permissions().mode() & 0o077 != 0 {
+    if metadata.permissions().mode() & GROUP_AND_WORLD_ACCESS != 0 {
         return Err(io::Error::new(
             io::ErrorKind::PermissionDenied,
             "the file has group or world access",
@@ -43,10 +50,13 @@ fn read(path: &Path) -> io::Result<String> {
     fs::read_to_string(path)
 }
 
-/// The password in the first line that fits: `host:port:database:user:password`, where `*` fits anything.
+/// Returns the password of the first line in `text` that matches `settings`. A line is `host:port:database:user:password`, and
+/// `*` matches any value.
 pub(super) fn find(text: &str, settings: &Settings) -> Option<Secret> {
     let host = match &settings.host {
-        Host::Unix(path) if USUAL_DIRECTORIES.iter().any(|usual| path == Path::new(usual)) => {
+        Host::Unix(path)
+            if USUAL_DIRECTORIES.iter().any(|default_path| path == Path::new(default_path)) =>
+        {
             "localhost".to_owned()
         }
         host => host.to_string(),
@@ -55,14 +65,14 @@ pub(super) fn find(text: &str, settings: &Settings) -> Option<Secret> {
     let lines = text.lines().filter(|line| !line.starts_with('#')).map(fields);
     let mut passwords = lines.filter_map(|mut fields| {
         let password = fields.pop()?;
-        let fits = fields.len() == wanted.len()
+        let is_match = fields.len() == wanted.len()
             && fields.iter().zip(wanted).all(|(field, wanted)| field == "*" || field == wanted);
-        fits.then_some(password)
+        is_match.then_some(password)
     });
     passwords.next().map(Secret::new)
 }
 
-/// The five fields of a line, or fewer; `\` stands before a `:` or `\` that belongs to a field.
+/// Splits a line at its colons into at most five fields. A backslash escapes the next character.
 fn fields(line: &str) -> Vec<String> {
     let mut fields = Vec::new();
     let mut field = String::new();
@@ -70,7 +80,7 @@ fn fields(line: &str) -> Vec<String> {
     while let Some(char) = chars.next() {
         match char {
             '\\' => field.extend(chars.next()),
-            ':' if fields.len() < 4 => fields.push(std::mem::take(&mut field)),
+            ':' if fields.len() < FIELDS_BEFORE_PASSWORD => fields.push(std::mem::take(&mut field)),
             char => field.push(char),
         }
     }

@@ -1,4 +1,7 @@
-//! The settings with the password that is in force now.
+//! Fetches the current password before each connection, so that credentials can rotate without a restart.
+//!
+//! The password can come from a file or a command, or be an AWS IAM token. SQL sessions fetch it asynchronously, and
+//! replication connections use the blocking variant.
 
 use std::thread;
 
@@ -9,11 +12,11 @@ use crate::config::{AwsIam, PasswordSource, Secret};
 use crate::net::{aws, password};
 use crate::primitives::failure::Failure;
 
-/// Where the configuration has it.
+/// The section of the configuration that has the password settings. Error messages name it.
 const OWNER: &str = "source.postgres";
 
 impl Settings {
-    /// The failure if the server asks for a password.
+    /// Builds the failure for a server that asks for a password although none is configured.
     pub fn lacks_password(&self) -> Failure {
         Failure::fixable(format!(
             "role `{}` requires a password, but none is configured",
@@ -22,7 +25,7 @@ impl Settings {
         .fix("set the environment variable `PGPASSWORD` or `source.postgres.password`")
     }
 
-    /// It blocks for as long as a command or AWS takes.
+    /// Returns a copy of the settings with the current password. This blocks while a password command runs or AWS responds.
     pub fn renewed(&self) -> Result<Self, Failure> {
         match &self.password_source {
             None => Ok(self.clone()),
@@ -33,7 +36,7 @@ impl Settings {
         }
     }
 
-    /// The IAM token for `host` and `port`, if these settings were renewed and log in that way.
+    /// Returns the IAM token for `self.host` and `self.port`, or `None` if IAM is not used or no token was fetched yet.
     pub fn iam_token(&self) -> Option<Secret> {
         let Some(PasswordSource::RdsIam { tokens, .. }) = &self.password_source else {
             return None;
@@ -43,6 +46,7 @@ impl Settings {
     }
 }
 
+/// Returns a copy of `settings` with the current password from their password source, if they have one.
 pub(super) async fn renewed(settings: &Settings) -> Result<Settings, Failure> {
     match &settings.password_source {
         None => Ok(settings.clone()),
@@ -54,7 +58,7 @@ pub(super) async fn renewed(settings: &Settings) -> Result<Settings, Failure> {
     }
 }
 
-/// The settings with a new token for each server, since a token is valid for one host, port and user.
+/// Returns a copy of `settings` with a new token for each server, since a token is valid for one host, port and user.
 async fn signed(settings: &Settings, iam: &AwsIam) -> Result<Settings, Failure> {
     let servers = settings.servers().map(|(host, port)| match host {
         Host::Tcp(host) => Ok((host.as_str(), port)),
@@ -64,6 +68,7 @@ async fn signed(settings: &Settings, iam: &AwsIam) -> Result<Settings, Failure> 
         .fix("use the database's endpoint as the host")),
     });
     let servers = servers.collect::<Result<Vec<_>, _>>()?;
+
     let tokens = aws::rds_tokens(iam, &servers, &settings.user).await?;
     let password = tokens.first().cloned();
     let servers = servers.into_iter().map(|(host, port)| (host.to_owned(), port));
@@ -80,7 +85,7 @@ fn wait(
         let runtime = runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| interrupted().cause(error))?;
         let signed = runtime.block_on(signing);
-        // A name lookup that hangs is not waited for.
+        // Dropping the runtime instead would wait for a DNS lookup that hangs.
         runtime.shutdown_background();
         signed
     };

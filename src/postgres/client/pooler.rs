@@ -1,37 +1,41 @@
-//! Poolers, which lend one session to several clients: replication needs a session of its own.
+//! Detects connection poolers such as PgBouncer, and tells the user how to connect directly.
+//!
+//! A pooler shares server sessions among its clients, but replication and `LISTEN` need their own. A connection that must be
+//! direct therefore logs in with [`DIRECT_OPTION`], and then runs [`REQUIRE_DIRECT_SQL`]. Behind a pooler, one of them fails.
 
 use super::settings::{Host, Settings};
 use crate::primitives::failure::Failure;
 
-/// A setting of nobody's, with which a direct session begins. A pooler refuses it or leaves it out.
+/// A startup option that sets a custom parameter without any effect. A pooler either rejects it or does not forward it.
 pub const MARK: &str = "-c pgoutbox.direct=on";
-/// Fails where the mark did not arrive, so that nothing after it in the same batch is run: a pooler would leave to other
-/// clients what a session sets.
+/// Divides by zero unless [`DIRECT_OPTION`] has reached the server. That aborts the rest of the batch, whose `SET` statements
+/// would otherwise affect the pooler's other clients.
 pub const NEED_MARK: &str = "\
 SELECT 1 / (pg_catalog.current_setting('pgoutbox.direct', true) IS NOT NULL)::integer";
 
-/// The code with which that fails, a division by zero: no login fails so.
+/// The SQLSTATE with which [`REQUIRE_DIRECT_SQL`] fails. Nothing else in a login can cause it.
 const NO_MARK: &str = "22012";
-/// PgBouncer refuses everything with the first, and RDS Proxy options with the second. A server itself has no reason to
-/// answer our login so.
+/// The SQLSTATEs with which poolers reject the login. PgBouncer uses `08P01` for all its errors, and RDS Proxy uses `0A000` for
+/// startup options. PostgreSQL itself has no reason to answer the relay's login with either.
 const REFUSALS: [&str; 2] = ["08P01", "0A000"];
 
-/// Whether a login with the mark, or [`NEED_MARK`], failed because of a pooler.
+/// Returns whether a login with [`DIRECT_OPTION`], or [`REQUIRE_DIRECT_SQL`], failed because of a pooler.
 pub fn is_behind(failure: &Failure) -> bool {
     failure.peer_code().is_some_and(|code| code == NO_MARK || REFUSALS.contains(&code))
 }
 
 impl Settings {
-    /// A `failure` to connect for replication, explained if it comes from a pooler.
+    /// Explains a `failure` to connect if a pooler has caused it and the connection must be direct. Otherwise returns it unchanged.
     pub fn explained(&self, failure: Failure) -> Failure {
         if self.may_be_pooled || !is_behind(&failure) {
             return failure;
         }
-        // A division by zero tells nobody anything.
-        let is_plain = failure.peer_code() == Some(NO_MARK);
-        if is_plain { self.is_pooler() } else { self.is_pooler().cause(failure) }
+        // The division by zero would only confuse the user, so it is not shown as the cause.
+        let is_division_by_zero = failure.peer_code() == Some(NO_MARK);
+        if is_division_by_zero { self.is_pooler() } else { self.is_pooler().cause(failure) }
     }
 
+    /// Builds the failure which says that these settings lead to a pooler.
     pub fn is_pooler(&self) -> Failure {
         let message = format!(
             "replication requires a direct connection, but `{self}` is a connection pooler"
@@ -39,10 +43,11 @@ impl Settings {
         Failure::fixable(message).fix(self.way_around())
     }
 
-    /// The server behind a pooler whose names are known.
+    /// Returns instructions for bypassing the pooler. They are specific if the host name belongs to a known cloud service.
     fn way_around(&self) -> String {
         let Self { host: Host::Tcp(host), user, .. } = self else { return ELSEWHERE.to_owned() };
         let (name, domain) = host.split_once('.').unwrap_or((host, ""));
+        // Neon appends this suffix to the name of the direct endpoint.
         if let Some(endpoint) = name.strip_suffix("-pooler") {
             return format!("connect to the host `{endpoint}.{domain}`");
         }
@@ -53,8 +58,9 @@ impl Settings {
                 "connect to the host `db.{project}.supabase.co` and port 5432 as the user `{role}`"
             );
         }
-        let has_both = ["supabase.co", "postgres.database.azure.com"];
-        if has_both.iter().any(|known| domain.ends_with(known)) {
+        // These services run the pooler on another port of the database's host.
+        let same_host_domains = ["supabase.co", "postgres.database.azure.com"];
+        if same_host_domains.iter().any(|known| domain.ends_with(known)) {
             return "connect to port 5432".to_owned();
         }
         if domain.starts_with("proxy-") && domain.ends_with("rds.amazonaws.com") {

@@ -1,4 +1,6 @@
-//! Fixes whose steps depend on who manages the server.
+//! Turns a [`Remedy`], which describes a finding's fix as data, into instructions for one server.
+//!
+//! A self-managed server gets SQL. A cloud service or a cluster manager such as Patroni has its own way to change settings.
 
 use postgres_protocol::escape::escape_identifier;
 
@@ -7,7 +9,7 @@ use crate::primitives::advice::RECOVER;
 use crate::report::finding::{Finding, Remedy};
 
 impl Finding {
-    /// Sets a fix that depends on who manages the server.
+    /// Sets the fix to the instructions for a self-managed server, and keeps `remedy` so that it can be rendered for a platform later.
     #[must_use]
     pub fn remedy(self, remedy: Remedy) -> Self {
         Self { fix: Some(remedy.render(None)), remedy: Some(remedy), ..self }
@@ -15,14 +17,14 @@ impl Finding {
 }
 
 impl Remedy {
-    /// A [`Remedy::Reload`] without an introduction.
+    /// Builds the remedy of changing a setting that takes effect on reload. `note` follows in parentheses, unless it is empty.
     pub fn set(name: &'static str, value: impl Into<String>, note: &'static str) -> Self {
         Self::Reload { intro: "", name, value: value.into(), note }
     }
 
-    /// The instructions for a managed server, or SQL for a self-managed one (`None`).
+    /// Returns the instructions for the `managed` server, or those for a self-managed one if it is `None`.
     pub fn render(&self, managed: Option<&Managed>) -> String {
-        let set = |name: &str, value: &str| match managed {
+        let instructions_to_set = |name: &str, value: &str| match managed {
             Some(managed) => managed.set(name, value),
             None => alter_system(name, value),
         };
@@ -34,10 +36,11 @@ impl Remedy {
             Self::Reload { intro, name, value, note } => {
                 let note = if note.is_empty() { String::new() } else { format!(" ({note})") };
                 let reload = if managed.is_some() { "" } else { ", `SELECT pg_reload_conf()`" };
-                format!("{intro}{}{note}{reload}", set(name, value))
+                format!("{intro}{}{note}{reload}", instructions_to_set(name, value))
             }
             Self::Restart(settings) => {
-                let steps: Vec<_> = settings.iter().map(|(name, value)| set(name, value)).collect();
+                let steps: Vec<_> =
+                    settings.iter().map(|(name, value)| instructions_to_set(name, value)).collect();
                 format!("{}, then restart the server", steps.join(", "))
             }
             Self::GrantReplication(role) => {
@@ -51,6 +54,7 @@ impl Remedy {
     }
 }
 
+/// Formats the `ALTER SYSTEM` statement for a fix. The value is quoted unless it is a number or a WAL level.
 fn alter_system(name: &str, value: &str) -> String {
     if name == "wal_level" || value.parse::<u32>().is_ok() {
         return format!("`ALTER SYSTEM SET {name} = {value}`");
@@ -62,8 +66,8 @@ fn alter_system(name: &str, value: &str) -> String {
 mod tests {
     use super::*;
 
-    fn managed(by: Manager) -> Managed {
-        Managed { by, cluster: "my shop".to_owned() }
+    fn managed(platform: Manager) -> Managed {
+        Managed { by: platform, cluster: "my shop".to_owned() }
     }
 
     #[test]
@@ -96,8 +100,8 @@ mod tests {
     #[test]
     fn rds_grants_replication_to_a_role_of_any_name() {
         let remedy = Remedy::GrantReplication("my relay".to_owned());
-        let on = |by| remedy.render(Some(&managed(by)));
-        assert_eq!(on(Manager::Rds), "`GRANT rds_replication TO \"my relay\"`");
-        assert_eq!(on(Manager::Azure), "`ALTER ROLE \"my relay\" REPLICATION`");
+        let fix_on = |platform| remedy.render(Some(&managed(platform)));
+        assert_eq!(fix_on(Manager::Rds), "`GRANT rds_replication TO \"my relay\"`");
+        assert_eq!(fix_on(Manager::Azure), "`ALTER ROLE \"my relay\" REPLICATION`");
     }
 }

@@ -1,7 +1,8 @@
-//! The stream that tokio-postgres gets: TLS is settled already, and `require_auth` is enforced on it.
+//! Provides the stream that `login` hands to tokio-postgres after negotiating TLS. It enforces libpq's `require_auth`.
 //!
-//! tokio-postgres answers whichever authentication request comes first, and fails on any other first message but an
-//! error. So the stream reads along, and fails before a request that is not allowed is complete.
+//! tokio-postgres answers any authentication request, and has no way to restrict the methods. It accepts only such a request
+//! or an error as the server's first message. The stream therefore inspects that message, and fails the read before
+//! tokio-postgres has received all of a forbidden request.
 
 use std::convert::Infallible;
 use std::future::{Ready, ready};
@@ -18,16 +19,17 @@ use tokio_util::either::Either;
 use crate::postgres::client::settings::{AuthMethod, AuthMethods};
 use crate::postgres::client::tls;
 
-/// Tag, length and kind of an authentication request.
+/// The size of an authentication request's header: the tag `R`, a 4-byte length and a 4-byte code for the method.
 const REQUEST_BYTES: usize = 9;
 
 pub(super) type SqlSocket = Either<TcpStream, UnixStream>;
+/// A socket without TLS (`Left`) or with it (`Right`).
 type SqlTransport = Either<SqlSocket, SslStream<BufReader<SqlSocket>>>;
 
 pub(in crate::postgres::client) struct SqlStream {
     transport: SqlTransport,
     allowed: AuthMethods,
-    /// The server's first bytes, up to [`REQUEST_BYTES`].
+    /// The first bytes that the server has sent, up to [`AUTH_HEADER_BYTES`].
     first: Vec<u8>,
 }
 
@@ -36,9 +38,10 @@ impl SqlStream {
         Self { transport, allowed, first: Vec::new() }
     }
 
-    /// The error holds a `Failure`.
-    fn watch(&mut self, read: &[u8]) -> io::Result<()> {
-        self.first.extend(read.iter().take(REQUEST_BYTES - self.first.len()));
+    /// Adds newly received bytes to the header. Fails if that completes a request for a forbidden method, with an I/O error
+    /// that wraps a `Failure`.
+    fn watch(&mut self, received: &[u8]) -> io::Result<()> {
+        self.first.extend(received.iter().take(REQUEST_BYTES - self.first.len()));
         let method = match *self.first {
             [b'R', _, _, _, _, 0, 0, 0, 0] => AuthMethod::None,
             [b'R', _, _, _, _, 0, 0, 0, 3] => AuthMethod::Password,
@@ -59,7 +62,8 @@ impl AsyncRead for SqlStream {
         let before = buffer.filled().len();
         task::ready!(Pin::new(&mut self.transport).poll_read(context, buffer))?;
         if self.first.len() < REQUEST_BYTES {
-            self.watch(buffer.filled().get(before..).unwrap_or_default())?;
+            let received = buffer.filled().get(before..).unwrap_or_default();
+            self.watch(received)?;
         }
         Poll::Ready(Ok(()))
     }
@@ -91,7 +95,8 @@ impl TlsStream for SqlStream {
     }
 }
 
-/// Hands the stream back as it is: only from a `TlsConnect` does tokio-postgres take a channel binding.
+/// A TLS connector that returns the already negotiated stream unchanged. It exists because tokio-postgres takes a channel
+/// binding only from a stream that a `TlsConnect` has returned.
 pub(super) struct Negotiated;
 
 impl TlsConnect<SqlStream> for Negotiated {
@@ -113,6 +118,7 @@ mod tests {
         let (ours, _theirs) = UnixStream::pair().unwrap();
         let allowed = AuthMethods::ALL.without(AuthMethod::Password);
         let mut stream = SqlStream::new(Either::Left(Either::Right(ours)), allowed);
+        // This is a request for a cleartext password, whose last byte is the method code 3.
         for piece in b"R\0\0\0\x08\0\0\0".chunks(3) {
             stream.watch(piece).unwrap();
         }
