@@ -1,4 +1,4 @@
-//! The lifetime of a long-lived SQL connection.
+//! Keeps a long-lived SQL connection for a background task, without holding up a server shutdown.
 //!
 //! A server in smart shutdown waits for its clients without telling them, and only refuses new connections. A
 //! [`RenewedSession`] therefore opens a new connection at regular intervals, before it closes the old one:
@@ -46,7 +46,7 @@ impl Connector {
         }
     }
 
-    /// `purpose` completes the application name, as in `pgoutbox:orders monitor`.
+    /// Creates a session that connects on first use. `purpose` completes the application name, as in `pgoutbox:orders monitor`.
     pub fn session(&self, purpose: &str) -> RenewedSession {
         let application_name = format!("pgoutbox:{} {purpose}", self.relay);
         RenewedSession::new(self.settings.clone(), application_name, self.max_age)
@@ -63,6 +63,7 @@ pub struct RenewedSession {
     application_name: String,
     max_age: Duration,
     open: Option<OpenConnection>,
+    /// The number of connections that have been opened so far.
     generation: u64,
 }
 
@@ -112,7 +113,7 @@ impl RenewedSession {
         }
     }
 
-    /// Returns the failed login because of which an old connection is still in use.
+    /// Returns why the last renewal failed, if the old connection is still in use for that reason.
     pub fn renewal_failure(&self) -> Option<&Failure> {
         self.open.as_ref()?.renewal_failure.as_ref()
     }
@@ -121,6 +122,7 @@ impl RenewedSession {
         self.open = None;
     }
 
+    /// Logs in again, and returns the connection to use from now on, according to the table at the top of this file.
     async fn renew(&mut self, old: Option<OpenConnection>) -> Result<OpenConnection, Failure> {
         let login = connect(&self.settings, &self.application_name).await;
         let renew_at = Instant::now() + self.max_age;

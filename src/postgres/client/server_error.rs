@@ -1,10 +1,12 @@
-//! Decides which parts of a server's error can be shown. A message that can quote a row is replaced by its condition's name.
+//! Redacts PostgreSQL's errors, so that no row data reaches a log or a failure. Every server error passes through here.
 //!
-//! The decision uses the SQLSTATE and the error's origin, because texts differ between versions and languages.
+//! A message that may quote a row is replaced by the name of its error condition. The decision uses the SQLSTATE and the
+//! error's origin, because texts differ between versions and languages. A *frame* is a line of the error's `CONTEXT` that
+//! names a running function. The parameter `doing` is the relay's own description of the operation that failed.
 
 use tokio_postgres::error::{DbError, Severity};
 
-/// How the context of an error names the relay's own PL/pgSQL code.
+/// The substrings that identify a frame of the relay's own code: a `DO` block, or a function in its schema.
 const OWN_FUNCTIONS: [&str; 2] = ["inline_code_block", " pgoutbox."];
 
 /// The procedural languages that come with PostgreSQL, as the context of an error names them.
@@ -13,16 +15,18 @@ const LANGUAGES: [&str; 4] = ["PL/pgSQL", "PL/Perl", "PL/Python", "PL/Tcl"];
 /// The server routines that report denied privileges, timeouts and deadlocks, whatever code was running.
 const ROUTINES_WITHOUT_DATA: [&str; 3] = ["aclcheck_error", "ProcessInterrupts", "DeadLockReport"];
 
-/// A cast or a function can raise these for a column's value, as in `(payload ->> 'language')::regconfig`.
+/// The SQLSTATEs for a name that is malformed, undefined or ambiguous. The name can be row data, because a cast or a function
+/// can look up a column's value, as in `(payload ->> 'language')::regconfig`.
 const LOOKUPS: [&str; 8] = ["42601", "42602", "42622", "42703", "42704", "42725", "42883", "42P01"];
 
-/// Those of the server's translations too.
+/// The quotation marks in the server's messages, including translated ones.
 const QUOTES: [char; 6] = ['"', '«', '»', '“', '”', '„'];
 
+/// The fix that replaces the server's hint when its message is withheld.
 const WITHHELD_FIX: &str = "read the error in PostgreSQL's log; the usual causes are a trigger, a constraint, an index expression \
                             and a row filter";
 
-/// SQLSTATEs, then classes.
+/// The names of error conditions by SQLSTATE prefix. The first match wins, so full codes precede the two-character classes.
 const CONDITIONS: [(&str, &str); 24] = [
     ("22021", "invalid byte sequence"),
     ("22P02", "invalid text representation"),
@@ -50,8 +54,10 @@ const CONDITIONS: [(&str, &str); 24] = [
     ("XX", "internal error"),
 ];
 
+/// Returns a short description of `sqlstate`, or just "error" if it is unknown.
 pub fn condition_name(sqlstate: &str) -> &'static str {
-    CONDITIONS.iter().find(|(prefix, _)| sqlstate.starts_with(prefix)).map_or("error", |it| it.1)
+    let condition = CONDITIONS.iter().find(|(prefix, _)| sqlstate.starts_with(prefix));
+    condition.map_or("error", |(_, name)| *name)
 }
 
 /// The fields of an ErrorResponse or a NoticeResponse.
@@ -62,14 +68,16 @@ pub struct ServerError<'a> {
     pub detail: Option<&'a str>,
     pub hint: Option<&'a str>,
     pub context: Option<&'a str>,
+    /// The C function in the server that has reported the error.
     pub routine: Option<&'a str>,
     pub is_fatal: bool,
-    /// It points into a statement's text, so the parser has raised it.
+    /// Whether the error has a position in the statement's text, which means that the parser has raised it.
     pub has_position: bool,
     /// The SQL that failed. `None` for a login, and for the replication protocol.
     pub statement: Option<&'a str>,
 }
 
+/// How much of an error's message, detail and hint is safe to show.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Disclosure {
     Everything,
@@ -86,7 +94,7 @@ impl<'a> ServerError<'a> {
             hint: error.hint(),
             context: error.where_(),
             routine: error.routine(),
-            // A pooler sends only the localized field.
+            // A pooler sends only the localized severity, which `parsed_severity` does not read.
             is_fatal: error.parsed_severity() == Some(Severity::Fatal)
                 || error.severity() == "FATAL",
             has_position: error.position().is_some(),
@@ -94,7 +102,7 @@ impl<'a> ServerError<'a> {
         }
     }
 
-    /// The description and the hint, without any value of a row.
+    /// Returns the error's description and its hint, without any value of a row.
     pub(super) fn redacted(&self, doing: &str) -> (String, Option<&'a str>) {
         match (self.disclosure(doing), self.detail) {
             (Disclosure::Everything, Some(detail)) => {
@@ -103,18 +111,18 @@ impl<'a> ServerError<'a> {
             (Disclosure::Everything, None) => (self.message.to_owned(), self.hint),
             (Disclosure::MessageOnly, _) => (self.message.to_owned(), None),
             (Disclosure::Nothing, _) => {
-                let place = self.application_function().map(|it| format!(" in {it}"));
+                let location = self.application_function().map(|it| format!(" in {it}"));
                 let condition = condition_name(self.sqlstate);
-                let place = place.unwrap_or_default();
+                let location = location.unwrap_or_default();
                 let text = format!(
-                    "{condition}{place}; the message can quote a row, so only PostgreSQL's log has it"
+                    "{condition}{location}; the message can quote a row, so only PostgreSQL's log has it"
                 );
                 (text, Some(WITHHELD_FIX))
             }
         }
     }
 
-    /// The outermost frame of a trigger or another function of the application.
+    /// Returns the outermost frame that belongs to a trigger or another function of the application.
     fn application_function(&self) -> Option<&'a str> {
         self.possible_application_frames().rfind(|line| is_function_frame(line))
     }
@@ -126,33 +134,45 @@ impl<'a> ServerError<'a> {
         lines.filter(|line| line.contains("PL/") && !is_own_frame(line))
     }
 
+    /// Decides how much of this error can be shown. The first matching rule applies, and an unknown SQLSTATE is withheld.
     fn disclosure(&self, doing: &str) -> Disclosure {
         let routine = self.routine.unwrap_or_default();
         let may_be_from_application = self.possible_application_frames().next().is_some();
-        let is_safe = match (self.sqlstate.get(..2).unwrap_or_default(), self.sqlstate) {
-            // Such a function can raise any SQLSTATE with any text.
+        let class = self.sqlstate.get(..2).unwrap_or_default();
+        let is_safe = match (class, self.sqlstate) {
+            // A function of the application can raise any SQLSTATE with any text.
             _ if may_be_from_application => ROUTINES_WITHOUT_DATA.contains(&routine),
+            // A fatal error is about the connection, and any remaining PL/pgSQL `RAISE` is the relay's own.
             _ if self.is_fatal || routine == "exec_stmt_raise" => true,
-            // The message names the constraint, and the detail has the values.
+            // These are violations of cardinality, a constraint, a triggered change or a check option. The message names the
+            // constraint, and only the detail has the values.
             ("21" | "23" | "27" | "44", _) => return Disclosure::MessageOnly,
+            // A syntax or access error is about the statement itself, unless a name was looked up during execution.
             ("42", code) if self.has_position || !LOOKUPS.contains(&code) => true,
-            // A publication's row filter cannot look up names, but it can parse a value.
+            // Without a statement, only a publication's row filter evaluates rows. It cannot look up names, so an unsupported
+            // feature (0A), an unknown database (3D), schema (3F) or object (42) and an internal error (XX) are safe. It can parse
+            // a value, however, which a syntax error (42601) would quote.
             ("0A" | "3D" | "3F" | "42" | "XX", code) if self.statement.is_none() => {
                 code != "42601" || self.quotes_only_known_names(doing)
             }
+            // A lookup has failed during execution. The name must be in quotes, so that it can be checked.
             ("42", _) => self.message.contains(QUOTES) && self.quotes_only_known_names(doing),
+            // These may quote a value too. Class 54 is an exceeded program limit, and 22023 an invalid parameter value.
             ("0A" | "3D" | "3F" | "54", _) | (_, "22023") => self.quotes_only_known_names(doing),
-            // The default of extensions.
+            // An extension that sets no SQLSTATE gets this one, so the text could be anything.
             (_, "XX000") => false,
+            // These are notices, and errors about connections, transactions, prepared statements, logins, dependencies and cursors.
             ("00" | "01" | "08" | "25" | "26" | "28" | "2B" | "2D" | "34" | "3B", _) => true,
-            (class, _) => ["40", "53", "55", "57", "58", "72", "XX"].contains(&class),
+            // These are rollbacks, exhausted resources, object states, shutdowns, system errors, old snapshots and corruption.
+            _ => ["40", "53", "55", "57", "58", "72", "XX"].contains(&class),
         };
         if is_safe { Disclosure::Everything } else { Disclosure::Nothing }
     }
 
-    /// Whether the relay itself has supplied everything that the error has in quotes.
+    /// Returns whether everything that the error has in quotes occurs in `doing` or in the statement, and so is not row data.
     fn quotes_only_known_names(&self, doing: &str) -> bool {
         let texts = [Some(self.message), self.detail, self.hint].into_iter().flatten();
+        // After a split at the quotation marks, every second piece is a quoted one.
         let quoted = texts.flat_map(|text| text.split(QUOTES).skip(1).step_by(2));
         quoted.flat_map(|name| name.trim().split('.')).all(|part| {
             doing.contains(part) || self.statement.is_some_and(|sql| sql.contains(part))
@@ -179,6 +199,8 @@ mod tests {
     use super::Disclosure::{Everything, MessageOnly, Nothing};
     use super::*;
 
+    // In these tests, `alice` stands for row data, which must not be shown.
+
     const TRIGGER: &str = "PL/pgSQL function audit() line 3 at RAISE";
     const BLOCK: &str = "PL/pgSQL function inline_code_block line 9 at EXECUTE";
 
@@ -189,6 +211,7 @@ mod tests {
 
     #[test]
     fn a_message_is_shown_only_if_it_cannot_quote_a_row() {
+        // Each case has the expected disclosure for an SQL statement, and then for the replication stream.
         for (sqlstate, message, in_sql, in_stream) in [
             ("22P02", r#"invalid input syntax for type uuid: "alice""#, Nothing, Nothing),
             ("22023", r#"time zone "alice" not recognized"#, Nothing, Nothing),
@@ -255,8 +278,11 @@ mod tests {
         let (text, hint) = raised.redacted("");
         assert!(text.starts_with(&format!("lock timeout in {TRIGGER};")), "{text}");
         assert!(!text.contains("alice") && hint == Some(WITHHELD_FIX), "{text}");
+
         let own = ServerError { context: Some(BLOCK), sqlstate: "P0001", ..raised };
         assert_eq!(own.disclosure(""), Everything);
+
+        // The server's own permission error has no data, even inside the application's trigger.
         let denied = ServerError { routine: Some("aclcheck_error"), sqlstate: "42501", ..raised };
         assert_eq!(denied.disclosure(""), Everything);
     }

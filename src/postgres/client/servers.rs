@@ -1,4 +1,7 @@
-//! Several servers behind one connection string: which is tried next, and which will do.
+//! Chooses among the servers of a connection string, for both SQL and replication connections.
+//!
+//! [`Servers`] yields them in the order in which to try them, and combines their failures. A server is suitable if its role,
+//! primary or standby, matches `target_session_attrs`.
 
 use super::history::LoginHistory;
 use super::passfile;
@@ -11,28 +14,33 @@ use crate::primitives::failure::{Class, Failure};
 const WRONG_PASSWORD: &str = "28P01";
 
 impl Settings {
-    /// Whether the server must first be asked for its role.
+    /// Returns whether `target_session_attrs` restricts the server's role, so that it must be queried after the login.
     pub fn is_choosy(&self) -> bool {
         self.target != SessionTarget::Any
     }
 
-    /// Whether there are several servers, of which only the primary will do.
+    /// Returns whether there are several servers, of which only the primary is suitable.
     pub fn follows_primary(&self) -> bool {
         !self.others.is_empty()
             && matches!(self.target, SessionTarget::Primary | SessionTarget::ReadWrite)
     }
 
-    /// Each server but the one that was last connected to, on its own and in any role.
+    /// Returns separate settings for each server except that of the last login. They accept any role, and have their own login
+    /// history. The result is empty unless these settings follow the primary.
     pub fn other_servers(&self) -> Vec<Self> {
+        if !self.follows_primary() {
+            return Vec::new();
+        }
         let last = self.history.last_server();
         let others = self.servers().filter(|(host, port)| Some(((*host).clone(), *port)) != last);
-        let alone = |(host, port)| Self {
+        let separate_settings = |(host, port)| Self {
             history: LoginHistory::default(),
             ..self.only(host, port, SessionTarget::Any)
         };
-        others.filter(|_| self.follows_primary()).map(alone).collect()
+        others.map(separate_settings).collect()
     }
 
+    /// Returns a copy of the settings that names only this server. TLS is disabled for a Unix socket.
     fn only(&self, host: &Host, port: u16, target: SessionTarget) -> Self {
         let encryption = match host {
             Host::Tcp(_) => self.encryption.clone(),
@@ -41,14 +49,16 @@ impl Settings {
         Self { host: host.clone(), port, others: Vec::new(), target, encryption, ..self.clone() }
     }
 
-    /// Judges a server by its answer to `ROLE`. One that will not do now may do after a failover.
+    /// Fails unless the server matches `target_session_attrs`. The failure is transient, because a failover can change the role.
+    ///
+    /// The arguments are the server's `pg_is_in_recovery()` and `default_transaction_read_only`, as text.
     pub fn accept(
         &self,
         is_standby: Option<&str>,
-        only_reads: Option<&str>,
+        is_read_only: Option<&str>,
     ) -> Result<(), Failure> {
         let is_standby = is_standby == Some("true");
-        if self.target.accepts(is_standby, only_reads == Some("on")) {
+        if self.target.accepts(is_standby, is_read_only == Some("on")) {
             return Ok(());
         }
         let role = if is_standby { "a standby" } else { "a primary" };
@@ -61,8 +71,9 @@ impl Settings {
 /// The servers of one attempt to connect: the last known primary, and then the others in their order.
 #[derive(Debug)]
 pub struct Servers {
-    /// Each alone, the next one last.
+    /// The settings of each untried server, in reverse order, so that `pop` yields the next one.
     left: Vec<Settings>,
+    /// The name and the latest failure of each server that was tried.
     failures: Vec<(String, Failure)>,
     /// The name of the server of the last successful login.
     last_used: Option<String>,
@@ -70,32 +81,38 @@ pub struct Servers {
 
 impl Servers {
     pub fn of(settings: &Settings) -> Self {
-        let each =
+        let servers_with_target =
             |target| settings.servers().map(move |(host, port)| settings.only(host, port, target));
-        let mut left: Vec<_> = match settings.target {
-            SessionTarget::PreferStandby => {
-                each(SessionTarget::Standby).chain(each(SessionTarget::Any)).collect()
-            }
-            target => each(target).collect(),
+        let mut untried: Vec<_> = match settings.target {
+            SessionTarget::PreferStandby => servers_with_target(SessionTarget::Standby)
+                .chain(servers_with_target(SessionTarget::Any))
+                .collect(),
+            target => servers_with_target(target).collect(),
         };
-        let last = settings.history.last_server().filter(|_| settings.follows_primary());
-        left.sort_by_key(|server| Some((server.host.clone(), server.port)) != last);
-        left.reverse();
+
+        if settings.follows_primary()
+            && let Some(last_primary) = settings.history.last_server()
+        {
+            // The sort is stable and `false` comes first, so this only moves the last primary to the front.
+            untried.sort_by_key(|server| (server.host.clone(), server.port) != last_primary);
+        }
+        untried.reverse();
+
         let name = |(host, port)| settings.only(&host, port, settings.target).to_string();
         let last_used = settings.history.last_server().map(name);
-        Self { left, failures: Vec::new(), last_used }
+        Self { left: untried, failures: Vec::new(), last_used }
     }
 
     pub fn has_next(&self) -> bool {
         !self.left.is_empty()
     }
 
-    /// Records the login on `server`.
+    /// Ends the search, and records in the shared history that the login on `server` has succeeded.
     pub fn accept(self, server: &Settings) {
         server.history.logged_in((server.host.clone(), server.port));
     }
 
-    /// The next server to try; if there is none, why none would do.
+    /// Returns the settings of the next server, with its password. If none is left, returns the combined failure of all servers.
     pub fn try_next(&mut self) -> Result<Settings, Failure> {
         let mut server = self.left.pop().ok_or_else(|| self.failure())?;
         server.password = server.iam_token().or(server.password);
@@ -105,19 +122,20 @@ impl Servers {
         Ok(server)
     }
 
-    /// Notes why `server` will not do. As with libpq, what an operator must fix, such as a wrong password,
-    /// ends the attempt: it is not hidden by the next server.
+    /// Records that `server` has failed. Returns an error if the search must end: as in libpq, a failure that an operator must
+    /// fix, such as a wrong password, is not hidden by trying the next server.
     pub fn pass_over(&mut self, server: &Settings, failure: Failure) -> Result<(), Failure> {
-        let can_change = server
+        let can_password_change = server
             .password_source
             .as_ref()
-            .is_some_and(|it| !matches!(it, PasswordSource::Fixed(_)));
+            .is_some_and(|source| !matches!(source, PasswordSource::Fixed(_)));
         if failure.peer_code() == Some(WRONG_PASSWORD)
-            && can_change
+            && can_password_change
             && server.history.may_be_rotating()
         {
             return Err(Failure::transient("the password may be rotating").cause(failure));
         }
+
         if failure.class() != Class::Transient {
             return Err(failure);
         }
@@ -147,7 +165,7 @@ impl Servers {
         if let Some((_, failure)) = of_last_used {
             return failure.peer_code();
         }
-        // A standby is passed over without a code, so a single code is the primary's.
+        // Rejecting a standby for its role produces no SQLSTATE, so if there is just one code, it is the primary's.
         let mut codes = self.failures.iter().filter_map(|(_, failure)| failure.peer_code());
         match (codes.next(), codes.next()) {
             (Some(code), None) => Some(code),
@@ -202,7 +220,8 @@ mod tests {
         let settings = Settings::parse("postgres://u@a:1,b:2,c:3/d", None).unwrap();
         settings.history.logged_in((Host::Tcp("b".into()), 2));
         let mut servers = Servers::of(&settings.clone());
-        assert_eq!([(); 3].map(|()| servers.try_next().unwrap().port), [2, 1, 3]);
+        let ports: [u16; 3] = std::array::from_fn(|_| servers.try_next().unwrap().port);
+        assert_eq!(ports, [2, 1, 3]);
         assert_eq!(Vec::from_iter(settings.other_servers().iter().map(|it| it.port)), [1, 3]);
     }
 
@@ -211,19 +230,20 @@ mod tests {
         let settings = Settings::parse("postgres://u@a/d", None).unwrap();
         let settings =
             Settings { password_source: Some(PasswordSource::File("f".into())), ..settings };
-        let class = || {
+        let class_of_rejection = || {
             let rejected = Failure::fixable("wrong").code(WRONG_PASSWORD);
             Servers::of(&settings).pass_over(&settings, rejected).unwrap_err().class()
         };
-        assert_eq!(class(), Class::Fixable);
+        assert_eq!(class_of_rejection(), Class::Fixable);
         Servers::of(&settings).accept(&settings);
-        assert_eq!(class(), Class::Transient);
+        assert_eq!(class_of_rejection(), Class::Transient);
     }
 
     #[test]
     fn any_server_will_do_where_no_standby_is_left() {
         let mut servers = servers("postgres://u@a:1,b:2/d?target_session_attrs=prefer-standby");
-        let targets = [(); 4].map(|()| servers.try_next().unwrap().target);
+        let targets: [SessionTarget; 4] =
+            std::array::from_fn(|_| servers.try_next().unwrap().target);
         assert_eq!(
             targets,
             [

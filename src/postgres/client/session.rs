@@ -1,8 +1,12 @@
-//! An ordinary SQL session: catalogue queries, the marker, watching for a server's shutdown.
+//! Provides [`SqlSession`], the connection on which the backend runs everything except replication.
 //!
-//! No statement is prepared under a name: a pooler may run each transaction on another session, which does not know the
-//! name, or knows it for another client's statement. That also saves two of three round trips. For the same reason, a session
-//! that may be pooled starts each transaction with its [parameters](super::parameters), in the same round trip.
+//! Every request has a client-side deadline, after which the connection is closed. The parameter `doing` describes the
+//! operation, such as "reading the timeline", and begins the message of a failure. Failures are classified by SQLSTATE.
+//!
+//! Statements are unnamed unless the caller prepares them, because a pooler may run each transaction on another server session.
+//! That one would not know the name, or would know it for another client's statement. This also saves two of three round trips.
+//! For the same reason, a session that may be pooled starts each transaction with a *preamble*: the statements that set its
+//! [parameters](super::parameters), sent in the same round trip.
 
 use std::borrow::Cow;
 use std::future::pending;
@@ -32,44 +36,46 @@ use super::target::ROLE;
 use crate::primitives::backoff::Pauses;
 use crate::primitives::failure::Failure;
 
-/// While a query has no answer, the session looks for a new primary after each of these pauses.
+/// The backoff between searches for a new primary while a query gets no response.
 const PROBES: Pauses = Pauses { first: Duration::from_secs(2), longest: Duration::from_secs(8) };
 
-/// One ordinary session; its socket closes when it is dropped.
+/// An SQL connection to PostgreSQL. Dropping it closes the socket.
 #[derive(Debug)]
 pub struct SqlSession {
     client: Client,
-    /// The connection's driver, and the watch for a failover.
+    /// The task that drives the connection, and possibly one that closes it after a failover.
     tasks: JoinSet<()>,
-    /// Why it ended. Setting this closes the socket.
+    /// Why the connection has ended, or `None` while it is open. Setting this closes the socket.
     closed: watch::Sender<Option<Failure>>,
+    /// Tracks the server's statement timeouts, from which the client's deadlines are derived.
     deadline: Deadline,
-    /// Set if one of several servers is the primary.
+    /// The settings with all servers, if the session must be on the primary among several. They serve to detect a failover.
     cluster: Option<Box<Settings>>,
     /// The statements that start each transaction, if the session may be pooled.
     preamble: Option<String>,
-    /// Between [`SqlSession::begin`] and the end of that transaction.
+    /// Whether a transaction from [`SqlSession::begin`] is open.
     is_in_transaction: AtomicBool,
 }
 
 impl SqlSession {
+    /// Wraps a client that has logged in, and spawns the task that drives its `connection`.
     pub(super) fn start(
         client: Client,
         connection: impl Future<Output = Result<(), Error>> + Send + 'static,
     ) -> Self {
         let closed = watch::Sender::new(None);
         let mut tasks = JoinSet::new();
-        let ended = closed.clone();
+        let close_reason = closed.clone();
         tasks.spawn(async move {
-            let mut given_up = ended.subscribe();
+            let mut close_requested = close_reason.subscribe();
             let why = tokio::select! {
                 result = connection => match result {
                     Ok(()) => Failure::transient("the SQL connection was closed"),
                     Err(error) => failure("the SQL connection was lost", &error),
                 },
-                _ = given_up.changed() => return,
+                _ = close_requested.changed() => return,
             };
-            close(&ended, why);
+            close(&close_reason, why);
         });
         Self {
             client,
@@ -86,12 +92,13 @@ impl SqlSession {
         Self { preamble: Some(preamble), ..self }
     }
 
-    /// The preamble, if the next statement starts a transaction.
+    /// Returns the preamble, if the session has one and the next statement starts a transaction.
     fn due_preamble(&self) -> Option<&str> {
-        self.preamble.as_deref().filter(|_| !self.is_in_transaction.load(Ordering::Relaxed))
+        if self.is_in_transaction.load(Ordering::Relaxed) { None } else { self.preamble.as_deref() }
     }
 
-    /// `sql` for the simple query protocol, in which one message is one transaction.
+    /// Prefixes `sql` with the preamble, if it is due, and with the statements that apply `limits`. The result is for the simple
+    /// query protocol, in which one message is one transaction.
     fn simple<'a>(&self, limits: Limits, sql: &'a str) -> Cow<'a, str> {
         let preamble = self.due_preamble().unwrap_or_default();
         let settings = limits.local_sql();
@@ -101,7 +108,7 @@ impl SqlSession {
         format!("{preamble}{settings}{sql}").into()
     }
 
-    /// How long to wait for a statement. In an open transaction, later statements inherit its limits.
+    /// Returns how long to wait for a statement. In an open transaction, it also records `limits`, which later statements inherit.
     fn deadline_for(&self, limits: Limits) -> Duration {
         if self.is_in_transaction.load(Ordering::Relaxed) {
             self.deadline.on_set_for_transaction(limits);
@@ -109,7 +116,7 @@ impl SqlSession {
         self.deadline.of(limits)
     }
 
-    /// Runs a query of the extended protocol.
+    /// Runs a query of the extended protocol, after the preamble if that is due.
     fn extended<T>(
         &self,
         query: impl Future<Output = Result<T, Error>>,
@@ -131,7 +138,10 @@ impl SqlSession {
             let begin = self.client.batch_execute(&begin);
             let commit = self.client.batch_execute("COMMIT");
             let (begun, answer, committed) = join3(begin, query, commit).await;
-            begun.and(answer).and_then(|answer| committed.map(|()| answer))
+            begun?;
+            let answer = answer?;
+            committed?;
+            Ok(answer)
         })
     }
 
@@ -151,23 +161,25 @@ impl SqlSession {
         self
     }
 
-    /// Waits for one answer to `sql`. If none comes in time, the session ends.
+    /// Waits for one response to `sql`, with the deadline of a statement that overrides no limits.
     fn answer<T>(
         &self,
         doing: &str,
         sql: &str,
-        answer: impl Future<Output = Result<T, Error>>,
+        response: impl Future<Output = Result<T, Error>>,
     ) -> impl Future<Output = Result<T, Failure>> {
-        self.answer_within(doing, sql, self.deadline.of(Limits::INHERITED), answer)
+        self.answer_within(doing, sql, self.deadline.of(Limits::INHERITED), response)
     }
 
+    /// Waits for one response to `sql`, and closes the connection if none arrives within `limit`. `sql` serves only to redact errors.
     async fn answer_within<T>(
         &self,
         doing: &str,
         sql: &str,
         limit: Duration,
-        answer: impl Future<Output = Result<T, Error>>,
+        response: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Failure> {
+        // This never completes. If it finds a new primary, the failover task closes the connection, and `response` fails.
         let look_for_primary = async {
             let Some(cluster) = &self.cluster else { return pending::<()>().await };
             for attempt in (0..u32::MAX).cycle() {
@@ -175,40 +187,50 @@ impl SqlSession {
                 probe(cluster).await;
             }
         };
+
         let error = tokio::select! {
             biased;
-            answer = answer => match answer {
-                Ok(answer) => return Ok(answer),
+            response = response => match response {
+                Ok(response) => return Ok(response),
                 Err(error) => error,
             },
+            // Wait for the deadline, and look for a new primary in the meantime.
             () = async { tokio::select! { () = sleep(limit) => {}, () = look_for_primary => {} } } => {
-                let silent = Failure::transient(format!("the server did not respond within {} s", limit.as_secs()));
-                close(&self.closed, silent.clone());
-                return Err(silent.while_doing(doing));
+                let timed_out = Failure::transient(format!("the server did not respond within {} s", limit.as_secs()));
+                close(&self.closed, timed_out.clone());
+                return Err(timed_out.while_doing(doing));
             }
         };
-        let why =
-            self.closed.borrow().clone().filter(|it| error.is_closed() && it.peer_code().is_none());
-        let why = why.map(|why| why.while_doing(doing));
-        Err(why.unwrap_or_else(|| statement_failure(doing, Some(sql), &error)))
+
+        // "Connection closed" says little, so prefer a reason that the client has recorded, such as a failover.
+        let close_reason = self.closed.borrow().clone();
+        match close_reason {
+            Some(reason) if error.is_closed() && reason.peer_code().is_none() => {
+                Err(reason.while_doing(doing))
+            }
+            _ => Err(statement_failure(doing, Some(sql), &error)),
+        }
     }
 
-    /// Before anything is set, as that would change the answer.
+    /// Fails unless the server matches `target_session_attrs`. Call this before the session's parameters are set, because they
+    /// override `default_transaction_read_only`.
     pub(super) async fn check_role(&self, doing: &str, settings: &Settings) -> Result<(), Failure> {
         if !settings.is_choosy() {
             return Ok(());
         }
         let rows = self.texts(doing, Limits::INHERITED, ROLE).await?;
         let field = |index| rows.first().and_then(|row| row.get(index));
-        settings.accept(field(0), field(1))
+        let is_standby = field(0);
+        let is_read_only = field(1);
+        settings.accept(is_standby, is_read_only)
     }
 
     pub fn is_closed(&self) -> bool {
         self.closed.borrow().is_some()
     }
 
-    /// Waits until the connection ends and gives the reason: 57P01 and the like by their SQLSTATE, if
-    /// the server sent one by itself. Safe to drop and call again.
+    /// Waits until the connection ends, and returns the reason. That has a SQLSTATE if the server sent an error before closing,
+    /// as it does at a shutdown. This method is cancel safe.
     pub async fn closed(&self) -> Failure {
         let mut closed = self.closed.subscribe();
         match closed.wait_for(Option::is_some).await.as_deref() {
@@ -217,8 +239,7 @@ impl SqlSession {
         }
     }
 
-    /// All rows of `sql`. Here and below, `doing` begins the message of a failure, whose class follows
-    /// the SQLSTATE.
+    /// Runs `sql`, and returns all its rows.
     pub async fn query(
         &self,
         doing: &str,
@@ -269,7 +290,7 @@ impl SqlSession {
         self.answer(doing, sql, row).await
     }
 
-    /// Each row of `sql` as a `T`, whose fields have the names of the columns.
+    /// Runs `sql`, and deserializes each row from JSON into a `T`, whose fields have the names of the columns.
     pub async fn read<T: DeserializeOwned>(
         &self,
         doing: &str,
@@ -278,7 +299,7 @@ impl SqlSession {
     ) -> Result<Vec<T>, Failure> {
         let sql = as_json_rows(sql);
         let rows = async {
-            // One by one: there may be many.
+            // There may be many rows, so each is deserialized as it arrives.
             let rows = self.client.query_typed_raw(&sql, typed(parameters)).await?;
             rows.map_ok(|row| serde_json::from_str(row.get(0))).try_collect::<Vec<_>>().await
         };
@@ -324,7 +345,7 @@ impl SqlSession {
         Ok(!rows.is_empty())
     }
 
-    /// The rows of several statements, which are one transaction, with each value as its type's text.
+    /// Runs one or more statements as one transaction, and returns the rows of all of them with their values in text format.
     pub async fn texts(
         &self,
         doing: &str,
@@ -335,20 +356,20 @@ impl SqlSession {
         let sql = self.simple(limits, sql);
         let answer =
             self.answer_within(doing, &sql, deadline, self.client.simple_query(&sql)).await?;
-        let row = |message| match message {
-            SimpleQueryMessage::Row(row) => Some(row),
+        let as_row = |message| match message {
+            SimpleQueryMessage::Row(as_row) => Some(as_row),
             _ => None,
         };
-        Ok(answer.into_iter().filter_map(row).collect())
+        Ok(answer.into_iter().filter_map(as_row).collect())
     }
 
-    /// The same one by one, for many.
+    /// Runs `sql` like [`query_text_rows`](Self::query_text_rows), but passes each row to `on_row` instead of collecting them.
     pub async fn each_text(
         &self,
         doing: &str,
         limits: Limits,
         sql: &str,
-        mut take: impl FnMut(&SimpleQueryRow) -> Result<(), Failure>,
+        mut on_row: impl FnMut(&SimpleQueryRow) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         let deadline = self.deadline_for(limits);
         let sql = self.simple(limits, sql);
@@ -358,14 +379,14 @@ impl SqlSession {
         while let Some(message) = self.answer_within(doing, &sql, deadline, rows.try_next()).await?
         {
             if let SimpleQueryMessage::Row(row) = message {
-                take(&row)?;
+                on_row(&row)?;
             }
         }
         Ok(())
     }
 
-    /// How many rows of `sql` the server sends before one that it cannot send; `None` if it sends them
-    /// all. If it stops for a reason that is not in the data, that is a failure.
+    /// Counts the rows of `sql` that arrive before one that the server cannot send, as with an invalid encoding. Returns `None` if
+    /// all rows arrive. An error that a retry could avoid, such as a lost connection, is returned as a failure.
     pub async fn sent_before_error(&self, doing: &str, sql: &str) -> Result<Option<u64>, Failure> {
         let deadline = self.deadline.of(Limits::INHERITED);
         let sql = self.simple(Limits::INHERITED, sql);
@@ -396,13 +417,14 @@ impl SqlSession {
         self.answer_within(doing, sql, deadline, self.client.batch_execute(&script)).await
     }
 
-    /// Applies `limits` to all later statements. Behind a pooler, they would reach other clients.
+    /// Applies `limits` to all later statements. Do not call this behind a pooler, where they would affect other clients.
     pub async fn set_limits(&self, doing: &str, limits: Limits) -> Result<(), Failure> {
         self.deadline.on_set_for_session(limits);
         self.batch(doing, &limits.session_sql()).await
     }
 
-    /// Runs a statement that PostgreSQL refuses inside a transaction. A pooled session runs it with inherited parameters.
+    /// Runs a statement that PostgreSQL rejects inside a transaction, and waits as long as it takes. No preamble can precede it,
+    /// so behind a pooler it runs with whatever parameters the server session has.
     pub async fn outside_transaction(&self, doing: &str, sql: &str) -> Result<(), Failure> {
         self.answer_within(doing, sql, UNLIMITED, self.client.batch_execute(sql)).await
     }
@@ -430,18 +452,20 @@ impl SqlSession {
         ended
     }
 
-    /// Prepares a statement under a name, so never behind a pooler.
+    /// Prepares a named statement. Do not call this behind a pooler.
     pub async fn prepare(&self, doing: &str, sql: &str) -> Result<Statement, Failure> {
         self.answer(doing, sql, self.client.prepare(sql)).await
     }
 
+    /// Runs a prepared statement that returns exactly one row.
     pub async fn query_prepared(
         &self,
         doing: &str,
         statement: &(impl ToStatement + ?Sized),
         parameters: &[&(dyn ToSql + Sync)],
     ) -> Result<Row, Failure> {
-        self.answer(doing, "", self.client.query_one(statement, parameters)).await
+        let unknown_sql = "";
+        self.answer(doing, unknown_sql, self.client.query_one(statement, parameters)).await
     }
 }
 
@@ -453,8 +477,14 @@ fn unexpected_result(doing: &str) -> Failure {
     Failure::definite(format!("{doing}: unexpected query result"))
 }
 
-/// Keeps the first reason.
+/// Closes the connection by recording the reason. If it is closed already, the first reason is kept.
 fn close(closed: &watch::Sender<Option<Failure>>, why: Failure) {
     debug!(%why, "session ended");
-    closed.send_if_modified(|known| known.is_none() && known.replace(why).is_none());
+    closed.send_if_modified(|reason| {
+        let was_open = reason.is_none();
+        if was_open {
+            *reason = Some(why);
+        }
+        was_open
+    });
 }

@@ -1,4 +1,6 @@
-//! Where a PostgreSQL server is and how to log in to it.
+//! Builds the validated connection [`Settings`] from a connection string, libpq's environment variables and its files.
+//!
+//! The keys have libpq's meaning. No error quotes a part of the string that could be a password.
 
 mod auth;
 mod inherited;
@@ -26,36 +28,37 @@ use warnings::Warnings;
 const DEFAULT_PORT: u16 = 5432;
 const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Everything both kinds of connection need, checked.
+/// Where the PostgreSQL servers are, and how to log in to them. SQL and replication connections use the same settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
     pub host: Host,
     /// TCP port, or the number in the socket file's name.
     pub port: u16,
-    /// The servers to try after that one, in this order.
+    /// The hosts and ports to try after `host`, in this order.
     pub others: Vec<(Host, u16)>,
-    /// What a server must be; one that is not is passed over.
+    /// The role that a server must have (`target_session_attrs`). Servers in another role are skipped.
     pub target: SessionTarget,
     pub user: String,
     pub password: Option<Secret>,
-    /// Where the password is looked up if there is none; `None` for libpq's usual file.
+    /// The file in which to look up the password if none is given. `None` means `~/.pgpass`.
     pub passfile: Option<PathBuf>,
-    /// Where each connection looks up the password instead, as [`Settings::renewed`] does.
+    /// The source from which each new connection fetches its password, such as a file or a command. It overrides `password`.
     pub password_source: Option<PasswordSource>,
     pub dbname: String,
-    /// Bound of the whole start of a connection: name, TCP, TLS and login.
+    /// The time limit for connecting to one server, including DNS, TCP, TLS and the login.
     pub connect_timeout: Duration,
-    /// The name of ordinary connections, instead of the relay's own.
+    /// The `application_name` of SQL connections, if the user overrides the one that the relay would choose.
     pub application_name: Option<String>,
-    /// Settings of the server for each session, as `-c name=value`.
+    /// The startup options of each connection, in the form `-c name=value`.
     pub options: Option<String>,
     pub encryption: Encryption,
     pub require_auth: AuthMethods,
     pub keepalive: Keepalive,
-    /// Logged at the first login.
+    /// Warnings about these settings, which are logged at the first login.
     pub warnings: Warnings,
-    /// A pooler may be in between, which gives each transaction whichever of its own sessions is free.
+    /// Whether a pooler is allowed between the relay and the server, so that each transaction may get another server session.
     pub may_be_pooled: bool,
+    /// The outcome of recent logins, which all clones of these settings share.
     pub history: super::history::LoginHistory,
 }
 
@@ -68,7 +71,7 @@ pub enum Host {
 }
 
 impl Settings {
-    /// The relay's own.
+    /// Builds the settings from the relay's configuration.
     pub fn of(config: &Config<PostgresConfig>) -> Result<Self, Failure> {
         let url = config.source.url.expose();
         let settings = Self::parse(url, None).map_err(|failure| {
@@ -78,7 +81,7 @@ impl Settings {
             failure
         })?;
         let password_source = config.source.password.clone();
-        // Replication needs a session of its own.
+        // Only polling works through a pooler, because replication needs a direct connection.
         let may_be_pooled = config.source.mode == SourceMode::Table;
         Ok(Self { may_be_pooled, password_source, ..settings })
     }
@@ -89,52 +92,66 @@ impl Settings {
     /// that may be secret.
     pub fn parse(text: &str, password: Option<&Secret>) -> Result<Self, Failure> {
         Self::complete(text, password, &|name| {
-            // As in libpq, the user database stands in for `HOME`.
+            // As in libpq, the home directory comes from the system's user database if `HOME` is unset.
             let value = if name == "HOME" { env::home_dir()?.into() } else { env::var_os(name)? };
             Some(value.to_string_lossy().into_owned())
         })
     }
 
-    /// The same where `environment` has libpq's variables.
+    /// Parses like [`parse`](Self::parse), but looks up environment variables with the function `environment`.
     pub fn complete(
         text: &str,
         password: Option<&Secret>,
         environment: &dyn Fn(&str) -> Option<String>,
     ) -> Result<Self, Failure> {
-        let own = conninfo::pairs(text)
+        let explicit = conninfo::pairs(text)
             .map_err(|error| Failure::configuration("invalid connection string").cause(error))?;
-        if let Some(key) = conninfo::printable_unknown_key(&own) {
-            return Err(keys::unknown(key, true));
+        if let Some(key) = conninfo::printable_unknown_key(&explicit) {
+            let is_printable = true;
+            return Err(keys::unknown(key, is_printable));
         }
-        let all = defaults::complete(own.clone(), environment)?.into_iter().collect();
-        let ignored = inherited::unusable(&all, environment);
-        let usable = |name: &str| environment(name).filter(|_| !ignored.contains_key(name));
-        let values: BTreeMap<_, _> = defaults::complete(own, &usable)?.into_iter().collect();
-        values.iter().try_for_each(|(key, value)| keys::check(key, value))?;
-        // As in libpq, an empty value is none.
+
+        // Apply the defaults twice: first to find the environment variables that the relay cannot honor, and then without them.
+        let unfiltered = defaults::complete(explicit.clone(), environment)?.into_iter().collect();
+        let ignored_variables = inherited::unusable(&unfiltered, environment);
+        let usable_environment = |name: &str| {
+            if ignored_variables.contains_key(name) { None } else { environment(name) }
+        };
+        let values: BTreeMap<_, _> =
+            defaults::complete(explicit, &usable_environment)?.into_iter().collect();
+        for (key, value) in &values {
+            keys::check(key, value)?;
+        }
+
+        // As in libpq, an empty value counts as unset.
         let value = |key: &str| values.get(key).map(String::as_str).filter(|it| !it.is_empty());
         let required = |key: &str| {
             value(key).ok_or_else(|| {
                 Failure::configuration(format!("the connection string has no `{key}`"))
             })
         };
+
         let connect_timeout =
             value("connect_timeout").map_or(Ok(DEFAULT_CONNECT_TIMEOUT), seconds)?;
         let host = required("host")?;
         let mut servers = servers(host, value("port").unwrap_or_default())?.into_iter();
         let (host, port) = servers.next().unwrap_or((Host::Tcp(String::new()), DEFAULT_PORT));
-        let others: Vec<_> = servers.collect();
+        let other_hosts: Vec<_> = servers.collect();
         let user = required("user")?;
         let target = value("target_session_attrs").map(SessionTarget::parse).transpose()?;
-        let usual = SessionTarget::usual(!others.is_empty());
+        let default_target = SessionTarget::usual(!other_hosts.is_empty());
         let encryption = Encryption::parse(value)?;
+
         let warnings = Warnings::default();
-        ignored.into_values().chain(encryption.warning()).for_each(|it| warnings.add(it));
+        for warning in ignored_variables.into_values().chain(encryption.warning()) {
+            warnings.add(warning);
+        }
+
         Ok(Self {
             host,
             port,
-            others,
-            target: target.unwrap_or(usual),
+            others: other_hosts,
+            target: target.unwrap_or(default_target),
             user: user.to_owned(),
             password: password.cloned().or_else(|| value("password").map(Secret::new)),
             passfile: value("passfile").map(PathBuf::from),
@@ -153,7 +170,7 @@ impl Settings {
     }
 }
 
-/// `host` and `port` may be lists: then each host has a port of its own, or all have the same.
+/// Pairs the comma-separated hosts with the comma-separated ports. There must be one port per host, or one for all hosts.
 fn servers(host: &str, ports: &str) -> Result<Vec<(Host, u16)>, Failure> {
     let ports = ports.split(',').map(port).collect::<Result<Vec<_>, _>>()?;
     let hosts: Vec<_> = host.split(',').collect();
@@ -164,6 +181,7 @@ fn servers(host: &str, ports: &str) -> Result<Vec<(Host, u16)>, Failure> {
             Failure::configuration(message).fix("specify a single port, or one port per host")
         );
     }
+
     let server = |(host, port): (&str, u16)| match host {
         "" => Err(Failure::configuration("`host` contains an empty entry")),
         host if host.starts_with(['/', '@']) => Ok((Host::Unix(host.into()), port)),
@@ -172,7 +190,7 @@ fn servers(host: &str, ports: &str) -> Result<Vec<(Host, u16)>, Failure> {
     hosts.into_iter().zip(ports.into_iter().cycle()).map(server).collect()
 }
 
-// The value is not quoted: after a password with an unescaped `/`, it is a part of the password.
+/// Parses a port. The error does not quote the value, which is part of the password if that has an unescaped `/`.
 fn port(value: &str) -> Result<u16, Failure> {
     if value.is_empty() {
         return Ok(DEFAULT_PORT);
@@ -184,9 +202,10 @@ fn port(value: &str) -> Result<u16, Failure> {
         .ok_or_else(|| Failure::configuration("`port` must be a number from 1 to 65535"))
 }
 
-/// For libpq, zero or less is no limit. The relay would then never leave a frozen server, so it keeps its default.
+/// Parses `connect_timeout`, in seconds. For libpq, zero or less means no limit. The relay would then wait forever for a frozen
+/// server, so it uses its default instead.
 fn seconds(value: &str) -> Result<Duration, Failure> {
-    // libpq's are no longer, and the clock must be able to tell the end.
+    // An `i32` has libpq's range, and cannot overflow when it is added to the current time.
     match value.parse::<i32>() {
         Ok(..=0) => Ok(DEFAULT_CONNECT_TIMEOUT),
         Ok(seconds) => Ok(Duration::from_secs(seconds.unsigned_abs().into())),
@@ -200,10 +219,12 @@ mod tests {
     use super::*;
     use crate::primitives::failure::Class;
 
+    /// Parses `text` without a separate password, and with an empty environment.
     fn parse(text: &str) -> Settings {
         Settings::complete(text, None, &|_| None).unwrap()
     }
 
+    /// Asserts that `text` fails with `expected` in the message or the fix, and that the secret `hush` appears in neither.
     #[track_caller]
     fn is_refused(text: &str, expected: &str) {
         let failure = Settings::complete(text, None, &|_| None).unwrap_err();
@@ -221,8 +242,9 @@ mod tests {
         assert_eq!(settings.connect_timeout, Duration::from_secs(10));
         assert_eq!(settings.encryption.mode, SslMode::Prefer);
         assert_eq!(settings.to_string(), "db:5432/relay");
-        let nothing = "host=db user=relay port='' sslcert=/c.pem sslcert='' passfile='' sslmode=''";
-        assert_eq!(parse(nothing), settings);
+        let with_empty_values =
+            "host=db user=relay port='' sslcert=/c.pem sslcert='' passfile='' sslmode=''";
+        assert_eq!(parse(with_empty_values), settings);
     }
 
     #[test]
@@ -278,12 +300,12 @@ mod tests {
         is_refused("host=a,,c user=u", "`host` contains an empty entry");
     }
 
-    /// A row of the table for each key of libpq, and what it says is so.
+    /// The manual has a table whose rows list libpq's keys, and then whether they are supported. It must match the code.
     #[test]
     fn the_documentation_says_which_keys_are_supported() {
         let page = include_str!("../../../docs/connection-strings.md");
         let rows = page.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` | "));
-        let says = |answer: &str| {
+        let keys_documented_as = |answer: &str| {
             let rows = rows.clone().filter(|(_, rest)| rest.starts_with(answer));
             let mut keys: Vec<_> = rows.flat_map(|(keys, _)| keys.split("`, `")).collect();
             keys.sort_unstable();
@@ -293,10 +315,16 @@ mod tests {
             keys.sort_unstable();
             keys
         };
-        assert_eq!(says("yes"), sorted(keys::HONORED.split_whitespace().collect()));
-        assert_eq!(says("no effect"), sorted(keys::HARMLESS.map(|(key, _)| key).to_vec()));
-        assert_eq!(says("not supported"), sorted(keys::UNSUPPORTED.split_whitespace().collect()));
-        for key in says("not supported") {
+        assert_eq!(keys_documented_as("yes"), sorted(keys::HONORED.split_whitespace().collect()));
+        assert_eq!(
+            keys_documented_as("no effect"),
+            sorted(keys::HARMLESS.map(|(key, _)| key).to_vec())
+        );
+        assert_eq!(
+            keys_documented_as("not supported"),
+            sorted(keys::UNSUPPORTED.split_whitespace().collect())
+        );
+        for key in keys_documented_as("not supported") {
             is_refused(&format!("host=h user=u {key}=hush"), "is not supported");
         }
     }
@@ -344,8 +372,8 @@ mod tests {
             "postgres://u:hush@h/d?channel_binding=hush",
             "`channel_binding` must be one of",
         );
-        let endless = format!("postgres://u:hush@h/d?connect_timeout={}", u64::MAX);
-        is_refused(&endless, "`connect_timeout` must be a number");
+        let huge_timeout = format!("postgres://u:hush@h/d?connect_timeout={}", u64::MAX);
+        is_refused(&huge_timeout, "`connect_timeout` must be a number");
         is_refused("postgres://u:hush@h/d?sslmode=maybe", "`sslmode` must be one of");
         is_refused("postgres://u:hush@h:70000/d", "`port` must be a number");
         is_refused("postgres://u:hu/sh@h/d", "`@`");
