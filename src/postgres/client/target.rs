@@ -1,8 +1,9 @@
-//! Which of several servers will do.
+//! Implements libpq's `target_session_attrs`, which says what role a server must have. A connection skips the servers in its
+//! host list that have another role.
 
 use crate::primitives::failure::Failure;
 
-/// Answers whether a server will do, as text: whether it is in recovery, and whether sessions only read.
+/// Returns two text columns: whether the server is a standby (`true`), and whether it is read-only by default (`on`).
 pub const ROLE: &str = "\
 SELECT pg_catalog.pg_is_in_recovery()::text, pg_catalog.current_setting('default_transaction_read_only')";
 
@@ -28,9 +29,10 @@ impl SessionTarget {
         Self::PreferStandby,
     ];
 
-    /// Where nothing else is said. Of several servers the relay needs the primary: a standby refuses its marker.
-    pub(super) const fn usual(has_others: bool) -> Self {
-        if has_others { Self::Primary } else { Self::Any }
+    /// Returns the target for a connection string that sets none. Among several servers, the relay needs the primary, because it
+    /// cannot write its state on a standby.
+    pub(super) const fn usual(has_several_hosts: bool) -> Self {
+        if has_several_hosts { Self::Primary } else { Self::Any }
     }
 
     pub(super) const fn name(self) -> &'static str {
@@ -51,11 +53,12 @@ impl SessionTarget {
         })
     }
 
-    pub(super) const fn accepts(self, is_standby: bool, only_reads: bool) -> bool {
+    /// Returns whether a server with these properties matches the target.
+    pub(super) const fn accepts(self, is_standby: bool, is_read_only: bool) -> bool {
         match self {
             Self::Any | Self::PreferStandby => true,
-            Self::ReadWrite => !is_standby && !only_reads,
-            Self::ReadOnly => is_standby || only_reads,
+            Self::ReadWrite => !is_standby && !is_read_only,
+            Self::ReadOnly => is_standby || is_read_only,
             Self::Primary => !is_standby,
             Self::Standby => is_standby,
         }
@@ -68,7 +71,7 @@ mod tests {
 
     #[test]
     fn each_target_accepts_what_libpq_accepts() {
-        // A primary, one that only reads, a standby.
+        // Each case says whether the target accepts a writable primary, a read-only primary and a standby.
         for (target, accepted) in [
             ("any", [true, true, true]),
             ("read-write", [true, false, false]),
@@ -78,8 +81,11 @@ mod tests {
             ("prefer-standby", [true, true, true]),
         ] {
             let target = SessionTarget::parse(target).unwrap();
-            let found = [(false, false), (false, true), (true, true)];
-            assert_eq!(found.map(|(standby, reads)| target.accepts(standby, reads)), accepted);
+            let servers = [(false, false), (false, true), (true, true)];
+            assert_eq!(
+                servers.map(|(is_standby, is_read_only)| target.accepts(is_standby, is_read_only)),
+                accepted
+            );
         }
     }
 }

@@ -1,6 +1,8 @@
-//! TLS to PostgreSQL as libpq does it, and by the same library, so that both accept the same servers.
+//! Sets up and verifies TLS connections to PostgreSQL. It follows libpq and also uses OpenSSL, so that both accept the same
+//! servers.
 //!
-//! Nothing here reads or writes a socket: the two kinds of connection do that, one blocking and one not.
+//! This module does no socket I/O, so that the asynchronous SQL connections and the blocking replication connections can
+//! share it.
 
 mod chain;
 mod context;
@@ -20,18 +22,18 @@ use crate::primitives::failure::Failure;
 pub use failures::{fix, handshake_failed, handshake_interrupted};
 pub use fallback::Fallback;
 
-/// The code of every failure of TLS itself.
+/// The code that a TLS failure has in place of a SQLSTATE.
 const CODE: &str = "TLS";
-/// The protocol's name in ALPN.
+/// The name of PostgreSQL's protocol in ALPN, which direct TLS requires.
 const PROTOCOL: &[u8] = b"postgresql";
 
-/// Whether the server is asked for TLS. Under `allow` only a [`Fallback`] asks.
+/// Returns whether to request TLS. With `sslmode=allow`, only the second attempt does, for which [`Fallback`] changes the mode.
 pub fn is_wanted(settings: &Settings) -> bool {
     !matches!(settings.encryption.mode, SslMode::Disable | SslMode::Allow)
 }
 
-/// Whether the handshake follows the server's `answer` to an SSLRequest (PostgreSQL manual, "SSL Session
-/// Encryption").
+/// Interprets the server's `answer` to an SSLRequest (PostgreSQL manual, "SSL Session Encryption"). Returns `true` if the
+/// handshake follows, and `false` if the connection continues in plaintext.
 pub fn is_granted(settings: &Settings, answer: u8) -> Result<bool, Failure> {
     let host = &settings.host;
     match answer {
@@ -45,21 +47,23 @@ pub fn is_granted(settings: &Settings, answer: u8) -> Result<bool, Failure> {
     }
 }
 
-/// The client's side of one handshake. It reads the certificates, the key and the revocation lists.
+/// Creates the OpenSSL session for one handshake. This reads the certificates, the key and the revocation lists from disk.
 pub fn session(settings: &Settings) -> Result<Ssl, Failure> {
     let context = context::build(&settings.encryption)?;
     let mut session = Ssl::new(&context).map_err(failures::internal)?;
     let host = settings.host.to_string();
-    // RFC 6066 allows neither an address nor a final dot.
+    // The server name (SNI) must not be an IP address or end in a dot (RFC 6066), and a NUL would make `openssl` panic.
     if settings.encryption.sends_name && !is_address(&host) && !host.contains('\0') {
         session.set_hostname(host.trim_end_matches('.')).map_err(failures::internal)?;
     }
-    // What a successful call left in the thread's queue would be blamed on another connection's next read.
+    // Clear OpenSSL's per-thread error queue. Even successful calls can leave entries, which would be blamed on another
+    // connection's next read.
     drop(ErrorStack::get());
     Ok(session)
 }
 
-/// What is left to check after the handshake, before anything is sent.
+/// Verifies the ALPN protocol, the certificate chain and the host name, as far as the settings require. Call this after the
+/// handshake, before anything is sent.
 pub fn accept(settings: &Settings, session: &SslRef) -> Result<(), Failure> {
     let host = settings.host.to_string();
     if settings.encryption.is_direct && session.selected_alpn_protocol() != Some(PROTOCOL) {
@@ -67,12 +71,15 @@ pub fn accept(settings: &Settings, session: &SslRef) -> Result<(), Failure> {
             format!("`{host}` accepted direct TLS without the ALPN protocol `postgresql`");
         return Err(Failure::fixable(message).code(CODE).fix("use `sslnegotiation=postgres`"));
     }
+
     chain::verify(settings, session)?;
     if settings.encryption.mode != SslMode::VerifyFull {
         return Ok(());
     }
+
     let certificate = session.peer_certificate();
-    let names = certificate.map(|it| name::Names::of(&it, &host)).unwrap_or_default();
+    let names =
+        certificate.map(|certificate| name::Names::of(&certificate, &host)).unwrap_or_default();
     if names.include(&host) {
         return Ok(());
     }
@@ -83,8 +90,10 @@ pub fn accept(settings: &Settings, session: &SslRef) -> Result<(), Failure> {
     ))
 }
 
-/// What binds a login to the server's certificate (RFC 5929, `tls-server-end-point`): its hash by the algorithm of its own
-/// signature. Some signatures, such as Ed25519, name none; then nothing is bound.
+/// Returns the `tls-server-end-point` channel binding (RFC 5929), which ties a SCRAM login to the server's certificate.
+///
+/// It is the certificate's hash under the algorithm of its signature, with SHA-256 in place of MD5 and SHA-1. The result is
+/// `None` if the signature names no hash algorithm, as with Ed25519.
 pub fn end_point(session: &SslRef) -> Option<Vec<u8>> {
     let certificate = session.peer_certificate()?;
     let signature = certificate.signature_algorithm().object().nid();

@@ -1,5 +1,7 @@
-//! Environment variables that may be set for other PostgreSQL clients. If the relay cannot honor one, it warns and
-//! ignores it, as releases before 0.3.0 ignored them all. In a connection string, the same value is an error.
+//! Finds the libpq environment variables that the relay cannot honor, so that `Settings` can ignore them with a warning.
+//!
+//! They may be meant for other PostgreSQL clients, and releases before 0.3.0 ignored them all, so they must not prevent a
+//! start. In a connection string, the same value is an error.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -8,7 +10,7 @@ use super::{AuthMethods, Encryption, keys};
 use crate::postgres::client::defaults;
 use crate::primitives::failure::Failure;
 
-/// The keys that these variables set.
+/// The connection keys whose environment variables may be ignored.
 const OPTIONAL: [&str; 10] = [
     "gssencmode",
     "hostaddr",
@@ -22,43 +24,60 @@ const OPTIONAL: [&str; 10] = [
     "sslsni",
 ];
 
-/// The variables to ignore, each with its warning. `values` are the effective settings if none is ignored.
+/// Returns the names of the variables to ignore, each with its warning. `values` has the value that each connection key would
+/// have if no variable were ignored, and `environment` looks up a variable.
 pub(super) fn unusable(
     values: &BTreeMap<String, String>,
     environment: &dyn Fn(&str) -> Option<String>,
 ) -> BTreeMap<&'static str, Failure> {
     let value = |key: &str| values.get(key).map(String::as_str).filter(|it| !it.is_empty());
-    let judge = |key| {
-        let name = defaults::variable(key)?;
-        let text = environment(name).filter(|text| value(key) == Some(text))?;
-        let reason = check_alone(key, &text).and_then(|()| check_with_others(key, &text, &value));
-        let message = format!("ignoring the environment variable `{name}`: {}", reason.err()?);
-        Some((name, Failure::configuration(message).fix(format!("unset `{name}` for the relay"))))
-    };
-    OPTIONAL.into_iter().filter_map(judge).collect()
+    let mut warnings = BTreeMap::new();
+    for key in OPTIONAL {
+        let Some(name) = defaults::variable(key) else { continue };
+        let Some(text) = environment(name) else { continue };
+        let is_in_effect = value(key) == Some(text.as_str());
+        if !is_in_effect {
+            continue;
+        }
+
+        let checked = check_alone(key, &text).and_then(|()| check_with_others(key, &text, &value));
+        if let Err(reason) = checked {
+            let message = format!("ignoring the environment variable `{name}`: {reason}");
+            let warning =
+                Failure::configuration(message).fix(format!("unset `{name}` for the relay"));
+            warnings.insert(name, warning);
+        }
+    }
+    warnings
 }
 
+/// Fails if `text` is not a supported value of `key`, whatever the other settings are.
 fn check_alone(key: &str, text: &str) -> Result<(), Failure> {
     keys::check(key, text)?;
     match key {
         "require_auth" => AuthMethods::parse(text).map(drop),
-        _ => Encryption::parse(|it| (it == key).then_some(text)).map(drop),
+        // Parse the TLS settings as if only this key were set.
+        _ => Encryption::parse(|requested_key| (requested_key == key).then_some(text)).map(drop),
     }
 }
 
+/// Fails if `text`, the value of `key`, names a missing path or conflicts with the other settings, which `value` looks up.
 fn check_with_others<'a>(
     key: &str,
     text: &str,
     value: &dyn Fn(&str) -> Option<&'a str>,
 ) -> Result<(), Failure> {
     let mode = value("sslmode").unwrap_or("prefer");
-    let has_roots = value("sslrootcert").is_some() || mode.starts_with("verify-");
-    let is = |text: Option<&str>, version| text.is_some_and(|it| it.eq_ignore_ascii_case(version));
+    let has_trusted_cas = value("sslrootcert").is_some() || mode.starts_with("verify-");
+    let is_version =
+        |text: Option<&str>, version| text.is_some_and(|text| text.eq_ignore_ascii_case(version));
     let reason = match key {
-        "sslcrl" | "sslcrldir" if !has_roots => "a certificate revocation list requires a CA file",
+        "sslcrl" | "sslcrldir" if !has_trusted_cas => {
+            "a certificate revocation list requires a CA file"
+        }
         "sslcrl" | "sslcrldir" if !Path::new(text).exists() => "the path does not exist",
-        "ssl_max_protocol_version" if is(Some(text), "TLSv1.2") => {
-            if is(value("ssl_min_protocol_version"), "TLSv1.3") {
+        "ssl_max_protocol_version" if is_version(Some(text), "TLSv1.2") => {
+            if is_version(value("ssl_min_protocol_version"), "TLSv1.3") {
                 "it is below `ssl_min_protocol_version`"
             } else if mode == "prefer" && value("sslrootcert") != Some("system") {
                 "with `sslmode=prefer`, a server that requires TLS 1.3 would be used without TLS"
@@ -75,14 +94,15 @@ fn check_with_others<'a>(
 mod tests {
     use super::super::Settings;
 
-    fn with(rest: &str, name: &str, value: &str) -> Option<Settings> {
-        let environment = |it: &str| (it == name).then(|| value.to_owned());
-        Settings::complete(&format!("host=h user=u {rest}"), None, &environment).ok()
+    /// Parses a connection string that ends in `parameters`, with only the variable `name` set. Returns `None` if it is rejected.
+    fn with(parameters: &str, name: &str, value: &str) -> Option<Settings> {
+        let environment = |requested: &str| (requested == name).then(|| value.to_owned());
+        Settings::complete(&format!("host=h user=u {parameters}"), None, &environment).ok()
     }
 
     #[test]
     fn a_variable_that_cannot_be_honored_is_ignored_with_one_warning() {
-        for (rest, name, value) in [
+        for (parameters, name, value) in [
             ("", "PGGSSENCMODE", "require"),
             ("", "PGREQUIREPEER", "postgres"),
             ("", "PGSSLCERTMODE", "require"),
@@ -95,10 +115,14 @@ mod tests {
             ("sslmode=require", "PGSSLCRLDIR", "/"),
             ("sslmode=verify-full", "PGSSLCRL", "/nonexistent"),
         ] {
-            let settings = with(rest, name, value).unwrap();
-            assert_eq!(Some(&settings), with(rest, "UNRELATED", "").as_ref(), "{name}");
+            let settings = with(parameters, name, value).unwrap();
+            assert_eq!(Some(&settings), with(parameters, "UNRELATED", "").as_ref(), "{name}");
             let warnings = settings.clone().warnings.take();
-            assert!(matches!(&*warnings, [it] if it.to_string().contains(name)), "{warnings:?}");
+            assert!(
+                matches!(&*warnings, [warning] if warning.to_string().contains(name)),
+                "{warnings:?}"
+            );
+            // Clones share their warnings, so each warning is logged only once.
             assert!(settings.warnings.take().is_empty());
         }
     }

@@ -1,4 +1,4 @@
-//! How TCP finds out that the other side is gone.
+//! Parses libpq's TCP keepalive parameters, and applies them to a socket so that a connection notices a dead server.
 
 use std::io;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use socket2::{Socket, TcpKeepalive};
 
 use crate::primitives::failure::Failure;
 
-/// Keys and usual values. A dead peer is noticed after about half a minute, instead of after hours.
+/// The parameters and their defaults, with which a dead peer is noticed after about half a minute instead of after hours.
 const USUAL: [(&str, u32); 5] = [
     ("keepalives", 1),
     ("keepalives_idle", 15),
@@ -16,30 +16,32 @@ const USUAL: [(&str, u32); 5] = [
     ("tcp_user_timeout", 30_000),
 ];
 
-/// The values of these keys: a switch, two numbers of seconds, a count, and milliseconds.
+/// The value of each parameter, in the order of [`DEFAULTS`]: whether keepalives are on (not 0), the idle time in seconds, the
+/// interval in seconds, the number of probes, and the user timeout in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Keepalive([u32; 5]);
 
 impl Keepalive {
-    /// From the values of a connection string. As in libpq, 0 stands for the usual value.
+    /// Parses the parameters, which `value` looks up by key. As in libpq, 0 selects the default, except that `keepalives=0`
+    /// turns keepalives off.
     pub(super) fn parse<'a>(value: impl Fn(&str) -> Option<&'a str>) -> Result<Self, Failure> {
-        let mut numbers = USUAL.map(|(_, usual)| usual);
-        for (number, (key, usual)) in numbers.iter_mut().zip(USUAL) {
+        let mut numbers = USUAL.map(|(_, default_value)| default_value);
+        for (number, (key, default_value)) in numbers.iter_mut().zip(USUAL) {
             let Some(text) = value(key) else { continue };
             let given = text.parse().map_err(|_| {
                 Failure::configuration(format!("`{key}` must be a non-negative integer"))
             })?;
-            *number = if given == 0 && key != "keepalives" { usual } else { given };
+            *number = if given == 0 && key != "keepalives" { default_value } else { given };
         }
         Ok(Self(numbers))
     }
 
-    /// Keys and values that are not the usual ones.
+    /// Returns the key and value of each parameter that differs from its default.
     pub(super) fn unusual(self) -> impl Iterator<Item = (&'static str, String)> {
         let pairs = self.0.into_iter().zip(USUAL);
         pairs
-            .filter(|(number, (_, usual))| number != usual)
-            .map(|(it, (key, _))| (key, it.to_string()))
+            .filter(|(number, (_, default_value))| number != default_value)
+            .map(|(number, (key, _))| (key, number.to_string()))
     }
 
     #[cfg_attr(

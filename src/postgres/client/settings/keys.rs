@@ -1,8 +1,10 @@
-//! Which of libpq's keys the relay honors, which it accepts because they change nothing, and which it refuses.
+//! Validates the keys of a connection string for `Settings`. Each of libpq's keys is honored, accepted because it changes
+//! nothing, or rejected. A setting that would matter is thus never ignored silently.
 
 use crate::config::nearest;
 use crate::primitives::failure::Failure;
 
+/// The keys that the relay implements, separated by whitespace.
 pub(super) const HONORED: &str = "\
     host port user password dbname connect_timeout application_name options \
     sslmode sslrootcert sslcrl sslcrldir sslcert sslkey sslpassword sslcertmode sslsni \
@@ -10,7 +12,8 @@ pub(super) const HONORED: &str = "\
     target_session_attrs keepalives keepalives_idle keepalives_interval keepalives_count \
     tcp_user_timeout passfile service servicefile";
 
-/// Keys, and the values that ask for nothing but what the relay does anyway; any value if none is listed.
+/// The keys that have no effect, each with the values that are accepted because the relay behaves that way anyway. An empty
+/// list accepts any value.
 pub(super) const HARMLESS: [(&str, &[&str]); 10] = [
     ("client_encoding", &["UTF8", "UTF-8", "unicode", "auto"]),
     ("fallback_application_name", &[]),
@@ -24,25 +27,28 @@ pub(super) const HARMLESS: [(&str, &[&str]); 10] = [
     ("sslcompression", &[]),
 ];
 
-/// Known by name, so that the answer is not "unknown".
+/// The libpq keys that the relay rejects. They are listed so that the error calls them unsupported instead of unknown.
 pub(super) const UNSUPPORTED: &str = "\
     hostaddr oauth_ca_file oauth_client_id oauth_client_secret oauth_issuer oauth_scope \
     replication requirepeer scram_client_key scram_server_key sslkeylogfile";
 
 /// Whether libpq knows `key`.
 pub(in crate::postgres::client) fn is_key(key: &str) -> bool {
-    lists(HONORED, key) || lists(UNSUPPORTED, key) || HARMLESS.iter().any(|(it, _)| *it == key)
+    lists(HONORED, key)
+        || lists(UNSUPPORTED, key)
+        || HARMLESS.iter().any(|(harmless_key, _)| *harmless_key == key)
 }
 
-/// Refuses what the relay would otherwise ignore. As in libpq, an empty value is none.
+/// Fails if `key` is unknown, or if the relay cannot honor its `value`. As in libpq, an empty value counts as unset.
 pub(super) fn check(key: &str, value: &str) -> Result<(), Failure> {
     if !is_key(key) {
-        return Err(unknown(key, false));
+        let is_printable = false;
+        return Err(unknown(key, is_printable));
     }
     if value.is_empty() || lists(HONORED, key) {
         return Ok(());
     }
-    let message = match HARMLESS.iter().find(|(it, _)| *it == key) {
+    let message = match HARMLESS.iter().find(|(harmless_key, _)| *harmless_key == key) {
         None => format!("`{key}` is not supported"),
         Some((_, [])) => return Ok(()),
         Some((_, values)) if values.iter().any(|it| it.eq_ignore_ascii_case(value)) => {
@@ -57,14 +63,16 @@ fn lists(keys: &str, key: &str) -> bool {
     keys.split_whitespace().any(|it| it == key)
 }
 
-/// Unless it `is_printable` or resembles a known one, the key may be a stray part of a password.
+/// Builds the failure for an unknown key, which may be a stray part of a password. The message names the key only if it
+/// resembles a known one, or if the caller has established that it `is_printable`.
 pub(super) fn unknown(key: &str, is_printable: bool) -> Failure {
     let keys: Vec<_> = HONORED.split_whitespace().collect();
-    let named = Failure::configuration(format!("unknown key `{key}` in the connection string"));
+    let failure_with_key =
+        Failure::configuration(format!("unknown key `{key}` in the connection string"));
     match nearest(key, keys.iter().copied()) {
-        Some(known) => named.fix(format!("did you mean `{known}`?")),
+        Some(known) => failure_with_key.fix(format!("did you mean `{known}`?")),
         None if is_printable => {
-            named.fix(format!("remove it; supported keys: {}", keys.join(", ")))
+            failure_with_key.fix(format!("remove it; supported keys: {}", keys.join(", ")))
         }
         None => Failure::configuration("the connection string has an unknown key").fix(format!(
             "supported keys: {}; enclose values that contain spaces in single quotes",

@@ -1,4 +1,4 @@
-//! What the `ssl…` keys of a connection string mean.
+//! Parses and validates the TLS keys of a connection string, such as `sslmode`. They have the same meaning as in libpq.
 
 use std::path::PathBuf;
 
@@ -7,25 +7,26 @@ use tokio_postgres::config::ChannelBinding;
 use crate::config::Secret;
 use crate::primitives::failure::Failure;
 
-/// `sslrootcert` with this value stands for the operating system's authorities.
+/// The value of `sslrootcert` that selects the operating system's CAs.
 const SYSTEM: &str = "system";
 
-/// How a connection is encrypted, and who is believed.
+/// The TLS settings of a connection: whether it is encrypted, and which certificates it trusts and presents.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Encryption {
-    /// Of no effect on a unix socket, where PostgreSQL has no TLS.
+    /// The effective `sslmode`. It does not apply to a Unix socket, where PostgreSQL has no TLS.
     pub mode: SslMode,
-    /// A PEM file, read at every connect. Without one, `verify-ca` and `verify-full` trust the system's CAs.
+    /// The PEM file of trusted CAs, read for every connection. Without one, `verify-ca` and `verify-full` trust the system's CAs.
     pub root_cert: Option<PathBuf>,
-    /// Certificate revocation lists, read at every connect: a PEM file, and a directory after `openssl rehash`.
+    /// A PEM file of certificate revocation lists, read for every connection.
     pub crl: Option<PathBuf>,
+    /// A directory of such lists that was prepared with `openssl rehash`.
     pub crl_directory: Option<PathBuf>,
     pub identity: Option<ClientIdentity>,
     pub min_version: TlsVersion,
     pub max_version: TlsVersion,
     /// Whether the handshake names the host (SNI).
     pub sends_name: bool,
-    /// TLS begins at once, without asking the server first: from PostgreSQL 17 on.
+    /// Whether the handshake starts without an SSLRequest (`sslnegotiation=direct`), which needs PostgreSQL 17 or later.
     pub is_direct: bool,
     /// Whether a login by SCRAM must be bound to the server's certificate.
     pub channel_binding: ChannelBinding,
@@ -36,15 +37,16 @@ pub struct Encryption {
 pub struct ClientIdentity {
     pub certificate: PathBuf,
     pub key: PathBuf,
-    /// For a key that is encrypted.
+    /// The password that decrypts the key, if it is encrypted.
     pub key_password: Option<Secret>,
 }
 
 impl Encryption {
-    /// From the values of a connection string.
+    /// Parses the TLS settings. `value` looks up a key of the connection string.
     pub(super) fn parse<'a>(value: impl Fn(&str) -> Option<&'a str>) -> Result<Self, Failure> {
         let root = value("sslrootcert");
-        let mode = ssl_mode_in_force(value("sslmode").map(ssl_mode).transpose()?, root)?;
+        let configured_mode = value("sslmode").map(ssl_mode).transpose()?;
+        let mode = ssl_mode_in_force(configured_mode, root)?;
         let min_version = min_version(value("ssl_min_protocol_version"))?;
         Ok(Self {
             mode,
@@ -59,7 +61,10 @@ impl Encryption {
                 Some("0") => false,
                 Some(_) => return Err(Failure::configuration("`sslsni` must be 0 or 1")),
             },
-            is_direct: value("sslnegotiation").map_or(Ok(false), |it| is_direct(it, mode))?,
+            is_direct: match value("sslnegotiation") {
+                Some(negotiation) => is_direct(negotiation, mode)?,
+                None => false,
+            },
             channel_binding: match value("channel_binding") {
                 None | Some("prefer") => ChannelBinding::Prefer,
                 Some("disable") => ChannelBinding::Disable,
@@ -72,6 +77,7 @@ impl Encryption {
         })
     }
 
+    /// Returns a warning if `verify-ca` relies on the system's CAs, which proves almost nothing about the server.
     pub(super) fn warning(&self) -> Option<Failure> {
         let message = "`sslmode=verify-ca` without a CA file accepts any server that has a \
                        certificate from one of the system's CAs";
@@ -84,7 +90,7 @@ impl Encryption {
         self.crl.is_some() || self.crl_directory.is_some()
     }
 
-    /// For a unix socket, and for a second attempt without TLS.
+    /// Returns a copy with TLS disabled, for a Unix socket or for a second attempt without TLS.
     #[must_use]
     pub fn none(&self) -> Self {
         Self { mode: SslMode::Disable, is_direct: false, ..self.clone() }
@@ -92,19 +98,21 @@ impl Encryption {
 }
 
 /// libpq's `sslmode`, with libpq's meaning (PostgreSQL manual, "SSL Support").
+///
+/// With `Allow` and `Prefer`, a certificate that the configured CA file does not verify causes only a warning.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SslMode {
     Disable,
-    /// Plain, or TLS if the server rejects that.
+    /// Connects without TLS, and retries with TLS if the server rejects that.
     Allow,
-    /// TLS, or plain if the server lacks or rejects that. These two only warn about a chain that a root file does not verify.
+    /// Connects with TLS, and falls back to plaintext if the server lacks or rejects it.
     #[default]
     Prefer,
-    /// TLS or nothing; the certificate is not verified.
+    /// Requires TLS, but does not verify the certificate.
     Require,
-    /// The certificate must descend from a trusted root.
+    /// Requires a certificate that chains to a trusted CA.
     VerifyCa,
-    /// And it must be issued for the host's name.
+    /// Requires a certificate that chains to a trusted CA and matches the host name.
     VerifyFull,
 }
 
@@ -124,15 +132,15 @@ impl SslMode {
     }
 }
 
-/// The relay knows no version below 1.2.
+/// A supported version of TLS. The relay does not support versions below 1.2.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TlsVersion {
     V1_2,
     V1_3,
 }
 
-/// libpq's own exceptions: a root file makes `require` verify the chain, and `system`, whose roots
-/// vouch for any server, is of use only together with the name.
+/// Adjusts the configured `sslmode` to `root`, the value of `sslrootcert`, as libpq does. A CA file turns `require` into
+/// `verify-ca`. `system` needs `verify-full`, because anyone can get a certificate from a public CA.
 fn ssl_mode_in_force(mode: Option<SslMode>, root: Option<&str>) -> Result<SslMode, Failure> {
     match (mode, root) {
         (None | Some(SslMode::VerifyFull), Some(SYSTEM)) => Ok(SslMode::VerifyFull),
@@ -152,6 +160,7 @@ fn ssl_mode(value: &str) -> Result<SslMode, Failure> {
     Err(Failure::configuration(format!("`sslmode` must be one of {names}")))
 }
 
+/// Returns the client's certificate and key, or `None` if they are unset or disabled by `sslcertmode`.
 fn identity<'a>(
     value: impl Fn(&str) -> Option<&'a str>,
 ) -> Result<Option<ClientIdentity>, Failure> {
@@ -187,7 +196,8 @@ fn max_version(value: Option<&str>, min: TlsVersion) -> Result<TlsVersion, Failu
     }
 }
 
-/// Whether TLS begins without a question. As in libpq, a server that has none then gets no other chance.
+/// Parses `sslnegotiation`, and returns whether it is `direct`. As in libpq, direct TLS has no fallback to plaintext, so `mode`
+/// must require TLS.
 fn is_direct(value: &str, mode: SslMode) -> Result<bool, Failure> {
     match (value, mode) {
         ("postgres", _) => Ok(false),

@@ -1,4 +1,5 @@
-//! Connection settings that are accepted, but unwise or without effect.
+//! Holds the warnings about connection settings that are accepted, but are unsafe or have no effect. They are collected while
+//! the settings are parsed, and logged at the first login.
 
 use std::sync::Arc;
 
@@ -7,7 +8,8 @@ use tracing::warn;
 
 use crate::primitives::failure::Failure;
 
-/// Shared by all copies of the settings, and ignored when they are compared.
+/// The warnings that have not been logged yet. All clones of a `Settings` share them. Any two values are equal, so that
+/// comparing settings ignores them.
 #[derive(Clone, Debug, Default)]
 pub struct Warnings(Arc<Mutex<Vec<Failure>>>);
 

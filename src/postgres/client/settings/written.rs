@@ -1,4 +1,4 @@
-//! The settings as text again: a URL, and the short form for messages.
+//! Formats connection settings as a URL, or in a short form for messages. Neither contains a password.
 
 use std::net::{IpAddr, Ipv6Addr};
 use std::path::Path;
@@ -11,7 +11,7 @@ use crate::net::http_client::path_segment;
 use crate::postgres::client::target::SessionTarget;
 
 impl Settings {
-    /// In the order in which they are tried.
+    /// Returns the host and port of each server, in the order of the connection string.
     pub fn servers(&self) -> impl Iterator<Item = (&Host, u16)> {
         let others = self.others.iter().map(|(host, port)| (host, *port));
         iter::once((&self.host, self.port)).chain(others)
@@ -21,27 +21,32 @@ impl Settings {
         self.servers().map(|(_, port)| port.to_string()).collect::<Vec<_>>().join(",")
     }
 
-    /// All of it as a URL, but for the password.
+    /// Returns a URL that parses to the same settings, except for the passwords. Parameters with default values are left out.
     pub fn url(&self) -> String {
+        // `path_segment` percent-encodes its argument. If any server is a Unix socket, all hosts go into the query.
         let has_socket = self.servers().any(|(host, _)| matches!(host, Host::Unix(_)));
-        let (place, mut parameters) = if has_socket {
+        let (authority, mut parameters) = if has_socket {
             let hosts = self.servers().map(|(host, _)| path_segment(&host.to_string()));
             let hosts = hosts.collect::<Vec<_>>().join(",");
             let ports = self.ports();
             (String::new(), vec![("host", hosts), ("port", ports)])
         } else {
-            let place = |(host, port): (&Host, u16)| match host.to_string() {
+            let host_and_port = |(host, port): (&Host, u16)| match host.to_string() {
                 host if host.parse::<Ipv6Addr>().is_ok() => format!("[{host}]:{port}"),
                 host => format!("{}:{port}", path_segment(&host)),
             };
-            (self.servers().map(place).collect::<Vec<_>>().join(","), vec![])
+            (self.servers().map(host_and_port).collect::<Vec<_>>().join(","), vec![])
         };
+
         if self.target != SessionTarget::usual(!self.others.is_empty()) {
             parameters.push(("target_session_attrs", self.target.name().to_owned()));
         }
-        let text = |key, text: &Option<String>| text.as_deref().map(|it| (key, path_segment(it)));
-        parameters.extend(text("application_name", &self.application_name));
-        parameters.extend(text("options", &self.options));
+        if let Some(name) = &self.application_name {
+            parameters.push(("application_name", path_segment(name)));
+        }
+        if let Some(options) = &self.options {
+            parameters.push(("options", path_segment(options)));
+        }
         parameters.extend(self.encryption.unusual());
         parameters.extend(self.require_auth.unusual().map(|methods| ("require_auth", methods)));
         parameters.extend(self.keepalive.unusual());
@@ -49,12 +54,13 @@ impl Settings {
         if self.connect_timeout != DEFAULT_CONNECT_TIMEOUT {
             parameters.push(("connect_timeout", self.connect_timeout.as_secs().to_string()));
         }
+
         let parameters: Vec<_> =
             parameters.iter().map(|(key, value)| format!("{key}={value}")).collect();
         let user = path_segment(&self.user);
         let database = path_segment(&self.dbname);
-        let mark = if parameters.is_empty() { "" } else { "?" };
-        format!("postgres://{user}@{place}/{database}{mark}{}", parameters.join("&"))
+        let query_separator = if parameters.is_empty() { "" } else { "?" };
+        format!("postgres://{user}@{authority}/{database}{query_separator}{}", parameters.join("&"))
     }
 }
 
@@ -63,7 +69,7 @@ fn path(path: &Path) -> String {
 }
 
 impl Encryption {
-    /// Keys and values that are not the usual ones, but for the key's password.
+    /// Returns the key and percent-encoded value of each TLS parameter that differs from its default, except `sslpassword`.
     fn unusual(&self) -> Vec<(&'static str, String)> {
         let mut parameters = Vec::new();
         if self.mode != SslMode::Prefer {
@@ -94,12 +100,14 @@ impl Encryption {
             ChannelBinding::Require => Some("require"),
             _ => None,
         };
-        parameters.extend(binding.map(|it| ("channel_binding", it.to_owned())));
+        if let Some(binding) = binding {
+            parameters.push(("channel_binding", binding.to_owned()));
+        }
         parameters
     }
 }
 
-/// `host:port/dbname`, for messages.
+/// Formats the settings for messages as `host:port/dbname`, with commas between several servers.
 impl fmt::Display for Settings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, (host, port)) in self.servers().enumerate() {
@@ -114,7 +122,7 @@ impl fmt::Display for Settings {
 }
 
 impl Host {
-    /// Whether nobody can be in between.
+    /// Returns whether this is a loopback address or a Unix socket, whose traffic cannot be intercepted on the network.
     pub fn is_local(&self) -> bool {
         match self {
             Self::Tcp(host) => {

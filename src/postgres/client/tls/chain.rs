@@ -1,4 +1,5 @@
-//! Whether the server's certificate chain is trusted. This runs after the handshake, before any protocol message is sent.
+//! Decides whether the server's certificate chain is trusted. OpenSSL only records its verdict during the handshake, and this
+//! module acts on it before any protocol message is sent.
 
 use openssl::ssl::SslRef;
 use openssl::x509::X509VerifyResult;
@@ -13,12 +14,15 @@ use crate::net::tls::{file_roots, system_roots};
 use crate::postgres::client::settings::{Encryption, Settings, SslMode};
 use crate::primitives::failure::Failure;
 
+/// Fails if `sslmode` requires a trusted chain and the server has none. In weaker modes, a chain that the configured CA file
+/// does not verify causes only a warning.
 pub(super) fn verify(settings: &Settings, session: &SslRef) -> Result<(), Failure> {
     let encryption = &settings.encryption;
     let is_required = matches!(encryption.mode, SslMode::VerifyCa | SslMode::VerifyFull);
     if !is_required && encryption.root_cert.is_none() {
         return Ok(());
     }
+
     // OpenSSL also reports success if the server sent no certificate.
     let result = match session.peer_certificate() {
         Some(_) => session.verify_result(),
@@ -27,9 +31,10 @@ pub(super) fn verify(settings: &Settings, session: &SslRef) -> Result<(), Failur
     if result == X509VerifyResult::OK {
         return Ok(());
     }
+
     let error = untrusted(settings, result);
     if !is_required {
-        // libpq would continue without TLS, which protects less.
+        // libpq would fall back to plaintext here, which protects less than unverified TLS.
         warn!(%error, fix = error.known_fix(), "using TLS without verification, as `sslmode` allows");
     } else if !encryption.checks_revocation() && verify_with_webpki(encryption, session).is_some() {
         warn!(
@@ -44,14 +49,19 @@ pub(super) fn verify(settings: &Settings, session: &SslRef) -> Result<(), Failur
     Ok(())
 }
 
-/// The verification of releases before 0.3.0, against the same CAs. Unlike OpenSSL, it does not take a certificate with
-/// its CA's subject for a self-signed one. It knows no revocation lists.
+/// Verifies the chain with webpki against the same CAs, and returns `Some(())` if it is trusted.
+///
+/// Releases before 0.3.0 used webpki, and the certificates that they accepted must keep working. Unlike OpenSSL, it does not
+/// treat a certificate that has its CA's subject as self-signed. This check ignores revocation lists.
 fn verify_with_webpki(encryption: &Encryption, session: &SslRef) -> Option<()> {
     let roots = match &encryption.root_cert {
         Some(path) => file_roots("sslrootcert", path),
         None => system_roots("sslrootcert"),
     };
-    let chain = session.peer_cert_chain()?.iter().map(|it| it.to_der().map(CertificateDer::from));
+    let chain = session
+        .peer_cert_chain()?
+        .iter()
+        .map(|certificate| certificate.to_der().map(CertificateDer::from));
     let chain: Vec<_> = chain.collect::<Result<_, _>>().ok()?;
     let (leaf, intermediates) = chain.split_first()?;
     verify_server_cert_signed_by_trust_anchor(

@@ -1,4 +1,5 @@
-//! An OpenSSL context from the settings: versions, trusted roots, revocation lists and the client's certificate.
+//! Builds the OpenSSL context of a connection: its TLS versions, trusted CAs, revocation lists and client certificate. Each
+//! connection gets a new context, so replaced files take effect without a restart.
 
 use std::fs;
 use std::path::Path;
@@ -18,7 +19,8 @@ use crate::net::system_roots::add_system_roots;
 use crate::postgres::client::settings::{ClientIdentity, Encryption, SslMode, TlsVersion};
 use crate::primitives::failure::Failure;
 
-/// Not from an `SslConnector`, which parses the system's CA bundle for every connection and trusts it.
+/// Builds the context for one connection. It avoids `SslConnector`, which would parse the system's CA bundle each time, and
+/// always trust it.
 pub(super) fn build(encryption: &Encryption) -> Result<SslContext, Failure> {
     let mut builder = protocol(encryption).map_err(internal)?;
     trust(&mut builder, encryption)?;
@@ -37,15 +39,17 @@ fn protocol(encryption: &Encryption) -> Result<SslContextBuilder, ErrorStack> {
     builder.set_min_proto_version(Some(version(encryption.min_version)))?;
     builder.set_max_proto_version(Some(version(encryption.max_version)))?;
     builder.set_options(SslOptions::NO_COMPRESSION | SslOptions::NO_RENEGOTIATION);
-    // As `Write` and `AsyncWrite` expect.
+    // `Write` and `AsyncWrite` allow partial writes, and may retry a write from a buffer at another address.
     builder.set_mode(ssl::SslMode::ACCEPT_MOVING_WRITE_BUFFER | ssl::SslMode::ENABLE_PARTIAL_WRITE);
     if encryption.is_direct {
+        // In ALPN's wire format, a name is prefixed with its length, which is 10 for `postgresql`.
         builder.set_alpn_protos(&[b"\x0a", PROTOCOL].concat())?;
     }
     Ok(builder)
 }
 
-/// Loads the CAs. The handshake only records the result of the verification, and [`super::chain`] decides.
+/// Loads the trusted CAs and the revocation lists. The handshake only records the result of the verification, and
+/// [`super::chain`] decides afterwards whether to reject the server.
 fn trust(builder: &mut SslContextBuilder, encryption: &Encryption) -> Result<(), Failure> {
     let checks_revocation = encryption.checks_revocation();
     match (&encryption.root_cert, encryption.mode) {
@@ -62,6 +66,7 @@ fn trust(builder: &mut SslContextBuilder, encryption: &Encryption) -> Result<(),
         (None, _) if checks_revocation => return Err(revocation_needs_root()),
         (None, _) => return Ok(()),
     }
+
     let store = builder.cert_store_mut();
     add_revocation_lists(store, encryption)?;
     let flags = match checks_revocation {
@@ -101,27 +106,32 @@ fn identify(builder: &mut SslContextBuilder, identity: &ClientIdentity) -> Resul
     })
 }
 
+/// Reads the client's private key, which may be in PEM or DER format.
 fn private_key(identity: &ClientIdentity) -> Result<PKey<Private>, Failure> {
     let failed = || unusable("sslkey", &identity.key);
     let bytes = fs::read(&identity.key).map_err(|error| failed().cause(error))?;
     let password = identity.key_password.as_ref().map_or("", |password| password.expose());
     // Without a callback, OpenSSL would ask on the terminal.
-    let give_password = |room: &mut [u8]| {
-        room.iter_mut().zip(password.bytes()).for_each(|(place, byte)| *place = byte);
-        Ok(password.len().min(room.len()))
+    let give_password = |buffer: &mut [u8]| {
+        for (target, byte) in buffer.iter_mut().zip(password.bytes()) {
+            *target = byte;
+        }
+        Ok(password.len().min(buffer.len()))
     };
+
     let fix = match identity.key_password {
         Some(_) => "check that the file contains a private key and that `sslpassword` is correct",
         None => "the file must contain a private key; if the key is encrypted, set `sslpassword`",
     };
     PKey::private_key_from_pem_callback(&bytes, give_password)
         .or_else(|_| PKey::private_key_from_der(&bytes))
-        // OpenSSL's error has nothing that helps.
+        // OpenSSL's error is dropped, because it would not help the user.
         .map_err(|_| failed().fix(fix))
 }
 
-/// Lets OpenSSL read `path`, which `setting` names. Opening it first gives the system's own error, and keeps out a
-/// path with a NUL, on which the `openssl` crate panics.
+/// Runs `read`, in which OpenSSL loads `path`. If that fails, the failure names the connection key `setting` and carries `fix`.
+///
+/// The path is opened first, to get the operating system's own error and to reject a NUL, on which the `openssl` crate panics.
 fn load(
     setting: &str,
     path: &Path,

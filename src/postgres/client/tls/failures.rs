@@ -1,4 +1,7 @@
-//! What an error of OpenSSL means, judged by its codes (`sslerr.h` and `x509_vfy.h`).
+//! Converts OpenSSL's errors to failures with a fix, for both SQL and replication connections.
+//!
+//! Errors are classified by their codes in `sslerr.h` and `x509_vfy.h`. A broken connection is transient, whereas a rejected
+//! certificate or TLS version needs an operator.
 
 use std::error::Error as StdError;
 use std::{io, iter};
@@ -11,24 +14,28 @@ use super::CODE;
 use crate::postgres::client::settings::{Settings, SslMode};
 use crate::primitives::failure::Failure;
 
+// These are OpenSSL's reason codes.
 const UNSUPPORTED_PROTOCOL: i32 = 258;
 const UNEXPECTED_EOF: i32 = 294;
-/// The reason for an alert of the server is this plus the alert's number (RFC 8446, section 6).
+/// OpenSSL reports an alert from the server as this offset plus the alert's number (RFC 8446, section 6).
 const ALERT: i32 = 1000;
+const PROTOCOL_VERSION_ALERT: i32 = ALERT + 70;
 const INTERNAL_ERROR_ALERT: i32 = ALERT + 80;
 
-/// Why the handshake of `session` ended with `error`.
+/// Builds the failure for a handshake that has ended with `error`.
 pub fn handshake_failed(settings: &Settings, session: &SslRef, error: ssl::Error) -> Failure {
-    // An untrusted certificate is reported before whatever its server objects to.
+    // If the server's certificate is untrusted, report that instead of the error that this server has sent.
     if session.peer_certificate().is_some()
         && settings.encryption.mode != SslMode::Prefer
         && let Err(untrusted) = super::chain::verify(settings, session)
     {
         return untrusted;
     }
-    let is_lost = has_reason(&error, UNEXPECTED_EOF) || has_reason(&error, INTERNAL_ERROR_ALERT);
+
+    let is_transient =
+        has_reason(&error, UNEXPECTED_EOF) || has_reason(&error, INTERNAL_ERROR_ALERT);
     let cause = match error.ssl_error() {
-        Some(errors) if is_lost => return handshake_interrupted(settings, reasons(errors)),
+        Some(errors) if is_transient => return handshake_interrupted(settings, reasons(errors)),
         Some(errors) => reasons(errors),
         None => {
             let cause = error.into_io_error().unwrap_or(io::ErrorKind::UnexpectedEof.into());
@@ -38,12 +45,13 @@ pub fn handshake_failed(settings: &Settings, session: &SslRef, error: ssl::Error
     refusal(settings, cause, fix(&error))
 }
 
-/// The verification of the server's chain ended with `result`.
+/// Builds the failure for a certificate chain that OpenSSL has rejected with `result`.
 pub(super) fn untrusted(settings: &Settings, result: X509VerifyResult) -> Failure {
     let cause = io::Error::other(format!("certificate verify failed: {}", result.error_string()));
     refusal(settings, cause, certificate_fix(result.as_raw()))
 }
 
+/// Builds the failure for a handshake that either side has rejected, which needs an operator.
 fn refusal(settings: &Settings, cause: io::Error, fix: Option<&str>) -> Failure {
     let failure = Failure::fixable(failed(settings)).code(CODE).cause(cause);
     match fix {
@@ -52,7 +60,7 @@ fn refusal(settings: &Settings, cause: io::Error, fix: Option<&str>) -> Failure 
     }
 }
 
-/// The connection broke during the handshake.
+/// Builds the transient failure for a connection that broke during the handshake.
 pub fn handshake_interrupted(settings: &Settings, cause: io::Error) -> Failure {
     let failure = Failure::transient(failed(settings)).code(CODE).cause(cause);
     match settings.encryption.is_direct {
@@ -61,20 +69,23 @@ pub fn handshake_interrupted(settings: &Settings, cause: io::Error) -> Failure {
     }
 }
 
-/// The fix, if `error` or one of its causes is a refusal that an operator must end. In TLS 1.3 the server refuses
-/// a client's certificate after the handshake, so any read may bring one.
+/// Returns the fix if `error` or one of its causes is a rejected TLS version or client certificate. In TLS 1.3, the server
+/// rejects a client certificate only after the handshake, so any read may return such an error.
 pub fn fix(error: &(dyn StdError + 'static)) -> Option<&'static str> {
-    let mut chain = iter::successors(Some(error), |&error| {
+    // Walk through the causes. `io::Error::source` skips the error that it wraps, so that one is taken from `get_ref`.
+    let mut causes = iter::successors(Some(error), |&error| {
         let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
         inner.map(|inner| inner as _).or_else(|| error.source())
     });
-    let errors = chain.find_map(|error| error.downcast_ref::<ssl::Error>()?.ssl_error())?;
+    let errors = causes.find_map(|error| error.downcast_ref::<ssl::Error>()?.ssl_error())?;
+
     errors.errors().iter().find_map(|error| match error.reason_code() {
-        reason if reason == UNSUPPORTED_PROTOCOL || reason == ALERT + 70 => Some(
+        UNSUPPORTED_PROTOCOL | PROTOCOL_VERSION_ALERT => Some(
             "allow a TLS version that the server supports: see `ssl_min_protocol_version` and \
              `ssl_max_protocol_version` on both sides",
         ),
-        // A bad, unsupported, revoked, expired, unknown, untrusted, wrongly signed or missing certificate.
+        // These alerts say that the client's certificate is bad, unsupported, revoked, expired or unknown (42 to 46),
+        // untrusted (48), wrongly signed (51) or missing (116).
         reason if matches!(reason - ALERT, 42..=46 | 48 | 51 | 116) => Some(
             "set `sslcert` and `sslkey` to a valid certificate from the server's `ssl_ca_file`",
         ),
@@ -82,15 +93,16 @@ pub fn fix(error: &(dyn StdError + 'static)) -> Option<&'static str> {
     })
 }
 
-/// For a result of the chain's verification.
+/// Returns the fix for `result`, an `X509_V_ERR_*` code from the verification of the server's chain, if one is known.
 fn certificate_fix(result: i32) -> Option<&'static str> {
     Some(match result {
-        // No issuer, or a self-signed one. A CA that was renewed under its old name gives a bad signature.
+        // The issuer is unknown, or the certificate is self-signed. A CA that was renewed under its old name causes a bad
+        // signature (7).
         2 | 7 | 18..=21 => "specify the CA certificate: `sslrootcert=/path/to/ca.pem`",
         9 => "check the clocks: the server's certificate is not valid yet",
         10 => "renew the server's certificate, and reload the server",
         23 => "replace the server's revoked certificate, and reload the server",
-        // A list is missing, wrongly signed, not yet valid or expired.
+        // A revocation list is missing (3), wrongly signed (8), not yet valid (11) or expired (12).
         3 | 8 | 11 | 12 => {
             "provide a current revocation list for every CA of the chain in `sslcrl`, `sslcrldir` \
              or `~/.postgresql/root.crl`"
@@ -104,7 +116,7 @@ pub(super) fn internal(errors: ErrorStack) -> Failure {
     Failure::fixable("cannot initialize TLS").cause(errors)
 }
 
-/// The errors without OpenSSL's source files and function names.
+/// Joins the reasons of `errors` into one error, without OpenSSL's source files and function names.
 pub(super) fn reasons(errors: &ErrorStack) -> io::Error {
     let reasons: Vec<_> = errors.errors().iter().filter_map(Error::reason).collect();
     io::Error::other(if reasons.is_empty() { errors.to_string() } else { reasons.join(": ") })
