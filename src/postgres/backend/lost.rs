@@ -71,7 +71,9 @@ impl Lost {
             return Ok(None);
         }
 
-        let mut connection = Connection::connect(settings, "pgoutbox timeline", None)?;
+        let wal_sender_timeout = None;
+        let mut connection =
+            Connection::connect(settings, "pgoutbox timeline", wal_sender_timeout)?;
         let primary = connection.identify()?;
         if !is_promoted(&primary) {
             return Ok(None);
