@@ -2,6 +2,11 @@
 //! starts lookups, and carries out the monitor's actions. No topic is locked while an action is carried out.
 //!
 //! A *lookup* requests a topic's metadata. A *round* looks up the topics that are due, one after another, on a background thread.
+//! A sink without topics to look up sends a *probe* for the cluster's metadata instead. An idle topic is *retired*: it is
+//! not monitored until its next event *activates* it again. A topic is *stalled* if an acknowledgement is overdue.
+//!
+//! A topic's *gate* says whether it accepts events. It is `Open` if it does, and `Stale` if the topic was retired while
+//! healthy and has not been looked up since.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -41,24 +46,29 @@ const SCAN_INTERVAL: Duration = Duration::from_millis(50);
 /// How many healthy topics one round refreshes. The events of a newly activated topic wait for the running round.
 const MAX_REFRESHES_PER_ROUND: usize = 8;
 
+/// Owns the monitor, and the timers and background requests that supply its inputs.
 pub(super) struct MonitorShell {
     shared: Arc<Shared>,
     monitor: TopicMonitor,
-    /// The topics that are not retired, by index.
+    /// The topics that are not retired, by their index in the sink's topic table.
     active_topics: BTreeMap<u32, Arc<Topic>>,
+    /// When to search for due lookups next.
     next_scan: Instant,
     next_retirement: Instant,
+    /// When the progress of the partitions was last sampled.
     observed_at: Instant,
-    /// Receives the result of the running request for cluster metadata. Without active topics, only that shows that the brokers are back.
+    /// Receives the result of the running probe. Without active topics, nothing else shows that the brokers are back.
     probe: Option<Receiver<ProbeResult>>,
-    /// The answers of the running round of lookups.
+    /// Receives the answers of the running round of lookups, if there is one.
     answers: Option<Receiver<LookupResult>>,
-    /// Retired topics that have events again get rounds of their own, because a round with a failing topic can take many seconds.
+    /// Receives the answers for retired topics that have events again. Those get rounds of their own, because a round with a
+    /// failing topic can take many seconds.
     reactivation_answers: Option<Receiver<LookupResult>>,
     /// Answers about stalled topics wait for the end of their round. Each may cause a replacement of the producers, which
     /// would erase the stalls of the others.
     deferred_answers: Vec<LookupResult>,
-    /// Whether the pool has, or is about to have, a producer that lookups do not use. The sink's driver sets this before each poll.
+    /// Whether the pool has, or is about to have, more than one producer. Lookups use only the first, so they say nothing
+    /// about the others. The sink's driver sets this before each poll.
     pub(super) has_several_producers: bool,
 }
 
@@ -119,6 +129,7 @@ impl MonitorShell {
     /// Gives the monitor the brokers' throttle times and, once per `OBSERVATION_INTERVAL`, the progress of each partition.
     pub(super) fn observe(&mut self, producers: &Producers) {
         let now = Instant::now();
+        // If the relay has withdrawn its events during an outage, accept events again once a broker has answered.
         self.monitor.resume_if_answered();
         self.read_throttle_times(now);
         if now >= self.observed_at + OBSERVATION_INTERVAL {
@@ -145,6 +156,7 @@ impl MonitorShell {
         self.perform_actions();
     }
 
+    /// Whether so many topics are retired that the producers should be replaced, to free librdkafka's state for them.
     pub(super) fn needs_new_producers(&self) -> bool {
         self.monitor.needs_new_producers(self.active_topics.len())
     }
@@ -157,6 +169,7 @@ impl MonitorShell {
         self.monitor.on_producers_created();
     }
 
+    /// Gives the monitor the throttle times that the producers' statistics have reported since the last call.
     pub(super) fn read_throttle_times(&mut self, now: Instant) {
         for (broker, delay) in self.shared.throttle_times.lock().take_delays() {
             self.monitor.health.on_throttled(broker, now + delay);
@@ -175,12 +188,13 @@ impl MonitorShell {
         self.monitor.on_purged();
     }
 
-    /// Accepts no events for the topic until a lookup opens it again.
+    /// Stops accepting events for a topic that has rejected a write with `code`, until a lookup opens it again.
     pub(super) fn close(&mut self, topic: &Topic, code: Code) {
         topic.update(|topic| self.monitor.close(topic, code, Instant::now()));
         self.perform_actions();
     }
 
+    /// Reports the whole sink to the relay as blocked by `failure`, until the condition `until` is met.
     pub(super) fn block_sink(&mut self, failure: Failure, until: Until) {
         self.monitor.block(None, failure, until);
         self.perform_actions();
@@ -195,12 +209,14 @@ impl MonitorShell {
         }
     }
 
+    /// Samples the progress of every active topic, so that the monitor can detect stalls and recoveries.
     fn observe_topics(&mut self, producers: &Producers, now: Instant) {
         let mut samples = BTreeMap::new();
         for topic in self.active_topics.values() {
             let progress = self.monitor.observe_topic(&mut topic.lock(), now);
             samples.insert(&*topic.name, progress);
         }
+
         let client = self.client_state(producers);
         // Summing the acknowledgements locks every topic, even retired ones. The total is needed only to unblock the whole sink.
         let total_acked =
@@ -209,7 +225,7 @@ impl MonitorShell {
         self.shared.is_throttled.store(self.monitor.health.is_throttled(now), Ordering::Relaxed);
     }
 
-    /// Returns the time until the next lookup is due.
+    /// Starts rounds for the topics that are due, unless they are still running. Returns the time until the next is due.
     fn start_lookups(&mut self, producers: &Producers, now: Instant) -> Duration {
         let is_connected = self.shared.mailbox.is_connected();
         let mut wait = RECHECK_INTERVAL;
@@ -230,15 +246,18 @@ impl MonitorShell {
             }
         }
 
+        // Routine refreshes go last in the round, and are limited to the topics with the oldest metadata.
         refreshes.sort_by_key(|(last_lookup, _)| *last_lookup);
         refreshes.truncate(MAX_REFRESHES_PER_ROUND);
         due.extend(refreshes.into_iter().map(|(_, topic)| topic));
+
         if self.answers.is_none() {
             self.answers = self.start_round(due, producers, now);
         }
         if self.reactivation_answers.is_none() {
             self.reactivation_answers = self.start_round(reactivated, producers, now);
         }
+
         self.next_scan = now + wait.min(SCAN_INTERVAL);
         wait
     }
@@ -253,8 +272,9 @@ impl MonitorShell {
         if due.is_empty() {
             return None;
         }
-        let doubts_producer = self.monitor.health.is_unreachable(now);
-        match inspect(&self.shared, &producers.first, due, doubts_producer) {
+        // After a long outage, a failed request is repeated with a new client, in case only the producer is disconnected.
+        let cross_check_with_new_client = self.monitor.health.is_unreachable(now);
+        match inspect(&self.shared, &producers.first, due, cross_check_with_new_client) {
             Ok(answers) => Some(answers),
             Err(error) => {
                 let failure = Failure::transient("cannot start a thread").cause(error);
@@ -269,9 +289,9 @@ impl MonitorShell {
     fn probe_if_needed(&mut self, producers: &Producers, now: Instant) {
         let is_idle = self.probe.is_none() && self.active_topics.is_empty();
         if is_idle && self.monitor.needs_probe(self.shared.mailbox.is_connected(), now) {
-            let doubts_producer = self.monitor.health.is_unreachable(now);
+            let cross_check_with_new_client = self.monitor.health.is_unreachable(now);
             // If no thread can be started, the next observation tries again.
-            self.probe = probe(&self.shared, &producers.first, doubts_producer).ok();
+            self.probe = probe(&self.shared, &producers.first, cross_check_with_new_client).ok();
         }
     }
 
@@ -326,6 +346,7 @@ impl MonitorShell {
         }
     }
 
+    /// Gives the result of one lookup to the monitor, and carries out the resulting actions.
     fn pass_answer(&mut self, answer: LookupResult, producers: &Producers) {
         let LookupResult {
             topic,
@@ -336,6 +357,7 @@ impl MonitorShell {
             others_answered,
             settings,
         } = answer;
+
         let now = Instant::now();
         match found {
             Ok(found) => {
@@ -345,7 +367,7 @@ impl MonitorShell {
                 let answer = TopicAnswer { gate, was_stalled, found, settings };
                 let client = self.client_state(producers);
                 topic.update(|topic| self.monitor.on_topic_answer(topic, &answer, &client, now));
-                // Until it is retired, a deleted topic still accepts events.
+                // A deleted topic still accepts events until it is retired, so make the retirement check due now.
                 if topic.lock().usage == TopicUsage::Deleted {
                     self.next_retirement = now;
                 }
@@ -376,6 +398,7 @@ impl MonitorShell {
                     self.announce(topic, announcements);
                 }
                 MonitorAction::DeductOutage(outage) => {
+                    // The time of a cluster outage must not count towards any partition's stall.
                     let now = Instant::now();
                     for topic in self.active_topics.values() {
                         topic.lock().tracker.deduct_outage(outage, now);
@@ -396,12 +419,13 @@ impl MonitorShell {
         }
     }
 
-    fn announce(&self, index: u32, announcements: Vec<Report>) {
+    /// Sends `announcements`, the reports that tell the relay that a topic's partitions are known and accept events.
+    fn announce(&self, topic_index: u32, announcements: Vec<Report>) {
         let topics = self.shared.topics();
-        let Some(topic) = topics.at(index) else { return };
+        let Some(topic) = topics.at(topic_index) else { return };
         self.shared.mailbox.put_all_numbered(announcements, |number| {
-            // `announcement_number` keeps the sequence number of the report that first announces this count. Once the relay has taken that report from
-            // the mailbox, it knows the partition count.
+            // Remember the sequence number of the first announcement of the current partition count. Once the relay has
+            // taken that report from the mailbox, it knows the count.
             topic.lock().announcement_number.get_or_insert(number);
         });
     }

@@ -2,6 +2,10 @@
 //!
 //! A *lookup* requests one topic's metadata. A sink without active topics sends a *probe* for the cluster's metadata instead. To
 //! *block* the sink is to report to the relay why nothing can be written to it.
+//!
+//! `monitor_shell` passes in the result of each request, and carries out the resulting actions. A failed lookup marks the
+//! sink as disconnected. The sink is also blocked if lookups keep failing, if a partition is *stalled* (its
+//! acknowledgement is overdue), or if an operator must fix the cause.
 
 use std::time::Duration;
 
@@ -21,11 +25,13 @@ pub(in crate::sink::kafka) struct FailedLookup {
     pub code: Code,
     /// Whether the lookup shared its connection with deliveries.
     pub used_producer: bool,
-    /// Whether a broker answered another client afterwards.
+    /// Whether a broker answered a separate client afterwards, which suggests that only the producer is disconnected.
     pub others_answered: bool,
 }
 
 impl TopicMonitor {
+    /// Summarizes the cluster's health for the producer pool, which grows only while the cluster is healthy.
+    /// `is_connected` is the connection state that the sink currently reports to the relay.
     pub fn cluster_state(&self, is_connected: bool, now: Instant) -> ClusterState {
         if self.has_stall || !self.is_cluster_available(is_connected) {
             ClusterState::Degraded
@@ -36,11 +42,13 @@ impl TopicMonitor {
         }
     }
 
+    /// Whether the sink is connected, its last lookup was answered, and it accepts events.
     pub(super) fn is_cluster_available(&self, is_connected: bool) -> bool {
         is_connected && self.health.is_available()
     }
 
-    /// Records that a broker has answered. Its actions must be carried out before the answer itself is passed in.
+    /// Records that a broker has answered a lookup or a probe, which ends any outage. Carry out the resulting actions before
+    /// passing the metadata to [`Self::on_topic_answer`], so that the outage is not mistaken for a stalled partition.
     pub fn on_broker_answered(&mut self, now: Instant) {
         if let Some(outage) = self.outage_to_deduct(now) {
             self.actions.push(MonitorAction::DeductOutage(outage));
@@ -50,6 +58,7 @@ impl TopicMonitor {
         self.actions.push(MonitorAction::MarkConnected);
         let was_unreachable = self.health.on_lookup_answered();
         if was_unreachable {
+            // `None` stands for the whole sink.
             self.unblock(None);
         }
     }
@@ -88,15 +97,23 @@ impl TopicMonitor {
         }
     }
 
+    /// Records that the thread for a lookup could not be started, and marks the sink as disconnected.
     pub fn on_lookup_not_started(&mut self, failure: Failure, client: &ClientState, now: Instant) {
-        self.health.on_lookup_failed(false, now);
+        let others_answered = false;
+        self.health.on_lookup_failed(others_answered, now);
         self.disconnect(failure, client, now);
     }
 
     /// Accepts events again after the relay has taken back those in flight in order to park them. The producers must have been
     /// replaced by then, and a broker must have answered.
     pub fn resume_if_answered(&mut self) {
-        if self.health.replacement().is_none() && self.health.resume() {
+        let is_replacement_pending = self.health.replacement().is_some();
+        if is_replacement_pending {
+            return;
+        }
+
+        let has_resumed = self.health.resume();
+        if has_resumed {
             // Remove any block of the whole sink. It may be waiting for an acknowledgement, but the relay sends nothing to a
             // blocked sink.
             let unblocked = self.blocks.clear_if(|topic, _| topic.is_none());
@@ -104,11 +121,13 @@ impl TopicMonitor {
         }
     }
 
-    /// How much of a partition's wait is explained by the outage that ends now, if there was one.
+    /// Returns how much to deduct from each partition's wait for an acknowledgement, so that the outage that ends now does
+    /// not count as a stall. Returns `None` if there was no outage.
     fn outage_to_deduct(&self, now: Instant) -> Option<Duration> {
         let first_failure = self.health.unreachable_since()?;
         if self.health.is_unreachable(now) {
-            // The outage began some time before it was noticed, and the producers have yet to reconnect.
+            // Deduct the entire wait. The outage began some time before it was noticed, and the producers have yet to
+            // reconnect.
             return Some(Duration::MAX);
         }
         // Lookups failed only briefly, perhaps because one went to a hanging broker. Deduct only their duration, so that the
@@ -119,8 +138,11 @@ impl TopicMonitor {
     /// Marks the sink as disconnected, and blocks it unless the failure may be brief and harmless.
     fn disconnect(&mut self, failure: Failure, client: &ClientState, now: Instant) {
         self.actions.push(MonitorAction::MarkDisconnected);
+
+        // A recent connection or authentication error explains more than the lookup's own failure.
         let failure = client.failure.clone().unwrap_or(failure);
         if self.health.is_unreachable(now) || self.has_stall || failure.class() == Class::Fixable {
+            // Block the whole sink until `on_broker_answered` clears the block.
             self.block(None, failure, Until::Cleared);
         }
     }

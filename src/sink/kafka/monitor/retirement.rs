@@ -5,6 +5,9 @@
 //!
 //! A *lane* is the relay's queue for one partition, and a *lookup* requests a topic's metadata. A topic accepts events only while its *gate*
 //! is `Open`. Retirement sets the gate to `Stale` if the topic was healthy, and to `Unknown` otherwise.
+//!
+//! To *announce* a lane is to send `Report::Relane`, which makes the relay check again where the lane's events can go.
+//! `monitor_shell` calls [`TopicMonitor::retire_if_idle`] once per second for each topic that is not retired.
 
 use std::time::Duration;
 
@@ -32,6 +35,8 @@ impl TopicMonitor {
     /// Starts to monitor a topic that is new, or that has an event after its retirement. Its lookup is due immediately.
     pub fn on_activated(&mut self, topic: &mut LockedTopic<'_>, now: Instant) {
         self.retired_in_producers.remove(&topic.index);
+
+        // Entering the current gate again resets the topic's lookup schedule.
         let gate = topic.state.tracker.gate;
         topic.state.tracker.enter(gate, now);
     }
@@ -54,6 +59,7 @@ impl TopicMonitor {
             topic.state.usage.on_event();
             return;
         }
+
         if topic.state.usage == TopicUsage::Deleted {
             self.retire(topic, Gate::Unknown, now);
             // The producers' sequence numbers would not match a recreated topic.
@@ -68,6 +74,7 @@ impl TopicMonitor {
         if idle_time < IDLE_TIMEOUT && !sabotage::retires_topics_eagerly() {
             return;
         }
+
         let is_healthy = topic.state.tracker.gate == Gate::Open
             && !topic.state.has_problem(now)
             && !self.blocks.contains(Some(topic.name));
@@ -91,10 +98,12 @@ impl TopicMonitor {
         self.retired_in_producers.len() >= active_topics.max(MIN_TOPICS_TO_RELEASE)
     }
 
+    /// Records that new producers are in use. They have no state for any retired topic.
     pub fn on_producers_created(&mut self) {
         self.retired_in_producers.clear();
     }
 
+    /// Stops monitoring the topic, unblocks it, and sets its gate to `gate`, which is `Stale` or `Unknown`.
     fn retire(&mut self, topic: &mut LockedTopic<'_>, gate: Gate, now: Instant) {
         topic.state.usage = TopicUsage::Retired;
         topic.state.tracker.enter(gate, now);
@@ -112,7 +121,7 @@ impl TopicMonitor {
         self.report(reports);
     }
 
-    /// Requests a replacement without hiding the reason of one that is pending.
+    /// Requests a replacement of the producers, unless one is already pending, whose reason must not be overwritten.
     fn plan_replacement(&mut self) {
         if self.health.replacement().is_none() {
             self.health.request_replacement(Replacement::Planned);

@@ -2,6 +2,9 @@
 //!
 //! A partition is *stalled* once an event has waited `STALL_TIMEOUT` for its acknowledgement. To *block* a topic is to report to the relay
 //! why it cannot be written to. `Report::Relane` makes the relay check again whether a partition accepts its queued events.
+//!
+//! Once per second, `monitor_shell` samples every topic with `observe_topic`, and passes the samples to `on_observed`.
+//! The cause of a stall is determined later, by `explain_stall`, when the topic's metadata has been fetched again.
 
 use std::collections::BTreeMap;
 
@@ -30,6 +33,7 @@ pub(in crate::sink::kafka) struct TopicProgress {
     long_waits: Vec<PartitionWait>,
 }
 
+// In these methods, `min_in_sync` is the topic's `min.insync.replicas`, and a `Replicas` is one partition's metadata.
 impl TopicMonitor {
     /// Records that the relay's memory window is full, so that the next sample applies a shorter timeout to silent leaders.
     pub fn on_window_full(&mut self) {
@@ -44,8 +48,10 @@ impl TopicMonitor {
     /// Samples one topic for [`Self::on_observed`], and records which of its leaders have acknowledged events.
     pub fn observe_topic(&mut self, topic: &mut TopicState, now: Instant) -> TopicProgress {
         topic.tracker.observe(&topic.partition_counters, now, |wait| {
+            // This runs for each partition that has had an acknowledgement since the previous sample.
             self.health.on_served(wait.leader, wait.age, now);
         });
+
         let long_waits = match &topic.tracker.stall {
             Some(stall) => {
                 stall.partitions.iter().map(|id| topic.tracker.wait_of(*id, now)).collect()
@@ -64,6 +70,7 @@ impl TopicMonitor {
         client: &ClientState,
         now: Instant,
     ) {
+        // Find each topic's longest stall. A partition that only queues behind others of a busy leader is not stalled.
         let mut stall_ages = BTreeMap::new();
         for (name, progress) in topics {
             let waits = progress.long_waits.iter();
@@ -74,6 +81,8 @@ impl TopicMonitor {
         }
         self.has_stall = !stall_ages.is_empty();
 
+        // A leader at its connection limit serves some producers and refuses the others. With several producers, a stall
+        // therefore times out even if its leader is not silent.
         if client.has_several_producers
             && let Some(longest) = stall_ages.values().max()
         {
@@ -125,6 +134,7 @@ impl TopicMonitor {
             }
         }
 
+        // Report the unavailable partition with the lowest number. If all are available, their leaders are at fault.
         if let Some((_, failure)) = unavailable.pop_first() {
             self.health.request_replacement(Replacement::Planned);
             // Attach the remediation, which tells the operator to start the brokers that are down.
@@ -146,16 +156,18 @@ impl TopicMonitor {
         now: Instant,
     ) {
         let mut is_starved = false;
-        let mut hanging = Vec::new();
+        let mut hanging_partitions = Vec::new();
         for replicas in stalled {
             let wait = topic.state.tracker.wait_of(replicas.partition as usize, now);
             match self.health.on_stall(replicas.leader, wait.age, now) {
                 StallVerdict::Slow => {}
                 StallVerdict::Starved => is_starved = true,
-                StallVerdict::Hanging => hanging.push(replicas.partition.cast_unsigned()),
+                StallVerdict::Hanging => {
+                    hanging_partitions.push(replicas.partition.cast_unsigned())
+                }
             }
         }
-        if !is_starved && hanging.is_empty() {
+        if !is_starved && hanging_partitions.is_empty() {
             return;
         }
 
@@ -168,9 +180,10 @@ impl TopicMonitor {
         }
 
         let failure = client.failure.clone().unwrap_or_else(|| no_progress(topic.name));
-        // Unless the failure is a rejection, `Report::Stalled` opens the circuit breaker of each partition whose leader is silent.
+        // If the broker is unavailable, as opposed to rejecting the client, `Report::Stalled` opens the circuit breaker of
+        // each partition whose leader is silent.
         if failure.is_unavailability() {
-            let reports = hanging.into_iter().map(|id| Report::Stalled {
+            let reports = hanging_partitions.into_iter().map(|id| Report::Stalled {
                 lane: partition::lane(topic.index, id),
                 destination: topic.name.to_owned(),
                 failure: failure.clone(),
@@ -183,6 +196,7 @@ impl TopicMonitor {
         let until = if topic.state.suspended_partitions.is_empty() {
             Until::Progressing(stall.acked)
         } else {
+            // `reopen_partitions` clears this block.
             Until::Cleared
         };
         self.block(Some(topic.name), failure, until);
@@ -208,12 +222,13 @@ impl TopicMonitor {
             // Newer brokers cap `min.insync.replicas` at the replication factor. Only a write shows whether this broker does, so a
             // partition with a lower replication factor is tried again after `PROGRESS_TIMEOUT`.
             let may_try = replicas.count >= min_in_sync || now >= *suspended_at + PROGRESS_TIMEOUT;
-            let required = min_in_sync.min(replicas.count);
-            if may_try && replicas.unavailability(topic.name, required).is_none() {
+            let required_in_sync = min_in_sync.min(replicas.count);
+            if may_try && replicas.unavailability(topic.name, required_in_sync).is_none() {
                 suspended_partitions.remove(&id);
                 announcements.push(Report::Relane(partition::lane(topic.index, id)));
             }
         }
+
         // The topic may have been recreated with fewer partitions.
         suspended_partitions
             .retain(|id, _| partitions.iter().any(|it| it.partition.cast_unsigned() == *id));

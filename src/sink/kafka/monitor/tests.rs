@@ -1,18 +1,34 @@
+//! Tests how the topic monitor reacts to missing topics, stalled partitions and cluster outages.
+//!
+//! [`MonitorFixture`] simulates a cluster with one topic. Its `leaders` hold the broker ID of each partition's leader, and
+//! `send` and `acknowledge` take a partition number. A partition is *stalled* after 10 s without an acknowledgement.
+//! `replacements` lists the reason for each replacement of the producers, and `take_reports` returns these labels:
+//!
+//! | Label | Report to the relay |
+//! |---|---|
+//! | An error code | The topic or the sink is blocked for this reason |
+//! | `unblocked` | That block has ended |
+//! | `announced` | The topic accepts events, and its partitions are known |
+//! | `relane` | One partition accepts events again |
+//! | `stalled` | A partition's leader is silent |
+
 mod fixture;
 mod histories;
 mod retirement;
 
 use rdkafka::error::RDKafkaErrorCode as Code;
 
-use self::fixture::MonitorFixture;
+use self::fixture::{MonitorFixture, NO_LEADER};
 use crate::sink::kafka::health::Replacement;
 use crate::sink::kafka::pool::ClusterState;
 
 #[test]
 fn a_missing_topic_is_reported_after_the_propagation_time_until_it_exists() {
+    // A topic without partitions is missing. That is tolerated at first, because new metadata takes time to propagate.
     let mut fixture = MonitorFixture::new(0);
     fixture.run(3);
     assert!(fixture.take_reports().is_empty());
+
     fixture.run(10);
     fixture.leaders = vec![1];
     fixture.run(5);
@@ -33,11 +49,12 @@ fn an_answer_from_before_a_closure_does_not_open_the_topic() {
 #[test]
 fn a_partition_without_a_leader_is_suspended_until_it_has_one() {
     let mut fixture = MonitorFixture::open(2);
-    fixture.leaders = vec![1, -1];
+    fixture.leaders = vec![1, NO_LEADER];
     fixture.send(1);
     fixture.run(15);
     assert_eq!(fixture.replacements, [Replacement::Planned]);
     assert!(fixture.send(0) && !fixture.send(1));
+
     fixture.leaders = vec![1, 2];
     fixture.run(5);
     assert_eq!(fixture.take_reports(), ["LEADER_NOT_AVAILABLE", "relane", "unblocked"]);
@@ -49,6 +66,7 @@ fn a_silent_leader_is_reported_until_it_acknowledges() {
     fixture.send(0);
     fixture.run(13);
     assert_eq!(fixture.cluster_state(), ClusterState::Degraded);
+
     fixture.acknowledge(0);
     fixture.run(1);
     assert_eq!(fixture.take_reports(), ["stalled", "NO_PROGRESS", "unblocked"]);
@@ -56,6 +74,7 @@ fn a_silent_leader_is_reported_until_it_acknowledges() {
 
 #[test]
 fn an_outage_does_not_count_as_a_leaders_silence() {
+    // The event waits through an outage of 90 s, and then for 9 s, which is just under the stall timeout.
     let mut fixture = MonitorFixture::open(1);
     fixture.send(0);
     fixture.is_reachable = false;
@@ -65,6 +84,7 @@ fn an_outage_does_not_count_as_a_leaders_silence() {
     assert_eq!(fixture.take_reports(), ["_TIMED_OUT", "unblocked"]);
     assert!(fixture.replacements.is_empty());
 
+    // Only the time since the outage makes the partition stall.
     fixture.run(10);
     assert_eq!(fixture.take_reports()[..2], ["stalled", "NO_PROGRESS"]);
 }
@@ -73,6 +93,7 @@ fn an_outage_does_not_count_as_a_leaders_silence() {
 fn occasional_failed_lookups_do_not_hide_a_silent_leader() {
     let mut fixture = MonitorFixture::open(1);
     fixture.send(0);
+    // Metadata requests fail for 5 s out of every 20 s, and the event is never acknowledged.
     for _ in 0..10 {
         fixture.is_reachable = false;
         fixture.run(5);
@@ -90,6 +111,8 @@ fn partitions_that_queue_for_a_slow_leader_are_healthy() {
         for partition in 0..100 {
             fixture.send(partition);
         }
+
+        // The leader serves one partition per second in turn, so each waits far longer than the stall timeout.
         for second in 0..300 {
             fixture.acknowledge(second % 100);
             fixture.send(second % 100);
@@ -109,11 +132,15 @@ fn a_partition_that_the_queue_keeps_passing_is_detected() {
         for partition in 0..21 {
             fixture.send(partition);
         }
+
+        // The leader serves partitions 0 to 19 in turn, and never partition 20.
         for second in 0..100 {
             fixture.acknowledge(second % 20);
             fixture.send(second % 20);
             fixture.run(1);
         }
+
+        // With several producers, the leader's connection limit may be the cause, so they are replaced.
         if has_several_producers {
             assert_eq!(fixture.replacements, [Replacement::TimedOut]);
         } else {

@@ -1,4 +1,7 @@
-//! A monitor with one topic, a simulated cluster and a clock that advances in seconds.
+//! Runs a topic monitor against a simulated cluster with one topic, for the monitor's tests.
+//!
+//! The fixture takes the place of `monitor_shell`, the relay and the brokers, and its clock advances in whole seconds.
+//! A *lookup* requests the topic's metadata. An idle topic is *retired*: it is not monitored until its next event.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -18,32 +21,41 @@ use crate::sink::kafka::monitor::{
 use crate::sink::kafka::pool::ClusterState;
 use crate::sink::kafka::topic::{Topic, Topics};
 
+/// The broker ID that Kafka reports as the leader of a partition that has none.
+pub(super) const NO_LEADER: i32 = -1;
+
+/// How often a healthy topic is looked up.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(20);
+const SOCKET_TIMEOUT: Duration = Duration::from_secs(18);
+const EVENT_BYTES: usize = 100;
+
 pub(super) struct MonitorFixture {
     pub(super) monitor: TopicMonitor,
     pub(super) topic: Arc<Topic>,
     pub(super) client: ClientState,
     pub(super) now: Instant,
+    /// Whether the simulated cluster answers lookups.
     pub(super) is_reachable: bool,
-    /// The leader of each partition in the cluster. It is empty if the topic is missing.
+    /// The broker ID of each partition's leader, indexed by partition. It is empty if the topic is missing.
     pub(super) leaders: Vec<i32>,
     pub(super) is_retired: bool,
+    /// Whether the monitor has last marked the sink as connected.
     pub(super) is_connected: bool,
+    /// The reason for each replacement of the producers so far.
     pub(super) replacements: Vec<Replacement>,
-    /// The destinations that the relay knows as blocked.
+    /// The topics that are currently reported as blocked. `None` stands for the whole sink.
     pub(super) blocked: Vec<Option<String>>,
+    /// The labels that [`Self::take_reports`] returns next.
     reports: Vec<String>,
 }
 
 impl MonitorFixture {
-    /// The topic is not known yet. Broker 1 leads all its partitions.
+    /// Creates a fixture whose topic has not been looked up yet. Broker 1 leads all partitions. With 0 `partitions`, the
+    /// topic does not exist.
     pub(super) fn new(partitions: usize) -> Self {
         let topic = Topics::default().add(&Arc::from("orders"));
         Self {
-            monitor: TopicMonitor::new(
-                ErrorContext::default(),
-                Duration::from_secs(20),
-                Duration::from_secs(18),
-            ),
+            monitor: TopicMonitor::new(ErrorContext::default(), REFRESH_INTERVAL, SOCKET_TIMEOUT),
             topic,
             client: ClientState { batch_size: 1000, has_several_producers: false, failure: None },
             now: Instant::now(),
@@ -57,6 +69,7 @@ impl MonitorFixture {
         }
     }
 
+    /// Creates a fixture whose topic has been looked up, and accepts events.
     pub(super) fn open(partitions: usize) -> Self {
         let mut fixture = Self::new(partitions);
         fixture.run(1);
@@ -76,7 +89,7 @@ impl MonitorFixture {
         let mut state = self.topic.lock();
         let is_open = state.request_lane(partition) && state.accepts_events(partition);
         if is_open {
-            state.on_sent(partition as usize, 100);
+            state.on_sent(partition as usize, EVENT_BYTES);
         }
         is_open
     }
@@ -88,6 +101,7 @@ impl MonitorFixture {
         counters.acked = counters.sent;
     }
 
+    /// Advances the clock, and runs the monitor's periodic work after each second.
     pub(super) fn run(&mut self, seconds: u64) {
         for _ in 0..seconds {
             self.now += Duration::from_secs(1);
@@ -108,7 +122,8 @@ impl MonitorFixture {
         self.monitor.cluster_state(self.is_connected, self.now)
     }
 
-    /// Returns a word for each new report, or the code for a block. Consecutive repeats are left out.
+    /// Returns a label for each report since the last call, without consecutive repeats. The label of `Report::Blocked` is
+    /// its error code. `announced` means that the topic has opened, and `changed` that its partition count has changed.
     pub(super) fn take_reports(&mut self) -> Vec<String> {
         self.reports.dedup();
         mem::take(&mut self.reports)
@@ -120,6 +135,7 @@ impl MonitorFixture {
         if due_at > now {
             return;
         }
+
         if !self.is_reachable {
             self.topic.lock().tracker.on_lookup(now);
             let lookup = FailedLookup {
@@ -130,12 +146,14 @@ impl MonitorFixture {
             self.monitor.on_lookup_failed(lookup, &self.client, now);
             return;
         }
+
         let answer = self.answer();
         self.monitor.on_broker_answered(now);
         self.perform_actions();
         self.topic.update(|topic| self.monitor.on_topic_answer(topic, &answer, &self.client, now));
     }
 
+    /// Returns what a lookup of the topic would find now.
     pub(super) fn answer(&self) -> TopicAnswer {
         let mut partitions = Vec::new();
         for (partition, leader) in (0..).zip(&self.leaders) {
@@ -146,6 +164,7 @@ impl MonitorFixture {
         } else {
             Lookup::Exists(partitions)
         };
+
         let state = self.topic.lock();
         TopicAnswer {
             gate: state.tracker.gate,
@@ -162,12 +181,14 @@ impl MonitorFixture {
         self.monitor.on_observed(&samples, acked, &self.client, self.now);
     }
 
+    /// Simulates a replacement of the producers, which purges the events in flight, if the monitor has requested one.
     fn replace_if_requested(&mut self) {
         let Some(reason) = self.monitor.health.replacement() else { return };
         self.replacements.push(reason);
         self.topic.lock().clear_in_flight();
         self.monitor.on_purged();
-        self.monitor.health.on_replaced(0, self.now);
+        let suspected_poison_events = 0;
+        self.monitor.health.on_replaced(suspected_poison_events, self.now);
     }
 
     fn perform_actions(&mut self) {
@@ -193,8 +214,9 @@ impl MonitorFixture {
         }
     }
 
+    /// Appends the report's label to `reports`, and keeps `blocked` up to date.
     fn record(&mut self, report: &Report) {
-        let word = match report {
+        let label = match report {
             Report::Blocked { destination, failure } => {
                 self.blocked.push(destination.clone());
                 failure.peer_code().unwrap()
@@ -209,6 +231,6 @@ impl MonitorFixture {
             Report::Room => "room",
             other => panic!("unexpected report: {other:?}"),
         };
-        self.reports.push(word.to_owned());
+        self.reports.push(label.to_owned());
     }
 }

@@ -1,9 +1,12 @@
 //! Checks the monitor's invariants on random histories of faults.
+//!
+//! The simulated topic has two partitions, and `fixture.leaders` holds the broker ID of each one's leader. Whatever has
+//! happened, both must accept events once the cluster is healthy again, and nothing may remain reported as blocked.
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
-use super::fixture::MonitorFixture;
+use super::fixture::{MonitorFixture, NO_LEADER};
 use crate::sink::kafka::pool::ClusterState;
 
 #[test]
@@ -12,6 +15,8 @@ fn no_history_strands_an_event_or_leaves_a_block() {
         let mut random = SmallRng::seed_from_u64(seed);
         let mut fixture = MonitorFixture::open(2);
         fixture.client.has_several_producers = random.random_bool(0.5);
+
+        // Apply 30 random changes, up to 30 s apart.
         for _ in 0..30 {
             change_something(&mut fixture, &mut random);
             for _ in 0..random.random_range(0..30_u32) {
@@ -19,6 +24,7 @@ fn no_history_strands_an_event_or_leaves_a_block() {
             }
         }
 
+        // Repair the cluster, and keep sending for longer than the monitor's longest backoff, which is 60 s.
         fixture.is_reachable = true;
         fixture.leaders = vec![1, 2];
         for _ in 0..90 {
@@ -38,8 +44,9 @@ fn change_something(fixture: &mut MonitorFixture, random: &mut SmallRng) {
     let partition = random.random_range(0..2_u32);
     match random.random_range(0..9_u32) {
         0 => fixture.is_reachable = random.random_bool(0.6),
+        // This deletes the topic.
         1 => fixture.leaders.clear(),
-        2 => fixture.leaders = vec![1, -1],
+        2 => fixture.leaders = vec![1, NO_LEADER],
         3 => fixture.leaders = vec![1, 2],
         4 => fixture.monitor.on_window_full(),
         5 | 6 => fixture.acknowledge(partition),
@@ -49,10 +56,13 @@ fn change_something(fixture: &mut MonitorFixture, random: &mut SmallRng) {
     }
 }
 
+/// Runs for one second, and asserts that the relay is told whenever a partition starts to accept events, and that a
+/// partition which accepts none has none in flight.
 fn run_checked_second(fixture: &mut MonitorFixture, seed: u64) {
     let was_open = [0, 1].map(|partition| fixture.topic.lock().accepts_events(partition));
     fixture.run(1);
     let reports = fixture.take_reports();
+    // These two reports tell the relay that the whole topic, or one partition, accepts events again.
     let is_announced = reports.iter().any(|it| it == "announced" || it == "relane");
 
     let state = fixture.topic.lock();

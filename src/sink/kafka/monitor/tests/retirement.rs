@@ -1,4 +1,17 @@
-//! Checks which topics are retired, and what their next event finds.
+//! Tests when the monitor *retires* a topic, which means that it stops monitoring it, and what happens at the next event.
+//!
+//! A healthy topic is retired after 60 s without an event, and a blocked one after 600 s. A *lookup* requests the topic's
+//! metadata, which the fixture does every 20 s while the topic is healthy. `fixture.leaders` has one broker ID per
+//! partition, and is empty if the topic is missing. `send` offers an event to a partition, and returns whether it was
+//! accepted. `take_reports` returns these labels:
+//!
+//! | Label | Meaning |
+//! |---|---|
+//! | An error code | The topic is reported as blocked for this reason |
+//! | `relane` | A lane is *announced* with `Report::Relane`, which makes the relay reassign the lane's events |
+//! | `announced` | The topic accepts events, and all its lanes are announced |
+//! | `changed` | The partition count has changed |
+//! | `room` | The relay may offer events again |
 
 use std::time::Duration;
 
@@ -8,6 +21,7 @@ use crate::sink::kafka::health::Replacement;
 use crate::sink::kafka::partition;
 use crate::sink::kafka::usage::TopicUsage;
 
+/// Returns a fixture whose topic has two partitions, and has just been retired.
 fn retired() -> MonitorFixture {
     let mut fixture = MonitorFixture::open(2);
     fixture.run(61);
@@ -39,11 +53,14 @@ fn a_topic_that_grew_while_retired_opens_only_with_its_new_count() {
     let state = fixture.topic.lock();
     assert_eq!(state.partition_counters.len(), 4);
     assert_eq!(state.pending_count, None, "the relay needs no new session");
+    // This time triggers the alert that keys have moved to other partitions.
     assert!(state.count_changed_at.is_some(), "the alert fires");
 }
 
 #[test]
 fn producers_that_cannot_use_a_new_count_are_replaced_before_the_topic_opens() {
+    // New producers are needed if the topic has lost a partition. They are also needed if it has grown and there are several
+    // producers, because lookups refresh only the first one's metadata.
     for (count, has_several_producers) in [(1, false), (4, true)] {
         let mut fixture = retired();
         fixture.client.has_several_producers = has_several_producers;
@@ -61,14 +78,20 @@ fn producers_that_cannot_use_a_new_count_are_replaced_before_the_topic_opens() {
 #[test]
 fn a_lower_count_is_announced_to_the_lanes_of_the_removed_partitions() {
     let mut fixture = retired();
-    fixture.topic.lock().announcement_number = Some(1);
+    // The relay has learned the old count from the first report in the sink's mailbox.
+    let report_number = 1;
+    fixture.topic.lock().announcement_number = Some(report_number);
+
     fixture.leaders = vec![1];
     fixture.send(1);
     fixture.run(1);
+
     fixture.topic.update(|topic| {
-        assert_eq!(topic.state.announced_count(1), None);
+        // That report says nothing about the new count.
+        assert_eq!(topic.state.announced_count(report_number), None);
         let removed = partition::lane(topic.index, 1);
-        assert!(matches!(topic.lane_announcements().pop(), Some(Report::Relane(lane)) if lane == removed));
+        let last_announcement = topic.lane_announcements().pop();
+        assert!(matches!(last_announcement, Some(Report::Relane(lane)) if lane == removed));
     });
 }
 
@@ -84,9 +107,13 @@ fn an_active_topic_keeps_its_count_until_the_next_session() {
 #[test]
 fn a_stale_partition_count_rejects_no_event() {
     retired().topic.update(|topic| {
-        assert!(!topic.state.request_lane(7));
+        // Partition 7 may have been added since the retirement, so its event must wait instead of being rejected.
+        let may_send = topic.state.request_lane(7);
+        assert!(!may_send);
+
         let awaited = partition::lane(topic.index, 7);
-        assert!(matches!(topic.lane_announcements().pop(), Some(Report::Relane(lane)) if lane == awaited));
+        let last_announcement = topic.lane_announcements().pop();
+        assert!(matches!(last_announcement, Some(Report::Relane(lane)) if lane == awaited));
     });
 }
 
@@ -120,11 +147,14 @@ fn a_deleted_literal_topic_stays_blocked() {
 #[test]
 fn a_missing_topic_is_blocked_only_while_its_events_are_retried() {
     let mut fixture = MonitorFixture::new(0);
+    // A parked event is retried every 300 s, which keeps the topic from being retired.
     for _ in 0..4 {
         fixture.send(0);
         fixture.run(300);
         assert!(!fixture.blocked.is_empty());
     }
+
+    // The retries stop, and the time since the last one exceeds 600 s.
     fixture.run(310);
     assert!(fixture.is_retired && fixture.blocked.is_empty());
 }
@@ -132,15 +162,21 @@ fn a_missing_topic_is_blocked_only_while_its_events_are_retried() {
 #[test]
 fn the_producers_are_replaced_once_most_of_their_topics_are_retired() {
     let mut monitor = retired().monitor;
+    // One retired topic is too few, even if no topic is active.
     assert!(!monitor.needs_new_producers(0));
+
+    // The topics with the indexes 0 to 199 are retired.
     monitor.retired_in_producers.extend(0..200_u32);
-    assert!(!monitor.needs_new_producers(800));
-    assert!(monitor.needs_new_producers(10));
+    let many_active_topics = 800;
+    let few_active_topics = 10;
+    assert!(!monitor.needs_new_producers(many_active_topics));
+    assert!(monitor.needs_new_producers(few_active_topics));
 }
 
 #[test]
 fn a_topic_is_not_retired_while_a_restart_could_repeat_its_events() {
     let mut fixture = MonitorFixture::open(2);
+    // A restart would redeliver the events that were read in the last 200 s.
     fixture.monitor.set_unconfirmed_age(Duration::from_secs(200));
     fixture.run(200);
     assert!(!fixture.is_retired);
