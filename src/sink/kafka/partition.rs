@@ -1,53 +1,59 @@
-//! Which partition a key belongs to (Java's answer, computed here), and the lane of a partition.
+//! Maps keys to partitions as Kafka's Java client does, and converts between partitions and lanes.
 //!
-//! Java's default partitioner hashes over *all* partitions, with or without a leader, so a key's place
-//! does not depend on which brokers happen to be up. Because it is computed here rather than in the
-//! client, the lane of an event is known before the event is handed over.
+//! Java's default partitioner hashes over *all* partitions, with or without a leader, so a key's partition does not
+//! depend on which brokers are up. The Kafka sink computes the partition itself, instead of leaving that to librdkafka,
+//! so that an event's lane is known before the event is sent.
+//!
+//! A lane's upper 32 bits are the topic's index in the sink's list of topics, and its lower 32 bits are the partition.
 
 use crate::sink::Lane;
 
-/// The partition in the lane of events whose topic's partitions are not known yet.
+/// The placeholder for the partition number while a topic's partition count is unknown.
 const UNKNOWN: u32 = u32::MAX;
 
-/// The partition of `key` among `partitions`, as Java's `DefaultPartitioner` computes it:
-/// `toPositive(murmur2(key)) % partitions`.
-pub(super) fn of_key(key: &[u8], partitions: u32) -> u32 {
-    (murmur2(key) & 0x7fff_ffff) % partitions.max(1)
+/// Returns the partition of `key`, as Java's `DefaultPartitioner` computes it:
+/// `toPositive(murmur2(key)) % partition_count`.
+pub(super) fn of_key(key: &[u8], partition_count: u32) -> u32 {
+    (murmur2(key) & 0x7fff_ffff) % partition_count.max(1)
 }
 
-/// The lane of a partition of the topic at `topic` in the table of topics.
-pub(super) fn lane(topic: u32, partition: u32) -> Lane {
-    Lane((u64::from(topic) << 32) | u64::from(partition))
+/// Returns the lane of one partition of a topic.
+pub(super) fn lane(topic_index: u32, partition: u32) -> Lane {
+    Lane((u64::from(topic_index) << 32) | u64::from(partition))
 }
 
-/// The lane in which events of a topic wait until its partitions are known; never open.
-pub(super) fn waiting_lane(topic: u32) -> Lane {
-    lane(topic, UNKNOWN)
+/// Returns the lane in which a topic's events wait until its partition count is known. Nothing is sent from this lane.
+pub(super) fn waiting_lane(topic_index: u32) -> Lane {
+    lane(topic_index, UNKNOWN)
 }
 
-/// The topic's place in the table, and the partition.
+/// Splits a lane into the topic's index and the partition number.
 pub(super) fn parts(Lane(lane): Lane) -> (u32, u32) {
     #[expect(clippy::cast_possible_truncation, reason = "each is a half")]
     ((lane >> 32) as u32, lane as u32)
 }
 
-/// `org.apache.kafka.common.utils.Utils.murmur2`.
+/// Computes the 32-bit Murmur2 hash, with the constants and steps of `org.apache.kafka.common.utils.Utils.murmur2`.
 fn murmur2(data: &[u8]) -> u32 {
     const SEED: u32 = 0x9747_b28c;
     const M: u32 = 0x5bd1_e995;
+
     let (words, tail) = data.as_chunks::<4>();
-    // Java's arrays have an `int` length: the low 32 bits are all that takes part.
+    // A Java array's length is an `int`, so only the low 32 bits of the length are hashed.
     #[expect(clippy::cast_possible_truncation, reason = "as in Java")]
     let mut hash = SEED ^ data.len() as u32;
     for word in words {
-        let mut k = u32::from_le_bytes(*word).wrapping_mul(M);
-        k ^= k >> 24;
-        hash = hash.wrapping_mul(M) ^ k.wrapping_mul(M);
+        let mut mixed = u32::from_le_bytes(*word).wrapping_mul(M);
+        mixed ^= mixed >> 24;
+        hash = hash.wrapping_mul(M) ^ mixed.wrapping_mul(M);
     }
+
     if !tail.is_empty() {
+        // Read the last one to three bytes as a little-endian integer.
         let rest = tail.iter().rev().fold(0, |rest, byte| (rest << 8) | u32::from(*byte));
         hash = (hash ^ rest).wrapping_mul(M);
     }
+
     hash ^= hash >> 13;
     hash = hash.wrapping_mul(M);
     hash ^ (hash >> 15)
@@ -59,6 +65,7 @@ mod tests {
 
     #[test]
     fn a18_keys_go_where_java_puts_them() {
+        // Each key is listed with its partition in topics of 4, 6 and 12 partitions.
         let cases: [(&str, [u32; 3]); 7] = [
             ("ord-1001", [2, 0, 6]),
             ("ord-1002", [0, 2, 8]),

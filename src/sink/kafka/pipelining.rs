@@ -10,7 +10,8 @@
 //! 2. A report without an offset proves nothing, and neither does any later report of its partition. Those events are sent again. This
 //!    also covers a broker that forgets a producer for another reason. If the offsets suggest that, every record counts as old from then on.
 //!
-//! The code is pure. All times are in milliseconds since 1970, like the timestamps of records.
+//! `submission` applies rule 1, and the producers' delivery callback applies rule 2. The *client* is librdkafka. This module
+//! does no I/O and reads no clock. All times are in milliseconds since 1970, like the timestamps of records.
 
 mod expiry;
 
@@ -25,7 +26,7 @@ use crate::sink::{DeliveryId, Lane};
 /// The offset that a broker answers with if it does not know the real one.
 pub(super) const UNKNOWN_OFFSET: i64 = -1;
 
-/// What the rules need to know about an event.
+/// The properties of an event that decide whether it can be pipelined, and how it is batched.
 #[derive(Clone, Copy, Debug)]
 pub struct RecordSummary {
     pub id: DeliveryId,
@@ -34,7 +35,7 @@ pub struct RecordSummary {
     pub size: usize,
 }
 
-/// How much the client is certain to put into one batch.
+/// The most records and bytes that the client is certain to put into a single batch.
 #[derive(Clone, Copy, Debug)]
 pub struct BatchLimit {
     pub records: usize,
@@ -71,12 +72,13 @@ pub struct PartitionPipelines<E> {
     expiry: ProducerExpiry,
 }
 
+/// The held and in-flight events of one partition, and what its delivery reports have shown.
 #[derive(Debug)]
 struct PartitionPipeline<E> {
     held: VecDeque<(RecordSummary, E)>,
     /// The events that the client has, in order. One that fails stays here, so that no later one counts as delivered.
     in_flight: VecDeque<SentRecord>,
-    /// How many of those had an old timestamp when they were sent, or when the expiry last changed.
+    /// How many records in `in_flight` have `is_old` set.
     old_in_flight: usize,
     /// Whether the events in flight may span several batches. The client does not reveal how it has batched them.
     may_have_several_batches: bool,
@@ -94,11 +96,13 @@ struct PartitionPipeline<E> {
 struct SentRecord {
     id: DeliveryId,
     timestamp_ms: i64,
+    /// Whether the timestamp was too old for pipelining when the record was sent, or when the expiry last changed.
     is_old: bool,
 }
 
 impl<E> PartitionPipelines<E> {
-    /// The expiry, including what the delivery reports have shown. The caller must pass it on to the next producers.
+    /// Returns the producer expiry, which is `Unpredictable` if the delivery reports have suggested a lost batch. The caller
+    /// must carry it over to the producers that replace these.
     pub fn expiry(&self) -> ProducerExpiry {
         self.expiry
     }
@@ -109,6 +113,7 @@ impl<E> PartitionPipelines<E> {
         if expiry == self.expiry {
             return;
         }
+
         self.expiry = expiry;
         for partition in self.partitions.values_mut() {
             for record in &mut partition.in_flight {
@@ -120,6 +125,7 @@ impl<E> PartitionPipelines<E> {
 
     /// Whether the partition's next event may go to the client at once. Otherwise the caller must [hold](Self::hold) it.
     pub fn may_send(&self, lane: Lane, now_ms: i64) -> bool {
+        // A partition's first event has no batch ahead of it.
         let Some(partition) = self.partitions.get(&lane) else { return true };
         partition.held.is_empty() && partition.is_remembered(self.expiry, now_ms)
     }
@@ -131,12 +137,13 @@ impl<E> PartitionPipelines<E> {
         partition.push_in_flight(record, self.expiry, now_ms);
     }
 
+    /// Queues an event until [`Self::release`] lets it go to the client.
     pub fn hold(&mut self, lane: Lane, record: RecordSummary, event: E) {
         self.partitions.entry(lane).or_default().held.push_back((record, event));
         self.holding.insert(lane);
     }
 
-    /// The partitions that can [release](Self::release) held events now, each with the first of them.
+    /// Returns the partitions that can [release](Self::release) held events now, each with its first held event.
     pub fn releasable(&self, now_ms: i64) -> impl Iterator<Item = (Lane, &E)> {
         self.holding.iter().filter_map(move |lane| {
             let partition = self.partitions.get(lane)?;
@@ -165,9 +172,14 @@ impl<E> PartitionPipelines<E> {
             bytes += record.size;
             let fits_single_batch = was_idle && limit.allows(records, bytes);
             let is_safe = fits_single_batch || partition.is_remembered(self.expiry, now_ms);
-            if !is_safe || !send(record, event) {
+            if !is_safe {
                 return;
             }
+            let was_sent = send(record, event);
+            if !was_sent {
+                return;
+            }
+
             partition.held.pop_front();
             partition.may_have_several_batches = !fits_single_batch;
             partition.push_in_flight(record, self.expiry, now_ms);
@@ -183,14 +195,16 @@ impl<E> PartitionPipelines<E> {
         }
         partition.track_offset(offset);
 
+        // Only the report of the oldest event in flight can prove a delivery.
         let Some(record) = partition.in_flight.front().copied().filter(|it| it.id == id) else {
             return ReportVerdict::BehindUndelivered;
         };
+
         if partition.acknowledged_ms.is_none() {
             partition.broker_omits_offsets = offset == UNKNOWN_OFFSET;
         }
-        let is_omitted = partition.broker_omits_offsets && offset == UNKNOWN_OFFSET;
-        if offset < 0 && !is_omitted && !sabotage::active(Fault::TrustMissingOffset) {
+        let is_omitted_by_broker = partition.broker_omits_offsets && offset == UNKNOWN_OFFSET;
+        if offset < 0 && !is_omitted_by_broker && !sabotage::active(Fault::TrustMissingOffset) {
             return ReportVerdict::NoOffset;
         }
 
@@ -202,6 +216,7 @@ impl<E> PartitionPipelines<E> {
         if partition.in_flight.len() <= 1 {
             partition.may_have_several_batches = false;
         }
+
         if partition.broker_omits_offsets {
             return ReportVerdict::DeliveredAtUnknownOffset;
         }
@@ -246,6 +261,7 @@ impl<E> PartitionPipeline<E> {
         self.was_last_report_inferred && !is_inferred(offset) && offset != self.expected_offset
     }
 
+    /// Predicts the next report's offset from this one. An inferred delivery is assumed to have had the expected offset.
     fn track_offset(&mut self, offset: i64) {
         self.was_last_report_inferred = is_inferred(offset);
         let assumed_offset = if is_inferred(offset) { self.expected_offset } else { offset };
@@ -263,7 +279,8 @@ impl<E> PartitionPipeline<E> {
     }
 }
 
-/// A delivery that librdkafka has inferred from that of a later batch has the client's own invalid offset, which is -1001.
+/// Whether librdkafka has inferred a delivery from that of a later batch. It then reports its own invalid offset, which
+/// is -1001.
 fn is_inferred(offset: i64) -> bool {
     offset < UNKNOWN_OFFSET
 }

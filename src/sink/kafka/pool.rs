@@ -1,4 +1,6 @@
-//! The life cycle of a sink's producers: when they accept events, and when they are replaced or resized.
+//! Decides when a Kafka sink's producers accept events, and when they are replaced or resized.
+//!
+//! The diagram shows the phases of the pool, and the [`Action`]s that lead from one to the next.
 //!
 //! ```text
 //!  Stopped ── Create ──▶ Running ── Connect ──▶ Connecting ──▶ Draining
@@ -6,11 +8,15 @@
 //!     └───── Replace ─────┘   └─────── Abandon ─────┴── Switch ───┘
 //! ```
 //!
-//! A broker accepts any first sequence number from a new producer, so a second batch could pass a rejected first one. A partition
-//! therefore changes its producer only together with all others, with nothing in flight, and with a reset that restarts the
-//! relay's slow start. A replacement interrupts any phase.
+//! A *replacement* purges the events in flight, and can interrupt any phase. A *resize* connects new producers, waits
+//! until the old ones have nothing in flight (the *drain*), and then switches. Independently of its phase, the pool is
+//! *open* while it accepts events, and otherwise *closed*.
 //!
-//! Pure: the time is an argument. The [driver](super::driver) supplies the observations and carries out the actions.
+//! A broker accepts any first sequence number from a new producer, so a second batch could overtake a rejected first one.
+//! A partition therefore changes its producer only together with all others, and with nothing in flight. `Report::Reset`
+//! then restarts the relay's *slow start*, which sends only one event per partition until that one is acknowledged.
+//!
+//! This module reads no clock. The sink's [driver](super::driver) supplies the observations and carries out the actions.
 
 mod assignment;
 mod scaling;
@@ -28,17 +34,19 @@ pub(super) use self::scaling::{ClusterState, STATISTICS_INTERVAL};
 use super::health::Replacement;
 use crate::sink::{Lane, Pace};
 
-/// Acknowledgements are collected for this long, so that the driver and the relay wake once for many.
+/// The normal interval between polls of the producers. It lets the driver and the relay wake once for many acknowledgements.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The poll interval while each event waits for the acknowledgement of the previous one.
 const ONE_BY_ONE_POLL_INTERVAL: Duration = Duration::from_micros(500);
+/// The poll interval while events are in flight, but the brokers have stopped acknowledging them.
 const SILENT_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The poll interval while nothing is in flight.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The brokers are silent if they acknowledge nothing for as long as the measured latency, within these limits.
 const MIN_SILENCE: Duration = Duration::from_secs(1);
 const MAX_SILENCE: Duration = Duration::from_secs(3);
-/// Limits a drain that progresses; silence ends it sooner. A drain needs a request for each busy partition, which takes 13 s for
-/// 128 partitions at 500 ms per write.
+/// How long a drain may take while acknowledgements keep arriving. It is abandoned sooner if the brokers are silent.
+/// A drain needs a request for each busy partition, which takes 13 s for 128 partitions at 500 ms per write.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A request from the relay to the driver.
@@ -46,30 +54,37 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) enum Command {
     /// Purge the events in flight, and accept none until a broker answers.
     Withdraw,
-    /// The window is full, so a hanging broker gets a shorter timeout.
+    /// Purge the events of a hanging broker after a shorter timeout than usual, because the relay's window is full.
     WithdrawStalled,
     /// Stop the sink. The events in flight may be acknowledged until this deadline.
     Stop(Instant),
 }
 
+/// The state of the producers and the cluster, which the driver passes to each [`Pool::step`].
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Observation {
+    /// Why the producers must be replaced, if they must.
     pub(super) replacement: Option<Replacement>,
-    /// False from a withdrawal until a broker answers.
+    /// Whether the sink may accept events. It is false from a [`Command::Withdraw`] until a broker answers.
     pub(super) accepts_events: bool,
     pub(super) cluster: ClusterState,
+    /// How the relay sends. It is `OneByOne` while the sink searches for the event that got a batch rejected.
     pub(super) pace: Pace,
-    /// The number of active topics.
+    /// The number of topics that are in use.
     pub(super) topics: usize,
-    /// The producers work, but should make way for new ones. That is a resize to the same size, so it repeats no event.
+    /// Whether working producers should be exchanged, because their properties are outdated or most of their topics are
+    /// unused. That is done as a resize to the same size, so it duplicates no event.
     pub(super) needs_renewal: bool,
-    /// The result of [`Action::Connect`], once there is one.
+    /// Whether [`Action::Connect`] has succeeded, or `None` if there is no result yet.
     pub(super) has_connected: Option<bool>,
 }
 
+/// What the driver must do next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Action {
+    /// Sleep for at most this long before the next step.
     Wait(Duration),
+    /// Carry out this command from the relay.
     Run(Command),
     /// Purge and close all producers, including those that are connecting.
     Replace(Replacement),
@@ -77,34 +92,41 @@ pub(super) enum Action {
     Create(usize),
     /// Connect this many producers in the background.
     Connect(usize),
-    /// Use the connected producers, and call [`Pool::on_created`]. No event was accepted for this long.
+    /// Use the connected producers, and call [`Pool::on_created`]. The value is how long the drain took.
     Switch(Duration),
-    /// Close the new producers, for this reason.
+    /// Cancel the resize, and close the new producers. The text is the reason to log.
     Abandon(&'static str),
-    /// Report that there is room, and call [`Pool::open`].
+    /// Tell the relay that it may send again, and call [`Pool::open`].
     Resume,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
+    /// There are no producers. `size` new ones are created when the backoff ends at `until`.
     Stopped { size: usize, until: Instant },
+    /// The producers are in use, and no resize is in progress.
     Running,
+    /// The producers of a resize are connecting, while the old ones still accept events.
     Connecting,
+    /// The new producers are connected. The pool is closed until the old ones have nothing in flight.
     Draining { since: Instant },
 }
 
 #[derive(Debug)]
 pub(super) struct Pool {
     phase: Phase,
-    /// The number of the report that the relay must take before it may send. `None` while no event is accepted.
+    /// The sequence number of the report that the relay must take from the sink's mailbox before it may send. Reports are
+    /// numbered from 1. It is `None` while the pool is closed.
     opened_by: Option<u64>,
     /// The pending commands, with at most one of each kind.
     commands: Vec<Command>,
-    /// Whether nothing was sent since the last withdrawal.
+    /// Whether nothing was sent since the last [`Command::Withdraw`], which makes another one unnecessary.
     is_withdrawn: bool,
-    /// The last acknowledgement, or the first send after an idle time.
+    /// The time of the last acknowledgement, or of the first send after an idle period.
     progress_at: Instant,
+    /// Maps partitions to producers, and counts the events in flight.
     assignment: Assignment,
+    /// Measures the load, and chooses the number of producers.
     scaling: Scaling,
 }
 
@@ -122,7 +144,8 @@ impl Pool {
         }
     }
 
-    /// Makes a new pool start with this many producers. It has fewer only while that many may be unable to connect.
+    /// Sets the initial and minimum number of producers. The pool falls below it only after a failure that may have been
+    /// caused by too many connections or threads.
     pub(super) fn with_min_size(mut self, min_size: usize) -> Self {
         self.assignment = Assignment::new(min_size);
         self.scaling.set_min_size(min_size);
@@ -133,7 +156,7 @@ impl Pool {
         self.assignment.size()
     }
 
-    /// Whether there is, or is about to be, a producer that the topic lookups do not use.
+    /// Whether the pool has more than one producer, or may be about to because its producers are changing.
     pub(super) fn has_several_producers(&self) -> bool {
         self.size() > 1 || self.phase != Phase::Running
     }
@@ -146,6 +169,7 @@ impl Pool {
             }
             self.is_withdrawn = true;
         }
+
         let kind = mem::discriminant(&command);
         let is_new = self.commands.iter().all(|queued| mem::discriminant(queued) != kind);
         if is_new {
@@ -154,14 +178,15 @@ impl Pool {
         is_new
     }
 
-    /// Returns the index of the producer for a partition's next event. Returns `None` if the pool is closed, or the relay has not
-    /// yet taken the report that opened it.
+    /// Returns the index of the producer for a partition's next event. `leader` is the broker ID of the partition's leader.
+    /// Returns `None` if the pool is closed, or if the report that opened it is not among the `reports_taken` by the relay.
     pub(super) fn admit(&mut self, lane: Lane, leader: i32, reports_taken: u64) -> Option<usize> {
         let opening_report = self.opened_by?;
         (reports_taken >= opening_report).then(|| self.assignment.producer(lane, leader))
     }
 
-    /// Returns whether the driver was idle, and must be woken.
+    /// Records that an event is in flight, and returns whether the driver was idle and must be woken. `now` is called only in
+    /// that case, to avoid reading the clock for every event.
     pub(super) fn on_sent(&mut self, lane: Lane, now: impl FnOnce() -> Instant) -> bool {
         let was_idle = self.assignment.in_flight() == 0;
         if was_idle {
@@ -172,6 +197,7 @@ impl Pool {
         was_idle
     }
 
+    /// Closes the pool because librdkafka's queue is full. A later step reopens it with [`Action::Resume`].
     pub(super) fn on_queue_full(&mut self) {
         self.opened_by = None;
     }
@@ -187,30 +213,33 @@ impl Pool {
         self.scaling.record(&self.assignment, acknowledged, now);
     }
 
+    /// Delays the creation of new producers until `end`, if the pool is stopped.
     pub(super) fn back_off(&mut self, end: Instant) {
         if let Phase::Stopped { until, .. } = &mut self.phase {
             *until = end;
         }
     }
 
-    /// The next attempt is for one producer, in case the process lacks threads or file descriptors.
+    /// Schedules another attempt to create producers at `until`. That attempt is for only one producer, in case the process
+    /// lacks threads or file descriptors.
     pub(super) fn on_creation_failed(&mut self, until: Instant) {
         self.phase = Phase::Stopped { size: 1, until };
         self.scaling.on_replaced(1);
     }
 
-    /// New producers have replaced all others.
+    /// Records that `size` new producers have replaced all others. The pool stays closed until [`Self::open`].
     pub(super) fn on_created(&mut self, size: usize, now: Instant) {
         self.phase = Phase::Running;
         self.assignment = Assignment::new(size);
         self.scaling.on_created(now);
     }
 
-    /// Accepts events once the relay has taken this report.
-    pub(super) fn open(&mut self, report: u64) {
-        self.opened_by = Some(report);
+    /// Opens the pool, with effect from when the relay has taken the report with this sequence number.
+    pub(super) fn open(&mut self, report_number: u64) {
+        self.opened_by = Some(report_number);
     }
 
+    /// Advances the state machine, and returns the driver's most urgent action.
     pub(super) fn step(&mut self, observed: Observation, now: Instant) -> Action {
         if let Some(stop) = self.commands.iter().find(|it| matches!(it, Command::Stop(_))) {
             self.opened_by = None;
@@ -219,24 +248,29 @@ impl Pool {
         if let Phase::Stopped { size, until } = self.phase {
             return if now < until { Action::Wait(until - now) } else { Action::Create(size) };
         }
+
         if let Some(command) = self.commands.pop() {
             return Action::Run(command);
         }
-        if let Some(why) = observed.replacement {
-            let size = match why {
+
+        if let Some(reason) = observed.replacement {
+            let size = match reason {
                 Replacement::Failed | Replacement::Planned => self.size(),
                 Replacement::Withdrawn => self.size().min(self.scaling.min_size()),
-                // A broker's limit on connections can cause a timeout, and only a resize tests the new connections.
+                // A broker's connection limit can cause a timeout or a disconnection, so restart with one producer. The pool
+                // then grows by resizing, which tests the new connections first.
                 _ => 1,
             };
             self.phase = Phase::Stopped { size, until: now };
             self.opened_by = None;
             self.scaling.on_replaced(size);
-            return Action::Replace(why);
+            return Action::Replace(reason);
         }
+
         if let Some(action) = self.resize(observed, now) {
             return action;
         }
+
         match self.phase {
             Phase::Draining { .. } => Action::Wait(POLL_INTERVAL),
             _ if self.opened_by.is_none() && observed.accepts_events => Action::Resume,
@@ -244,11 +278,14 @@ impl Pool {
         }
     }
 
+    /// Starts, advances or abandons a resize. Returns `None` if the driver has nothing to do for it now.
     fn resize(&mut self, observed: Observation, now: Instant) -> Option<Action> {
         let is_disturbed =
             self.is_silent(now) || !observed.accepts_events || observed.pace == Pace::OneByOne;
         let cluster = if is_disturbed { ClusterState::Degraded } else { observed.cluster };
-        let reason = match (self.phase, observed.has_connected) {
+
+        // Each arm either returns, or yields the reason to abandon the resize in progress.
+        let abandon_reason = match (self.phase, observed.has_connected) {
             (Phase::Running | Phase::Stopped { .. }, _) => {
                 let size = match self.scaling.decide(self.size(), cluster, observed.topics, now) {
                     Some(new_size) => new_size,
@@ -278,16 +315,19 @@ impl Pool {
             }
             (Phase::Draining { .. }, _) => "the events in flight were not acknowledged in time",
         };
+
         self.phase = Phase::Running;
         self.scaling.on_abandoned(now);
-        Some(Action::Abandon(reason))
+        Some(Action::Abandon(abandon_reason))
     }
 
+    /// Whether events are in flight, and the brokers have acknowledged none for longer than their latency explains.
     fn is_silent(&self, now: Instant) -> bool {
         let limit = self.scaling.latency().clamp(MIN_SILENCE, MAX_SILENCE);
         self.assignment.in_flight() > 0 && now > self.progress_at + limit
     }
 
+    /// Returns how long the driver may sleep before it polls the producers again.
     pub(super) fn poll_interval(&self, pace: Pace, now: Instant) -> Duration {
         match pace {
             _ if self.assignment.in_flight() == 0 => IDLE_POLL_INTERVAL,

@@ -1,9 +1,18 @@
-//! How long a cluster is trusted to remember a producer, and the limits on the age of records that follow from it.
+//! Models how long a cluster remembers an idempotent producer, and derives limits on the age of records from that.
+//!
+//! Kafka forgets a producer once the timestamp of its last record is older than `producer.id.expiration.ms`. It then
+//! accepts any sequence number, so a batch could overtake one that failed. `pipelining`, which allows several batches in
+//! flight per partition, avoids this with two limits that leave a wide safety margin:
+//!
+//! - A record is *old* after a quarter of the expiry. No further batch is sent behind it.
+//! - A record is *stale* after half of the expiry. The batches that are still in flight behind it are purged.
 
 const MINUTE_MS: i64 = 60_000;
-/// A shorter expiry leaves too little margin for clock skew, and for the driver's check for stale batches, which runs once a minute.
+/// The shortest expiry that allows pipelining. A shorter one leaves too little margin for clock skew, and for the check
+/// for stale batches, which runs only once a minute.
 const MIN_TRUSTED_EXPIRY_MS: i64 = 20 * MINUTE_MS;
-/// A longer expiry is treated like this one, because it may only be assumed, or be lowered while the relay runs.
+/// The cap on the expiry from which the limits are derived. A longer expiry may be only an assumed default, or an
+/// operator may lower it while the relay runs.
 const MAX_TRUSTED_EXPIRY_MS: i64 = 120 * MINUTE_MS;
 
 /// What the sink knows about when the cluster forgets a producer.
@@ -21,7 +30,7 @@ pub enum ProducerExpiry {
 impl ProducerExpiry {
     pub const KAFKA_DEFAULT: Self = Self::AfterMs(24 * 60 * MINUTE_MS);
 
-    /// Combines two findings. If they differ, the earlier expiry counts.
+    /// Returns the stricter of two expiries. An `Unknown` one is ignored.
     pub fn merge(self, other: Self) -> Self {
         match (self, other) {
             (Self::Unknown, known) | (known, Self::Unknown) => known,
@@ -40,11 +49,12 @@ impl ProducerExpiry {
         self.trusted_ms().is_none_or(|expiry_ms| age_ms > expiry_ms / 4)
     }
 
-    /// Whether the batches that are already in flight behind a record of this age must be withdrawn.
+    /// Whether the batches that are already in flight behind a record of this age must be purged.
     pub(super) fn is_stale(self, age_ms: i64) -> bool {
         self.trusted_ms().is_none_or(|expiry_ms| age_ms > expiry_ms / 2)
     }
 
+    /// Returns the capped expiry, or `None` if it is unknown, unpredictable or too short to allow pipelining.
     fn trusted_ms(self) -> Option<i64> {
         let Self::AfterMs(expiry_ms) = self else { return None };
         (expiry_ms >= MIN_TRUSTED_EXPIRY_MS).then_some(expiry_ms.min(MAX_TRUSTED_EXPIRY_MS))

@@ -1,18 +1,27 @@
+//! Tests when a partition may have several batches in flight, and which delivery reports are trusted.
+//!
+//! A broker forgets a producer once its last record is older than the *expiry*, and then no longer enforces the order of
+//! batches. A record is *old* after a quarter of the expiry: the events behind it are *held*, and *released* to librdkafka
+//! one batch at a time. Several batches in flight become *stale* after half of the expiry, and must then be purged.
+
 use super::ReportVerdict::{BehindUndelivered, Delivered, DeliveredAtUnknownOffset, NoOffset};
 use super::*;
 
+/// The current time, in milliseconds since 1970.
 const NOW: i64 = 1_800_000_000_000;
+/// A timestamp from three days ago.
 const OLD: i64 = NOW - 3 * 24 * 3_600_000;
 const MINUTE_MS: i64 = 60_000;
-// These two limits apply with Kafka's default expiry.
+// With Kafka's default expiry, which is capped at two hours, records become old and batches stale beyond these ages.
 const RECENT_MS: i64 = 30 * MINUTE_MS;
 const STALE_MS: i64 = 60 * MINUTE_MS;
 const LANE: Lane = Lane(7);
 const RECORD_BYTES: usize = 100;
 const THREE_RECORDS: BatchLimit = BatchLimit { records: 3, bytes: usize::MAX };
+/// The offset that librdkafka reports if it has only inferred a delivery from that of a later batch.
 const INFERRED_OFFSET: i64 = -1001;
 
-/// One partition, whose events are numbered from 0.
+/// Drives the pipeline of one partition, whose events get consecutive IDs from 0.
 #[derive(Default)]
 struct PartitionFixture {
     pipelines: PartitionPipelines<()>,
@@ -26,7 +35,7 @@ impl PartitionFixture {
         fixture
     }
 
-    /// Event 0 has this timestamp, and is delivered.
+    /// Creates a partition with Kafka's default expiry, and delivers event 0 with this timestamp.
     fn after_first_event(timestamp_ms: i64) -> Self {
         let mut fixture = Self::new(ProducerExpiry::KAFKA_DEFAULT);
         assert_eq!(fixture.submit(&[timestamp_ms]), [0]);
@@ -34,7 +43,7 @@ impl PartitionFixture {
         fixture
     }
 
-    /// Returns the events that are sent at once.
+    /// Submits one event per timestamp, and returns the IDs of those that are sent immediately instead of being held.
     fn submit(&mut self, timestamps: &[i64]) -> Vec<u64> {
         let mut sent = Vec::new();
         for &timestamp_ms in timestamps {
@@ -51,6 +60,7 @@ impl PartitionFixture {
         sent
     }
 
+    /// Releases the held events that may be sent now, and returns their IDs.
     fn release(&mut self, limit: BatchLimit) -> Vec<u64> {
         let is_releasable = self.pipelines.releasable(NOW).next().is_some();
         let mut sent = Vec::new();
@@ -62,10 +72,12 @@ impl PartitionFixture {
         sent
     }
 
+    /// Passes in a successful delivery report for the event `id`, and returns what it proves.
     fn report(&mut self, id: u64, offset: i64) -> ReportVerdict {
         self.pipelines.on_reported(LANE, DeliveryId(id), offset)
     }
 
+    /// Reports these events as delivered, each at an offset that equals its ID.
     fn deliver(&mut self, ids: &[u64]) {
         for id in ids {
             assert_eq!(self.report(*id, id.cast_signed()), Delivered);
@@ -84,6 +96,7 @@ fn old_records_go_one_batch_at_a_time() {
     partition.deliver(&[3]);
     assert_eq!(partition.release(BatchLimit { records: 9, bytes: 2 * RECORD_BYTES }), [4, 5]);
     partition.deliver(&[4, 5]);
+    // A batch always takes one record, even if that exceeds the limit on bytes.
     assert_eq!(partition.release(BatchLimit { records: 9, bytes: 1 }), [6]);
 }
 
@@ -104,6 +117,7 @@ fn an_old_record_interrupts_pipelining_until_a_recent_one_is_delivered() {
 fn an_event_that_the_client_refuses_stays_held() {
     let mut partition = PartitionFixture::after_first_event(OLD);
     partition.submit(&[OLD; 3]);
+    // The client accepts event 1, and refuses event 2.
     partition.pipelines.release(LANE, THREE_RECORDS, NOW, |record, ()| record.id.0 != 2);
     let held = partition.pipelines.take_held();
     assert_eq!(Vec::from_iter(held.iter().map(|(_, record, ())| record.id.0)), [2, 3]);
@@ -146,6 +160,7 @@ fn only_several_batches_become_stale_during_an_outage() {
 #[test]
 fn a_shorter_expiry_lowers_both_age_limits() {
     let mut partition = PartitionFixture::after_first_event(NOW);
+    // Records now become old after 10 minutes, and batches become stale after 20.
     partition.pipelines.learn_expiry(ProducerExpiry::AfterMs(40 * MINUTE_MS), NOW);
     assert_eq!(partition.submit(&[NOW - 10 * MINUTE_MS, NOW - 11 * MINUTE_MS, NOW]), [1, 2]);
     assert!(!partition.pipelines.has_stale_batches(NOW + 20 * MINUTE_MS));
@@ -156,6 +171,7 @@ fn a_shorter_expiry_lowers_both_age_limits() {
 fn only_an_unknown_expiry_ends_its_single_batches_when_a_long_one_is_learned() {
     for (expiry, released_afterwards) in [
         (ProducerExpiry::Unknown, vec![4, 5]),
+        // Pipelining needs an expiry of at least 20 minutes.
         (ProducerExpiry::AfterMs(19 * MINUTE_MS), vec![]),
         (ProducerExpiry::Unpredictable, vec![]),
     ] {
@@ -172,6 +188,7 @@ fn only_an_unknown_expiry_ends_its_single_batches_when_a_long_one_is_learned() {
 
 #[test]
 fn an_inferred_delivery_makes_the_expiry_unpredictable_unless_the_offsets_add_up() {
+    // If the inferred events 1 and 2 were really written, event 3 has offset 3.
     for (next_offset, expiry) in [
         (1, ProducerExpiry::Unpredictable),
         (3, ProducerExpiry::KAFKA_DEFAULT),
@@ -192,6 +209,7 @@ fn offsets_that_the_client_counts_up_from_an_unknown_one_are_unknown_too() {
     partition.submit(&[NOW]);
     partition.report(0, UNKNOWN_OFFSET);
     partition.submit(&[NOW; 3]);
+    // librdkafka numbers a batch's records from its base offset, even if that is -1.
     for (id, offset) in [(1, UNKNOWN_OFFSET), (2, 0), (3, 1)] {
         assert_eq!(partition.report(id, offset), DeliveredAtUnknownOffset);
     }

@@ -1,23 +1,28 @@
-//! Assigns each partition to one producer of the pool, and tracks the load on each connection. A partition keeps its producer,
-//! which preserves its order.
+//! Assigns each partition to one producer of the Kafka sink's pool, and tracks the load on each connection.
+//!
+//! A partition keeps its producer, which preserves its order. The pool starts a new assignment whenever its producers
+//! change. A producer is identified by its index in the pool, a partition by its lane, and a leader by its broker ID.
 
 use foldhash::HashMap;
 
 use crate::sink::Lane;
 use crate::sink::kafka::partition;
 
-/// A producer keeps statistics and the state of every partition for each topic that it has written. Topics get at most this many
-/// additional producers in total. The busiest ones send first, and so get them.
+/// Limits the producers that topics use beyond their first, summed over all topics. This bounds memory, because a
+/// producer keeps statistics and state for every partition of each topic that it has written to. The busiest topics tend
+/// to send first, so they get the extra producers.
 pub(super) const MAX_TOPIC_COPIES: usize = 256;
 
 #[derive(Debug)]
 pub(super) struct Assignment {
+    /// The number of producers.
     size: usize,
     partitions: HashMap<Lane, AssignedPartition>,
     /// The key is the leader's broker ID and the producer's index.
     connections: HashMap<(i32, usize), ConnectionLoad>,
-    /// The producers of each topic.
+    /// The producers that write to each topic, by the topic's index.
     topics: HashMap<u32, Vec<usize>>,
+    /// How much of [`MAX_EXTRA_TOPIC_PRODUCERS`] is used.
     topic_copies: usize,
     in_flight: usize,
 }
@@ -58,37 +63,51 @@ impl Assignment {
         self.in_flight
     }
 
-    /// The most partitions with events in flight on one connection.
+    /// Returns the number of partitions with events in flight on the busiest connection.
     pub(super) fn depth(&self) -> usize {
         self.connections.values().map(|it| it.busy).max().unwrap_or_default()
     }
 
-    /// Assigns a partition at its first event. A new leader does not change its producer.
+    /// Returns the partition's producer, and assigns one at the first call. If the leader has changed, the partition keeps its
+    /// producer, and its load moves to that producer's connection to the new leader.
     pub(super) fn producer(&mut self, lane: Lane, leader: i32) -> usize {
         let Some(known) = self.partitions.get_mut(&lane) else { return self.assign(lane, leader) };
         if known.leader != leader {
-            let busy = usize::from(known.in_flight > 0);
-            let old = self.connections.entry((known.leader, known.producer)).or_default();
-            old.assigned -= 1;
-            old.busy -= busy;
-            let new = self.connections.entry((leader, known.producer)).or_default();
-            new.assigned += 1;
-            new.busy += busy;
+            let is_busy = known.in_flight > 0;
+            let old_connection =
+                self.connections.entry((known.leader, known.producer)).or_default();
+            old_connection.assigned -= 1;
+            if is_busy {
+                old_connection.busy -= 1;
+            }
+
+            let new_connection = self.connections.entry((leader, known.producer)).or_default();
+            new_connection.assigned += 1;
+            if is_busy {
+                new_connection.busy += 1;
+            }
             known.leader = leader;
         }
         known.producer
     }
 
+    /// Chooses, records and returns the producer of a partition that has none yet.
     fn assign(&mut self, lane: Lane, leader: i32) -> usize {
-        let topic_producers = self.topics.entry(partition::parts(lane).0).or_default();
-        let may_add = topic_producers.is_empty() || self.topic_copies < MAX_TOPIC_COPIES;
-        let assigned =
-            |producer: usize| self.connections.get(&(leader, producer)).map_or(0, |it| it.assigned);
-        let candidates = (0..self.size).filter(|it| may_add || topic_producers.contains(it));
+        let (topic_index, _) = partition::parts(lane);
+        let topic_producers = self.topics.entry(topic_index).or_default();
+        let may_add_producer = topic_producers.is_empty() || self.topic_copies < MAX_TOPIC_COPIES;
+        let candidates = (0..self.size)
+            .filter(|producer| may_add_producer || topic_producers.contains(producer));
+
         // The least loaded connection wins. On a tie, a producer that already has the topic is preferred.
-        let producer = candidates
-            .min_by_key(|it| (assigned(*it), !topic_producers.contains(it)))
-            .unwrap_or_default();
+        let least_loaded = candidates.min_by_key(|producer| {
+            let connection = self.connections.get(&(leader, *producer));
+            let assigned_partitions = connection.map_or(0, |load| load.assigned);
+            let is_new_to_topic = !topic_producers.contains(producer);
+            (assigned_partitions, is_new_to_topic)
+        });
+        let producer = least_loaded.unwrap_or_default();
+
         if !topic_producers.contains(&producer) {
             if !topic_producers.is_empty() {
                 self.topic_copies += 1;
@@ -110,9 +129,11 @@ impl Assignment {
     }
 
     pub(super) fn on_acknowledged(&mut self, lane: Lane) {
-        let Some(partition) = self.partitions.get_mut(&lane).filter(|it| it.in_flight > 0) else {
+        let Some(partition) = self.partitions.get_mut(&lane) else { return };
+        if partition.in_flight == 0 {
             return;
-        };
+        }
+
         partition.in_flight -= 1;
         self.in_flight -= 1;
         if partition.in_flight == 0 {
