@@ -1,4 +1,8 @@
-//! One producer and its callbacks, which run in the driver's thread while it polls.
+//! Creates and polls one librdkafka producer, and implements its callbacks.
+//!
+//! The callbacks run in the thread of the sink's driver while it polls. They collect their results in [`Deliveries`],
+//! which all producers of a pool share. An event counts as acknowledged only if `pipelining` trusts its delivery report.
+//! After any failed delivery, the producers get no more events, and the driver replaces them.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -27,44 +31,51 @@ use crate::primitives::log_limit::LogLimit;
 use crate::primitives::sabotage::{self, Fault};
 use crate::sink::{DeliveryId, Lane, Outcome, RecordOffset, Report};
 
-/// librdkafka repeats itself without end: one line of a kind in this time is enough.
+/// The minimum time between two log lines of one facility, because librdkafka repeats its messages endlessly.
 const LOG_EVERY: Duration = Duration::from_secs(10);
 
 pub(super) type Producer = BaseProducer<Callbacks>;
 
-/// What belongs to one producer.
+/// The context of one producer, which receives its delivery reports, errors, logs and statistics.
 pub(super) struct Callbacks {
     shared: Arc<Shared>,
     deliveries: Arc<Deliveries>,
-    /// What to log in with, if that changes.
+    /// Receives the latest token or password. It is `None` if the credentials do not rotate.
     login: Option<Mutex<watch::Receiver<Newest>>>,
 }
 
-/// What the callbacks of all producers of a pool have collected.
+/// The delivery results and errors that the callbacks of a pool's producers have collected for the driver.
 #[derive(Default)]
 pub(super) struct Deliveries {
-    /// No producer may be given another event.
+    /// Whether a delivery or a producer has failed. If so, no producer may be given another event.
     has_failed: AtomicBool,
+    /// Each partition's events in flight, and those that are held back until its previous batch is acknowledged.
     pub(super) pipelines: Mutex<PartitionPipelines<HeldRecord>>,
     failures: Mutex<Vec<Failed>>,
+    /// The acknowledgements that have not been put into the relay's mailbox yet.
     acknowledged: Mutex<Vec<(Lane, Report)>>,
-    /// The clients' errors. They count only once the producers are in use.
+    /// The code and text of each connection error. They are buffered so that the errors of a resize's new producers affect
+    /// the sink only once those are in use.
     errors: Mutex<Vec<(Code, String)>>,
-    /// By librdkafka's facility.
+    /// The rate limit for each of librdkafka's log facilities.
     logs: Mutex<HashMap<String, LogLimit>>,
 }
 
+/// Creates a producer whose callbacks record their results in `deliveries`.
 pub(super) fn create(
     shared: &Arc<Shared>,
     mut properties: ClientConfig,
     deliveries: &Arc<Deliveries>,
 ) -> Result<Producer, Failure> {
-    static IS_MADE: AtomicBool = AtomicBool::new(false);
-    if sabotage::active(Fault::ForgetBrokers) && !IS_MADE.swap(true, Ordering::Relaxed) {
+    // A test can give the process's first producer an unreachable address, to simulate one that has lost its brokers.
+    static WAS_SABOTAGED: AtomicBool = AtomicBool::new(false);
+    if sabotage::active(Fault::ForgetBrokers) && !WAS_SABOTAGED.swap(true, Ordering::Relaxed) {
         properties.set("bootstrap.servers", "127.0.0.1:1");
     }
+
     // librdkafka refreshes the metadata of every topic that it has used, which would recreate a deleted one.
     properties.set("allow.auto.create.topics", "false");
+
     let callbacks = Callbacks {
         shared: Arc::clone(shared),
         deliveries: Arc::clone(deliveries),
@@ -74,7 +85,7 @@ pub(super) fn create(
     producer.map_err(|error| error::creation(&error))
 }
 
-/// Has the producer log in with the newest token or password from now on, if that changes.
+/// Gives the producer the latest token or password for its future logins, if that has changed since the last call.
 pub(super) fn log_in(producer: &Producer) {
     let Some(login) = &producer.context().login else { return };
     let mut login = login.lock();
@@ -87,12 +98,14 @@ pub(super) fn log_in(producer: &Producer) {
 pub(super) fn poll(producer: &Producer) {
     log_in(producer);
     let mut pending = producer.in_flight_count();
-    // Each poll takes one response.
+    // Each poll handles only one response, so repeat it for as long as the number of pending messages falls.
     loop {
         producer.poll(Duration::ZERO);
-        if std::mem::replace(&mut pending, producer.in_flight_count()) <= pending {
+        let still_pending = producer.in_flight_count();
+        if still_pending >= pending {
             break;
         }
+        pending = still_pending;
     }
 }
 
@@ -107,20 +120,24 @@ impl Deliveries {
         self.failures.lock().push(failed);
     }
 
-    /// Checks the client's report that an event was delivered. Returns the record's offset, or `UNKNOWN_OFFSET`.
+    /// Checks the client's report that an event was delivered. Returns the record's offset, or `UNKNOWN_OFFSET` if the broker
+    /// omits offsets. If the report cannot be trusted, returns the error code with which the delivery fails instead.
     fn verify(&self, lane: Lane, id: DeliveryId, offset: i64) -> Result<i64, Code> {
         match self.pipelines.lock().on_reported(lane, id, offset) {
             ReportVerdict::Delivered => Ok(offset),
             ReportVerdict::DeliveredAtUnknownOffset => Ok(UNKNOWN_OFFSET),
             ReportVerdict::NoOffset => Err(Code::NoOffset),
-            // The earlier event's failure is the one to diagnose.
+            // An earlier event of the partition has failed. Treat this one as purged, so that it is not blamed.
             ReportVerdict::BehindUndelivered => Err(Code::PurgeInflight),
         }
     }
 
-    /// Reports the errors and the acknowledged events. Returns the partition of each event.
+    /// Passes the collected errors to `shared`, and the acknowledgements to the relay. Returns each acknowledged event's lane.
     pub(super) fn report(&self, shared: &Shared) -> Vec<Lane> {
-        self.errors.lock().drain(..).for_each(|(code, reason)| shared.client_error(code, &reason));
+        for (code, reason) in self.errors.lock().drain(..) {
+            shared.client_error(code, &reason);
+        }
+
         let mut acknowledged = self.acknowledged.lock();
         let lanes = Vec::from_iter(acknowledged.iter().map(|(lane, _)| *lane));
         if !lanes.is_empty() {
@@ -130,6 +147,7 @@ impl Deliveries {
         lanes
     }
 
+    /// Whether a delivery has failed because the client reported success without an offset, which proves nothing.
     pub(super) fn has_report_without_offset(&self) -> bool {
         self.failures.lock().iter().any(|failed| failed.code == Code::NoOffset)
     }
@@ -146,7 +164,7 @@ impl ProducerContext for Callbacks {
         let id = DeliveryId(opaque as u64);
         let (Ok(message) | Err((_, message))) = result;
         let topics = self.shared.topics();
-        // Nothing is sent to a topic that is not in the table.
+        // The topic is always found, because the sink registers a topic before it sends to it.
         let Some(topic) = topics.find(message.topic()) else { return };
         let partition = u32::try_from(message.partition()).unwrap_or(u32::MAX);
         let lane = partition::lane(topic.index, partition);
@@ -171,10 +189,14 @@ impl ProducerContext for Callbacks {
         };
 
         topic.lock().on_acknowledged(partition as usize, offset);
+        // If the event was suspected of having got its batch rejected, this acknowledgement rules that out.
         failures::clear(&mut self.shared.suspects.lock(), id, lane);
-        // The offset is negative only if the broker never reports one.
-        let record = |offset| Outcome::Appended(RecordOffset { partition, offset });
-        let outcome = u64::try_from(offset).map_or(Outcome::Acknowledged, record);
+
+        let outcome = match u64::try_from(offset) {
+            Ok(offset) => Outcome::Appended(RecordOffset { partition, offset }),
+            // The offset is negative only if the broker never reports one.
+            Err(_) => Outcome::Acknowledged,
+        };
         self.deliveries.acknowledged.lock().push((lane, Report::Outcome(id, outcome)));
     }
 }
@@ -182,13 +204,16 @@ impl ProducerContext for Callbacks {
 impl ClientContext for Callbacks {
     fn log(&self, level: RDKafkaLogLevel, facility: &str, text: &str) {
         if matches!(level, RDKafkaLogLevel::Debug) || is_expected(facility, text) {
-            // Asked for by `debug`: all of it.
+            // Debug output is not rate-limited, because a user who sets the `debug` property wants all of it.
             tracing::debug!(target: "rdkafka", facility, "{text}");
             return;
         }
+
         if let Some(reason) = ended_unheard(facility, text) {
             self.deliveries.errors.lock().push((Code::BrokerTransportFailure, reason.to_owned()));
         }
+
+        // If the rate limit admits this line, it returns how many lines it has suppressed since the last one.
         let admitted = self
             .deliveries
             .logs
@@ -217,7 +242,8 @@ impl ClientContext for Callbacks {
     }
 }
 
-/// The error code does not tell: a message whose request timed out returns to the queue, and is purged from there.
+/// Whether the broker may have stored a message whose delivery failed. The error code does not show this, because a message
+/// whose request timed out returns to the queue, and is purged from there.
 #[expect(unsafe_code, reason = "rdkafka does not expose the status")]
 fn may_be_written(message: &BorrowedMessage<'_>) -> bool {
     // SAFETY: the pointer is valid while the message is borrowed, and the call only reads a field.
@@ -225,7 +251,7 @@ fn may_be_written(message: &BorrowedMessage<'_>) -> bool {
     status != rd_kafka_msg_status_t::RD_KAFKA_MSG_STATUS_NOT_PERSISTED
 }
 
-/// Bytes of a batch that holds this message alone.
+/// Returns the size in bytes of a batch that holds only this message.
 fn size_of(message: &BorrowedMessage<'_>) -> usize {
     let length = |bytes: Option<&[u8]>| bytes.map(<[u8]>::len);
     let headers = message.headers().into_iter().flat_map(|headers| headers.iter());
@@ -233,9 +259,9 @@ fn size_of(message: &BorrowedMessage<'_>) -> usize {
     size::batch_of_one(length(message.key()), length(message.payload()), headers)
 }
 
-/// Warnings that no operator can do anything about: that the guarantee on which order stands is called
-/// experimental, that a broker which has just started is still loading its state, and that the client has closed its
-/// bootstrap connection.
+/// Whether a log line is one of the warnings that need no action: `enable.gapless.guarantee`, on which ordering depends, is
+/// experimental; a broker that has just started is still loading its state; or the client has closed its bootstrap
+/// connection.
 fn is_expected(facility: &str, text: &str) -> bool {
     match facility {
         "CONFWARN" => text.contains("enable.gapless.guarantee"),
@@ -246,9 +272,9 @@ fn is_expected(facility: &str, text: &str) -> bool {
     }
 }
 
-/// The text of a line which says that a broker ended a connection before it had answered anything, as one
-/// does whose port is for TLS. Nothing else reports it.
+/// Returns the log line without its thread prefix if it says that a broker closed the connection before its first
+/// response, as a TLS listener does with a plaintext client. librdkafka reports this only in its log.
 fn ended_unheard<'a>(facility: &str, text: &'a str) -> Option<&'a str> {
-    let is_it = facility == "FAIL" && text.contains("in state APIVERSION_QUERY");
-    is_it.then(|| text.split_once("]: ").map_or(text, |(_thread, text)| text))
+    let is_handshake_failure = facility == "FAIL" && text.contains("in state APIVERSION_QUERY");
+    is_handshake_failure.then(|| text.split_once("]: ").map_or(text, |(_thread, text)| text))
 }

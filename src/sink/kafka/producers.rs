@@ -1,4 +1,8 @@
-//! The producers that start and end together: how they are created, connected, polled and emptied.
+//! Creates, connects, polls and closes the producers of a Kafka sink's pool.
+//!
+//! The sink's driver always replaces them together, so they share one record of deliveries. To *purge* a producer is to
+//! fail all its unacknowledged events. An event is *held* if it waits outside librdkafka until its partition's previous
+//! batch is acknowledged. The methods that send and hold events are in `submission`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,25 +23,38 @@ use crate::sink::{Lane, Pace};
 
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
+/// How long a drain waits for working producers: without any progress, and in total.
+const DRAIN_PROGRESS_TIMEOUT: Duration = Duration::from_millis(500);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a drain waits for producers that have had a fatal error: without any progress, and in total.
+const FATAL_DRAIN_PROGRESS_TIMEOUT: Duration = Duration::from_millis(100);
+const FATAL_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long to wait for the delivery reports of purged events.
+const PURGE_TIMEOUT: Duration = Duration::from_secs(2);
+
 pub(super) struct Producers {
     shared: Arc<Shared>,
-    /// It also looks up topics.
+    /// The first producer, which the monitor also uses to request the metadata of topics.
     pub(super) first: Arc<Producer>,
     others: Vec<Producer>,
     pub(super) deliveries: Arc<Deliveries>,
-    /// The most that a batch holds, in bytes.
+    /// The producers' `batch.size`, in bytes.
     pub(super) batch_size: u32,
+    /// The limits that librdkafka applies to a message and to a batch.
     pub(super) limits: ClientLimits,
-    /// Whether the cluster had been identified when their properties were chosen.
+    /// Whether the cluster's ID was known when the producers' properties were chosen.
     was_cluster_known: bool,
 }
 
 impl Producers {
-    /// Their batches suit the topics that are known by now.
-    pub(super) fn new(shared: &Arc<Shared>, size: usize, pace: Pace) -> Result<Self, Failure> {
+    /// Creates `count` producers, with a batch size that every known topic accepts. With `Pace::OneByOne`, each batch holds a
+    /// single event.
+    pub(super) fn new(shared: &Arc<Shared>, count: usize, pace: Pace) -> Result<Self, Failure> {
         Self::with_batch_size(
             shared,
-            size,
+            count,
             pace,
             shared.topics().batch_size(properties::batch_size(&shared.client)),
         )
@@ -45,7 +62,7 @@ impl Producers {
 
     fn with_batch_size(
         shared: &Arc<Shared>,
-        size: usize,
+        count: usize,
         pace: Pace,
         batch_size: u32,
     ) -> Result<Self, Failure> {
@@ -54,9 +71,10 @@ impl Producers {
         let properties = properties::for_cluster(&shared.producer, cluster);
         let properties = properties::paced(&properties, pace, batch_size);
         let limits = ClientLimits::of(&properties);
+
         let create = || producer::create(shared, properties.clone(), &deliveries);
         let first = Arc::new(create()?);
-        let others = (1..size).map(|_| create()).collect::<Result<_, _>>()?;
+        let others = (1..count).map(|_| create()).collect::<Result<_, _>>()?;
         Ok(Self {
             shared: Arc::clone(shared),
             first,
@@ -68,42 +86,49 @@ impl Producers {
         })
     }
 
-    /// Producers that have each reached every leader. `None` if one of them cannot. It blocks.
-    pub(super) fn connect(shared: &Arc<Shared>, size: usize, batch_size: u32) -> Option<Self> {
-        let producers = Self::with_batch_size(shared, size, Pace::SlowStart, batch_size).ok()?;
-        let mut by_leader = BTreeMap::new();
+    /// Creates `count` producers, and blocks until each has reached every leader that the sink writes to. Returns `None` if
+    /// one of them cannot.
+    pub(super) fn connect(shared: &Arc<Shared>, count: usize, batch_size: u32) -> Option<Self> {
+        let producers = Self::with_batch_size(shared, count, Pace::SlowStart, batch_size).ok()?;
+
+        // Only a request for one of its partitions makes the client connect to a leader, so pick one partition per leader.
+        let mut partition_by_leader = BTreeMap::new();
         for topic in &shared.topics().list {
             let state = topic.lock();
-            for (partition, leader) in
-                state.tracker.leaders.iter().filter(|(_, leader)| **leader >= 0)
-            {
-                if u32::try_from(*partition).is_ok_and(|it| state.accepts_events(it)) {
-                    by_leader
+            for (partition, leader) in &state.tracker.leaders {
+                let has_leader = *leader >= 0;
+                if has_leader && u32::try_from(*partition).is_ok_and(|id| state.accepts_events(id))
+                {
+                    let partition = i32::try_from(*partition).ok()?;
+                    partition_by_leader
                         .entry(*leader)
-                        .or_insert((Arc::clone(&topic.name), i32::try_from(*partition).ok()?));
+                        .or_insert((Arc::clone(&topic.name), partition));
                 }
             }
         }
-        let connect = |producer: &Producer| {
+
+        let reaches_all_leaders = |producer: &Producer| {
             producer::log_in(producer);
-            // Only a request for one of its partitions makes the client connect to a leader.
-            by_leader.values().all(|(topic, partition)| {
+            // Fetch the topic's metadata, and then make a request that only the partition's leader can answer.
+            partition_by_leader.values().all(|(topic, partition)| {
                 matches!(look(producer.client(), topic), Ok(Lookup::Exists(_)))
                     && producer.client().fetch_watermarks(topic, *partition, PATIENCE).is_ok()
             })
         };
+
+        // Connect in parallel. A thread that cannot start, or that panics, counts as a failure.
         let has_connected = thread::scope(|scope| {
-            let threads = Vec::from_iter(
-                producers
-                    .iter()
-                    .map(|it| thread::Builder::new().spawn_scoped(scope, || connect(it))),
-            );
-            threads.into_iter().all(|it| it.is_ok_and(|thread| thread.join().unwrap_or(false)))
+            let threads = Vec::from_iter(producers.iter().map(|producer| {
+                thread::Builder::new().spawn_scoped(scope, || reaches_all_leaders(producer))
+            }));
+            threads
+                .into_iter()
+                .all(|spawned| spawned.is_ok_and(|thread| thread.join().unwrap_or(false)))
         });
         has_connected.then_some(producers)
     }
 
-    /// Whether the cluster has turned out to need other properties than those that they were created with.
+    /// Whether the producers were created before the cluster turned out to be Redpanda, which needs other properties.
     pub(super) fn has_outdated_properties(&self) -> bool {
         !self.was_cluster_known && self.shared.cluster.get().is_some_and(properties::is_redpanda)
     }
@@ -120,17 +145,18 @@ impl Producers {
         self.iter().find_map(|it| it.client().fatal_error())
     }
 
-    /// Runs the callbacks, reports the acknowledged events, and sends those that waited for them. Returns the partition of each
-    /// acknowledged event.
+    /// Runs the callbacks, reports the acknowledged events, and sends the held events that waited for them. Returns the lane
+    /// of each acknowledged event.
     pub(super) fn poll(&self) -> Vec<Lane> {
         self.iter().for_each(producer::poll);
+        // Update how long brokers are known to remember a producer ID, which decides whether events must be held.
         self.synchronize_expiry(&self.shared);
         let acknowledged = self.deliveries.report(&self.shared);
         self.release_held();
         acknowledged
     }
 
-    /// Gives the events in flight a short time, and then purges them.
+    /// Empties the producers before a replacement. It waits briefly for the events in flight, and purges the rest.
     pub(super) fn drain(&self) {
         self.purge_held();
         // librdkafka treats a report without an offset as a success, and would keep writing events that must all be retried.
@@ -140,14 +166,19 @@ impl Producers {
             }
         }
 
-        let is_alive = |it: &Producer| it.client().fatal_error().is_none();
-        self.flush(is_alive, Duration::from_millis(500), Duration::from_secs(5));
-        // A fatal error stops a producer, so only the responses that are under way still arrive.
-        self.flush(|it| !is_alive(it), Duration::from_millis(100), Duration::from_secs(1));
+        let is_alive = |producer: &Producer| producer.client().fatal_error().is_none();
+        self.flush(is_alive, DRAIN_PROGRESS_TIMEOUT, DRAIN_TIMEOUT);
+        // A fatal error stops a producer, so only the responses to requests that it has already sent still arrive.
+        self.flush(
+            |producer| !is_alive(producer),
+            FATAL_DRAIN_PROGRESS_TIMEOUT,
+            FATAL_DRAIN_TIMEOUT,
+        );
         self.purge();
     }
 
-    /// The same until `deadline` or the first failure.
+    /// Empties the producers when the sink stops. It waits for the events in flight until `deadline` or the first failure, and
+    /// purges the rest.
     pub(super) fn close(&self, deadline: Instant) {
         self.release_held();
         let timeout = deadline.saturating_duration_since(Instant::now());
@@ -155,24 +186,39 @@ impl Producers {
         self.purge();
     }
 
+    /// Fails all held, queued and in-flight events, and waits for their delivery reports.
     fn purge(&self) {
         self.purge_held();
-        self.iter().for_each(|it| it.purge(PurgeConfig::default().queue().inflight()));
-        let timeout = Duration::from_secs(2);
-        self.flush(|_| true, timeout, timeout);
+        for producer in self.iter() {
+            producer.purge(PurgeConfig::default().queue().inflight());
+        }
+        self.flush(|_| true, PURGE_TIMEOUT, PURGE_TIMEOUT);
     }
 
-    /// Polls until the awaited producers are empty, or have made no progress for `silence`.
-    fn flush(&self, is_awaited: impl Fn(&Producer) -> bool, silence: Duration, timeout: Duration) {
-        let count =
-            || self.iter().filter(|it| is_awaited(it)).map(Producer::in_flight_count).sum::<i32>();
+    /// Polls until the producers that `is_awaited` selects have nothing in flight. It returns early after `progress_timeout`
+    /// without progress, or after `timeout` in total.
+    fn flush(
+        &self,
+        is_awaited: impl Fn(&Producer) -> bool,
+        progress_timeout: Duration,
+        timeout: Duration,
+    ) {
+        let count_in_flight = || {
+            self.iter()
+                .filter(|producer| is_awaited(producer))
+                .map(Producer::in_flight_count)
+                .sum::<i32>()
+        };
         let start = Instant::now();
-        let mut in_flight = count();
+        let mut in_flight = count_in_flight();
         let mut progress_at = start;
-        while in_flight > 0 && start.elapsed() < timeout && progress_at.elapsed() < silence {
+        while in_flight > 0 && start.elapsed() < timeout && progress_at.elapsed() < progress_timeout
+        {
             thread::park_timeout(DRAIN_POLL_INTERVAL);
             self.poll();
-            if std::mem::replace(&mut in_flight, count()) != in_flight {
+            let still_in_flight = count_in_flight();
+            if still_in_flight != in_flight {
+                in_flight = still_in_flight;
                 progress_at = Instant::now();
             }
         }
@@ -180,7 +226,8 @@ impl Producers {
 }
 
 impl Drop for Producers {
-    /// In parallel, because each waits for its threads. One that gets no thread is dropped in place.
+    /// Drops the additional producers in parallel, because each blocks until librdkafka's threads have ended. If no thread
+    /// can be started for a producer, it is dropped on the current one.
     fn drop(&mut self) {
         thread::scope(|scope| {
             for producer in self.others.drain(..) {

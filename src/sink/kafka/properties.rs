@@ -1,4 +1,8 @@
-//! librdkafka's properties: the user's, and those that the guarantees need.
+//! Builds the librdkafka configuration of a Kafka sink's clients.
+//!
+//! [`client`] applies the user's properties on top of the relay's defaults. [`producer`] adds the properties that the
+//! delivery guarantees depend on, which the user cannot override. Whenever producers are created, [`for_cluster`] and
+//! [`with_batching`] adapt the result.
 
 use std::env;
 use std::str::FromStr;
@@ -11,15 +15,15 @@ use super::pool::STATISTICS_INTERVAL;
 use crate::config::KafkaConfig;
 use crate::sink::Pace;
 
-/// `batch.size` unless something asks for less: librdkafka's default.
+/// librdkafka's default for `batch.size`.
 const BATCH_SIZE: u32 = 1_000_000;
 
-/// `socket.timeout.ms` unless it is set, in ms: how long a broker may owe an answer before its connection
-/// is given up. Nothing else notices a connection that a firewall dropped without telling either end.
+/// The default for `socket.timeout.ms`, which is how long the client waits for a response before it closes the connection.
+/// Nothing else detects a connection that a firewall has silently dropped.
 const SOCKET_TIMEOUT: u32 = 18_000;
 
-/// Requests that may stand in line, each of which a broker may take `request.timeout.ms` for: it answers
-/// one at a time, five are with it, and one waits for its turn.
+/// How many requests can be pending on a connection: five in flight, and one waiting in the client. A broker answers them
+/// one at a time, and may take `request.timeout.ms` for each.
 const REQUESTS_IN_LINE: u32 = 6;
 
 /// Azure Event Hubs requires a `request.timeout.ms` above 20 s, and recommends 30 to 60 s.
@@ -30,18 +34,21 @@ const EVENT_HUBS_SOCKET_TIMEOUT: u32 = 60_000;
 /// would turn a disk stall into an election, so Redpanda gets librdkafka's default.
 const REDPANDA_REQUEST_TIMEOUT_MS: u32 = 30_000;
 
-/// librdkafka's own ceiling of `message.max.bytes`.
+/// The highest `message.max.bytes` that librdkafka accepts.
 const MESSAGE_MAX: usize = 1_000_000_000;
 
-/// Bytes that the client may hold beyond the window, for keys and headers made by templates.
+/// The room that the client's size limits leave for the keys and headers that templates add to an event.
 const SLACK: usize = 1024 * 1024;
 
-/// Properties of every client of a sink: the user's, on top of defaults of ours.
+/// Returns the properties that all clients of a sink share: the relay's defaults, overridden by the user's properties.
 ///
-/// With `creates_nothing`, brokers do not create a topic because of a question about it: librdkafka says so
-/// in every metadata request, whatever kind of client it is (`rdkafka_metadata.c`; brokers from 0.11 on heed
-/// it).
-pub(super) fn client(config: &KafkaConfig, client_id: &str, creates_nothing: bool) -> ClientConfig {
+/// With `disable_auto_creation`, a metadata request does not make the brokers create a missing topic. librdkafka sends
+/// that flag for every kind of client (`rdkafka_metadata.c`), and brokers honor it from version 0.11.
+pub(super) fn client(
+    config: &KafkaConfig,
+    client_id: &str,
+    disable_auto_creation: bool,
+) -> ClientConfig {
     let is_event_hubs = is_event_hubs(&config.brokers.join(","));
     let socket_timeout = if is_event_hubs { EVENT_HUBS_SOCKET_TIMEOUT } else { SOCKET_TIMEOUT };
     let mut client = ClientConfig::new();
@@ -51,61 +58,67 @@ pub(super) fn client(config: &KafkaConfig, client_id: &str, creates_nothing: boo
         .set("linger.ms", "0")
         .set("socket.keepalive.enable", "true")
         .set("socket.timeout.ms", socket_timeout.to_string())
-        // After an outage events wait for this, not for the broker.
+        // Keep this short, because it delays the events after a broker has come back.
         .set("reconnect.backoff.max.ms", "2000")
         .set("enable.metrics.push", "false")
         .set("metadata.recovery.strategy", "rebootstrap");
-    // An OpenSSL that came with the program looks for root certificates where its own build has them, which
-    // is nowhere. These variables it heeds, like the rest of the relay.
+
+    // A bundled OpenSSL looks for root certificates in a directory of its own build, which does not exist, so let librdkafka
+    // probe the usual locations. If one of these variables is set, OpenSSL honors it, as the rest of the relay does.
     if ["SSL_CERT_FILE", "SSL_CERT_DIR"].iter().all(|name| env::var_os(name).is_none()) {
         client.set("ssl.ca.location", "probe");
     }
+
     for (name, value) in &config.properties {
         client.set(name, value.expose());
     }
     let debug = config.properties.contains_key("debug");
     client.set_log_level(if debug { RDKafkaLogLevel::Debug } else { RDKafkaLogLevel::Info });
     client.set("bootstrap.servers", config.brokers.join(","));
-    if creates_nothing {
+    if disable_auto_creation {
         client.set("allow.auto.create.topics", "false");
     }
     client
 }
 
-/// Adds to a client's properties what a producer needs to keep the guarantees.
+/// Returns the `client` properties plus those that a producer needs to keep the delivery guarantees.
 pub(super) fn producer(
     client: &ClientConfig,
     window_bytes: usize,
     max_event_size: usize,
 ) -> ClientConfig {
-    let most = |value: usize, limit: usize| value.clamp(1, limit).to_string();
-    let int = usize::try_from(i32::MAX).unwrap_or(usize::MAX);
-    let message = max_event_size.saturating_mul(2).saturating_add(SLACK);
-    // An event that alone exceeds the client's queue would be refused for ever.
-    let queue = window_bytes.saturating_add(message).div_ceil(1024);
-    // A replica that hangs holds an acknowledgement up for `replica.lag.time.max.ms`, 30 s. The broker says
-    // so by then and is asked again, while one that says nothing is gone.
+    let capped = |value: usize, limit: usize| value.clamp(1, limit).to_string();
+    let max_int_property = usize::try_from(i32::MAX).unwrap_or(usize::MAX);
+    // A message can be larger than its event, because a route may re-encode the payload, and adds a key and headers.
+    let max_message_bytes = max_event_size.saturating_mul(2).saturating_add(SLACK);
+    // The queue holds the window plus one message. An event that alone exceeded the queue could never be sent.
+    let queue_kib = window_bytes.saturating_add(max_message_bytes).div_ceil(1024);
+
+    // A hanging replica delays an acknowledgement for `replica.lag.time.max.ms`, which is 30 s. With this request timeout, a
+    // live broker answers all pending requests with a retriable error before the socket times out. A socket timeout
+    // therefore means that the broker is unavailable.
     let socket_timeout = number(client, "socket.timeout.ms").unwrap_or(SOCKET_TIMEOUT);
     let request_timeout = socket_timeout / (REQUESTS_IN_LINE + 1);
     let is_event_hubs = client.get("bootstrap.servers").is_some_and(is_event_hubs);
-    let least = if is_event_hubs { EVENT_HUBS_REQUEST_TIMEOUT } else { 1 };
+    let min_request_timeout = if is_event_hubs { EVENT_HUBS_REQUEST_TIMEOUT } else { 1 };
+
     let mut producer = client.clone();
     producer
-        .set("request.timeout.ms", request_timeout.max(least).to_string())
-        // For the throttle times.
+        .set("request.timeout.ms", request_timeout.max(min_request_timeout).to_string())
+        // The statistics carry the brokers' throttle times.
         .set("statistics.interval.ms", STATISTICS_INTERVAL.as_millis().to_string())
         .set("acks", "all")
         .set("enable.idempotence", "true")
         .set("enable.gapless.guarantee", "true")
         .set("message.timeout.ms", "0")
-        // The longest that does not overflow: a failed delivery must be our decision, never the client's,
-        // which fails what waits and then goes on with what comes later.
+        // Wait for a missing topic for the longest time that does not overflow. Only the relay may fail a delivery, because
+        // the client would fail the queued events and then continue with later ones.
         .set("topic.metadata.propagation.max.ms", "2000000")
-        .set("message.max.bytes", most(message, MESSAGE_MAX))
-        // No limit: the relay's window bounds their number, while the client still counts those that it has
-        // just reported.
+        .set("message.max.bytes", capped(max_message_bytes, MESSAGE_MAX))
+        // 0 disables the limit. The relay's window already bounds the number of events, and the client's own count
+        // includes events that it has just reported.
         .set("queue.buffering.max.messages", "0")
-        .set("queue.buffering.max.kbytes", most(queue, int));
+        .set("queue.buffering.max.kbytes", capped(queue_kib, max_int_property));
     producer
 }
 
@@ -116,8 +129,11 @@ pub(super) fn for_cluster(
 ) -> ClientConfig {
     let mut adapted = producer.clone();
     if cluster.is_some_and(is_redpanda) {
-        let derived: u32 = number(producer, "request.timeout.ms").unwrap_or_default();
-        adapted.set("request.timeout.ms", derived.max(REDPANDA_REQUEST_TIMEOUT_MS).to_string());
+        let current_timeout: u32 = number(producer, "request.timeout.ms").unwrap_or_default();
+        adapted.set(
+            "request.timeout.ms",
+            current_timeout.max(REDPANDA_REQUEST_TIMEOUT_MS).to_string(),
+        );
     }
     adapted
 }
@@ -127,22 +143,23 @@ pub(super) fn is_redpanda(cluster: &ClusterIdentity) -> bool {
     cluster.id.starts_with("redpanda.")
 }
 
-/// Adds to a producer's properties what this pace needs, with batches of at most `batch_size` bytes.
+/// Returns the `producer` properties with batches of at most `batch_size` bytes. With `Pace::OneByOne`, a batch holds a
+/// single event, so that a rejection identifies that event.
 pub(super) fn paced(producer: &ClientConfig, pace: Pace, batch_size: u32) -> ClientConfig {
-    let mut paced = producer.clone();
-    paced.set("batch.size", batch_size.to_string());
+    let mut adapted = producer.clone();
+    adapted.set("batch.size", batch_size.to_string());
     if pace == Pace::OneByOne {
-        // There is only one per partition; waiting for more would only cost time.
-        paced.set("batch.num.messages", "1").set("linger.ms", "0");
+        // Only one event per partition is in flight, so lingering for more would only cost time.
+        adapted.set("batch.num.messages", "1").set("linger.ms", "0");
     }
-    paced
+    adapted
 }
 
 pub(super) fn socket_timeout(client: &ClientConfig) -> Duration {
     Duration::from_millis(number(client, "socket.timeout.ms").unwrap_or(SOCKET_TIMEOUT).into())
 }
 
-/// The largest batch if no topic asks for less.
+/// Returns the configured or default `batch.size` in bytes. The sink uses less if a topic has a lower limit.
 pub(super) fn batch_size(client: &ClientConfig) -> u32 {
     number(client, "batch.size").unwrap_or(BATCH_SIZE)
 }
@@ -159,11 +176,13 @@ pub(super) fn is_compressed(client: &ClientConfig) -> bool {
     codecs.any(|codec| !matches!(codec, "none" | "inherit"))
 }
 
-/// A namespace is `NAME.servicebus.windows.net`, with other suffixes in Azure's national clouds.
+/// Whether the bootstrap servers name an Azure Event Hubs namespace. Its host is `NAME.servicebus.windows.net`, with other
+/// suffixes in Azure's national clouds.
 pub(super) fn is_event_hubs(brokers: &str) -> bool {
     brokers.to_ascii_lowercase().contains(".servicebus.")
 }
 
+/// Parses a numeric property. Returns `None` if it is unset or invalid.
 pub(super) fn number<T: FromStr>(config: &ClientConfig, name: &str) -> Option<T> {
     config.get(name)?.parse().ok()
 }
@@ -174,6 +193,9 @@ mod tests {
     use crate::config::{Config, Secret, SinkConfig};
     use crate::primitives::failure::Class;
     use crate::sink::kafka::error;
+
+    /// A window or event size for tests that do not depend on it.
+    const ANY_BYTES: usize = 1;
 
     fn config(properties: &[(&str, &str)]) -> KafkaConfig {
         KafkaConfig {
@@ -192,11 +214,13 @@ mod tests {
     }
 
     fn client(properties: &[(&str, &str)]) -> ClientConfig {
-        super::client(&config(properties), "c", false)
+        let disable_auto_creation = false;
+        super::client(&config(properties), "c", disable_auto_creation)
     }
 
+    /// Returns the message of the configuration error that these properties cause.
     fn refusal(properties: &[(&str, &str)]) -> String {
-        let refused = producer(&client(properties), 1, 1).create_native_config();
+        let refused = producer(&client(properties), ANY_BYTES, ANY_BYTES).create_native_config();
         let failure = error::creation(&refused.err().expect("must be refused"));
         assert_eq!(failure.class(), Class::Configuration);
         failure.to_string()
@@ -204,22 +228,26 @@ mod tests {
 
     #[test]
     fn what_the_producer_depends_on_cannot_be_configured() {
+        // Collect the names of the properties that `producer` adds.
         let client = client(&[]);
-        let producer = producer(&client, 1, 1);
+        let producer = producer(&client, ANY_BYTES, ANY_BYTES);
         let mut names: Vec<&str> = producer.config_map().into_keys().collect();
         names.retain(|name| client.get(name) != producer.get(name));
         assert!(names.contains(&"enable.idempotence"));
         names.push("bootstrap.servers");
-        let parse = |name: &str| {
+
+        let parse_config_with = |name: &str| {
             let source = "source: {postgres: {url: postgres://localhost/shop, slot: orders}}";
             let kafka = format!("{{brokers: h:1, properties: {{{name}: 1}}}}");
             let file = format!("{source}\nsinks: {{events: {{kafka: {kafka}}}}}\n");
             Config::parse(&file, None, &|_| None)
         };
         for name in names {
-            let error = parse(name).unwrap_err().to_string();
+            let error = parse_config_with(name).unwrap_err().to_string();
             assert!(error.contains(&format!("`{name}` cannot be set")), "{error}");
-            let (_, sink) = parse(&format!("topic.{name}")).unwrap().sinks.remove(0);
+
+            // librdkafka also accepts a `topic.` prefix. The parser drops such a property, so it cannot bypass the check.
+            let (_, sink) = parse_config_with(&format!("topic.{name}")).unwrap().sinks.remove(0);
             assert!(matches!(sink, SinkConfig::Kafka(it) if it.properties.is_empty()), "{name}");
         }
     }
@@ -233,15 +261,16 @@ mod tests {
     #[test]
     fn a_broker_that_is_slow_answers_before_its_connection_is_given_up() {
         let timeouts = |properties: &[(&str, &str)]| {
-            let producer = producer(&client(properties), 1, 1).create_native_config().unwrap();
+            let producer =
+                producer(&client(properties), ANY_BYTES, ANY_BYTES).create_native_config().unwrap();
             ["socket.timeout.ms", "request.timeout.ms"]
                 .map(|name| producer.get(name).unwrap().parse::<u32>().unwrap())
         };
-        for (properties, least, most) in
+        for (properties, min_socket_ms, max_socket_ms) in
             [(&[][..], 10_000, 20_000), (&[("socket.timeout.ms", "60000")][..], 60_000, 60_000)]
         {
             let [socket, request] = timeouts(properties);
-            assert!((least..=most).contains(&socket), "{socket}");
+            assert!((min_socket_ms..=max_socket_ms).contains(&socket), "{socket}");
             assert!(REQUESTS_IN_LINE * request < socket, "{request} of {socket}");
         }
     }
@@ -249,15 +278,18 @@ mod tests {
     #[test]
     fn event_hubs_gets_the_timeouts_that_it_requires() {
         let brokers = vec!["shop.servicebus.windows.net:9093".to_owned()];
-        let client = super::client(&KafkaConfig { brokers, ..config(&[]) }, "c", false);
-        let producer = producer(&client, 1, 1);
+        let disable_auto_creation = false;
+        let client =
+            super::client(&KafkaConfig { brokers, ..config(&[]) }, "c", disable_auto_creation);
+        let producer = producer(&client, ANY_BYTES, ANY_BYTES);
         let timeouts = ["request.timeout.ms", "socket.timeout.ms"].map(|name| producer.get(name));
         assert_eq!(timeouts, [Some("30000"), Some("60000")]);
     }
 
     #[test]
     fn only_redpanda_gets_a_longer_request_timeout_and_keeps_the_socket_timeout() {
-        let producer = producer(&client(&[]), 1, 1);
+        let producer = producer(&client(&[]), ANY_BYTES, ANY_BYTES);
+        // The second ID is that of a Kafka cluster, whose request timeout stays at a seventh of the socket timeout.
         for (id, expected) in [("redpanda.7f3a", "30000"), ("MkU3OEVBNTcwNTJENDM2Qk", "2571")] {
             let cluster = ClusterIdentity::new(id.to_owned(), "b:9092");
             let adapted = for_cluster(&producer, Some(&cluster));
@@ -276,6 +308,6 @@ mod tests {
             ("sasl.username", "app"),
             ("sasl.password", "secret"),
         ];
-        assert!(producer(&client(&usual), 1, 1).create_native_config().is_ok());
+        assert!(producer(&client(&usual), ANY_BYTES, ANY_BYTES).create_native_config().is_ok());
     }
 }

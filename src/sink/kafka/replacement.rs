@@ -1,7 +1,12 @@
-//! Closes the producers after a failure, and works out what it means for events and topics.
+//! Closes the producers when the sink's driver replaces them, and attributes their failures to events and topics.
 //!
 //! A failed delivery may have been written, and a later event of the same producer could fill the gap that it left. So the
-//! producers are purged and never used again, and only then does the relay resend its unsettled events, in order.
+//! producers are purged and never used again. Only then does `Report::Reset` make the relay retry its unsettled events,
+//! in order.
+//!
+//! A [`Diagnosis`] sorts the failures by cause. A *culprit* is an event that the broker rejected individually. *Suspects*
+//! are the events of a batch that was rejected as a whole. A *closed* topic rejects all writes, and gets no events for a
+//! while. Any other failure is *unexplained*.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -35,23 +40,29 @@ const MAX_REJECTIONS: u32 = 3;
 pub(super) const BACKOFF: Pauses =
     Pauses { first: Duration::from_millis(100), longest: Duration::from_secs(5) };
 
-/// The backoff after a write was rejected over a quota.
+/// The backoff after a write was rejected for exceeding a quota.
 const THROTTLE_BACKOFF: Duration = Duration::from_secs(1);
 
-/// How often purged producers are polled for their last statistics, and how late those may be.
+/// How often purged producers are polled for their last statistics.
 const STATISTICS_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// How long to wait for statistics after they are due.
 const STATISTICS_TOLERANCE: Duration = Duration::from_millis(500);
 
 /// The broker ID for throttling that cannot be attributed to a broker.
 const UNKNOWN_BROKER: i32 = -1;
 
+/// The lower bound for the estimate of a size limit that cannot be read.
+const MIN_ESTIMATED_LIMIT_BYTES: u32 = 1024;
+
+/// The parts of the driver's state that closing the producers updates.
 pub(super) struct Replacer<'a> {
     pub(super) shared: &'a Shared,
     pub(super) monitor: &'a mut MonitorShell,
 }
 
 impl Replacer<'_> {
-    /// Returns the reports that must precede the reset, and the backoff before the next producers.
+    /// Drains and drops the producers, and acts on their failures. Returns the reports that the relay must receive before
+    /// `Report::Reset`, and how long to wait before creating new producers.
     pub(super) fn close(
         &mut self,
         producers: Arc<Producers>,
@@ -88,8 +99,10 @@ impl Replacer<'_> {
 
         self.learn_limits(&diagnosis, batch_size);
         let mut reports = self.apply_diagnosis(&diagnosis);
+        // Tell the relay which events the broker certainly does not have.
         let unwritten = failures.iter().filter(|failed| !failed.may_be_written);
         reports.push(Report::Withdrawn(unwritten.map(|failed| failed.id).collect()));
+
         if is_backpressure && diagnosis.unexplained.is_none() {
             return (reports, THROTTLE_BACKOFF);
         }
@@ -100,8 +113,14 @@ impl Replacer<'_> {
         if is_explained && diagnosis.unexplained.is_none() {
             return (reports, Duration::ZERO);
         }
-        let code = diagnosis.unexplained.or(fatal.map(|(code, _)| code));
-        (reports, self.backoff(code.filter(|_| why == Replacement::Failed)))
+
+        // An error code can block the sink only if a failure caused the replacement.
+        let code = if why == Replacement::Failed {
+            diagnosis.unexplained.or(fatal.map(|(code, _)| code))
+        } else {
+            None
+        };
+        (reports, self.backoff(code))
     }
 
     /// Returns whether a policy violation is due to throttling. It may wait for the producers' next statistics, because
@@ -135,26 +154,33 @@ impl Replacer<'_> {
             let settings = self.shared.admin().map(|admin| admin.topic_settings(&topic.name));
             settings.unwrap_or_default()
         };
-        for (index, refused) in &diagnosis.too_large {
+
+        // `rejected_batch_bytes` is the size of the topic's largest rejected batch of several events, or 0 if it had none.
+        for (index, rejected_batch_bytes) in &diagnosis.too_large {
             let Some(topic) = topics.at(*index) else { continue };
             let size_settings = SizeSettings::of(&settings(topic));
             let mut state = topic.lock();
             state.limit.learn(size_settings);
-            if size_settings.lowest().is_none() && *refused > 0 {
+            if size_settings.lowest().is_none() && *rejected_batch_bytes > 0 {
                 // The limit cannot be read, so halve the batch size until no batch is rejected.
-                let half = u32::try_from(refused / 2).unwrap_or(u32::MAX);
-                state.limit.guess(half.max(1024).min(batch_size));
+                let half = u32::try_from(rejected_batch_bytes / 2).unwrap_or(u32::MAX);
+                state.limit.guess(half.max(MIN_ESTIMATED_LIMIT_BYTES).min(batch_size));
             }
         }
+
+        // Remember the size of each event that was too large on its own, and which setting it exceeded.
         for culprit in diagnosis.culprits.iter().filter(|culprit| is_size_error(culprit.code)) {
             if let Some(topic) = topics.at(culprit.topic()) {
-                let is_segment = culprit.code == Code::MessageBatchTooLarge;
-                let setting = if is_segment { SEGMENT_BYTES } else { MAX_MESSAGE_BYTES };
+                let exceeds_segment = culprit.code == Code::MessageBatchTooLarge;
+                let setting = if exceeds_segment { SEGMENT_BYTES } else { MAX_MESSAGE_BYTES };
                 topic.lock().limit.refuse(culprit.size, setting, Instant::now());
             }
         }
-        let untimely = diagnosis.culprits.iter().filter(|it| it.code == Code::InvalidTimestamp);
-        for index in untimely.map(Failed::topic).collect::<BTreeSet<_>>() {
+
+        let timestamp_culprits =
+            diagnosis.culprits.iter().filter(|culprit| culprit.code == Code::InvalidTimestamp);
+        let topic_indexes: BTreeSet<_> = timestamp_culprits.map(Failed::topic).collect();
+        for index in topic_indexes {
             let Some(topic) = topics.at(index) else { continue };
             let settings = settings(topic);
             topic.lock().timestamp_limit = Some(TimeLimit::new(&settings, Instant::now()));
@@ -170,6 +196,7 @@ impl Replacer<'_> {
                 self.monitor.close(topic, *code);
             }
         }
+
         let is_closed = |index| topics.at(index).is_some_and(|topic| topic.gate() == Gate::Closed);
         diagnosis.update(&mut self.shared.suspects.lock(), is_closed);
 
@@ -185,18 +212,23 @@ impl Replacer<'_> {
                 code if is_size_error(code) => {
                     error_context.too_large(name, size, &state.limit, self.shared.max_event_size)
                 }
-                _ if state.count_rejection() >= MAX_REJECTIONS => {
-                    error_context.refuses_all(name, culprit)
+                _ => {
+                    let consecutive_rejections = state.count_rejection();
+                    if consecutive_rejections >= MAX_REJECTIONS {
+                        error_context.refuses_all(name, culprit)
+                    } else {
+                        error_context.invalid(name, culprit)
+                    }
                 }
-                _ => error_context.invalid(name, culprit),
             };
             reports.push(Report::Outcome(culprit.id, Outcome::Rejected(failure)));
         }
         reports
     }
 
-    /// Returns the backoff, which grows while nothing is acknowledged between failures. It also blocks the sink if the failure
-    /// has repeated, or needs an operator.
+    /// Counts an unexplained failure, and returns the backoff, which grows while nothing is acknowledged between failures. If
+    /// the failure has an error `code`, and has repeated or needs an operator, the sink is reported as blocked until its next
+    /// acknowledgement.
     fn backoff(&mut self, code: Option<Code>) -> Duration {
         let acked = self.shared.topics().acked();
         let earlier_failures = self.monitor.health().on_unexplained_failure(acked);

@@ -1,4 +1,8 @@
-//! The pool under random histories, and its size against models of a broker.
+//! Tests the producer pool's invariants under random histories, and the sizes that it chooses under simulated load.
+//!
+//! The pool's *size* is its number of producers. A resize connects new producers, and *drains* the old ones by waiting for
+//! their events in flight. A *renewal* is a resize to the same size. New producers are announced by a *reset* report,
+//! which the relay must take from the sink's mailbox before it sends again.
 
 mod slow_broker;
 
@@ -10,7 +14,7 @@ use proptest::test_runner::RngSeed;
 use super::assignment::MAX_TOPIC_COPIES;
 use super::scaling::{IDLE_TIMEOUT, MAX_TOPICS};
 use super::*;
-use crate::sink::kafka::partition::lane;
+use crate::sink::kafka::partition::{self, lane};
 
 const HEALTHY: Observation = Observation {
     replacement: None,
@@ -22,23 +26,40 @@ const HEALTHY: Observation = Observation {
     has_connected: None,
 };
 
-/// A driver, a relay and a broker.
+/// The broker ID that leads every partition, unless a test needs several leaders.
+const LEADER: i32 = 1;
+
+/// The number of 10 ms ticks in 3.1 idle timeouts, which is enough for the pool to halve three times.
+const TICKS_TO_HALVE_THREE_TIMES: u64 = IDLE_TIMEOUT.as_secs() * 310;
+
+/// Models a broker that completes one request per producer in each tick, so that growth always helps.
+fn linear_capacity(pool_size: usize) -> usize {
+    pool_size
+}
+
+/// Simulates the sink's driver, the relay and a broker around a real pool, and asserts the pool's invariants.
 struct Model {
     pool: Pool,
     now: Instant,
+    /// What the driver passes to the pool's next step.
     observed: Observation,
+    /// The number of new producers, while a resize is in progress.
     connecting: Option<usize>,
     can_connect: bool,
+    /// The lane of each event in flight, oldest first.
     in_flight: VecDeque<Lane>,
-    /// Since the last reset.
+    /// The index of the producer that each partition has used since the last reset.
     producers: BTreeMap<Lane, usize>,
-    /// The numbers of the last report, the last reset and the last report taken.
+    /// The sequence number of the last report in the sink's mailbox.
     reported: u64,
+    /// The sequence number of the last reset report.
     reset: u64,
+    /// How many reports the relay has taken.
     taken: u64,
-    /// The relay was refused, and waits for a report.
+    /// Whether the pool has declined an event, and the relay has taken no new report since.
     is_waiting: bool,
     is_closed: bool,
+    /// The pool's size after each resize or replacement.
     sizes: Vec<usize>,
     abandoned: usize,
 }
@@ -64,27 +85,38 @@ impl Model {
         }
     }
 
+    /// Offers one event to the pool, as the relay would.
     fn send(&mut self, partition: u32, leader: i32) {
         let lane = lane(0, partition);
         let Some(producer) = self.pool.admit(lane, leader, self.taken) else {
-            return self.is_waiting = true;
+            self.is_waiting = true;
+            return;
         };
         assert!(!self.is_closed && self.taken >= self.reset, "sent before the slow start");
         assert!(producer < self.pool.size());
-        assert_eq!(*self.producers.entry(lane).or_insert(producer), producer, "a partition moved");
-        assert_eq!(self.pool.on_sent(lane, || self.now), self.in_flight.is_empty());
+        let first_producer = *self.producers.entry(lane).or_insert(producer);
+        assert_eq!(first_producer, producer, "a partition moved");
+
+        let was_idle = self.pool.on_sent(lane, || self.now);
+        assert_eq!(was_idle, self.in_flight.is_empty());
         self.in_flight.push_back(lane);
     }
 
     fn take_reports(&mut self) {
-        self.is_waiting &= mem::replace(&mut self.taken, self.reported) == self.reported;
+        if self.taken != self.reported {
+            self.taken = self.reported;
+            self.is_waiting = false;
+        }
     }
 
+    /// Advances the clock by `millis`, acknowledges up to `acknowledged` events, and carries out the pool's next action.
     fn step(&mut self, millis: u64, acknowledged: usize) {
         self.now += Duration::from_millis(millis);
         let lanes = Vec::from_iter(self.in_flight.drain(..acknowledged.min(self.in_flight.len())));
         self.pool.on_polled(&lanes, self.now);
-        self.observed.has_connected = self.connecting.map(|_| self.can_connect);
+
+        self.observed.has_connected =
+            if self.connecting.is_some() { Some(self.can_connect) } else { None };
         match self.pool.step(self.observed, self.now) {
             Action::Run(Command::Withdraw) => {
                 self.observed.replacement = Some(Replacement::Withdrawn);
@@ -109,7 +141,10 @@ impl Model {
                 assert!(self.observed.replacement.is_none(), "a failure was discarded");
                 self.activate(size);
             }
-            Action::Abandon(_) => (self.connecting, self.abandoned) = (None, self.abandoned + 1),
+            Action::Abandon(_) => {
+                self.connecting = None;
+                self.abandoned += 1;
+            }
             Action::Resume => {
                 assert!(self.observed.accepts_events);
                 self.reported += 1;
@@ -118,6 +153,7 @@ impl Model {
         }
     }
 
+    /// Starts to use `size` new producers, and reports a reset.
     fn activate(&mut self, size: usize) {
         assert!(self.in_flight.is_empty(), "the reset would duplicate events");
         self.reported += 1;
@@ -131,18 +167,69 @@ impl Model {
         }
     }
 
-    /// Keeps an event in flight on each partition. `capacity` is the requests per 10 ms for a size of the pool.
+    /// Runs for `ticks` of 10 ms, and keeps one event in flight on each of `partitions` partitions, which must be at most 64.
+    /// `capacity` maps the pool's size to the number of requests that the broker completes per tick.
     fn load(&mut self, ticks: u64, partitions: u32, capacity: fn(usize) -> usize) -> &mut Self {
         for _ in 0..ticks {
             self.take_reports();
-            let busy = self
-                .in_flight
-                .iter()
-                .fold(0_u64, |all, it| all | 1 << super::super::partition::parts(*it).1);
-            (0..partitions).filter(|it| busy >> it & 1 == 0).for_each(|it| self.send(it, 1));
+
+            // Bit `n` is set if partition `n` has an event in flight.
+            let mut busy_mask = 0_u64;
+            for busy_lane in &self.in_flight {
+                let (_, partition) = partition::parts(*busy_lane);
+                busy_mask |= 1 << partition;
+            }
+            for partition in 0..partitions {
+                if busy_mask & (1 << partition) == 0 {
+                    self.send(partition, LEADER);
+                }
+            }
+
             self.step(10, capacity(self.pool.size()));
         }
         self
+    }
+
+    /// Applies one entry of a random history. `kind`, which is below 20, selects what happens, and the width of each arm is
+    /// its weight. `value`, which is below 60, supplies the parameter.
+    fn apply_random_input(&mut self, kind: u8, value: u8) {
+        let coin_flip = usize::from(value % 2);
+        match kind {
+            0 => {
+                let reasons = [Replacement::Failed, Replacement::TimedOut];
+                self.observed.replacement = Some(reasons[coin_flip]);
+            }
+            1 => {
+                let states = [ClusterState::Throttled, ClusterState::Degraded];
+                self.observed.cluster = states[coin_flip];
+            }
+            2 => {
+                let commands = [Command::Withdraw, Command::WithdrawStalled];
+                self.pool.submit(commands[coin_flip]);
+            }
+            // New producers can connect in about two cases out of three.
+            3 => self.can_connect = value > 20,
+            4 => self.pool.on_queue_full(),
+            // Up to three minutes pass, and up to 100 events are acknowledged.
+            5 => self.step(u64::from(value) * 3000, 100),
+            // Up to 1.2 s pass without an acknowledgement.
+            6 | 7 => self.step(u64::from(value) * 20, 0),
+            // Some events are acknowledged within a millisecond.
+            8 | 9 => self.step(1, value.into()),
+            10 | 11 => {
+                let partition = u32::from(value);
+                let leader = i32::from(kind % 2);
+                self.send(partition, leader);
+            }
+            12..15 => {
+                self.observed.cluster = ClusterState::Healthy;
+                self.observed.accepts_events = true;
+            }
+            _ => {
+                let ticks = u64::from(value) * 4;
+                self.load(ticks, 60, linear_capacity);
+            }
+        }
     }
 }
 
@@ -156,82 +243,102 @@ proptest! {
     ) {
         let mut model = Model::new(max_size);
         for (kind, value) in history {
-            match kind {
-                0 => model.observed.replacement = Some([Replacement::Failed, Replacement::TimedOut][usize::from(value % 2)]),
-                1 => model.observed.cluster = [ClusterState::Throttled, ClusterState::Degraded][usize::from(value % 2)],
-                2 => _ = model.pool.submit([Command::Withdraw, Command::WithdrawStalled][usize::from(value % 2)]),
-                3 => model.can_connect = value > 20,
-                4 => model.pool.on_queue_full(),
-                5 => model.step(u64::from(value) * 3000, 100),
-                6 | 7 => model.step(u64::from(value) * 20, 0),
-                8 | 9 => model.step(1, value.into()),
-                10 | 11 => model.send(value.into(), (kind % 2).into()),
-                12..15 => (model.observed.cluster, model.observed.accepts_events) = (ClusterState::Healthy, true),
-                _ => _ = model.load(u64::from(value) * 4, 60, |size| size),
-            }
+            model.apply_random_input(kind, value);
             prop_assert!((1..=max_size).contains(&model.pool.size()));
         }
-        // Even without another acknowledgement.
-        let resumes = (0..100).any(|_| {
+
+        // The relay must be able to send again within 10 s, even if nothing more is acknowledged.
+        let mut has_resumed = false;
+        for _ in 0..100 {
             model.observed.accepts_events = true;
             model.step(100, 0);
             model.take_reports();
-            !model.is_waiting && model.pool.admit(lane(0, 0), 1, model.taken).is_some()
-        });
-        prop_assert!(resumes);
+            if !model.is_waiting && model.pool.admit(lane(0, 0), LEADER, model.taken).is_some() {
+                has_resumed = true;
+                break;
+            }
+        }
+        prop_assert!(has_resumed);
+
+        // A stop takes effect at the next step, after which the pool accepts no event.
         model.pool.submit(Command::Stop(model.now));
         prop_assert_eq!(model.pool.step(model.observed, model.now), Action::Run(Command::Stop(model.now)));
-        prop_assert_eq!(model.pool.admit(lane(0, 0), 1, u64::MAX), None);
+        let all_reports_taken = u64::MAX;
+        prop_assert_eq!(model.pool.admit(lane(0, 0), LEADER, all_reports_taken), None);
     }
 
     #[test]
-    fn each_leader_has_equally_loaded_producers(size in 1..10_usize, partitions in prop::collection::vec((0..10_u32, 0..3_u8), 0..200)) {
-        let (mut assignment, mut counts) = (Assignment::new(size), vec![vec![0; size]; 3]);
+    fn each_leader_has_equally_loaded_producers(
+        size in 1..10_usize,
+        // Each partition belongs to one of 10 topics, and has one of 3 leaders.
+        partitions in prop::collection::vec((0..10_u32, 0..3_u8), 0..200),
+    ) {
+        let mut assignment = Assignment::new(size);
+        // This is indexed by leader, and then by producer.
+        let mut partition_counts = vec![vec![0_usize; size]; 3];
         for (partition, (topic, leader)) in (0..).zip(partitions) {
-            counts[usize::from(leader)][assignment.producer(lane(topic, partition), leader.into())] += 1;
+            let producer = assignment.producer(lane(topic, partition), leader.into());
+            partition_counts[usize::from(leader)][producer] += 1;
         }
-        prop_assert!(counts.iter().all(|it| it.iter().max().unwrap() - it.iter().min().unwrap() <= 1));
+
+        for per_producer in &partition_counts {
+            let most = per_producer.iter().max().unwrap();
+            let fewest = per_producer.iter().min().unwrap();
+            prop_assert!(most - fewest <= 1);
+        }
     }
 }
 
 #[test]
 fn many_topics_are_not_copied_to_every_producer() {
     let mut assignment = Assignment::new(8);
-    let copies = BTreeSet::from_iter(
-        (0..6000).map(|it| (it / 6, assignment.producer(lane(it / 6, it % 6), 1))),
-    );
-    assert_eq!(copies.len(), 1000 + MAX_TOPIC_COPIES);
+    let mut topic_producer_pairs = BTreeSet::new();
+    for topic in 0..1000 {
+        for partition in 0..6 {
+            let producer = assignment.producer(lane(topic, partition), LEADER);
+            topic_producer_pairs.insert((topic, producer));
+        }
+    }
+    assert_eq!(topic_producer_pairs.len(), 1000 + MAX_TOPIC_COPIES);
 }
 
 #[test]
 fn it_doubles_while_requests_queue_and_halves_when_idle() {
     let sizes = |max_size, partitions| {
-        Model::new(max_size).load(2000, partitions, |size| size).sizes.clone()
+        Model::new(max_size).load(2000, partitions, linear_capacity).sizes.clone()
     };
-    assert_eq!(
-        [sizes(6, 60), sizes(8, 20), sizes(8, 5), sizes(1, 60)],
-        [&[2, 4, 6][..], &[2, 4], &[], &[]]
-    );
+    // Growth ends at the maximum size, or once no producer has more partitions than its five requests in flight.
+    assert_eq!(sizes(6, 60), [2, 4, 6]);
+    assert_eq!(sizes(8, 20), [2, 4]);
+    assert!(sizes(8, 5).is_empty());
+    assert!(sizes(1, 60).is_empty());
+
     let mut model = Model::new(8);
-    model.load(2000, 60, |size| size).load(IDLE_TIMEOUT.as_secs() * 310, 0, |size| size);
+    model.load(2000, 60, linear_capacity);
+    model.load(TICKS_TO_HALVE_THREE_TIMES, 0, linear_capacity);
     assert_eq!(model.sizes, [2, 4, 8, 4, 2, 1]);
 }
 
 #[test]
 fn one_producer_stays_while_its_latency_is_low() {
     let grows = |capacity| !Model::new(8).load(2000, 60, capacity).sizes.is_empty();
-    assert_eq!([grows(|size| size * 15), grows(|size| size * 10)], [false, true]);
+    // The pool grows from a latency of 40 ms. It measures 30 ms at 15 requests per tick, and 50 ms at 10.
+    assert!(!grows(|size| size * 15));
+    assert!(grows(|size| size * 10));
 }
 
 #[test]
 fn many_topics_return_it_to_one_producer() {
     let mut model = Model::new(4);
-    model.load(2000, 60, |size| size).observed.topics = MAX_TOPICS + 1;
-    assert_eq!(model.load(2000, 60, |size| size).sizes, [2, 4, 1]);
+    model.load(2000, 60, linear_capacity);
+    model.observed.topics = MAX_TOPICS + 1;
+    model.load(2000, 60, linear_capacity);
+    assert_eq!(model.sizes, [2, 4, 1]);
 }
 
 #[test]
 fn growth_that_does_not_help_is_undone_and_retried_with_backoff() {
+    // The broker gains nothing from more than two producers. In 100 s, the backoff allows three attempts to use four.
     assert_eq!(Model::new(8).load(10_000, 60, |size| size.min(2) * 3).sizes, [2, 4, 2, 4, 2, 4, 2]);
 }
 
@@ -241,7 +348,7 @@ fn it_does_not_grow_under_a_quota_or_in_an_outage() {
     model.load(1000, 60, |_| 0);
     for cluster in [ClusterState::Throttled, ClusterState::Degraded] {
         model.observed.cluster = cluster;
-        model.load(2000, 60, |size| size);
+        model.load(2000, 60, linear_capacity);
     }
     assert_eq!((model.sizes.len(), model.abandoned), (0, 0));
 }
@@ -249,22 +356,29 @@ fn it_does_not_grow_under_a_quota_or_in_an_outage() {
 #[test]
 fn a_stalled_drain_is_abandoned() {
     let mut model = Model::new(8);
+    // Run until a resize begins to drain, which makes the relay wait.
     while !model.is_waiting {
-        model.load(1, 60, |size| size);
+        model.load(1, 60, linear_capacity);
     }
+
+    // The broker acknowledges nothing for 1.1 s, and a drain tolerates only 1 s of silence.
     model.load(110, 60, |_| 0);
-    assert_eq!((model.sizes.len(), model.abandoned, model.is_waiting), (0, 1, false));
+    assert!(model.sizes.is_empty());
+    assert_eq!(model.abandoned, 1);
+    assert!(!model.is_waiting);
 }
 
 #[test]
 fn a_drain_that_progresses_is_abandoned_only_after_a_minute() {
     let mut model = Model::new(8);
     while model.connecting.is_none() {
-        model.load(1, 60, |size| size);
+        model.load(1, 60, linear_capacity);
     }
     for partition in 0..200 {
-        model.send(partition, 1);
+        model.send(partition, LEADER);
     }
+
+    // One event is acknowledged every 500 ms for a minute, which is too slow to finish the drain.
     for _ in 0..120 {
         model.step(500, 1);
     }
@@ -282,22 +396,23 @@ fn model_with_min_size(min_size: usize) -> Model {
 #[test]
 fn neither_idleness_nor_many_topics_shrink_it_below_its_minimum() {
     let mut model = model_with_min_size(3);
-    model.load(2000, 60, |size| size);
-    model.load(IDLE_TIMEOUT.as_secs() * 310, 0, |size| size);
+    model.load(2000, 60, linear_capacity);
+    model.load(TICKS_TO_HALVE_THREE_TIMES, 0, linear_capacity);
     assert_eq!(model.sizes, [6, 8, 4, 3]);
 
     let mut model = model_with_min_size(3);
-    model.load(2000, 60, |size| size);
+    model.load(2000, 60, linear_capacity);
     model.observed.topics = MAX_TOPICS + 1;
-    model.load(2000, 60, |size| size);
+    model.load(2000, 60, linear_capacity);
     assert_eq!(model.sizes, [6, 8, 3]);
 }
 
 #[test]
 fn it_restarts_at_its_minimum_after_an_outage() {
     let mut model = model_with_min_size(3);
+    // During an outage, the relay withdraws its events in flight in order to park them.
     model.observed.replacement = Some(Replacement::Withdrawn);
-    model.load(100, 0, |size| size);
+    model.load(100, 0, linear_capacity);
     assert_eq!(model.sizes, [3]);
 }
 
@@ -306,24 +421,26 @@ fn after_a_timeout_it_returns_to_its_minimum_once_the_producers_can_connect() {
     let mut model = model_with_min_size(3);
     model.can_connect = false;
     model.observed.replacement = Some(Replacement::TimedOut);
-    model.load(1000, 0, |size| size);
+    model.load(1000, 0, linear_capacity);
     assert_eq!(model.sizes, [1]);
     assert_eq!(model.abandoned, 1);
 
     model.can_connect = true;
-    model.load(1000, 0, |size| size);
+    model.load(1000, 0, linear_capacity);
     assert_eq!(model.sizes, [1, 3]);
 }
 
 #[test]
 fn a_renewal_waits_for_the_events_in_flight() {
     let mut model = Model::new(8);
-    model.send(0, 1);
+    model.send(0, LEADER);
     model.observed.needs_renewal = true;
     for _ in 0..5 {
         model.step(5, 0);
     }
     assert!(model.sizes.is_empty());
+
+    // Acknowledge the event.
     model.step(5, 1);
     assert_eq!(model.sizes, [1]);
 }

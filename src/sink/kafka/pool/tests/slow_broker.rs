@@ -1,4 +1,8 @@
 //! Runs the pool against a model of the relay's slow start, librdkafka's request queue, and a broker with slow writes.
+//!
+//! The pool's *size* is its number of producers. A resize first *drains* the old producers by waiting for their events in
+//! flight. It then resets the relay to its *slow start*, in which a partition sends one event and awaits its
+//! acknowledgement before it sends more. Each request carries the events of one partition.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -6,7 +10,7 @@ use std::{iter, mem};
 
 use tokio::time::Instant;
 
-use super::HEALTHY;
+use super::{HEALTHY, LEADER};
 use crate::sink::Lane;
 use crate::sink::kafka::MAX_IN_FLIGHT;
 use crate::sink::kafka::partition::lane;
@@ -15,12 +19,18 @@ use crate::sink::kafka::pool::{Action, Observation, Pool};
 /// One event is committed per tick, which gives 100 events/s.
 const TICK: Duration = Duration::from_millis(10);
 const CONNECT_TIME: Duration = Duration::from_secs(3);
+const MAX_POOL_SIZE: usize = 8;
+/// The pool accepts events once the relay has taken a given number of reports. This model needs none.
+const NO_REPORTS: u64 = 0;
 
-/// An event is represented by its commit time.
+/// The undelivered events of one partition. An event is represented by its commit time.
 #[derive(Clone, Default)]
 struct ModelPartition {
+    /// The events that the relay has not given to a producer yet.
     in_relay: VecDeque<Instant>,
+    /// The events that librdkafka has queued, but not yet put into a request.
     in_client: Vec<Instant>,
+    /// The number of events that are in `in_client` or in a request.
     unacknowledged: usize,
     has_ended_slow_start: bool,
 }
@@ -33,17 +43,19 @@ struct ModelRequest {
 
 #[derive(Clone, Default)]
 struct ModelProducer {
+    /// The partitions that the pool has assigned to this producer.
     partitions: Vec<usize>,
-    /// librdkafka starts its search for a batch one partition further at each wakeup, even if it cannot send. It therefore skips
-    /// partitions, and some wait for several rounds.
+    /// How often librdkafka's broker thread has woken. Each wakeup starts the search for a batch one partition further, even
+    /// if nothing can be sent. The search therefore skips partitions, and some wait for several rounds.
     wakeups: usize,
-    /// librdkafka builds one request ahead.
+    /// The one request that librdkafka builds ahead while the connection has no room for it.
     next_request: Option<ModelRequest>,
-    /// Each request has the time of its response.
+    /// The requests that were sent, each with the time at which its response arrives.
     in_flight: VecDeque<(Instant, ModelRequest)>,
 }
 
 impl ModelProducer {
+    /// Sends as many requests as the connection allows. The broker answers them at `response_at`.
     fn send_requests(&mut self, partitions: &mut [ModelPartition], response_at: Instant) {
         while let Some(request) =
             self.next_request.take().or_else(|| self.build_request(partitions))
@@ -56,6 +68,7 @@ impl ModelProducer {
         }
     }
 
+    /// Moves the queued events of the next partition that has any into a request.
     fn build_request(&mut self, partitions: &mut [ModelPartition]) -> Option<ModelRequest> {
         let count = self.partitions.len();
         let partition = (0..count)
@@ -70,13 +83,15 @@ struct SlowBrokerModel {
     pool: Pool,
     now: Instant,
     random: u64,
-    /// The milliseconds that a write takes, for a size of the pool.
+    /// Maps the pool's size to the milliseconds that a write takes.
     write_millis: fn(u64) -> u64,
     partitions: Vec<ModelPartition>,
     producers: Vec<ModelProducer>,
     /// The number of new producers, and when they are connected.
     connecting: Option<(usize, Instant)>,
+    /// The pool's size after each resize.
     sizes: Vec<usize>,
+    /// The time from commit to acknowledgement of each delivered event.
     latencies: Vec<Duration>,
 }
 
@@ -84,7 +99,7 @@ impl SlowBrokerModel {
     fn new(partitions: usize, write_millis: fn(u64) -> u64) -> Self {
         let now = Instant::now();
         Self {
-            pool: Pool::new(8, now),
+            pool: Pool::new(MAX_POOL_SIZE, now),
             now,
             random: 1,
             write_millis,
@@ -107,6 +122,7 @@ impl SlowBrokerModel {
         }
     }
 
+    /// Adds one event to a pseudorandom partition.
     fn commit_event(&mut self) {
         // This is the MINSTD generator.
         self.random = self.random * 48_271 % 2_147_483_647;
@@ -114,12 +130,15 @@ impl SlowBrokerModel {
         self.partitions[index].in_relay.push_back(self.now);
     }
 
+    /// Moves events from the relay to their producers, as far as the slow start and the pool allow.
     fn enqueue_events(&mut self) {
         for (index, partition) in self.partitions.iter_mut().enumerate() {
             while !partition.in_relay.is_empty()
                 && (partition.has_ended_slow_start || partition.unacknowledged == 0)
             {
-                let Some(producer) = self.pool.admit(lane_of(index), 1, 0) else { return };
+                let Some(producer) = self.pool.admit(lane_of(index), LEADER, NO_REPORTS) else {
+                    return;
+                };
                 let producer = &mut self.producers[producer];
                 if !producer.partitions.contains(&index) {
                     producer.partitions.push(index);
@@ -134,6 +153,7 @@ impl SlowBrokerModel {
         }
     }
 
+    /// Receives the responses that are due, and sends further requests.
     fn poll_producers(&mut self) {
         let now = self.now;
         let write_time = Duration::from_millis((self.write_millis)(self.pool.size() as u64));
@@ -174,7 +194,7 @@ impl SlowBrokerModel {
         self.producers = vec![ModelProducer::default(); size];
         self.sizes.push(size);
         self.pool.on_created(size, self.now);
-        self.pool.open(0);
+        self.pool.open(NO_REPORTS);
     }
 }
 
@@ -193,6 +213,8 @@ fn p99_is_under_three_seconds_after_two_minutes() {
     model.latencies.sort_unstable();
     let p99 = model.latencies[model.latencies.len() * 99 / 100];
     assert!(p99 < Duration::from_secs(3), "{p99:?}");
+
+    // Less than two seconds' worth of events is undelivered.
     let backlog: usize =
         model.partitions.iter().map(|it| it.in_relay.len() + it.unacknowledged).sum();
     assert!(backlog < 200, "{backlog}");
@@ -200,6 +222,7 @@ fn p99_is_under_three_seconds_after_two_minutes() {
 
 #[test]
 fn a_drain_may_take_a_whole_round_of_the_partitions() {
+    // With five requests in flight and 500 ms per write, one producer needs about 26 s for 256 partitions.
     let mut model = SlowBrokerModel::new(256, |_| 500);
     model.run(120);
     assert_eq!(model.sizes, [2, 4, 8]);
@@ -214,6 +237,7 @@ fn a_write_of_more_than_a_second_is_not_an_outage() {
 
 #[test]
 fn growth_is_undone_if_the_broker_completes_no_more_requests() {
+    // Writes slow down in proportion to the number of producers, so the throughput stays the same.
     let mut model = SlowBrokerModel::new(128, |size| 500 * size);
     model.run(75);
     assert_eq!(model.sizes, [2, 1]);
