@@ -1,12 +1,12 @@
-//! Topic and broker settings, as the brokers report them.
+//! Represents the settings of a topic or a broker, as Kafka's `DescribeConfigs` reports them to the sink and its checks.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
-/// Settings in force, by Kafka's names.
+/// The effective settings of a topic or a broker, keyed by Kafka's names, such as `max.message.bytes`.
 pub type TopicSettings = BTreeMap<String, String>;
 
-/// A setting that is a number.
+/// Parses a numeric setting. Returns `None` if it is missing or invalid.
 pub fn number<T: FromStr>(settings: &TopicSettings, name: &str) -> Option<T> {
     settings.get(name)?.parse().ok()
 }

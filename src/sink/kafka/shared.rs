@@ -1,4 +1,7 @@
-//! The state of a Kafka sink that the relay's thread, librdkafka's callbacks and the driver's thread share.
+//! Holds the state of a Kafka sink that the relay's thread, librdkafka's callbacks and the sink's driver thread share.
+//!
+//! This state lasts as long as the sink, so it survives every replacement of the producers. It includes the most relevant
+//! recent connection error, which the sink reports instead of a bare timeout.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -31,43 +34,48 @@ const CLIENT_FAILURE_MAX_AGE: Duration = Duration::from_secs(60);
 pub(super) struct Shared {
     /// The sink's name in the configuration.
     pub(super) name: String,
-    /// Properties of every client.
+    /// The librdkafka properties that the admin clients and the producers have in common.
     pub(super) client: ClientConfig,
-    /// Properties of producers.
+    /// The common properties, plus those that producers need for the delivery guarantees.
     pub(super) producer: ClientConfig,
     /// Builds failures whose messages and fixes name this sink's brokers and user.
     pub(super) error_context: ErrorContext,
-    /// The cluster that answered first. It is known before any topic accepts events.
+    /// The identity of the cluster, from the first broker that answered. It is set before any topic accepts events.
     pub(super) cluster: OnceLock<ClusterIdentity>,
-    /// When the cluster forgets a producer. It is kept here to outlive a replacement of the producers.
+    /// How long the brokers remember an idempotent producer's ID. This decides whether a partition may have several batches in
+    /// flight.
     pub(super) producer_expiry: Mutex<ProducerExpiry>,
     /// Renews the clients' credentials, if they rotate.
     pub(super) login: Option<Renewal>,
     /// The settings for creating missing topics, or `None` if the relay does not create them.
     pub(super) create_topics: Option<CreateTopics>,
-    /// The source's limit in bytes, which a topic's own limit should exceed.
+    /// The size in bytes of the largest event that the source allows. A topic's own limit should exceed it.
     pub(super) max_event_size: usize,
     /// Whether batches are compressed.
     pub(super) is_compressed: bool,
     pub(super) mailbox: Mailbox,
     pub(super) metrics: SinkMetrics,
     pub(super) runtime: Handle,
-    /// The topic table is copied on write, so that readers hold the lock only to clone the `Arc`.
+    /// Every topic that the sink has used. The table is copied on write, so readers hold the lock only to clone the `Arc`.
     pub(super) topics: Mutex<Arc<Topics>>,
+    /// The events of rejected batches. They are retried one at a time, to find those that caused the rejection.
     pub(super) suspects: Mutex<Suspects>,
     pub(super) throttle_times: Mutex<ThrottleTimes>,
+    /// Whether a broker has recently throttled the sink.
     pub(super) is_throttled: AtomicBool,
-    /// How far back a restart of the relay would repeat events.
+    /// An upper bound on how long ago the relay read its oldest unconfirmed event, which a restart would redeliver.
     pub(super) unconfirmed_age: Mutex<Duration>,
+    /// The most relevant recent connection or authentication error, with the time at which it was reported.
     pub(super) client_failure: Mutex<Option<(Instant, Failure)>>,
 }
 
 impl Shared {
+    /// Creates an admin client with the sink's properties and current credentials.
     pub(super) fn admin(&self) -> Result<Admin, KafkaError> {
         self.admin_with(&self.client)
     }
 
-    /// A client whose lookups never make the brokers create a topic.
+    /// Creates an admin client whose metadata requests never make the brokers create a topic.
     pub(super) fn admin_without_auto_creation(&self) -> Result<Admin, KafkaError> {
         let mut properties = self.client.clone();
         properties.set("allow.auto.create.topics", "false");
@@ -77,11 +85,13 @@ impl Shared {
     fn admin_with(&self, properties: &ClientConfig) -> Result<Admin, KafkaError> {
         let admin = Admin::new(properties, self.runtime.clone())?;
         if let Some(login) = &self.login {
-            login.follow().borrow().hand_to(admin.client.inner());
+            let credentials = login.follow();
+            credentials.borrow().hand_to(admin.client.inner());
         }
         Ok(admin)
     }
 
+    /// Returns a snapshot of the topic table. The state of each topic in it is live.
     pub(super) fn topics(&self) -> Arc<Topics> {
         Arc::clone(&self.topics.lock())
     }
@@ -91,7 +101,7 @@ impl Shared {
         Arc::make_mut(&mut self.topics.lock()).add(name)
     }
 
-    /// Merges `learned` into what is known about the producer expiry, and returns the result.
+    /// Adopts the `learned` producer expiry if it is the first or stricter than the known one, and returns the result.
     pub(super) fn learn_producer_expiry(&self, learned: ProducerExpiry) -> ProducerExpiry {
         let mut known = self.producer_expiry.lock();
         let merged = known.merge(learned);
@@ -107,7 +117,7 @@ impl Shared {
 
     /// Remembers the cluster of `client`, if it has received metadata. It does not wait.
     pub(super) fn identify_cluster(&self, client: &Client<impl ClientContext>) {
-        // The client library leaks the ID each time it returns it.
+        // Fetch the ID only once, because the client library leaks its memory each time.
         if self.cluster.get().is_some() {
             return;
         }
@@ -127,17 +137,19 @@ impl Shared {
     /// Records a connection or authentication error that librdkafka has reported.
     pub(super) fn client_error(&self, code: Code, reason: &str) {
         let failure = self.error_context.client(code, reason);
-        let is_summary = code == Code::AllBrokersDown;
+        let are_all_brokers_down = code == Code::AllBrokersDown;
         // "All brokers are down" must not replace the error that caused it. Nor may a transient error replace one that an
         // operator must fix.
-        let is_minor = |last: &Failure| {
-            is_summary || (last.class() == Class::Fixable && failure.class() != Class::Fixable)
+        let should_keep = |last: &Failure| {
+            are_all_brokers_down
+                || (last.class() == Class::Fixable && failure.class() != Class::Fixable)
         };
-        if !self.client_failure().is_some_and(|last| is_minor(&last)) {
+        if !self.client_failure().is_some_and(|last| should_keep(&last)) {
             *self.client_failure.lock() = Some((Instant::now(), failure));
         }
-        // The client reconnects if a broker throttles it for longer than its timeout.
-        if is_summary && !self.is_throttled.load(Ordering::Relaxed) {
+
+        // The client also drops its connection if a broker throttles it for longer than its timeout, which is no outage.
+        if are_all_brokers_down && !self.is_throttled.load(Ordering::Relaxed) {
             self.mailbox.set_connected(false);
         }
     }

@@ -4,7 +4,8 @@
 //! Without compression, it does so for every event above the limit. With compression, only the broker can check the size. After
 //! it has rejected an event, others of at least that size are delayed briefly, so that they do not each cause a replacement.
 //!
-//! Pure: the time is an argument.
+//! Each topic has a [`SizeLimit`], which the sink consults before it sends an event. All sizes are in bytes, and the
+//! caller supplies the time.
 
 use std::time::Duration;
 
@@ -27,30 +28,33 @@ pub(super) const MAX_REQUEST: usize = 1_046_528;
 /// An upper bound on the bytes that a produce request adds to its batch.
 const REQUEST_OVERHEAD: usize = 512;
 
-/// How long large events are kept from a topic after an unanswered one. Each new attempt may stall a partition.
+/// How long a topic gets no [large](is_large) events after a broker has failed to answer one. Each new attempt may stall a
+/// partition.
 const LARGE_EVENT_BACKOFF: Duration = Duration::from_secs(600);
 
-/// Whether the request for a batch of `size` bytes may exceed [`MAX_REQUEST`].
+/// Whether the request for a batch of `size` bytes may exceed [`EVENT_HUBS_MAX_REQUEST_BYTES`].
 pub(super) fn is_large(size: usize) -> bool {
     size > MAX_REQUEST - REQUEST_OVERHEAD
 }
 
-/// The bytes of a batch that holds this event alone, by the lengths of its parts. The brokers compare them with
-/// the topic's limit.
+/// Returns the size of a batch that holds a single record, which is what the brokers compare with the topic's limit.
+/// The arguments are the lengths of the key, the value, and each header's name and value. `None` means null.
 pub(super) fn batch_of_one(
     key: Option<usize>,
     value: Option<usize>,
     headers: impl Iterator<Item = (usize, Option<usize>)>,
 ) -> usize {
-    let bytes = |length: Option<usize>| varint(length.unwrap_or(0)) + length.unwrap_or(0);
-    let mut count = 0;
-    let mut size = 0;
+    let length_prefixed = |length: Option<usize>| varint(length.unwrap_or(0)) + length.unwrap_or(0);
+    let mut header_count = 0;
+    let mut headers_size = 0;
     for (name, value) in headers {
-        count += 1;
-        size += bytes(Some(name)) + bytes(value);
+        header_count += 1;
+        headers_size += length_prefixed(Some(name)) + length_prefixed(value);
     }
+
     // The attributes, the timestamp delta and the offset delta take one byte each.
-    let record = 3 + bytes(key) + bytes(value) + varint(count) + size;
+    let record =
+        3 + length_prefixed(key) + length_prefixed(value) + varint(header_count) + headers_size;
     BATCH_HEADER_BYTES + varint(record) + record
 }
 
@@ -74,14 +78,15 @@ pub(super) enum Fit {
     TooLarge,
     /// The topic has just rejected an event that was no larger, but this one may compress better.
     Unsure,
-    /// It [is large](is_large), and a partition recently stalled on such an event.
+    /// The event [is large](is_large), and a partition recently stalled because no broker answered such an event.
     Unanswered,
 }
 
 /// What the sink knows about a topic's size limit.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct SizeLimit {
-    /// The topic's settings, if they are readable. A limit of 0 rejects every event, and does not lower the batch size.
+    /// The topic's `max.message.bytes` and `segment.bytes`, if they are readable. A limit of 0 rejects every event, and the
+    /// sink ignores it when it chooses the producers' batch size.
     size_settings: SizeSettings,
     /// The setting that caused the broker's last rejection, according to its error code.
     exceeded_setting: Option<&'static str>,
@@ -103,19 +108,19 @@ impl SizeLimit {
         self.configured().or(self.guessed)
     }
 
-    /// The lowest of the topic's settings, if they may be read.
+    /// Returns the lower of the topic's two settings, or `None` if they could not be read.
     pub(super) fn configured(&self) -> Option<u32> {
         self.size_settings.lowest().map(|(_, limit)| limit)
     }
 
-    /// The settings to raise for a rejected event, and the lowest value among them if that is known.
+    /// Returns the names of the settings that an operator must raise for a rejected event of `size` bytes, and the lowest of
+    /// their values. If no known setting explains the rejection, the broker's error code decides, and the value is `None`.
     pub(super) fn culprits(&self, size: usize) -> (Vec<&'static str>, Option<u32>) {
-        match self.size_settings.exceeded_by(size) {
-            names if names.is_empty() => {
-                (vec![self.exceeded_setting.unwrap_or(MAX_MESSAGE_BYTES)], None)
-            }
-            names => (names, self.configured()),
+        let exceeded = self.size_settings.exceeded_by(size);
+        if exceeded.is_empty() {
+            return (vec![self.exceeded_setting.unwrap_or(MAX_MESSAGE_BYTES)], None);
         }
+        (exceeded, self.configured())
     }
 
     /// Records the topic's settings, unless they could not be read.
@@ -126,6 +131,7 @@ impl SizeLimit {
         }
         self.may_be_outdated = false;
         if size_settings != self.size_settings {
+            // The estimate and the rejected sizes applied only to the old settings.
             *self = Self {
                 size_settings,
                 exceeded_at: self.exceeded_at,
@@ -140,13 +146,14 @@ impl SizeLimit {
         self.guessed = Some(size);
     }
 
-    /// Distrusts the cached limit, because an operator has requested a retry and may have raised it.
+    /// Lets the broker decide on the next event that the cached limit would reject, because an operator has requested a retry
+    /// and may have raised the limit.
     pub(super) fn distrust(&mut self) {
         self.may_be_outdated = self.exceeded_at.is_some();
         self.large_event_stalled_at = None;
     }
 
-    /// A healthy partition has stalled with a large event in flight.
+    /// Records that a healthy partition has stalled with a large event in flight, which starts `LARGE_EVENT_BACKOFF`.
     pub(super) fn on_large_event_stalled(&mut self, now: Instant) {
         self.large_event_stalled_at = Some(now);
     }
@@ -160,31 +167,31 @@ impl SizeLimit {
         self.exceeded_at = Some(now);
     }
 
-    /// Whether to send an event whose batch would have `size` bytes.
+    /// Decides whether to send an event whose batch would have `size` bytes, and records the time if it seems too large.
     pub(super) fn judge(&mut self, size: usize, is_compressed: bool, now: Instant) -> Fit {
         let is_above = |limit: u32| usize::try_from(limit).is_ok_and(|limit| size > limit);
         let is_fresh = |at: Instant| now.saturating_duration_since(at) < REJECTION_MAX_AGE;
         let matches_recent_rejection =
             self.smallest_rejected.is_some_and(|(least, at)| size >= least && is_fresh(at));
-        let is_unanswered = is_large(size)
+        let may_stall = is_large(size)
             && self.large_event_stalled_at.is_some_and(|at| now < at + LARGE_EVENT_BACKOFF);
         let exceeds_limit = matches_recent_rejection || self.configured().is_some_and(is_above);
         let trusts_limit = !self.may_be_outdated;
 
-        let fit = if trusts_limit && !is_compressed && exceeds_limit {
+        if trusts_limit && !is_compressed && exceeds_limit {
+            self.exceeded_at = Some(now);
             Fit::TooLarge
-        } else if is_unanswered {
-            return Fit::Unanswered;
+        } else if may_stall {
+            Fit::Unanswered
         } else if trusts_limit && is_compressed && matches_recent_rejection {
+            self.exceeded_at = Some(now);
             Fit::Unsure
         } else {
-            return Fit::Fits;
-        };
-        self.exceeded_at = Some(now);
-        fit
+            Fit::Fits
+        }
     }
 
-    /// Whether an event was ever rejected for its size, so that lookups must check for a raised limit.
+    /// Whether an event was ever rejected for its size, so that each metadata refresh must also check for a raised limit.
     pub(super) fn was_ever_exceeded(&self) -> bool {
         self.exceeded_at.is_some()
     }
@@ -201,22 +208,35 @@ mod tests {
     use super::*;
     use crate::sink::kafka::size_settings::SEGMENT_BYTES;
 
+    const COMPRESSED: bool = true;
+    const UNCOMPRESSED: bool = false;
+
+    /// Returns the settings of a topic with this `max.message.bytes`, and an unknown `segment.bytes`.
+    fn max_message_bytes(bytes: u32) -> SizeSettings {
+        SizeSettings::new(Some(bytes), None)
+    }
+
     #[test]
     fn a_rejection_is_blamed_on_the_settings_below_the_size_or_else_by_its_code() {
         let mut limit = SizeLimit::default();
         let now = Instant::now();
         limit.refuse(3000, SEGMENT_BYTES, now);
         assert_eq!(limit.culprits(3000), (vec![SEGMENT_BYTES], None));
-        limit.learn(SizeSettings::new(Some(8000), Some(2000)));
-        assert_eq!(limit.judge(3000, false, now), Fit::TooLarge);
+
+        let message_limit = Some(8000);
+        let segment_limit = Some(2000);
+        limit.learn(SizeSettings::new(message_limit, segment_limit));
+        assert_eq!(limit.judge(3000, UNCOMPRESSED, now), Fit::TooLarge);
         assert_eq!(limit.culprits(3000), (vec![SEGMENT_BYTES], Some(2000)));
         assert_eq!(limit.culprits(9000).0, [MAX_MESSAGE_BYTES, SEGMENT_BYTES]);
     }
 
     #[test]
     fn a_batch_is_as_large_as_the_client_makes_it() {
-        // One record: length, attributes, time, offset, key, value, number of headers.
+        // The terms are the batch header, the record's length, its attributes and deltas, key, value and header count.
         assert_eq!(batch_of_one(None, None, [].into_iter()), 61 + 1 + 3 + 1 + 1 + 1);
+
+        // The terms are the attributes and deltas, key, value, header count and two headers. Each string has a length prefix.
         let headers = [(2, Some(2)), (1, None)];
         let record = 3 + (1 + 1) + (2 + 64) + 1 + (1 + 2 + 1 + 2) + (1 + 1 + 1);
         assert_eq!(batch_of_one(Some(1), Some(64), headers.into_iter()), 61 + 2 + record);
@@ -227,52 +247,61 @@ mod tests {
     fn what_is_above_the_limit_is_never_sent() {
         let mut limit = SizeLimit::default();
         let now = Instant::now();
-        assert_eq!(limit.judge(usize::MAX, false, now), Fit::Fits, "nothing is known");
-        limit.learn(SizeSettings::new(Some(2000), None));
-        assert_eq!(limit.judge(2000, false, now), Fit::Fits);
+        assert_eq!(limit.judge(usize::MAX, UNCOMPRESSED, now), Fit::Fits, "nothing is known");
+        limit.learn(max_message_bytes(2000));
+        assert_eq!(limit.judge(2000, UNCOMPRESSED, now), Fit::Fits);
         assert!(!limit.was_recently_exceeded(now));
-        assert_eq!(limit.judge(2001, false, now), Fit::TooLarge);
+        assert_eq!(limit.judge(2001, UNCOMPRESSED, now), Fit::TooLarge);
         assert!(
             limit.was_recently_exceeded(now)
                 && !limit.was_recently_exceeded(now + FREQUENT_REREAD_PERIOD)
         );
-        limit.learn(SizeSettings::new(None, None));
-        assert_eq!(limit.judge(2001, false, now), Fit::TooLarge, "it could not be read again");
+
+        let unreadable = SizeSettings::new(None, None);
+        limit.learn(unreadable);
+        assert_eq!(
+            limit.judge(2001, UNCOMPRESSED, now),
+            Fit::TooLarge,
+            "it could not be read again"
+        );
+
         limit.distrust();
-        assert_eq!(limit.judge(2001, false, now), Fit::Fits, "the broker is asked");
-        limit.learn(SizeSettings::new(Some(2000), None));
-        assert_eq!(limit.judge(2001, false, now), Fit::TooLarge);
-        limit.learn(SizeSettings::new(Some(3000), None));
-        assert_eq!(limit.judge(2001, false, now), Fit::Fits);
+        assert_eq!(limit.judge(2001, UNCOMPRESSED, now), Fit::Fits, "the broker is asked");
+        limit.learn(max_message_bytes(2000));
+        assert_eq!(limit.judge(2001, UNCOMPRESSED, now), Fit::TooLarge);
+
+        limit.learn(max_message_bytes(3000));
+        assert_eq!(limit.judge(2001, UNCOMPRESSED, now), Fit::Fits);
     }
 
     #[test]
     fn large_events_are_kept_back_for_a_while_after_one_was_not_answered() {
         let mut limit = SizeLimit::default();
         let now = Instant::now();
-        assert_eq!(limit.judge(MAX_REQUEST, false, now), Fit::Fits);
+        assert_eq!(limit.judge(MAX_REQUEST, UNCOMPRESSED, now), Fit::Fits);
         limit.on_large_event_stalled(now);
-        limit.learn(SizeSettings::new(Some(2_000_000), None));
-        assert_eq!(limit.judge(MAX_REQUEST, false, now), Fit::Unanswered);
-        assert_eq!(limit.judge(1_000_000, false, now), Fit::Fits);
-        assert_eq!(limit.judge(MAX_REQUEST, false, now + LARGE_EVENT_BACKOFF), Fit::Fits);
+        limit.learn(max_message_bytes(2_000_000));
+        assert_eq!(limit.judge(MAX_REQUEST, UNCOMPRESSED, now), Fit::Unanswered);
+        assert_eq!(limit.judge(1_000_000, UNCOMPRESSED, now), Fit::Fits);
+        assert_eq!(limit.judge(MAX_REQUEST, UNCOMPRESSED, now + LARGE_EVENT_BACKOFF), Fit::Fits);
         limit.distrust();
-        assert_eq!(limit.judge(MAX_REQUEST, false, now), Fit::Fits, "an operator retries");
+        assert_eq!(limit.judge(MAX_REQUEST, UNCOMPRESSED, now), Fit::Fits, "an operator retries");
     }
 
     #[test]
     fn where_events_are_compressed_the_broker_decides_now_and_then() {
         let mut limit = SizeLimit::default();
         let now = Instant::now();
-        limit.learn(SizeSettings::new(Some(2000), None));
-        assert_eq!(limit.judge(9000, true, now), Fit::Fits);
+        limit.learn(max_message_bytes(2000));
+        assert_eq!(limit.judge(9000, COMPRESSED, now), Fit::Fits);
         limit.refuse(9000, MAX_MESSAGE_BYTES, now);
-        assert_eq!(limit.judge(9000, true, now), Fit::Unsure);
-        assert_eq!(limit.judge(8999, true, now), Fit::Fits);
-        assert_eq!(limit.judge(9000, true, now + REJECTION_MAX_AGE), Fit::Fits);
-        limit.learn(SizeSettings::new(Some(2000), None));
-        assert_eq!(limit.judge(9000, true, now), Fit::Unsure, "the limit is the same");
-        limit.learn(SizeSettings::new(Some(10_000), None));
-        assert_eq!(limit.judge(9000, true, now), Fit::Fits);
+        assert_eq!(limit.judge(9000, COMPRESSED, now), Fit::Unsure);
+        assert_eq!(limit.judge(8999, COMPRESSED, now), Fit::Fits);
+        assert_eq!(limit.judge(9000, COMPRESSED, now + REJECTION_MAX_AGE), Fit::Fits);
+
+        limit.learn(max_message_bytes(2000));
+        assert_eq!(limit.judge(9000, COMPRESSED, now), Fit::Unsure, "the limit is the same");
+        limit.learn(max_message_bytes(10_000));
+        assert_eq!(limit.judge(9000, COMPRESSED, now), Fit::Fits);
     }
 }

@@ -1,4 +1,6 @@
-//! The topic settings that limit the size of a batch, and how to raise them.
+//! Reads the two topic settings that limit the size of a batch, and computes the values to raise them to.
+//!
+//! The sink uses them to reject oversized events locally, and to name the right setting in the fix for such an event.
 
 use super::settings::{TopicSettings, number};
 
@@ -26,27 +28,32 @@ impl SizeSettings {
 
     /// Returns the name and value of the lowest setting, or `None` if `max.message.bytes` is unknown.
     pub fn lowest(self) -> Option<(&'static str, u32)> {
-        self.message.and(self.known().min_by_key(|(_, limit)| *limit))
+        match self.message {
+            Some(_) => self.known().min_by_key(|(_, limit)| *limit),
+            None => None,
+        }
     }
 
-    /// The settings that reject a batch of `size` bytes.
+    /// Returns the names of the settings that reject a batch of `size` bytes.
     pub fn exceeded_by(self, size: usize) -> Vec<&'static str> {
         self.known().filter(|(_, limit)| size > *limit as usize).map(|(name, _)| name).collect()
     }
 
+    /// Returns the name and value of each setting that could be read.
     fn known(self) -> impl Iterator<Item = (&'static str, u32)> {
         let both = [(MAX_MESSAGE_BYTES, self.message), (SEGMENT_BYTES, self.segment)];
         both.into_iter().filter_map(|(name, limit)| Some((name, limit?)))
     }
 }
 
-/// The size limit that a topic needs for records whose key and value have `size` bytes.
+/// Returns the size limit that a topic needs for records whose key and value have `size` bytes together.
 pub(super) fn limit_for(size: usize) -> usize {
     // This margin is much larger than the overhead of a record.
     size + size / 8 + 1024
 }
 
-/// The argument of `--add-config` that raises these settings for records whose key and value have `size` bytes.
+/// Returns the argument of `kafka-configs.sh --add-config` that raises the settings `names` enough for records whose key
+/// and value have `size` bytes together.
 pub fn raised(names: &[&str], size: usize) -> String {
     let limit = limit_for(size);
     let setting = |name: &&str| match *name {

@@ -1,4 +1,7 @@
-//! Starting: a connection that answers, the topics that routes name, then the driver's thread.
+//! Starts a Kafka sink: connects its first producer, registers the topics that routes name, and spawns its driver thread.
+//!
+//! A *dry run*, which `pgoutbox check` uses, creates nothing on the brokers, and verifies those topics before it returns.
+//! A normal start leaves the topics to the driver, so that a missing one does not stop the others.
 
 use std::cell::LazyCell;
 use std::sync::atomic::AtomicBool;
@@ -30,59 +33,68 @@ use crate::sink::{Mailbox, Pace, Report};
 /// How long brokers may take to answer for the first time.
 const CONNECT: Duration = Duration::from_secs(10);
 
-/// How long to wait after a broker has deferred a login. Amazon MSK limits the new connections per second.
+/// How long to wait after a broker has temporarily refused a login. Amazon MSK limits the new connections per second.
 const LOGIN_BACKOFF: Duration = Duration::from_secs(1);
 
-/// How long a topic may take to spread through a cluster, or to be created by it.
+/// How long a topic may take to be created, or to become known to all brokers.
 const CREATE: Duration = Duration::from_secs(5);
 
+/// How long to wait for the cluster's ID between two checks for a connection error.
+const CONNECT_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// How long to wait between two metadata requests for a topic that is not available yet.
+const TOPIC_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The arguments of [`KafkaSink::start`].
 #[derive(Debug)]
 pub struct Start<'a> {
     pub config: &'a KafkaConfig,
     /// The sink's name in the configuration.
     pub name: &'a str,
-    /// What the broker shows us as, unless `client.id` is set.
+    /// The default for the property `client.id`.
     pub client_id: &'a str,
-    /// Most bytes of unsettled events.
+    /// The size of the relay's window, which the producers' queue must be able to hold.
     pub window_bytes: usize,
+    /// The size in bytes of the largest event that the source allows.
     pub max_event_size: usize,
-    /// Topics that routes name literally.
+    /// The topics that routes name without placeholders.
     pub topics: &'a [String],
-    /// Whether this is only a trial: then nothing is created, and a topic may be missing that would be
-    /// created, by us or by the brokers.
+    /// Whether this is a dry run. It tolerates a missing topic if the relay or the brokers would create it.
     pub is_trial: bool,
-    /// Whether a broker must answer now: others would wait for it.
+    /// Whether the start fails if no broker answers. Otherwise the sink keeps connecting, so that other sinks need not wait.
     pub needs_broker: bool,
     pub mailbox: Mailbox,
     pub metrics: SinkMetrics,
 }
 
 impl KafkaSink {
-    /// Connects. A trial also looks the named topics up, and asks whether those that are missing could be created;
-    /// otherwise the driver does so from now on, since one that is missing must not stop the others. Takes at most some
-    /// 10 s, and a trial 20 s.
+    /// Connects to the brokers, and starts the driver thread. This takes at most about 10 s, or 20 s in a dry run.
     ///
     /// # Errors
     ///
-    /// Configuration: a property is wrong. If it needs a broker, Fixable: authentication or TLS refused; Transient: no
-    /// broker answers. In a trial also Fixable: a named topic is missing, or not ours to use or to create.
-    pub async fn start(start: Start<'_>) -> Result<Self, Failure> {
-        // What we create ourselves, the brokers must not create with settings of theirs.
-        let creates_nothing = start.is_trial || start.config.create_topics.is_some();
-        let client = properties::client(start.config, start.client_id, creates_nothing);
+    /// | Class | Cause |
+    /// |---|---|
+    /// | `Configuration` | A property is invalid |
+    /// | `Fixable` | With `needs_broker`, authentication or the TLS handshake has failed |
+    /// | `Fixable` | In a dry run, a named topic is missing, or the user may not use or create it |
+    /// | `Transient` | With `needs_broker`, no broker has answered |
+    pub async fn start(options: Start<'_>) -> Result<Self, Failure> {
+        // If the relay creates topics, the brokers must not create them first with their own defaults.
+        let disable_auto_creation = options.is_trial || options.config.create_topics.is_some();
+        let client = properties::client(options.config, options.client_id, disable_auto_creation);
         let shared = Arc::new(Shared {
-            name: start.name.to_owned(),
-            producer: properties::producer(&client, start.window_bytes, start.max_event_size),
-            error_context: ErrorContext::of(start.config),
+            name: options.name.to_owned(),
+            producer: properties::producer(&client, options.window_bytes, options.max_event_size),
+            error_context: ErrorContext::of(options.config),
             cluster: OnceLock::new(),
             producer_expiry: Mutex::default(),
-            login: Renewal::start(start.config, start.name),
-            create_topics: start.config.create_topics.clone(),
-            max_event_size: start.max_event_size,
+            login: Renewal::start(options.config, options.name),
+            create_topics: options.config.create_topics.clone(),
+            max_event_size: options.max_event_size,
             is_compressed: properties::is_compressed(&client),
             client,
-            mailbox: start.mailbox,
-            metrics: start.metrics,
+            mailbox: options.mailbox,
+            metrics: options.metrics,
             runtime: Handle::current(),
             topics: Mutex::default(),
             suspects: Mutex::default(),
@@ -91,77 +103,89 @@ impl KafkaSink {
             unconfirmed_age: Mutex::default(),
             client_failure: Mutex::default(),
         });
-        let connecting = Arc::clone(&shared);
-        let topics = start.topics.to_vec();
-        let is_trial = start.is_trial;
-        let needs_broker = start.needs_broker;
-        let min_producers = start.config.min_producers;
-        let connect = move || connect(&connecting, &topics, is_trial, needs_broker, min_producers);
+
+        let shared_for_task = Arc::clone(&shared);
+        let topics = options.topics.to_vec();
+        let is_dry_run = options.is_trial;
+        let needs_broker = options.needs_broker;
+        let min_producers = options.config.min_producers;
+        let connect =
+            move || connect(&shared_for_task, &topics, is_dry_run, needs_broker, min_producers);
         let connected = tokio::task::spawn_blocking(connect).await;
         let producers = connected
             .map_err(|_| Failure::transient("the connection attempt was interrupted"))??;
-        let failed = |error: io::Error| Failure::transient("cannot start a thread").cause(error);
-        if !is_trial {
-            expiry_reader::spawn(&shared, start.config.producer_expiry).map_err(failed)?;
+
+        let thread_failure =
+            |error: io::Error| Failure::transient("cannot start a thread").cause(error);
+        if !is_dry_run {
+            // Find out in the background how long the brokers remember a producer ID.
+            expiry_reader::spawn(&shared, options.config.producer_expiry)
+                .map_err(thread_failure)?;
         }
-        let (alive, driver_exit) = oneshot::channel();
+
+        let (exit_sender, driver_exit) = oneshot::channel();
         let pool =
-            Pool::new(start.config.max_producers, Instant::now()).with_min_size(producers.size());
+            Pool::new(options.config.max_producers, Instant::now()).with_min_size(producers.size());
         let active =
             Arc::new(Mutex::new(ActivePool { pool, producers: Some(Arc::new(producers)) }));
         let driver = Driver::new(Arc::clone(&shared), Arc::clone(&active));
         let run = move || {
             driver.run();
-            // The sink may have given up waiting for it.
-            alive.send(()).ok();
+            // The receiver is gone if the sink has stopped waiting for the driver to exit.
+            exit_sender.send(()).ok();
         };
         let thread = thread::Builder::new().name("kafka-driver".to_owned()).spawn(run);
-        let driver = thread.map_err(failed)?.thread().clone();
+        let driver = thread.map_err(thread_failure)?.thread().clone();
+
         Ok(Self {
             shared,
             active,
             topics: Arc::default(),
             driver,
+            // This is the sequence number of the last report of a rejected event, and there is none yet.
             rejection_report: 0,
             driver_exit,
         })
     }
 }
 
-/// Creates the first producers. A trial gets only one, on brokers that answer and have the named topics.
+/// Creates the first producers, and registers the `topics`. A dry run creates only one producer, and verifies the topics.
 fn connect(
     shared: &Arc<Shared>,
     topics: &[String],
-    is_trial: bool,
+    is_dry_run: bool,
     needs_broker: bool,
     min_producers: usize,
 ) -> Result<Producers, Failure> {
     let producers = connect_first_producer(shared, needs_broker)?;
-    if !is_trial {
+    if !is_dry_run {
         for name in topics {
-            // So that the driver opens it before its first event comes.
+            // Register the topic now, so that the driver fetches its metadata before its first event arrives.
             shared.add_topic(&Arc::from(name.as_str()));
         }
+        // The first producer was configured before the cluster was identified, and Redpanda needs other properties.
         if min_producers > 1 || producers.has_outdated_properties() {
             drop(producers);
             return Producers::new(shared, min_producers, Pace::SlowStart);
         }
         return Ok(producers);
     }
-    let would_create = LazyCell::new(|| {
-        let creates = |admin: Admin| admin.metadata().is_ok_and(|all| admin.creates_topics(&all));
-        shared.admin().is_ok_and(creates)
+
+    let brokers_auto_create = LazyCell::new(|| {
+        let creates_topics =
+            |admin: Admin| admin.metadata().is_ok_and(|metadata| admin.creates_topics(&metadata));
+        shared.admin().is_ok_and(creates_topics)
     });
     for name in topics {
         let found = match &shared.create_topics {
-            Some(how) => find_or_ask(shared, &producers.first, name, how),
-            None => find_topic(shared, &producers.first, name, &would_create),
+            Some(create_topics) => find_or_ask(shared, &producers.first, name, create_topics),
+            None => find_topic(shared, &producers.first, name, &brokers_auto_create),
         };
-        found.inspect_err(|failure| {
+        if let Err(failure) = found {
             let destination = Some(name.clone());
-            let failure = failure.clone();
-            shared.mailbox.put(Report::Blocked { destination, failure });
-        })?;
+            shared.mailbox.put(Report::Blocked { destination, failure: failure.clone() });
+            return Err(failure);
+        }
     }
     Ok(producers)
 }
@@ -178,14 +202,14 @@ fn connect_first_producer(shared: &Arc<Shared>, needs_broker: bool) -> Result<Pr
             return if needs_broker { Err(failure) } else { Ok(producers) };
         }
 
-        // An open client would reconnect within about 100 ms.
+        // Close the client during the backoff, because it would otherwise reconnect within about 100 ms.
         drop(producers);
         let retry_at = Instant::now() + LOGIN_BACKOFF;
         while let Some(remaining) = retry_at.checked_duration_since(Instant::now()) {
             thread::park_timeout(remaining);
         }
 
-        // The last attempt needs time to get an answer, or its failure would hide this one.
+        // Stop if another attempt would have too little time for an answer, because its timeout would hide this failure.
         if retry_at + LOGIN_BACKOFF >= deadline {
             return if needs_broker {
                 Err(failure)
@@ -212,11 +236,12 @@ fn wait_for_brokers(
 ) -> Result<(), Failure> {
     loop {
         producers.poll();
-        if producers.first.client().fetch_cluster_id(Duration::from_millis(50)).is_some() {
+        if producers.first.client().fetch_cluster_id(CONNECT_POLL_INTERVAL).is_some() {
             shared.identify_cluster(producers.first.client());
             shared.connected();
             return Ok(());
         }
+
         let failure = shared.client_failure();
         if let Some(failure) = &failure
             && (failure.class() == Class::Fixable || is_deferred_login(failure))
@@ -233,43 +258,47 @@ fn wait_for_brokers(
     }
 }
 
-/// Waits for a topic. One that is missing is left for later if the brokers `would_create` it.
+/// Verifies that a topic exists, and waits for one that may be new. A missing topic is accepted if the brokers would create
+/// it on first use.
 fn find_topic(
     shared: &Shared,
     producer: &Producer,
     name: &str,
-    would_create: &LazyCell<bool, impl FnOnce() -> bool>,
+    brokers_auto_create: &LazyCell<bool, impl FnOnce() -> bool>,
 ) -> Result<(), Failure> {
     let deadline = Instant::now() + CREATE;
     loop {
-        let is_late = Instant::now() >= deadline;
+        let has_timed_out = Instant::now() >= deadline;
         match admin::look(producer.client(), name) {
             Ok(Lookup::Exists(_)) => return Ok(()),
-            Ok(Lookup::Refused(code)) if error::is_missing(code) && **would_create => return Ok(()),
-            Ok(Lookup::Refused(code)) if is_late || !error::is_missing(code) => {
+            Ok(Lookup::Refused(code)) if error::is_missing(code) && **brokers_auto_create => {
+                return Ok(());
+            }
+            Ok(Lookup::Refused(code)) if has_timed_out || !error::is_missing(code) => {
                 return Err(shared.error_context.topic(name, code));
             }
-            // The driver goes on asking.
-            Ok(Lookup::Pending) if is_late => return Ok(()),
-            Err(code) if is_late => {
+            // The topic is still being created. That is no error, because the driver keeps requesting its metadata.
+            Ok(Lookup::Pending) if has_timed_out => return Ok(()),
+            Err(code) if has_timed_out => {
                 return Err(shared.error_context.client(code, &code.to_string()));
             }
-            _ => producer.poll(Duration::from_millis(100)),
+            _ => producer.poll(TOPIC_POLL_INTERVAL),
         }
     }
 }
 
-/// Looks for a topic, and asks whether it could be created, as `how` says, if it is missing.
+/// Verifies that a topic exists, or that the brokers would let the relay create it with the settings in `create_topics`.
 fn find_or_ask(
     shared: &Shared,
     producer: &Producer,
     name: &str,
-    how: &CreateTopics,
+    create_topics: &CreateTopics,
 ) -> Result<(), Failure> {
     match admin::look(producer.client(), name) {
         Ok(Lookup::Refused(code)) if error::is_missing(code) => {
             let admin = shared.admin().map_err(|error| error::creation(&error))?;
-            admin.create(shared, name, how, true).map(drop)
+            let validate_only = true;
+            admin.create(shared, name, create_topics, validate_only).map(drop)
         }
         Ok(Lookup::Refused(code)) => Err(shared.error_context.topic(name, code)),
         Ok(_) => Ok(()),

@@ -1,5 +1,9 @@
 //! Gives events to the producers, either at once or in single batches, as [`pipelining`](super::pipelining) decides.
 //!
+//! A broker that has forgotten an idempotent producer's ID no longer enforces the order of its batches. The *producer
+//! expiry* says when that can happen. While a partition is at risk, its events are *held* outside librdkafka, and
+//! *released* one batch at a time.
+//!
 //! librdkafka cannot limit the batches in flight per partition, and sends an event as soon as it has it. To get exactly one batch, the
 //! driver's thread pauses the partition, gives the client as much as fits into a batch, and resumes the partition.
 
@@ -26,6 +30,7 @@ pub(super) struct RecordToSend<'a> {
     pub(super) id: DeliveryId,
     pub(super) lane: Lane,
     pub(super) topic: &'a Arc<str>,
+    /// The index in the pool of the producer that serves the event's partition.
     pub(super) producer_index: usize,
     pub(super) event: &'a RoutedEvent,
     /// The bytes of a batch that holds only this event.
@@ -38,7 +43,8 @@ impl Producers {
         let RecordToSend { id, lane, topic, producer_index, event, size } = *record;
         let producer = self.iter().nth(producer_index).ok_or(Code::State)?;
         let now_ms = now_ms();
-        let summary = RecordSummary { id, timestamp_ms: millis(event).unwrap_or(now_ms), size };
+        let timestamp_ms = millis(event).unwrap_or(now_ms);
+        let summary = RecordSummary { id, timestamp_ms, size };
 
         // The lock covers the send, so that the delivery report cannot precede `on_sent`.
         let mut pipelines = self.deliveries.pipelines.lock();
@@ -48,6 +54,7 @@ impl Producers {
             pipelines.on_sent(lane, summary, now_ms);
             return Ok(());
         }
+
         // Check the client's `message.max.bytes` before holding the event. On release, the same error code would be mistaken for
         // a broker's rejection under the topic's `max.message.bytes`.
         if size > self.limits.max_message_bytes {
@@ -62,7 +69,8 @@ impl Producers {
         Ok(())
     }
 
-    /// Gives the sink what these producers' reports have shown about the producer expiry, and adopts what the sink knows.
+    /// Sets the producer expiry of both the sink and these producers to the stricter of the two. The sink gets its value from
+    /// the brokers or the configuration, and the producers get theirs from delivery reports.
     pub(super) fn synchronize_expiry(&self, shared: &Shared) {
         let mut pipelines = self.deliveries.pipelines.lock();
         let expiry = shared.learn_producer_expiry(pipelines.expiry());
@@ -74,22 +82,25 @@ impl Producers {
         self.deliveries.pipelines.lock().releasable(now_ms()).next().is_some()
     }
 
-    /// Sends the next batch of every partition that is ready for one. It waits briefly for the clients' threads.
+    /// Sends the next batch of every partition that is ready for one. Pausing blocks briefly on librdkafka's threads.
     pub(super) fn release_held(&self) {
         if self.deliveries.has_failed() {
             return;
         }
+
+        // Group the ready partitions by the index of their producer.
         let mut by_producer = BTreeMap::<usize, Vec<_>>::new();
-        for (lane, first) in self.deliveries.pipelines.lock().releasable(now_ms()) {
-            let partitions = by_producer.entry(first.producer_index).or_default();
-            partitions.push((lane, Arc::clone(&first.topic)));
+        for (lane, first_held) in self.deliveries.pipelines.lock().releasable(now_ms()) {
+            let partitions = by_producer.entry(first_held.producer_index).or_default();
+            partitions.push((lane, Arc::clone(&first_held.topic)));
         }
 
         for (index, producer) in self.iter().enumerate() {
             let Some(partitions) = by_producer.get(&index) else { continue };
             let paused = PausedPartitions::new(producer, partitions);
             for ((lane, _), result) in partitions.iter().zip(paused.list.elements()) {
-                // The client cannot pause a partition of a topic that it does not know.
+                // The client cannot pause a partition of a topic that it does not know. Without the pause, only a single
+                // record is certain to form a single batch.
                 let is_paused = result.error().is_ok();
                 let limit = if is_paused { self.limits.batch } else { BatchLimit::ONE_RECORD };
                 self.release_partition(producer, *lane, limit);
@@ -97,8 +108,10 @@ impl Producers {
         }
     }
 
+    /// Gives `producer` those of the partition's held events that may be sent now. `limit` is the capacity of one batch.
     fn release_partition(&self, producer: &Producer, lane: Lane, limit: BatchLimit) {
         let (_, partition) = partition::parts(lane);
+        // The closure returns `false` to stop the release, and to keep the event held.
         let try_send = |record: RecordSummary, held: &HeldRecord| {
             if self.deliveries.has_failed() {
                 return false;
@@ -130,7 +143,7 @@ impl Producers {
     }
 }
 
-/// Keeps a producer from sending to some partitions until it is dropped.
+/// A guard that keeps a producer from sending to some partitions. Dropping the guard resumes them.
 struct PausedPartitions<'a> {
     producer: &'a Producer,
     /// An element has an error if its partition could not be paused.

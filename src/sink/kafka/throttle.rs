@@ -1,4 +1,7 @@
 //! Reads the brokers' throttle times from librdkafka's statistics. rdkafka does not expose the callback for them.
+//!
+//! The producers' statistics callback records the times here. The sink's monitor takes them to distinguish a quota from a
+//! hanging broker, and the relay's status shows the result of [`ThrottleTimes::describe`].
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -6,13 +9,13 @@ use std::time::Duration;
 use serde::Deserialize;
 use tokio::time::Instant;
 
-/// How long a write that was rejected over a quota is reported.
+/// How long [`ThrottleTimes::describe`] reports a quota after a write was rejected for exceeding it.
 const REJECTION_REPORT_TIME: Duration = Duration::from_secs(10);
 
 /// The evidence that brokers are throttling the sink.
 #[derive(Debug, Default)]
 pub(super) struct ThrottleTimes {
-    /// Each broker's delay, until the monitor takes it.
+    /// The broker IDs and throttle times that the monitor has not taken yet.
     delays: Vec<(i32, Duration)>,
     /// When a write was last rejected because its delay would have exceeded the request's timeout.
     rejected_at: Option<Instant>,
@@ -27,6 +30,7 @@ impl ThrottleTimes {
         std::mem::take(&mut self.delays)
     }
 
+    /// Records that a broker has rejected a write for exceeding a quota.
     pub(super) fn on_rejected(&mut self, now: Instant) {
         self.rejected_at = Some(now);
     }
@@ -54,8 +58,10 @@ impl ThrottleTimes {
     }
 }
 
+/// The part of librdkafka's JSON statistics that holds the throttle times.
 #[derive(Default, Deserialize)]
 struct ClientStatistics {
+    /// The statistics of each broker, by librdkafka's name for it.
     brokers: HashMap<String, BrokerStatistics>,
 }
 
@@ -70,7 +76,7 @@ struct ThrottleMillis {
     max: u32,
 }
 
-/// The brokers that have throttled since the previous statistics, each with its longest delay.
+/// Returns the ID and the longest delay of each broker that has throttled since the previous statistics.
 pub(super) fn throttle_times(statistics: &[u8]) -> impl Iterator<Item = (i32, Duration)> {
     let ClientStatistics { brokers } = serde_json::from_slice(statistics).unwrap_or_default();
     let throttled = brokers.into_values().filter(|it| it.throttle.max > 0);
@@ -85,10 +91,22 @@ mod tests {
     fn a_recent_rejection_names_the_throughput_units_and_max_rate() {
         let now = Instant::now();
         let mut times = ThrottleTimes::default();
-        assert!(times.describe(true, false, now).unwrap().contains("`producer_byte_rate`"));
+        let is_delayed = true;
+        let is_event_hubs = false;
+        assert!(
+            times
+                .describe(is_delayed, is_event_hubs, now)
+                .unwrap()
+                .contains("`producer_byte_rate`")
+        );
+
         times.on_rejected(now);
-        let text = times.describe(false, false, now).unwrap();
+        let is_delayed = false;
+        let text = times.describe(is_delayed, is_event_hubs, now).unwrap();
         assert!(text.contains("throughput units") && text.contains("`max_rate`"), "{text}");
-        assert_eq!(times.describe(false, true, now + REJECTION_REPORT_TIME), None);
+
+        // An old rejection is no longer reported, even on Event Hubs.
+        let is_event_hubs = true;
+        assert_eq!(times.describe(is_delayed, is_event_hubs, now + REJECTION_REPORT_TIME), None);
     }
 }

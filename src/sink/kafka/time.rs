@@ -1,7 +1,7 @@
-//! Which times a topic takes, once it has refused an event for its time.
+//! Predicts whether a topic will reject an event because its timestamp is too far in the past or the future.
 //!
-//! A refusal by the broker costs a producer, which all topics share. So while it is known what the topic's settings
-//! exclude, nothing of that goes there. Pure: the time is an argument.
+//! A rejection by the broker forces the Kafka sink to replace its producers, which all topics share. After such a
+//! rejection, the sink therefore reads the topic's limits, and for a short time rejects such events locally.
 
 use std::time::Duration;
 
@@ -9,24 +9,25 @@ use tokio::time::Instant;
 
 use super::settings::{TopicSettings, number};
 
-/// How long the settings hold. Then the broker decides about the next event: an operator may have changed them.
+/// How long the limits are trusted. Afterwards the broker decides again, because an operator may have changed them.
 const FRESH: Duration = Duration::from_secs(10);
 
-/// How far an event's time may be from now, in milliseconds.
+/// How far a topic allows a record's timestamp to differ from the current time. `i64::MAX` means no limit.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct TimeLimit {
     before: i64,
     after: i64,
+    /// When the topic's settings were read.
     read_at: Instant,
 }
 
 impl TimeLimit {
-    /// What could not be read excludes nothing.
+    /// Takes the limits from a topic's settings. A setting that could not be read imposes no limit.
     pub(super) fn new(settings: &TopicSettings, now: Instant) -> Self {
         let limit = |name| {
-            let told = number(settings, name).filter(|limit| *limit < i64::MAX);
-            // An older name for both.
-            told.or_else(|| number(settings, "message.timestamp.difference.max.ms"))
+            let configured = number(settings, name).filter(|limit| *limit < i64::MAX);
+            // Older brokers have one setting for both directions.
+            configured.or_else(|| number(settings, "message.timestamp.difference.max.ms"))
         };
         Self {
             before: limit("message.timestamp.before.max.ms").unwrap_or(i64::MAX),
@@ -35,11 +36,12 @@ impl TimeLimit {
         }
     }
 
-    /// Whether an event of this `time` would be refused, where `clock` says the present one.
-    pub(super) fn excludes(&self, time: i64, clock: i64, now: Instant) -> bool {
+    /// Whether the topic would reject a record with this timestamp. `now` is used only to check that the limits are still
+    /// trusted; if they are not, the result is false.
+    pub(super) fn excludes(&self, timestamp_ms: i64, wall_clock_ms: i64, now: Instant) -> bool {
         let is_fresh = now.saturating_duration_since(self.read_at) < FRESH;
-        let age = clock.saturating_sub(time);
-        is_fresh && (age > self.before || age.saturating_neg() > self.after)
+        let age_ms = wall_clock_ms.saturating_sub(timestamp_ms);
+        is_fresh && (age_ms > self.before || age_ms.saturating_neg() > self.after)
     }
 }
 
@@ -49,23 +51,27 @@ mod tests {
 
     #[test]
     fn what_is_too_old_or_too_far_ahead_is_not_sent_for_a_while() {
-        let settings = |all: &[(&str, &str)]| {
-            all.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
+        let settings = |pairs: &[(&str, &str)]| {
+            pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
         };
         let now = Instant::now();
-        let never = i64::MAX.to_string();
-        let ahead = [
-            ("message.timestamp.before.max.ms", &*never),
+        let unlimited = i64::MAX.to_string();
+        let future_limit_only = [
+            ("message.timestamp.before.max.ms", &*unlimited),
             ("message.timestamp.after.max.ms", "50"),
         ];
-        let excluded = |limit: TimeLimit, now| {
-            [0, 900, 1000, 1050, 1051].map(|time| limit.excludes(time, 1000, now))
+        // Checks five timestamps against a wall clock that reads 1000 ms.
+        let rejections = |limit: TimeLimit, now| {
+            [0, 900, 1000, 1050, 1051].map(|timestamp_ms| limit.excludes(timestamp_ms, 1000, now))
         };
-        let limit = TimeLimit::new(&settings(&ahead), now);
-        assert_eq!(excluded(limit, now), [false, false, false, false, true]);
-        assert_eq!(excluded(limit, now + FRESH), [false; 5], "the broker is asked");
-        let both = TimeLimit::new(&settings(&[("message.timestamp.difference.max.ms", "99")]), now);
-        assert_eq!(excluded(both, now), [true, true, false, false, false]);
-        assert_eq!(excluded(TimeLimit::new(&settings(&[]), now), now), [false; 5]);
+
+        let limit = TimeLimit::new(&settings(&future_limit_only), now);
+        assert_eq!(rejections(limit, now), [false, false, false, false, true]);
+        assert_eq!(rejections(limit, now + FRESH), [false; 5], "the broker is asked");
+
+        let both_directions =
+            TimeLimit::new(&settings(&[("message.timestamp.difference.max.ms", "99")]), now);
+        assert_eq!(rejections(both_directions, now), [true, true, false, false, false]);
+        assert_eq!(rejections(TimeLimit::new(&settings(&[]), now), now), [false; 5]);
     }
 }
