@@ -1,10 +1,10 @@
-//! Where a sink's threads leave their reports for the relay.
+//! Carries a sink's reports, such as acknowledgements, from the sink's threads to the relay, in order.
 //!
-//! A lock around a vector, and one wake-up for however many reports gather before the relay looks: at
-//! full speed that is one for hundreds of deliveries.
+//! The relay is woken once, however many reports accumulate before it takes them. At full speed, one wake-up covers
+//! hundreds of deliveries.
 //!
-//! A sink must know whether a report that changes what the relay may send has arrived: until then the
-//! relay acts on what was true before. So reports are counted, in and out.
+//! Some reports change what the relay may send, and until it has taken such a report, it acts on outdated information.
+//! Reports therefore have sequence numbers, starting at 1, which a sink can compare with [`Mailbox::reports_taken`].
 
 use std::mem;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 
 use super::{DeliveryId, Outcome, Report};
 
-/// Sink threads put reports in, and the relay takes them out, in order; cheap to clone.
+/// A queue of reports from one sink to the relay. Clones are cheap, and share the queue.
 #[derive(Clone, Debug, Default)]
 pub struct Mailbox {
     contents: Arc<Contents>,
@@ -24,48 +24,50 @@ pub struct Mailbox {
 #[derive(Debug, Default)]
 struct Contents {
     reports: Mutex<Vec<Report>>,
-    // Written with the lock held.
+    /// How many reports the relay has taken. It is written only while `reports` is locked.
     taken: AtomicU64,
+    /// Wakes the relay when the queue stops being empty.
     bell: Arc<Notify>,
+    /// Whether the sink is connected to its broker.
     is_connected: AtomicBool,
 }
 
 impl Mailbox {
-    /// A mailbox that rings `bell`, which several mailboxes may share.
-    pub fn new(bell: Arc<Notify>) -> Self {
-        Self { contents: Arc::new(Contents { bell, ..Contents::default() }) }
+    /// Creates a mailbox that wakes the relay through `notify`, which several mailboxes may share.
+    pub fn new(notify: Arc<Notify>) -> Self {
+        Self { contents: Arc::new(Contents { bell: notify, ..Contents::default() }) }
     }
 
     pub fn put(&self, report: Report) {
         self.put_all([report]);
     }
 
+    /// Reports how a delivery has ended.
     pub fn outcome(&self, id: DeliveryId, outcome: Outcome) {
         self.put(Report::Outcome(id, outcome));
     }
 
-    /// Leaves several reports at once: one lock and at most one wake-up for all of them. `reports` runs
-    /// under the lock, so it must not wait.
+    /// Appends several reports, with one lock and at most one wake-up. The iterator runs under the lock, so it must not block.
     pub fn put_all(&self, reports: impl IntoIterator<Item = Report>) {
         self.put_all_numbered(reports, |_| {});
     }
 
-    /// Like [`Mailbox::put_all`]; `note` is given the number of the last report before any of them can be
-    /// taken: all have been taken once [`Mailbox::taken`] reaches it.
+    /// Appends the reports like [`Mailbox::put_all`], and calls `on_numbered` with the last one's sequence number before the
+    /// relay can take any of them. The relay has taken them all once [`Mailbox::reports_taken`] reaches that number.
     pub fn put_all_numbered(
         &self,
         reports: impl IntoIterator<Item = Report>,
-        note: impl FnOnce(u64),
+        on_numbered: impl FnOnce(u64),
     ) {
-        let has_news = {
+        let must_wake_relay = {
             let mut waiting = self.contents.reports.lock();
             let was_empty = waiting.is_empty();
             waiting.extend(reports);
-            note(self.taken() + waiting.len() as u64);
+            on_numbered(self.taken() + waiting.len() as u64);
             was_empty && !waiting.is_empty()
         };
-        // The relay takes everything that is there, so only the first report must wake it.
-        if has_news {
+        // The relay always takes all reports, so only the first one needs to wake it.
+        if must_wake_relay {
             self.contents.bell.notify_one();
         }
     }
@@ -78,18 +80,18 @@ impl Mailbox {
         self.contents.is_connected.load(Ordering::Relaxed)
     }
 
-    /// Shows the waiting reports in order, and leaves them for [`Mailbox::take`].
+    /// Calls `visit` for each waiting report in order, without removing it.
     pub fn peek(&self, visit: impl FnMut(&Report)) {
         self.contents.reports.lock().iter().for_each(visit);
     }
 
-    /// How many reports have been taken so far.
+    /// Returns how many reports the relay has taken, which is also the sequence number of the last of them.
     pub fn taken(&self) -> u64 {
         self.contents.taken.load(Ordering::Acquire)
     }
 
-    /// Waits until there is something to take, if no other mailbox has the same bell. Safe to drop and
-    /// call again.
+    /// Waits until the mailbox has a report. This is cancel safe. The mailbox must not share its `Notify` with another, whose
+    /// waiter could consume the wake-up.
     #[cfg(any(test, feature = "internals"))]
     pub async fn arrived(&self) {
         while self.contents.reports.lock().is_empty() {
@@ -97,8 +99,8 @@ impl Mailbox {
         }
     }
 
-    /// Takes everything, in order, in exchange for the empty `into`, whose memory is used again. All of it
-    /// must be acted on before anything else is handed to the sink.
+    /// Moves all reports into the empty vector `into`, by swapping it with the queue so that its allocation is reused. The
+    /// caller must handle all of them before it gives the sink another event, because the sink assumes that it has.
     pub fn take(&self, into: &mut Vec<Report>) {
         debug_assert!(into.is_empty());
         let mut reports = self.contents.reports.lock();

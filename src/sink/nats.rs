@@ -1,4 +1,7 @@
-//! NATS JetStream, through `async-nats` (docs/nats.md). Only a stream's acknowledgement settles an event.
+//! Publishes events to NATS JetStream through `async-nats` (docs/nats.md).
+//!
+//! This module implements one connection. The driver in `sink::request` runs the concurrent requests, and reconnects. Each
+//! event is one NATS request, and counts as delivered only when a stream acknowledges it.
 
 mod check;
 mod connect;
@@ -20,9 +23,11 @@ use crate::config::{NatsConfig, TargetConfig};
 use crate::primitives::failure::{Class, Failure};
 use crate::routing::RoutedEvent;
 
-/// The server reports a missing permission out of band and never replies, so a waiting request checks this often.
+/// How often a waiting request checks whether it was denied or has timed out. The server reports a missing permission out
+/// of band, and never replies to the request.
 const DENIAL_CHECK: Duration = Duration::from_millis(100);
 
+/// Starts a NATS sink. `targets` are the destinations of the routes that use it, whose streams `pgoutbox check` inspects.
 pub(super) async fn start(
     config: &NatsConfig,
     targets: Vec<&TargetConfig>,
@@ -39,9 +44,11 @@ pub(super) async fn start(
 
 struct NatsConnection {
     client: Client,
+    /// The connector that opened this connection, which holds the sink's configuration.
     settings: NatsConnector,
+    /// The disconnections and permission errors that the client reports outside any request.
     events: Arc<ServerEvents>,
-    /// Limits the load that failing events put on the JetStream API.
+    /// Lets only one failed event at a time check for a missing stream, which limits the load on the JetStream API.
     diagnosing: Mutex<()>,
 }
 
@@ -50,14 +57,17 @@ impl Connection for NatsConnection {
         let subject = event.destination.name();
         let sent_at = Instant::now();
         let request = match message::request(event, deduplication_id) {
+            // Disable the client's timeout, because the loop below enforces the configured one.
             Ok(request) => request.timeout(None),
             Err(failure) => return Reply::Failed(failure),
         };
+
         let mut response = pin!(self.client.send_request(subject.to_string(), request));
         let error = loop {
             match timeout(DENIAL_CHECK, &mut response).await {
                 Ok(Ok(response)) => return message::reply(&subject, &response.payload),
                 Ok(Err(error)) => break error.kind(),
+                // In the remaining arms, the interval has passed without a response.
                 Err(_) if self.events.was_denied(&subject, sent_at) => {
                     let failure =
                         Failure::fixable(format!("the NATS user may not publish to `{subject}`"));
@@ -73,6 +83,7 @@ impl Connection for NatsConnection {
                 Err(_) => {}
             }
         };
+        // Boxing keeps the large future of this rare path out of every `send` future.
         Box::pin(self.explain(&subject, error)).await
     }
 
@@ -80,12 +91,14 @@ impl Connection for NatsConnection {
         self.events.disconnected.notified().await;
     }
 
+    /// Reports missing streams, and stream settings that can lose events, for `pgoutbox check`.
     async fn inspect(&self) -> TrialDetails {
         check::inspect(self).await
     }
 }
 
 impl NatsConnection {
+    /// Finds out why a publish to `subject` got no acknowledgement, and returns the failure with its fix.
     async fn explain(&self, subject: &str, error: RequestErrorKind) -> Reply {
         if error == RequestErrorKind::MaxPayloadExceeded {
             let message = format!(
@@ -98,7 +111,8 @@ impl NatsConnection {
                     .fix("raise the server's `max_payload`, or skip the event"),
             );
         }
-        // A stream that is electing a leader has no responders either.
+
+        // "No responders" does not prove that the stream is missing, because it may be electing a leader. Query the API.
         if let Some(failure) = self.missing_stream(subject).await {
             return Reply::Failed(failure);
         }
@@ -107,6 +121,7 @@ impl NatsConnection {
                   subscribe to `{}.>`", self.settings.config.inbox_prefix));
         match error {
             RequestErrorKind::NoResponders => Reply::Failed(failure.code("no_responders")),
+            // After any other error, such as a timeout, the stream may have stored the event.
             _ => Reply::unconfirmed(failure),
         }
     }

@@ -1,4 +1,7 @@
-//! Tokens that clients log in with (SASL OAUTHBEARER), instead of a password.
+//! Obtains the tokens with which Kafka clients authenticate under SASL OAUTHBEARER, and gives them to librdkafka.
+//!
+//! A token comes from a configured command, an OAuth token endpoint, or AWS IAM for Amazon MSK. The `login` module decides
+//! when to renew it. No token appears in an error or a log line.
 
 mod oidc;
 
@@ -19,20 +22,21 @@ use crate::config::{AwsIam, KafkaConfig, KafkaTokens, Secret, SecretCommand, Tok
 use crate::net::{aws, command};
 use crate::primitives::failure::Failure;
 
-/// The key that names the command.
+/// The configuration key of the command that prints a token, for error messages.
 const COMMAND: &str = "token_command";
 
-/// How long a token is taken to live that does not say it.
+/// The assumed lifetime of a token that has neither `expires_in` nor an `exp` claim.
 const UNKNOWN_LIFETIME: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Debug)]
 pub(super) struct Token {
     value: Secret,
     pub(super) expires: SystemTime,
+    /// The names and values of the SASL extensions to send with the token.
     extensions: Vec<(String, String)>,
 }
 
-/// A token to be used now; `None` if the sink needs none.
+/// Fetches a new token from the configured source. Returns `None` if the sink does not use tokens.
 pub(super) async fn get(config: &KafkaConfig) -> Result<Option<Token>, Failure> {
     let Some(KafkaTokens { source, extensions }) = &config.tokens else { return Ok(None) };
     let mut token = match source {
@@ -47,8 +51,8 @@ pub(super) async fn get(config: &KafkaConfig) -> Result<Option<Token>, Failure> 
 async fn of_command(command: SecretCommand) -> Result<Token, Failure> {
     let printed = spawn_blocking(move || command::run(&command, COMMAND)).await;
     let printed = printed.map_err(|_| Failure::transient("`token_command` was interrupted"))??;
-    Token::read(printed.expose()).map_err(|must| {
-        Failure::fixable(format!("the output of `{COMMAND}` {must}"))
+    Token::read(printed.expose()).map_err(|problem| {
+        Failure::fixable(format!("the output of `{COMMAND}` {problem}"))
             .fix("make the command print only the token, or a token endpoint's JSON response")
     })
 }
@@ -58,18 +62,20 @@ async fn of_aws(iam: &AwsIam, brokers: &[String]) -> Result<Token, Failure> {
     Ok(Token { value, expires, extensions: Vec::new() })
 }
 
-/// RFC 6749, section 5.1.
+/// A token endpoint's successful response (RFC 6749, section 5.1).
 #[derive(Deserialize)]
 struct EndpointAnswer {
     access_token: String,
-    /// A number, or a string from Microsoft Entra's v1 endpoint and from managed identities.
+    /// The lifetime in seconds. It is a number, or a string from Microsoft Entra's v1 endpoint and from managed identities.
     #[serde(default)]
     expires_in: Value,
 }
 
 impl EndpointAnswer {
-    /// What looks like JSON is never taken for a token: it may hold other secrets.
+    /// Parses a JSON response, or wraps a bare token. Other text that looks like JSON or HTML is an error: it may hold other
+    /// secrets, which must not be sent to a broker as a token.
     fn read(text: &str) -> Result<Self, &'static str> {
+        // Skip a byte order mark.
         let text = text.trim_start_matches('\u{feff}').trim();
         match text.chars().next() {
             Some('{') => {
@@ -87,14 +93,25 @@ impl EndpointAnswer {
     }
 }
 
-/// What a token says of itself, if it is a JWT (RFC 7519).
+/// The claims of a JSON Web Token (RFC 7519).
 #[derive(Deserialize)]
 struct Claims {
+    /// The expiry time, in seconds since the Unix epoch.
     exp: f64,
 }
 
+/// Returns the time in the token's `exp` claim, or `None` unless it is a JSON Web Token with that claim.
+fn jwt_expiry(token: &str) -> Option<SystemTime> {
+    // The format is `header.payload.signature`.
+    let payload = URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
+    let claims: Claims = serde_json::from_slice(&payload).ok()?;
+    let since_epoch = Duration::try_from_secs_f64(claims.exp).ok()?;
+    SystemTime::UNIX_EPOCH.checked_add(since_epoch)
+}
+
 impl Token {
-    /// Reads a token endpoint's answer, or a bare token. An error goes on after what the text is.
+    /// Parses a token endpoint's response, or a bare token. The error completes a sentence whose subject the caller supplies,
+    /// such as "the response".
     fn read(text: &str) -> Result<Self, &'static str> {
         let answer = EndpointAnswer::read(text)?;
         let lifetime = answer.lifetime();
@@ -102,49 +119,54 @@ impl Token {
         if value.is_empty() || !value.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err("is not a valid token");
         }
+
         let now = SystemTime::now();
-        let in_it = || {
-            let claims = URL_SAFE_NO_PAD.decode(value.split('.').nth(1)?).ok()?;
-            let claims: Claims = serde_json::from_slice(&claims).ok()?;
-            let since = Duration::try_from_secs_f64(claims.exp).ok()?;
-            SystemTime::UNIX_EPOCH.checked_add(since)
-        };
-        let given = lifetime.and_then(|left| now.checked_add(left));
-        let expires = given.or_else(in_it).unwrap_or(now + UNKNOWN_LIFETIME);
+        let stated_expiry = lifetime.and_then(|lifetime| now.checked_add(lifetime));
+        let expires =
+            stated_expiry.or_else(|| jwt_expiry(&value)).unwrap_or(now + UNKNOWN_LIFETIME);
         if expires <= now {
             return Err("contains an expired token; check for clock skew");
         }
         Ok(Self { value: Secret::new(value), expires, extensions: Vec::new() })
     }
 
-    /// Has the client log in with it from now on.
+    /// Makes `client` use this token for its future logins. If librdkafka refuses the token, this logs a warning.
     #[expect(
         unsafe_code,
         reason = "rdkafka has no safe way for its admin clients, nor for extensions"
     )]
     pub(super) fn hand_to(&self, client: &Client<impl ClientContext>) {
-        let pairs = self.extensions.iter().flat_map(|(name, value)| [name, value]);
-        let pairs: Result<Vec<CString>, _> =
-            pairs.map(|text| CString::new(text.as_str())).collect();
-        let (Ok(value), Ok(pairs)) = (CString::new(self.value.expose()), pairs) else { return };
-        let mut pairs: Vec<*const c_char> = pairs.iter().map(|text| text.as_ptr()).collect();
-        let since = self.expires.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        // librdkafka takes the extensions as one array of alternating names and values.
+        let names_and_values = self.extensions.iter().flat_map(|(name, value)| [name, value]);
+        let extensions: Result<Vec<CString>, _> =
+            names_and_values.map(|text| CString::new(text.as_str())).collect();
+        // These conversions fail only for a string with a NUL byte.
+        let Ok(value) = CString::new(self.value.expose()) else { return };
+        let Ok(extensions) = extensions else { return };
+        let mut extension_pointers: Vec<*const c_char> =
+            extensions.iter().map(|text| text.as_ptr()).collect();
+
+        let since_epoch = self.expires.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        // librdkafka converts this to microseconds, which must not overflow.
+        let expires_ms = i64::try_from(since_epoch.as_millis()).unwrap_or(i64::MAX / 1000);
+        let principal = c"pgoutbox";
         let mut error: [c_char; 256] = [0; 256];
-        // SAFETY: the client lives, all texts end with a zero and are copied, and the lengths are those of
-        // the arrays.
+        // SAFETY: the client outlives the call, all strings are NUL-terminated and are copied by librdkafka, and the lengths
+        // are those of the arrays.
         let code = unsafe {
             rd_kafka_oauthbearer_set_token(
                 client.native_ptr(),
                 value.as_ptr(),
-                i64::try_from(since.as_millis()).unwrap_or(i64::MAX / 1000),
-                c"pgoutbox".as_ptr(),
-                pairs.as_mut_ptr(),
-                pairs.len(),
+                expires_ms,
+                principal.as_ptr(),
+                extension_pointers.as_mut_ptr(),
+                extension_pointers.len(),
                 error.as_mut_ptr(),
                 error.len(),
             )
         };
-        // librdkafka's own text may quote the token.
+
+        // Do not log the text in `error`, because it may quote the token.
         if code != RDKafkaRespErr::RD_KAFKA_RESP_ERR_NO_ERROR {
             let has_expired = self.expires <= SystemTime::now();
             tracing::warn!(
@@ -169,10 +191,10 @@ mod tests {
             let token =
                 Token::read(&format!(r#"{{"access_token":"abc","expires_in":{lifetime}}}"#));
             let token = token.unwrap();
-            let left = Duration::from_secs(seconds);
+            let remaining = Duration::from_secs(seconds);
             assert_eq!(token.value.expose(), "abc");
             assert!(
-                (before + left..=SystemTime::now() + left).contains(&token.expires),
+                (before + remaining..=SystemTime::now() + remaining).contains(&token.expires),
                 "{lifetime}"
             );
         }

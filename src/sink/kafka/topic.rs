@@ -1,8 +1,12 @@
-//! The table of a sink's topics, and the state of each. The relay's thread, librdkafka's callbacks and the driver share them. A
-//! *lane* is the relay's queue for one partition. To *announce* a lane is to send `Report::Relane`, which makes the relay ask
-//! again where the lane's events can go.
+//! Holds the table of a Kafka sink's topics, and the state of each. The relay's thread, librdkafka's callbacks and the
+//! sink's driver share them.
 //!
-//! A *lookup* requests a topic's metadata. The monitor *retires* an idle topic: it stops looking the topic up until its next event.
+//! A *lookup* requests a topic's metadata. The monitor *retires* an idle topic: it stops looking the topic up until its next
+//! event. To *announce* a lane is to send `Report::Relane`, which makes the relay check again where the lane's events can go.
+//!
+//! A topic accepts events only while its *gate* is `Open`. The gate is `Unknown` or `Stale` while a new or retired topic
+//! awaits a lookup, and `Closed` if it is missing or rejects all writes. A partition is *stalled* if an acknowledgement is overdue,
+//! and is then *suspended* if it lacks a leader or enough replicas.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::mem;
@@ -12,6 +16,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use super::partition;
+use super::pipelining::UNKNOWN_OFFSET;
 use super::size::{self, SizeLimit};
 use super::time::TimeLimit;
 use super::tracker::{Gate, PartitionCounters, TopicTracker};
@@ -83,7 +88,7 @@ impl TopicState {
         self.timestamp_limit = None;
     }
 
-    /// Counts an event that the producer has taken.
+    /// Counts an event of `size` bytes that a producer has accepted.
     pub(super) fn on_sent(&mut self, partition: usize, size: usize) {
         let Some(counters) = self.partition_counters.get_mut(partition) else { return };
         counters.sent += 1;
@@ -99,7 +104,8 @@ impl TopicState {
         if self.offsets.get(partition).is_some_and(|last| (0..=*last).contains(&offset)) {
             self.on_created();
         }
-        self.offsets.resize(self.partition_counters.len(), -1);
+
+        self.offsets.resize(self.partition_counters.len(), UNKNOWN_OFFSET);
         if let Some(last) = self.offsets.get_mut(partition) {
             *last = offset;
         }
@@ -107,7 +113,8 @@ impl TopicState {
 
     /// Records that the topic was just created. If it was known before, it has lost its records.
     pub(super) fn on_created(&mut self) {
-        self.recreated_at = (!self.partition_counters.is_empty()).then(Instant::now);
+        let was_known = !self.partition_counters.is_empty();
+        self.recreated_at = if was_known { Some(Instant::now()) } else { None };
         self.offsets.clear();
     }
 
@@ -127,7 +134,7 @@ impl TopicState {
         matches!(self.tracker.gate, Gate::Unknown | Gate::Stale)
     }
 
-    /// Returns whether the relay may hand over events of this partition. If not, its lane is announced once it may.
+    /// Returns whether the relay may send events to this partition now. If not, its lane is announced when that changes.
     pub(super) fn request_lane(&mut self, partition: u32) -> bool {
         if (partition as usize) < self.partition_counters.len() {
             return self.accepts_events(partition);
@@ -137,14 +144,17 @@ impl TopicState {
             self.awaited_partitions.insert(partition);
             return false;
         }
-        // A partition that the topic lacks is a lane of its own, whose events are rejected immediately.
+        // The partition does not exist. Let the relay send its events, so that the sink can reject them immediately.
         true
     }
 
-    /// The partition's leader, or -1 if that is unknown. `None` unless it accepts events.
+    /// Returns the broker ID of the partition's leader, which is -1 if it is unknown. Returns `None` if the partition accepts no
+    /// events.
     pub(super) fn leader_if_open(&self, partition: u32) -> Option<i32> {
-        self.accepts_events(partition)
-            .then(|| self.tracker.leaders.get(&(partition as usize)).copied().unwrap_or(-1))
+        if !self.accepts_events(partition) {
+            return None;
+        }
+        Some(self.tracker.leaders.get(&(partition as usize)).copied().unwrap_or(-1))
     }
 
     /// Whether a partition is stalled or suspended, or an event was recently too large. Such a topic is looked up more often.
@@ -154,9 +164,9 @@ impl TopicState {
             || self.limit.was_recently_exceeded(now)
     }
 
-    /// Returns the partition count if its announcement is among the first `taken` reports, which the relay has read.
-    pub(super) fn announced_count(&self, taken: u64) -> Option<u32> {
-        let is_announced = self.announcement_number.is_some_and(|number| taken >= number);
+    /// Returns the partition count if its announcement is among the reports that the relay has taken from the mailbox.
+    pub(super) fn announced_count(&self, reports_taken: u64) -> Option<u32> {
+        let is_announced = self.announcement_number.is_some_and(|number| reports_taken >= number);
         is_announced.then(|| u32::try_from(self.partition_counters.len()).unwrap_or(u32::MAX))
     }
 
@@ -188,6 +198,7 @@ impl TopicState {
     /// Adopts the pending partition count of a topic that has nothing in flight. No event is assigned to a partition until the next
     /// announcement, which makes the relay reassign all the events that it has queued for the topic.
     pub(super) fn adopt_count_within_session(&mut self) {
+        // The lanes of removed partitions may still hold events, so they must be announced too.
         let old_partitions = (0_u32..).take(self.partition_counters.len());
         self.adopt_pending_count();
         let removed_partitions = old_partitions.skip(self.partition_counters.len());
@@ -243,15 +254,16 @@ impl Topic {
         self.lock().tracker.gate
     }
 
-    /// Returns a `Report::Relane` for every closed lane.
+    /// Returns a `Report::Relane` for every lane if the gate is `Closed`, and otherwise for each suspended partition's lane.
     pub(super) fn closed_lane_announcements(&self) -> Vec<Report> {
         if self.gate() == Gate::Closed {
             let mut state = self.lock();
             let mut topic = LockedTopic { index: self.index, name: &self.name, state: &mut state };
             return topic.lane_announcements();
         }
-        let lane = |partition: &u32| Report::Relane(partition::lane(self.index, *partition));
-        self.lock().suspended_partitions.keys().map(lane).collect()
+        let announcement =
+            |partition: &u32| Report::Relane(partition::lane(self.index, *partition));
+        self.lock().suspended_partitions.keys().map(announcement).collect()
     }
 
     /// Runs `change` while the topic is [locked](Self::lock).
@@ -285,6 +297,7 @@ impl LockedTopic<'_> {
 /// The table of topics. Retired topics stay in it, so that lane numbers are never reused.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Topics {
+    /// The topics in the order of their indexes.
     pub(super) list: Vec<Arc<Topic>>,
     by_name: HashMap<Arc<str>, Arc<Topic>, foldhash::fast::RandomState>,
     /// The topics that have become active, until the monitor takes them. All clones of the table share this list.
@@ -325,10 +338,9 @@ impl Topics {
 
     /// Whether the lane's partition has events in flight.
     pub(super) fn has_in_flight(&self, lane: Lane) -> bool {
-        let (topic, partition) = partition::parts(lane);
-        let counters = self
-            .at(topic)
-            .and_then(|it| it.lock().partition_counters.get(partition as usize).copied());
+        let (topic_index, partition) = partition::parts(lane);
+        let Some(topic) = self.at(topic_index) else { return false };
+        let counters = topic.lock().partition_counters.get(partition as usize).copied();
         counters.is_some_and(|counters| counters.sent > counters.acked)
     }
 
@@ -340,6 +352,7 @@ impl Topics {
     /// Returns the largest batch size, up to `max_bytes` bytes, that is within the known limit of every topic.
     pub(super) fn batch_size(&self, max_bytes: u32) -> u32 {
         let limits = self.list.iter().filter_map(|topic| topic.lock().limit.bytes());
+        // A topic with a limit of 0 rejects every batch, so smaller batches would not help it.
         limits.filter(|limit| *limit > 0).fold(max_bytes, u32::min).max(1)
     }
 }
@@ -361,7 +374,7 @@ mod tests {
         assert_eq!(topic.partition_counters.len(), 6);
     }
 
-    /// A block that waits for a higher total would otherwise last too long.
+    /// A blocked topic is unblocked when its total rises above an earlier value, so a decrease would keep it blocked too long.
     #[test]
     fn fewer_partitions_do_not_take_acknowledgements_back() {
         let mut topic = TopicState::new(Instant::now());
@@ -369,17 +382,18 @@ mod tests {
         topic.partition_counters.fill(PartitionCounters { sent: 10, acked: 10 });
         topic.learn_partitions(2);
         topic.adopt_pending_count();
-        assert_eq!(
-            (topic.partition_counters.len(), topic.acked(), topic.has_in_flight()),
-            (2, 60, false)
-        );
+        assert_eq!(topic.partition_counters.len(), 2);
+        assert_eq!(topic.acked(), 60);
+        assert!(!topic.has_in_flight());
     }
 
     #[test]
     fn a_topic_that_takes_nothing_does_not_shrink_the_batches_of_others() {
         let mut topics = Topics::default();
         for (name, limit) in [("none", Some(0)), ("small", Some(500)), ("unknown", None)] {
-            topics.add(&Arc::from(name)).lock().limit.learn(SizeSettings::new(limit, None));
+            let segment_limit = None;
+            let settings = SizeSettings::new(limit, segment_limit);
+            topics.add(&Arc::from(name)).lock().limit.learn(settings);
         }
         assert_eq!(topics.batch_size(1000), 500);
     }
@@ -399,13 +413,14 @@ mod tests {
         let mut topic = TopicState::new(Instant::now());
         topic.on_created();
         topic.learn_partitions(2);
-        // The client numbers a batch without a known offset from -1.
+        // Each pair is a partition and an offset. The client numbers a batch without a known offset from -1, so -1 and then 0
+        // prove nothing. Only the drop from 10 to 0 does, and partition 1 must not report the same recreation again.
         let acknowledged = [(0, 7), (1, 3), (0, -1), (0, 0), (0, 10), (0, 0), (1, 0), (0, 1)];
-        let found = acknowledged.map(|(partition, offset)| {
+        let was_recreated = acknowledged.map(|(partition, offset)| {
             topic.on_acknowledged(partition, offset);
             topic.recreated_at.take().is_some()
         });
-        assert_eq!(found, [false, false, false, false, false, true, false, false]);
+        assert_eq!(was_recreated, [false, false, false, false, false, true, false, false]);
     }
 
     #[test]
@@ -414,7 +429,7 @@ mod tests {
         for name in ["t", "u", "t"] {
             topics.add(&Arc::from(name));
         }
-        let place = |name| topics.find(name).map(|topic| topic.index);
-        assert_eq!((topics.list.len(), place("t"), place("u")), (2, Some(0), Some(1)));
+        let index_of = |name| topics.find(name).map(|topic| topic.index);
+        assert_eq!((topics.list.len(), index_of("t"), index_of("u")), (2, Some(0), Some(1)));
     }
 }

@@ -1,5 +1,15 @@
-//! Tracks whether one topic accepts events, when the monitor must next look up its metadata, and which of its partitions are
-//! stalled. Pure: the time is an argument.
+//! Tracks whether one topic accepts events, when its metadata is next due, and which of its partitions are stalled.
+//!
+//! The Kafka sink's monitor updates one tracker per topic, and supplies the time. A *lookup* requests the topic's metadata.
+//! A *sample* reads the partitions' counters, about once per second. A partition is *stalled* once its oldest event in
+//! flight has waited `STALL_TIMEOUT` for an acknowledgement.
+//!
+//! ```text
+//!  Unknown, Stale or Closed ── a lookup finds the topic ──────▶ Open
+//!  Open ── a broker rejects a lookup or all writes ───────────▶ Closed
+//!  Open ── the topic is healthy and idle ─────────────────────▶ Stale
+//!  Any ─── the topic is idle, and deleted or has a problem ───▶ Unknown
+//! ```
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,13 +25,20 @@ use crate::primitives::backoff::Pauses;
 const LOOKUP_BACKOFF: Pauses =
     Pauses { first: Duration::from_millis(100), longest: Duration::from_secs(5) };
 
+/// How long a topic stays closed the first time, if it or one of its partitions is missing.
+const FIRST_BACKOFF_IF_MISSING: Duration = Duration::from_millis(250);
+/// How long a topic stays closed the first time, after any other error.
+const FIRST_BACKOFF_IF_REJECTED: Duration = Duration::from_secs(5);
+const MAX_CLOSURE_BACKOFF: Duration = Duration::from_secs(60);
+
 /// Whether a topic accepts events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Gate {
-    /// Nothing is known of the topic yet, or the producer's batches are too large for it.
+    /// The topic awaits a lookup, or new producers, for example because the current ones' batches are too large for it.
     Unknown,
+    /// The topic accepts events.
     Open,
-    /// The topic was open until the monitor retired it for being idle. Its metadata must be refreshed before the next event.
+    /// The topic was open until it became idle, and the monitor stopped looking it up. It needs a lookup before its next event.
     Stale,
     /// The topic is missing, or rejects all of the sink's writes.
     Closed,
@@ -33,8 +50,9 @@ pub(super) struct TopicTracker {
     pub(super) gate: Gate,
     /// When the gate last changed. After a closure, this is the end of the backoff, which may be in the future.
     since: Instant,
-    /// The time of the last lookup, and the number of lookups, since the gate changed.
+    /// The time of the last lookup, or `None` if there was none since the gate changed.
     last_lookup: Option<Instant>,
+    /// The number of lookups since the gate changed.
     lookup_count: u32,
     /// The total of acknowledged events when the topic was last closed.
     acked_at_closure: u64,
@@ -44,10 +62,11 @@ pub(super) struct TopicTracker {
     oldest_deliveries: Vec<OldestDelivery>,
     /// The broker ID of each partition's leader, by partition, from the last lookup that found the topic.
     pub(super) leaders: BTreeMap<usize, i32>,
+    /// The partitions that were stalled at the last sample, if any.
     pub(super) stall: Option<Stall>,
 }
 
-/// The oldest delivery of a partition.
+/// Tracks how long a partition's oldest event in flight has waited.
 #[derive(Debug, Default)]
 struct OldestDelivery {
     /// How many of the partition's deliveries were acknowledged before this one.
@@ -112,10 +131,10 @@ impl TopicTracker {
         self.consecutive_closures = earlier_closures + 1;
 
         let is_missing = error::is_missing(code) || code == Code::UnknownPartition;
-        let first = if is_missing { Duration::from_millis(250) } else { Duration::from_secs(5) };
-        // The backoff doubles with each consecutive closure. `whole` returns it without jitter.
-        let pause = Pauses { first, longest: Duration::from_secs(60) }.whole(earlier_closures);
-        self.enter(Gate::Closed, now + pause);
+        let first = if is_missing { FIRST_BACKOFF_IF_MISSING } else { FIRST_BACKOFF_IF_REJECTED };
+        // The backoff doubles with each consecutive closure, and has no jitter.
+        let backoff = Pauses { first, longest: MAX_CLOSURE_BACKOFF }.whole(earlier_closures);
+        self.enter(Gate::Closed, now + backoff);
     }
 
     /// Sets the gate, and makes a lookup due at `since`.
@@ -155,7 +174,8 @@ impl TopicTracker {
         self.last_lookup.map_or(self.since, |last_lookup| last_lookup + wait)
     }
 
-    /// Notes which partitions are stalled, and calls `on_progress` with the wait of each that has advanced.
+    /// Takes a sample, and updates `stall`. For each partition that has had an acknowledgement since the last sample, it calls
+    /// `on_progress` with how long that partition had waited.
     ///
     /// A partition's deliveries are acknowledged in order. If it has events in flight and got no acknowledgement between two
     /// samples, its oldest delivery is therefore still the same.
@@ -184,6 +204,7 @@ impl TopicTracker {
         self.find_stall(now);
     }
 
+    /// Returns the partition's leader, and how long its oldest event in flight has waited.
     pub(super) fn wait_of(&self, partition: usize, now: Instant) -> PartitionWait {
         PartitionWait {
             leader: self.leaders.get(&partition).copied().unwrap_or(-1),
@@ -252,6 +273,7 @@ mod tests {
     fn repeated_closures_double_the_backoff() {
         let now = Instant::now();
         let mut tracker = TopicTracker::new(now);
+        // The topic's total of acknowledged events stays at 7. When it rises to 8, the backoff starts over.
         let first = backoff(&mut tracker, 7, now);
         assert!(first > Duration::ZERO, "each try costs the other topics a fresh producer");
         assert_eq!(backoff(&mut tracker, 7, now), 2 * first);
@@ -269,7 +291,7 @@ mod tests {
         assert_eq!(tracker.due(INTERVAL), now);
     }
 
-    /// Takes each sample at its time, and returns the final stall.
+    /// Samples two partitions at each of the given times since the start, and returns the final stall.
     fn stall(samples: &[(Duration, [PartitionCounters; 2])]) -> Option<Stall> {
         let start = Instant::now();
         let mut tracker = TopicTracker::new(start);
@@ -283,12 +305,14 @@ mod tests {
     fn only_a_partition_without_progress_is_stalled() {
         let partition_counters =
             |sent, acked| [PartitionCounters::default(), PartitionCounters { sent, acked }];
-        let moved =
+        let with_progress =
             [(Duration::ZERO, partition_counters(5, 3)), (STALL_TIMEOUT, partition_counters(9, 4))];
-        assert_eq!(stall(&moved), None);
-        let stays = [&moved[..], &[(2 * STALL_TIMEOUT, partition_counters(9, 4))]].concat();
+        assert_eq!(stall(&with_progress), None);
+
+        let then_without_progress =
+            [&with_progress[..], &[(2 * STALL_TIMEOUT, partition_counters(9, 4))]].concat();
         assert_eq!(
-            stall(&stays),
+            stall(&then_without_progress),
             Some(Stall { partitions: vec![1], age: STALL_TIMEOUT, acked: 4 })
         );
     }

@@ -1,5 +1,13 @@
-//! Whether a topic is in use. The relay's thread records events here, and the monitor retires a topic that has none.
-//! Pure: the time is an argument.
+//! Tracks whether a Kafka topic is in use. The relay's thread records each event here. The sink's monitor samples the
+//! state, and *retires* a topic that stays idle: it stops refreshing the topic's metadata until the next event.
+//!
+//! ```text
+//!  Used ── sample ──▶ Idle ── timeout ──▶ Retired
+//!    │                  │                    ▲
+//!    └── found missing ─┴─────▶ Deleted ─────┘
+//! ```
+//!
+//! An event returns every state except `Literal` to `Used`.
 
 use std::time::Duration;
 
@@ -7,17 +15,18 @@ use tokio::time::Instant;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TopicUsage {
-    /// A route names the topic literally, so it is never retired.
+    /// A route names the topic without placeholders, so it is never retired.
     Literal,
     /// The topic has been in use since the monitor last called [`Self::sample`].
     Used,
+    /// The topic has had no event since the sample at `since`.
     Idle {
         since: Instant,
         /// Whether the monitor has prompted the relay, during this idle period, to offer the events that it has queued for the topic.
         /// The sink cannot see that queue, so a blocked topic can look idle although events wait for it.
         has_asked_relay: bool,
     },
-    /// A lookup has found the topic missing, and no event has come since. It is about to be retired.
+    /// A metadata request has found the topic missing, and no event has arrived since. It is about to be retired.
     Deleted,
     /// The monitor ignores the topic until its next event.
     Retired,

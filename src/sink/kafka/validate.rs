@@ -1,4 +1,6 @@
-//! Finds the settings that librdkafka would reject, without creating a client.
+//! Finds the settings of a Kafka sink that librdkafka would reject.
+//!
+//! It creates no client, so `admin::validate` can check a configuration without reaching a broker.
 
 use rdkafka::ClientConfig;
 use rdkafka::error::KafkaError;
@@ -8,7 +10,7 @@ use super::error::creation;
 use crate::config::{KafkaConfig, nearest};
 use crate::primitives::failure::Failure;
 
-/// Candidates for a misspelled name; librdkafka has no interface that lists its properties.
+/// The properties to suggest for a misspelled name. librdkafka has no interface that lists all of them.
 const COMMON: [&str; 12] = [
     "compression.type",
     "linger.ms",
@@ -23,44 +25,65 @@ const COMMON: [&str; 12] = [
     "ssl.key.location",
     "socket.timeout.ms",
 ];
-/// The code of a property that is wrong whatever its value.
+
+/// The failure code for a property name that librdkafka does not know, as opposed to an invalid value.
 pub const UNKNOWN_PROPERTY: &str = "unknown_property";
+
+/// The URL schemes that librdkafka accepts in a broker's address.
 const PROTOCOLS: [&str; 4] = ["plaintext", "ssl", "sasl_plaintext", "sasl_ssl"];
 
-/// Each failure with its key below `kafka`.
+/// Returns the path and the failure of each invalid setting. A path is relative to the sink's `kafka` section, such as
+/// `properties.linger.ms`.
 pub fn invalid_settings(config: &KafkaConfig) -> Vec<(String, Failure)> {
-    let properties = config.properties.iter().filter_map(|(name, value)| {
-        let error = ClientConfig::new().set(name, value.expose()).create_native_config().err()?;
-        let failure = match error {
-            KafkaError::ClientConfig(RDKafkaConfRes::RD_KAFKA_CONF_UNKNOWN, ..) => {
-                creation(&error).code(UNKNOWN_PROPERTY)
-            }
-            _ => creation(&error),
-        };
-        Some((format!("properties.{name}"), fix(name).into_iter().fold(failure, Failure::fix)))
-    });
-    let is_unusable = |broker: &String| {
-        broker
-            .split_once("://")
-            .is_some_and(|(scheme, _)| !PROTOCOLS.contains(&&*scheme.to_lowercase()))
-    };
-    let brokers = config.brokers.iter().all(is_unusable).then(|| {
-        (
-            "brokers".to_owned(),
+    let mut invalid = Vec::new();
+
+    // One usable address is enough, because librdkafka ignores the others.
+    if config.brokers.iter().all(|broker| has_unsupported_scheme(broker)) {
+        let failure =
             Failure::configuration("`brokers` has a URL scheme that Kafka does not support")
-                .fix("write `host:port`"),
-        )
-    });
-    brokers.into_iter().chain(properties).collect()
+                .fix("write `host:port`");
+        invalid.push(("brokers".to_owned(), failure));
+    }
+
+    // Check each property on its own, because librdkafka reports only the first error.
+    for (name, value) in &config.properties {
+        let Err(error) = ClientConfig::new().set(name, value.expose()).create_native_config()
+        else {
+            continue;
+        };
+        let mut failure = creation(&error);
+        if matches!(error, KafkaError::ClientConfig(RDKafkaConfRes::RD_KAFKA_CONF_UNKNOWN, ..)) {
+            failure = failure.code(UNKNOWN_PROPERTY);
+        }
+        if let Some(fix) = suggest_fix(name) {
+            failure = failure.fix(fix);
+        }
+        invalid.push((format!("properties.{name}"), failure));
+    }
+    invalid
 }
 
-fn fix(name: &str) -> Option<String> {
-    Some(match name {
+fn has_unsupported_scheme(broker: &str) -> bool {
+    let Some((scheme, _)) = broker.split_once("://") else { return false };
+    !PROTOCOLS.contains(&scheme.to_lowercase().as_str())
+}
+
+/// Returns advice for the rejected property `name`, if it is a known pitfall or resembles a common property.
+fn suggest_fix(name: &str) -> Option<String> {
+    let fix = match name {
         "sasl.jaas.config" => "set `sasl.username` and `sasl.password` instead".to_owned(),
         "security.protocol" => "use `PLAINTEXT`, `SSL`, `SASL_PLAINTEXT` or `SASL_SSL`".to_owned(),
         "compression.type" | "compression.codec" => {
             "use none, gzip, snappy, lz4 or zstd".to_owned()
         }
-        _ => format!("did you mean `{}`?", nearest(name, COMMON).filter(|it| *it != name)?),
-    })
+        _ => {
+            let similar_name = nearest(name, COMMON)?;
+            if similar_name == name {
+                // The name is spelled correctly, so the value must be wrong.
+                return None;
+            }
+            format!("did you mean `{similar_name}`?")
+        }
+    };
+    Some(fix)
 }

@@ -1,4 +1,6 @@
-//! For `check`: whether the routes' subjects have streams, and whether those can lose acknowledged events.
+//! Inspects JetStream for `pgoutbox check`, without changing anything.
+//!
+//! It reports the routes whose subjects belong to no stream, and the streams that can lose acknowledged events.
 
 use std::collections::BTreeSet;
 
@@ -8,17 +10,27 @@ use crate::config::TargetConfig;
 use crate::primitives::failure::Failure;
 use crate::sink::TrialDetails;
 
-/// Matches every subject of the target. A value can have several tokens, so the filter ends at the first placeholder.
+/// Returns a NATS subject filter that matches every subject that a route's `target` can produce, or `None` if the target
+/// is not a subject.
+///
+/// A placeholder's value can span several dot-separated tokens, so the wildcard `>` replaces the first token that has a
+/// placeholder, and everything after it.
 pub(super) fn subject_filter(target: &TargetConfig) -> Option<String> {
     let TargetConfig::Topic { topic, .. } = target else { return None };
-    Some(topic.literal().unwrap_or_else(|| {
-        let text = topic.filled_with("*");
-        let fixed =
-            text.split('.').take_while(|token| topic.rename.is_none() && !token.contains('*'));
-        Vec::from_iter(fixed.chain([">"])).join(".")
-    }))
+    if let Some(subject) = topic.literal() {
+        return Some(subject);
+    }
+
+    // Mark each placeholder with `*`. If the route renames its subjects, any token can change, so none is fixed.
+    let marked = topic.filled_with("*");
+    let is_renamed = topic.rename.is_some();
+    let mut tokens: Vec<&str> =
+        marked.split('.').take_while(|token| !is_renamed && !token.contains('*')).collect();
+    tokens.push(">");
+    Some(tokens.join("."))
 }
 
+/// Returns the results of the inspection. If the JetStream API fails, that becomes a warning beside the results so far.
 pub(super) async fn inspect(connection: &NatsConnection) -> TrialDetails {
     let mut details = TrialDetails::default();
     if let Err(failure) = inspect_streams(connection, &mut details).await {
@@ -31,21 +43,29 @@ async fn inspect_streams(
     connection: &NatsConnection,
     details: &mut TrialDetails,
 ) -> Result<(), Failure> {
-    if let Some(new) = &connection.settings.config.create_stream
-        && connection.stream(&new.name).await?.is_none()
+    // `details.missing` lists what the relay would create when it runs.
+    if let Some(configured) = &connection.settings.config.create_stream
+        && connection.stream(&configured.name).await?.is_none()
     {
-        details.missing.push(format!("stream `{}` for `{}`", new.name, new.subjects.join("`, `")));
+        details.missing.push(format!(
+            "stream `{}` for `{}`",
+            configured.name,
+            configured.subjects.join("`, `")
+        ));
     }
-    let mut names = BTreeSet::new();
+
+    let mut stream_names = BTreeSet::new();
     for filter in &connection.settings.filters {
         let found = connection.stream_names(filter).await?;
-        details
-            .warnings
-            .extend((found.is_empty() && details.missing.is_empty()).then(|| no_stream(filter)));
-        names.extend(found);
+        // A stream that the relay would create may cover these subjects.
+        if found.is_empty() && details.missing.is_empty() {
+            details.warnings.push(no_stream(filter));
+        }
+        stream_names.extend(found);
     }
+
     let is_clustered = connection.client.server_info().cluster.is_some();
-    for name in names {
+    for name in stream_names {
         let Some(stream) = connection.stream(&name).await? else { continue };
         let describe = |risk, fix| Failure::fixable(format!("stream `{name}` {risk}")).fix(fix);
         for (risk, fix) in risks(&stream) {
@@ -56,7 +76,8 @@ async fn inspect_streams(
             if is_clustered {
                 details.warnings.push(describe(risk, "use 3 replicas"));
             } else {
-                // No stream on a single server can do better, and clients cannot read the server's `sync_interval`.
+                // This is only a note, because a single server cannot have more replicas, and a client cannot check whether
+                // `sync_interval` is already set.
                 let fix = "set the server's `sync_interval: always`, or use a cluster";
                 details.notes.push(describe(risk, fix));
             }
@@ -65,34 +86,38 @@ async fn inspect_streams(
     Ok(())
 }
 
+/// Returns a description and a fix for each of the stream's settings that puts events at risk.
 fn risks(stream: &StreamSettings) -> Vec<(&'static str, &'static str)> {
-    let discards = stream.discard == "old" && (stream.max_msgs > 0 || stream.max_bytes > 0);
-    let all = [
-        (
-            stream.storage == "memory",
+    let mut risks = Vec::new();
+    if stream.storage == "memory" {
+        risks.push((
             "is stored in memory, so a restart can lose events",
             "recreate it with file storage",
-        ),
-        (
-            discards,
+        ));
+    }
+    if stream.discard == "old" && (stream.max_msgs > 0 || stream.max_bytes > 0) {
+        risks.push((
             "discards its oldest events at its limit, even unread ones",
             "set its discard policy to `new`",
-        ),
-        (
-            stream.max_msgs_per_subject > 0 && !stream.discard_new_per_subject,
+        ));
+    }
+    if stream.max_msgs_per_subject > 0 && !stream.discard_new_per_subject {
+        risks.push((
             "keeps only the newest events of each subject",
             "remove its `max_msgs_per_subject`",
-        ),
-        (
-            stream.retention == "interest",
+        ));
+    }
+    if stream.retention == "interest" {
+        risks.push((
             "discards events that match no consumer",
             "create the consumers first, or use `limits` retention",
-        ),
-        (
-            stream.no_ack,
+        ));
+    }
+    if stream.no_ack {
+        risks.push((
             "sends no acknowledgements, so no event counts as delivered",
             "turn off its `no_ack`",
-        ),
-    ];
-    all.into_iter().filter_map(|(applies, risk, fix)| applies.then_some((risk, fix))).collect()
+        ));
+    }
+    risks
 }

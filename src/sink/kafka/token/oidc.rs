@@ -1,4 +1,6 @@
-//! Tokens for OAuth client credentials (RFC 6749, section 4.4).
+//! Fetches a Kafka client's token from an OAuth endpoint, with the client credentials grant (RFC 6749, section 4.4).
+//!
+//! The parent module calls this for each renewal. A failure names the endpoint without the secrets that its URL may hold.
 
 use hyper::StatusCode;
 use serde::Deserialize;
@@ -8,31 +10,36 @@ use crate::config::{Credentials, OidcClient};
 use crate::net::http_client::{HttpError, Peer, is_temporary};
 use crate::primitives::failure::Failure;
 
-/// RFC 6749, section 5.2. The error is one of a few words.
+/// A token endpoint's error response (RFC 6749, section 5.2).
 #[derive(Deserialize)]
 struct EndpointRefusal {
+    /// A standard error code, such as `invalid_client`.
     error: String,
 }
 
 pub(super) async fn token(client: &OidcClient) -> Result<Token, Failure> {
     let OidcClient { url, id, secret, scope, tls } = client;
     let credentials = Credentials::Password { username: id.clone(), password: secret.clone() };
-    let peer = Peer { url, name: "the token endpoint", credentials: Some(&credentials), tls };
+    let endpoint = Peer { url, name: "the token endpoint", credentials: Some(&credentials), tls };
     let mut form = vec![("grant_type", "client_credentials")];
-    form.extend(scope.as_deref().map(|scope| ("scope", scope)));
+    if let Some(scope) = scope.as_deref() {
+        form.push(("scope", scope));
+    }
+
     let url = shown(url);
-    let answer = peer.post_form(&form).await.map_err(|error| no_answer(&url, error))?;
-    let status = answer.status();
-    let body = String::from_utf8_lossy(answer.body());
+    let response = endpoint.post_form(&form).await.map_err(|error| no_answer(&url, error))?;
+    let status = response.status();
+    let body = String::from_utf8_lossy(response.body());
     if !status.is_success() {
         return Err(refusal(&url, id, status, &body));
     }
-    Token::read(&body).map_err(|must| {
-        Failure::fixable(format!("the response from `{url}` {must}"))
+    Token::read(&body).map_err(|problem| {
+        Failure::fixable(format!("the response from `{url}` {problem}"))
             .fix("check `sasl.oauthbearer.token.endpoint.url`")
     })
 }
 
+/// Describes a request that got no usable HTTP response.
 fn no_answer(url: &str, error: HttpError) -> Failure {
     let message = format!("cannot get a token from `{url}`");
     match error {
@@ -44,6 +51,7 @@ fn no_answer(url: &str, error: HttpError) -> Failure {
     .cause(error)
 }
 
+/// Describes a response with an error status. `id` is the OAuth client ID.
 fn refusal(url: &str, id: &str, status: StatusCode, body: &str) -> Failure {
     let reason = serde_json::from_str::<EndpointRefusal>(body);
     let reason = reason.map_or_else(|_| status.to_string(), |it| it.error);
@@ -59,7 +67,7 @@ fn refusal(url: &str, id: &str, status: StatusCode, body: &str) -> Failure {
     }
 }
 
-/// `url` without user, password and query.
+/// Returns `url` without its user name, password and query, which may be secret.
 fn shown(url: &str) -> String {
     let (scheme, rest) = url.split_once("://").unwrap_or_default();
     let rest = rest.split('?').next().unwrap_or_default();
@@ -78,7 +86,9 @@ mod tests {
             [(429, Class::Transient), (503, Class::Transient), (401, Class::Fixable)]
         {
             let failure = refusal("u", "relay", StatusCode::from_u16(status).unwrap(), "{}");
-            assert_eq!((failure.class(), failure.known_fix().is_some()), (class, status == 401));
+            assert_eq!(failure.class(), class);
+            let is_unauthorized = status == 401;
+            assert_eq!(failure.known_fix().is_some(), is_unauthorized);
         }
     }
 
