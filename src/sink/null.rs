@@ -1,5 +1,5 @@
-//! Takes every event and acknowledges it from another thread, to measure and test what comes before a
-//! sink.
+//! Implements a sink that discards every event, and acknowledges it from another thread. Benchmarks and tests use it to
+//! run the relay without a broker.
 //!
 //! Brokers acknowledge in batches and out of order, so this does too.
 
@@ -15,6 +15,7 @@ const BATCH: usize = 512;
 #[derive(Debug)]
 pub struct NullSink {
     gathered: Vec<DeliveryId>,
+    /// Sends each batch to the thread that acknowledges it.
     batches: Sender<Vec<DeliveryId>>,
 }
 
@@ -23,17 +24,17 @@ impl NullSink {
     ///
     /// # Errors
     ///
-    /// If the system has no thread left.
+    /// Fails if the thread cannot be spawned.
     pub fn start(mailbox: Mailbox) -> io::Result<Self> {
         #[expect(clippy::disallowed_methods, reason = "the relay's window bounds what is in it")]
-        let (batches, taken) = mpsc::channel();
+        let (batches, receiver) = mpsc::channel();
         thread::Builder::new()
             .name("null-sink".to_owned())
-            .spawn(move || acknowledge(&taken, &mailbox))?;
+            .spawn(move || acknowledge(&receiver, &mailbox))?;
         Ok(Self { gathered: Vec::new(), batches })
     }
 
-    /// Takes one delivery; there is always room.
+    /// Adds a delivery to the pending batch, and sends the batch if it is full. Returns whether it was accepted, which it always is.
     fn push(&mut self, id: DeliveryId) -> bool {
         self.gathered.push(id);
         if self.gathered.len() >= BATCH {
@@ -45,7 +46,8 @@ impl NullSink {
 
 impl SinkClient for NullSink {
     fn lane(&mut self, event: &RoutedEvent) -> (Lane, bool) {
-        (Lane(event.ordering_key.unwrap_or(0)), true)
+        let accepts_events = true;
+        (Lane(event.ordering_key.unwrap_or(0)), accepts_events)
     }
 
     fn lanes(&self) -> Lanes {
@@ -56,14 +58,14 @@ impl SinkClient for NullSink {
         self.push(id)
     }
 
-    /// Lets everything taken so far be acknowledged.
+    /// Sends the pending batch to be acknowledged, even if it is not full.
     fn seal(&mut self) {
-        // The thread ends only with this sender.
+        // This cannot fail, because the thread runs until the sender is dropped.
         self.batches.send(mem::take(&mut self.gathered)).ok();
     }
 }
 
-/// Acknowledges until the sink is dropped: each batch backwards.
+/// Acknowledges the deliveries of each batch in reverse order, until the sink is dropped.
 fn acknowledge(batches: &Receiver<Vec<DeliveryId>>, mailbox: &Mailbox) {
     for batch in batches {
         let backwards = batch.into_iter().rev();
@@ -75,6 +77,7 @@ fn acknowledge(batches: &Receiver<Vec<DeliveryId>>, mailbox: &Mailbox) {
 mod tests {
     use super::*;
 
+    /// Waits for at least `count` acknowledgements, and returns their delivery IDs in the order of arrival.
     async fn acknowledged(mailbox: &Mailbox, count: usize) -> Vec<u64> {
         let mut ids = Vec::new();
         while ids.len() < count {
@@ -107,6 +110,7 @@ mod tests {
     async fn a_full_batch_does_not_wait_for_the_seal() {
         let mailbox = Mailbox::default();
         let mut sink = NullSink::start(mailbox.clone()).unwrap();
+        // These fill one batch, and a part of the next.
         for id in 0..600 {
             sink.push(DeliveryId(id));
         }

@@ -1,13 +1,14 @@
-//! RabbitMQ, through lapin.
+//! Publishes events to RabbitMQ through the AMQP client lapin. This file is the side of the sink that the relay calls.
 //!
 //! ```text
-//!  relay ── enqueue, seal ─▶ state ── actions ─▶ driver ── publish ─▶ lapin ─▶ broker
+//!  relay ── event batches ─▶ state ── actions ─▶ driver ── publish ─▶ lapin ─▶ broker
 //!    ▲                        │ ▲                  │ ▲                  │
 //!    └─── Mailbox ◀─ reports ─┘ └───── events ─────┘ └──── confirms ────┘
 //! ```
 //!
-//! [`state`] makes the decisions, and the [`driver`] task owns the connection. Messages are published in order, with up to
-//! [`WINDOW`] unconfirmed. lapin never reconnects automatically, and [`tap`] reads from its socket what it does not expose.
+//! [`state`] makes the decisions, and the [`driver`] task owns the connection. Messages are published in order, and only a
+//! limited number may await their publisher confirms. The driver reconnects, never lapin. [`tap`] parses the incoming
+//! bytes for what lapin does not expose: the server's properties, and which messages were returned.
 
 mod channel;
 mod connect;
@@ -47,95 +48,119 @@ use crate::primitives::failure::{Class, Failure};
 use crate::primitives::metrics::SinkMetrics;
 use crate::routing::{Destination, RoutedEvent};
 
-/// How many events change hands at once.
+/// The most messages that are collected before they are passed to the driver, which saves it a wake-up for each.
 const BATCH: usize = 64;
 
-/// RabbitMQ blocks publishers only during a memory or disk alarm.
+/// How long after the grace period of a stop the driver's task is aborted.
+const STOP_MARGIN: Duration = Duration::from_secs(2);
+
+/// The fix for a blocked connection. RabbitMQ blocks publishers only during a memory or disk alarm.
 pub const ALARM_FIX: &str = "clear the alarm, which `rabbitmq-diagnostics alarms` shows: free disk space or memory on that node, \
                              for example by consuming its queues; publishing then resumes automatically";
 
 /// A running RabbitMQ sink.
 pub struct RabbitMqSink {
     name: String,
+    /// The state machine and the mailbox, which the driver shares.
     handle: Arc<StateHandle>,
+    /// The messages that were accepted, but not yet passed to the driver.
     gathered: Vec<AmqpMessage>,
     max_unsettled_per_key: usize,
+    /// The driver's task. It is `None` once the sink is stopping.
     driver: Option<JoinHandle<()>>,
+    /// Descriptions of the exchanges and queues that were missing at the start, and that the sink is configured to create.
     missing: Vec<String>,
 }
 
-/// Everything that a RabbitMQ sink is started with.
+/// The arguments of [`RabbitMqSink::start`].
 #[derive(Debug)]
 pub struct Start<'a> {
-    /// `rabbitmq: …`
     pub config: &'a RabbitMqConfig,
     /// The sink's name in the configuration.
     pub name: &'a str,
-    /// What the broker shows the connection as.
+    /// The name under which the broker lists the connection.
     pub connection_name: &'a str,
-    /// Exchanges that are named literally in routes.
+    /// The exchanges that routes name without placeholders.
     pub exchanges: &'a [String],
-    /// Queues that are named literally in routes to the default exchange.
+    /// The queues that routes to the default exchange name without placeholders.
     pub queues: &'a [String],
-    /// Whether this is only a trial, which creates nothing.
+    /// Whether the sink is only being checked. A dry run creates nothing, and fails if a destination is unusable.
     pub is_trial: bool,
-    /// Whether a server must answer now: others would wait for it.
+    /// Whether the start fails if no server answers. Otherwise the sink keeps connecting, so that other sinks need not wait.
     pub needs_broker: bool,
-    /// Where reports go.
     pub mailbox: Mailbox,
-    /// The sink's metrics.
     pub metrics: SinkMetrics,
 }
 
 impl RabbitMqSink {
-    /// Connects to the first server that lets us, and looks for the named exchanges, or creates them if the
-    /// configuration says how. Takes at most 10 s a server, and 5 s a question about an exchange.
+    /// Connects to the first server that accepts the login, and starts the driver. It verifies that the named exchanges exist,
+    /// or creates them if `create` is configured. This takes at most 10 s per server, and 5 s per request about an exchange.
     ///
     /// # Errors
     ///
-    /// If it needs a server, Fixable: login, virtual host or TLS refused; Transient: no server answers. In a trial also
-    /// Fixable: a named exchange is missing, or not ours to create.
-    pub async fn start(start: Start<'_>) -> Result<Self, Failure> {
-        let Start { config, name, mailbox, metrics, .. } = start;
-        let mut connector = Connector::new(config, start.connection_name);
+    /// | Class | Cause |
+    /// |---|---|
+    /// | `Fixable` | With `needs_broker`, the login, the virtual host or the TLS handshake was refused |
+    /// | `Fixable` | In a dry run, a named exchange is missing, or the user may not create it |
+    /// | `Transient` | With `needs_broker`, no server has answered |
+    pub async fn start(options: Start<'_>) -> Result<Self, Failure> {
+        let Start { config, name, mailbox, metrics, .. } = options;
+        let mut connector = Connector::new(config, options.connection_name);
+        // A link is a connection together with the channel on which it publishes.
         let link = match connector.connect().await {
-            Err(failure) if start.needs_broker => return Err(failure),
+            Err(failure) if options.needs_broker => return Err(failure),
             connected => connected,
         };
+
         let mut missing = Vec::new();
         if let Ok(link) = &link {
-            let found = match &config.create {
-                Some(how) => {
-                    let exchanges = start.exchanges;
-                    let queues = start.queues;
-                    link.broker.create_all(how, exchanges, queues, start.is_trial).await
+            let checked = match &config.create {
+                Some(create) => {
+                    let exchanges = options.exchanges;
+                    let queues = options.queues;
+                    link.broker.create_all(create, exchanges, queues, options.is_trial).await
                 }
-                None => link.broker.find_exchanges(start.exchanges).await.map(|()| Vec::new()),
+                None => link.broker.find_exchanges(options.exchanges).await.map(|()| Vec::new()),
             };
-            match found {
-                Ok(found) => missing = found,
-                Err((destination, failure)) if start.is_trial => {
+            match checked {
+                Ok(missing_objects) => missing = missing_objects,
+                Err((destination, failure)) if options.is_trial => {
                     mailbox.put(Report::Blocked { destination, failure: failure.clone() });
                     return Err(failure);
                 }
-                // It must not stop the others, and is tried again with its first event.
+                // One destination must not stop the others. It is tried again when its first event arrives.
                 Err((_, failure)) => {
                     let fix = failure.known_fix().unwrap_or("");
                     tracing::warn!(sink = name, %failure, fix, "a destination is unavailable; its events will wait");
                 }
             }
         }
-        let unknown = || MessageLimits::new(FRAME_MAX, None, config.max_message_size);
-        let limits = link.as_ref().map_or_else(|_| unknown(), |link| link.broker.limits);
+
+        let limits = match &link {
+            Ok(link) => link.broker.limits,
+            Err(_) => {
+                let server_properties = None;
+                MessageLimits::new(FRAME_MAX, server_properties, config.max_message_size)
+            }
+        };
         let settings = PublishSettings {
             window: WINDOW,
             confirm_timeout: config.confirm_timeout,
             is_pipelined: config.max_unsettled_per_key > 1,
         };
+
         let destinations = Destinations::new(name, config.create.clone());
         let now = Instant::now();
         let mut state = PublishState::new(settings, limits, destinations, now);
-        let link = link.map_err(|it| state.on_event(BrokerEvent::ConnectionLost(it), now)).ok();
+        let link = match link {
+            Ok(link) => Some(link),
+            Err(failure) => {
+                // This makes the driver reconnect.
+                state.on_event(BrokerEvent::ConnectionLost(failure), now);
+                None
+            }
+        };
+
         let handle =
             Arc::new(StateHandle { state: Mutex::new(state), mailbox, changed: Notify::new() });
         let driver =
@@ -156,6 +181,7 @@ impl SinkClient for RabbitMqSink {
         Lanes::Fixed(self.max_unsettled_per_key)
     }
 
+    /// Returns, for `pgoutbox check`, what the sink would create and the largest message body that the broker accepts.
     fn trial_details(&self) -> TrialDetails {
         TrialDetails {
             missing: self.missing.clone(),
@@ -164,12 +190,16 @@ impl SinkClient for RabbitMqSink {
         }
     }
 
-    /// Takes one event if there is room, without waiting. What can never be a message is reported as
-    /// rejected.
+    /// Accepts one event without waiting, or returns false if there is no room. An event that can never be a valid AMQP message
+    /// is accepted, and immediately reported as rejected.
     fn enqueue(&mut self, id: DeliveryId, _: Lane, event: &RoutedEvent) -> bool {
-        let batch = self.gathered.len();
-        let taken = self.handle.mailbox.taken();
-        let Some(limits) = self.handle.state.lock().admit(batch, taken) else { return false };
+        // After a channel has closed, nothing is admitted until the relay has taken the report that makes it send again in order.
+        let pending_messages = self.gathered.len();
+        let reports_taken = self.handle.mailbox.taken();
+        let Some(limits) = self.handle.state.lock().admit(pending_messages, reports_taken) else {
+            return false;
+        };
+
         match AmqpMessage::new(id, event, &limits) {
             Ok(message) => {
                 self.gathered.push(message);
@@ -177,12 +207,12 @@ impl SinkClient for RabbitMqSink {
                     self.seal();
                 }
             }
-            Err(unfit) => {
+            Err(reason) => {
                 let destination = event.destination.name();
                 let destination = Destination::label(&destination);
                 let id_text = String::from_utf8_lossy(&event.id);
                 let message =
-                    format!("event `{id_text}` cannot be published to `{destination}`: {unfit}");
+                    format!("event `{id_text}` cannot be published to `{destination}`: {reason}");
                 let failure = Failure::new(Class::Poison, message).code("limit");
                 self.handle.mailbox.outcome(id, Outcome::Rejected(failure));
             }
@@ -190,7 +220,7 @@ impl SinkClient for RabbitMqSink {
         true
     }
 
-    /// Lets the driver have what was taken.
+    /// Passes the pending batch to the state machine, and wakes the driver to publish it.
     fn seal(&mut self) {
         if !self.gathered.is_empty() {
             self.handle.state.lock().accept(&mut self.gathered, self.handle.mailbox.taken());
@@ -198,26 +228,26 @@ impl SinkClient for RabbitMqSink {
         }
     }
 
-    /// What took no messages is tried with the next one.
+    /// Ends the backoff of every failing destination, so that its next message is tried immediately.
     fn hurry(&mut self) {
         self.handle.submit(Command::RetryNow);
     }
 
-    /// Gives everything back that is out. Nothing is taken until the broker has dealt with it, or another
-    /// connection stands.
+    /// Returns all unconfirmed events to the relay. The sink then accepts no events until the broker has answered for those
+    /// that were already published, or a new connection is open.
     fn give_back(&mut self) {
         self.gathered.clear();
         self.handle.submit(Command::Withdraw);
     }
 
-    /// Gives what was handed over `grace` to be confirmed, and closes.
+    /// Waits up to `grace` for the confirms of the accepted events, and closes the connection.
     fn stop(mut self: Box<Self>, grace: Duration) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             self.seal();
             self.handle.submit(Command::Stop(Instant::now() + grace));
             let Some(mut driver) = self.driver.take() else { return };
-            // The driver keeps to its time; a runtime that is too busy may not.
-            match tokio::time::timeout(grace + Duration::from_secs(2), &mut driver).await {
+            // The driver exits by its deadline, but an overloaded runtime may delay it.
+            match tokio::time::timeout(grace + STOP_MARGIN, &mut driver).await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => {
                     tracing::error!(sink = self.name, %error, "the sink's task failed");

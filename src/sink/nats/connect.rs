@@ -1,4 +1,7 @@
-//! Logs in to the first server that answers. Secrets and certificates are reread for each connection.
+//! Connects a NATS sink to the first configured server that accepts its login.
+//!
+//! The driver in `sink::request` calls this at the start and after every disconnection. Secrets and certificates are reread
+//! each time, so they can be rotated.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -15,27 +18,31 @@ use crate::net::{password, tls};
 use crate::primitives::failure::{Class, Failure};
 use crate::sink::request::Connector;
 
-/// The client gives up a connection after two unanswered pings.
+/// How often the client pings the server. It closes the connection after two unanswered pings.
 const PING_INTERVAL: Duration = Duration::from_secs(5);
+/// How many denied subjects are remembered. At this limit all are forgotten, which bounds the memory.
 const MAX_DENIALS: usize = 4096;
 
 #[derive(Clone)]
 pub(super) struct NatsConnector {
     pub config: NatsConfig,
     pub client_name: String,
-    /// The subjects of the routes, with wildcards.
+    /// The filters that match the subjects of the sink's routes. `pgoutbox check` verifies that each has a stream.
     pub filters: BTreeSet<String>,
+    /// Whether the sink is only being checked, so that no stream may be created.
     pub is_trial: bool,
 }
 
-/// What the client reports outside any request.
+/// The disconnections and permission errors that the client reports outside any request.
 #[derive(Default)]
 pub(super) struct ServerEvents {
     pub disconnected: Notify,
+    /// When the server last denied a publish, by subject.
     denials: Mutex<HashMap<String, Instant>>,
 }
 
 impl ServerEvents {
+    /// Whether the server has denied a publish to `subject` at or after `since`.
     pub(super) fn was_denied(&self, subject: &str, since: Instant) -> bool {
         self.denials.lock().get(subject).is_some_and(|at| *at >= since)
     }
@@ -62,22 +69,27 @@ impl ServerEvents {
 impl Connector for NatsConnector {
     type Connection = NatsConnection;
 
+    // Events that `pgoutbox recover` sends again get new deduplication IDs. JetStream remembers only recent IDs, so it would
+    // otherwise store a key's old events again, and discard its newest.
     const RENEWS_IDS: bool = true;
 
     fn concurrency(&self) -> usize {
         self.config.concurrency
     }
 
+    /// Tries the servers in order. If all fail, returns the first failure that is not transient, or else the last one.
     async fn connect(&self) -> Result<NatsConnection, Failure> {
-        let mut worst = Failure::transient("no NATS server is configured");
+        let mut failure_to_report = Failure::transient("no NATS server is configured");
         for server in &self.config.servers {
             match Box::pin(self.connect_to(server)).await {
                 Ok(connection) => return Ok(connection),
-                Err(failure) if worst.class() == Class::Transient => worst = failure,
+                Err(failure) if failure_to_report.class() == Class::Transient => {
+                    failure_to_report = failure
+                }
                 Err(_) => {}
             }
         }
-        Err(worst)
+        Err(failure_to_report)
     }
 }
 
@@ -85,7 +97,9 @@ impl NatsConnector {
     async fn connect_to(&self, server: &str) -> Result<NatsConnection, Failure> {
         let events = Arc::<ServerEvents>::default();
         let recorder = Arc::clone(&events);
-        // The driver reconnects, because the client would send its buffer however late. 0 would mean no limit.
+
+        // Leave reconnecting to the sink's driver, because the client would send its buffered messages however late it
+        // reconnects. 1 is the lowest limit, since `max_reconnects(0)` means no limit.
         let mut options = self
             .login()
             .await?
@@ -104,6 +118,7 @@ impl NatsConnector {
         if self.config.tls_first {
             options = options.tls_first();
         }
+
         let client = options.connect(server).await.map_err(|error| explain(server, error))?;
         let connection = NatsConnection {
             client,
@@ -111,6 +126,7 @@ impl NatsConnector {
             events,
             diagnosing: Default::default(),
         };
+
         if !self.is_trial
             && let Err(failure) = connection.create_stream().await
         {
@@ -119,6 +135,7 @@ impl NatsConnector {
         Ok(connection)
     }
 
+    /// Reads the configured credentials, and returns connection options that use them.
     async fn login(&self) -> Result<ConnectOptions, Failure> {
         Ok(match &self.config.login {
             None => ConnectOptions::new(),
@@ -145,6 +162,7 @@ async fn secret(source: &PasswordSource) -> Result<String, Failure> {
     Ok(password::wait_for(source, "NATS").await?.expose().to_owned())
 }
 
+/// Classifies a connection error as a TLS, login or network failure, and adds its fix.
 fn explain(server: &str, error: ConnectError) -> Failure {
     let message = format!("cannot connect to `{server}`");
     tls::refusal(&error, message.clone()).unwrap_or_else(|| match error.kind() {

@@ -1,4 +1,6 @@
-//! An event as a JetStream message, and the meaning of the reply.
+//! Converts an event to a JetStream publish request for the NATS sink, and interprets the reply.
+//!
+//! An event counts as delivered only if the reply names a stream and the positive sequence number at which it is stored.
 
 use async_nats::header::NATS_MESSAGE_ID;
 use async_nats::{HeaderMap, HeaderName, HeaderValue, Request};
@@ -10,34 +12,53 @@ use crate::primitives::failure::{Class, Failure};
 use crate::routing::RoutedEvent;
 use crate::sink::request::{Reply, invalid_header};
 
+// These are values of JetStream's `err_code`.
+const MESSAGE_TOO_LARGE: u32 = 10054;
+const HEADERS_TOO_LARGE: u32 = 10097;
+const ACCOUNT_RESOURCES_EXCEEDED: u32 = 10002;
+const INSUFFICIENT_RESOURCES: u32 = 10023;
+/// The stream could not store the message, typically because it is full.
+const STREAM_STORE_FAILED: u32 = 10077;
+
+/// JetStream's reply to a publish. A reply that cannot be parsed is treated like one without any field.
 #[derive(Default, Deserialize)]
 struct PublishAck {
     stream: Option<String>,
+    /// The message's sequence number in the stream. It is 0 for a duplicate whose original is not stored.
     seq: Option<u64>,
     error: Option<ApiError>,
 }
 
-pub(super) fn request(event: &RoutedEvent, id: &str) -> Result<Request, Failure> {
+/// Builds the request for an event. Headers with a null value are left out, and an invalid or reserved one is an error.
+pub(super) fn request(event: &RoutedEvent, deduplication_id: &str) -> Result<Request, Failure> {
     let mut headers = HeaderMap::new();
-    for (name, value) in event.headers.iter().filter_map(|(name, value)| Some((name, value?))) {
-        let value = str::from_utf8(value).ok().and_then(|it| it.parse::<HeaderValue>().ok());
-        let valid =
-            name.parse::<HeaderName>().ok().zip(value).filter(|_| NatsConfig::allows_header(name));
-        let (name, value) = valid.ok_or_else(|| invalid_header(name))?;
-        headers.append(name, value);
+    for (name, value) in event.headers.iter() {
+        let Some(value) = value else { continue };
+        if let Ok(text) = str::from_utf8(value)
+            && let Ok(header_value) = text.parse::<HeaderValue>()
+            && let Ok(header_name) = name.parse::<HeaderName>()
+            && NatsConfig::allows_header(name)
+        {
+            headers.append(header_name, header_value);
+        } else {
+            return Err(invalid_header(name));
+        }
     }
-    headers.insert(NATS_MESSAGE_ID, id);
+
+    headers.insert(NATS_MESSAGE_ID, deduplication_id);
     Ok(Request::new().headers(headers).payload(event.value.clone().unwrap_or_default()))
 }
 
+/// Interprets the reply to a publish on `subject`. `Reply::unconfirmed` is a failure after which the stream may or may not
+/// have the event.
 pub(super) fn reply(subject: &str, payload: &[u8]) -> Reply {
     match serde_json::from_slice(payload).unwrap_or_default() {
         PublishAck { error: Some(ApiError { err_code, description }), .. } => {
-            // A full stream is backpressure: if nothing else flows, its events wait in the source.
             let (class, fix) = match err_code {
-                10054 => (Class::Poison, "raise the stream's `max_msg_size`, or skip the event"),
-                10097 => (Class::Poison, "send less than 64 KiB of headers, or skip the event"),
-                10002 | 10023 | 10077 => (
+                MESSAGE_TOO_LARGE => (Class::Poison, "raise the stream's `max_msg_size`, or skip the event"),
+                HEADERS_TOO_LARGE => (Class::Poison, "send less than 64 KiB of headers, or skip the event"),
+                // A full stream is backpressure. If no other destination accepts events either, the events wait in the source.
+                ACCOUNT_RESOURCES_EXCEEDED | INSUFFICIENT_RESOURCES | STREAM_STORE_FAILED => (
                     Class::Transient,
                     "consume messages, or raise the limits of the stream, account or server",
                 ),

@@ -1,4 +1,7 @@
 //! Finds and creates streams through the JetStream API.
+//!
+//! The NATS sink uses this when it connects, after a publish has failed, and for `pgoutbox check`. It creates only the
+//! stream that `create_stream` configures, and never changes an existing one.
 
 use std::time::Duration;
 
@@ -14,7 +17,9 @@ use crate::primitives::failure::{Class, Failure};
 const API_TIMEOUT: Duration = Duration::from_secs(2);
 /// The fewest replicas with which a stream survives the loss of a server.
 const DEFAULT_REPLICAS: usize = 3;
+/// The failure code for a missing stream, which is JetStream's `err_code` with the prefix `JS_`.
 const STREAM_NOT_FOUND: &str = "JS_10059";
+/// JetStream's `err_code` while it cannot serve requests, for example during a leader election.
 const TEMPORARILY_UNAVAILABLE: u32 = 10008;
 
 #[derive(Default, Deserialize)]
@@ -24,14 +29,17 @@ pub(super) struct ApiError {
     pub description: String,
 }
 
+/// The fields that the sink reads from any response of the stream API.
 #[derive(Deserialize)]
 struct ApiResponse {
     error: Option<ApiError>,
+    /// The stream names in a response to `NAMES`.
     streams: Option<Vec<String>>,
+    /// The stream's settings in a response to `INFO`.
     config: Option<StreamSettings>,
 }
 
-/// A limit is off unless it is positive.
+/// The settings of a stream that decide whether it can lose events. A `max_*` limit applies only if it is positive.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct StreamSettings {
@@ -47,6 +55,7 @@ pub(super) struct StreamSettings {
 }
 
 impl NatsConnection {
+    /// Sends a request to the stream API. An error response, or the lack of a valid response, becomes a failure.
     async fn api(&self, method: &str, body: Value) -> Result<ApiResponse, Failure> {
         let subject = format!("$JS.API.STREAM.{method}");
         let request = Request::new().payload(body.to_string().into()).timeout(Some(API_TIMEOUT));
@@ -67,11 +76,12 @@ impl NatsConnection {
         }
     }
 
-    /// The streams that have a subject which matches `filter`.
+    /// Returns the names of the streams that have a subject which matches `filter`.
     pub(super) async fn stream_names(&self, filter: &str) -> Result<Vec<String>, Failure> {
         Ok(self.api("NAMES", json!({"subject": filter})).await?.streams.unwrap_or_default())
     }
 
+    /// Returns a stream's settings, or `None` if it does not exist.
     pub(super) async fn stream(&self, name: &str) -> Result<Option<StreamSettings>, Failure> {
         match self.api(&format!("INFO.{name}"), json!({})).await {
             Err(failure) if failure.peer_code() == Some(STREAM_NOT_FOUND) => Ok(None),
@@ -88,14 +98,14 @@ impl NatsConnection {
 
         let mut replicas = stream.replicas.unwrap_or(DEFAULT_REPLICAS);
         let mut created = self.request_stream(stream, replicas).await;
-        // A single server, or a cluster that is too small, refuses the default.
+        // A single server, or a cluster that is too small, refuses the default number of replicas.
         let is_refused = created.as_ref().is_err_and(|failure| failure.class() == Class::Fixable);
         if is_refused && stream.replicas.is_none() {
             replicas = 1;
             created = self.request_stream(stream, replicas).await;
         }
-        created.map_err(|it| {
-            it.fix("correct the sink's `create_stream`, or create the stream yourself")
+        created.map_err(|failure| {
+            failure.fix("correct the sink's `create_stream`, or create the stream yourself")
         })?;
         tracing::info!(stream = stream.name, replicas, "created the stream");
         Ok(())
@@ -103,6 +113,7 @@ impl NatsConnection {
 
     async fn request_stream(&self, stream: &CreateStream, replicas: usize) -> Result<(), Failure> {
         let CreateStream { name, subjects, max_age, max_bytes, .. } = stream;
+        // For both limits, 0 means unlimited. `discard: new` makes a full stream reject events instead of deleting old ones.
         let max_age = i64::try_from(max_age.unwrap_or_default().as_nanos()).unwrap_or(i64::MAX);
         let settings = json!({
             "name": name, "subjects": subjects, "num_replicas": replicas, "max_age": max_age,
@@ -111,18 +122,28 @@ impl NatsConnection {
         self.api(&format!("CREATE.{name}"), settings).await.map(drop)
     }
 
-    /// The failure, if it is certain that no stream has `subject` and that none can be created.
+    /// Checks whether a publish has failed because no stream has `subject`, after trying to create the configured stream.
+    /// Returns the failure to report if there is still no such stream, and `None` if there is one or the API does not answer.
     pub(super) async fn missing_stream(&self, subject: &str) -> Option<Failure> {
         let diagnosis = async {
-            let _turn = self.diagnosing.lock().await;
+            // Only one failed event at a time queries the API.
+            let _guard = self.diagnosing.lock().await;
             let created = self.create_stream().await;
             let is_missing = self.stream_names(subject).await.ok()?.is_empty();
-            is_missing.then(|| created.err().unwrap_or_else(|| no_stream(subject)))
+            if !is_missing {
+                return None;
+            }
+            match created {
+                Ok(()) => Some(no_stream(subject)),
+                Err(failure) => Some(failure),
+            }
         };
         timeout(API_TIMEOUT, diagnosis).await.ok()?
     }
 }
 
 pub(super) fn no_stream(subject: &str) -> Failure {
-    Failure::fixable(format!("no stream has the subject `{subject}`")).code("no_stream").fix("add the subject to a stream, or name a new stream and its `subjects` in the sink's `create_stream`")
+    Failure::fixable(format!("no stream has the subject `{subject}`"))
+        .code("no_stream")
+        .fix("add the subject to a stream, or name a new stream and its `subjects` in the sink's `create_stream`")
 }

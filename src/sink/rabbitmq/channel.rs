@@ -1,4 +1,9 @@
 //! Publishes on a connection's shared channel, and translates what lapin reports into [`BrokerEvent`]s.
+//!
+//! The RabbitMQ sink's driver calls this, and passes the events to its state machine. All normal messages use the *shared
+//! channel*. A *probe* tests a doubtful destination with one message on a separate channel, where an error harms no other
+//! message. A *return* is the broker's notice that it could not route a message, and is always reported before that
+//! message's publisher confirm.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -22,14 +27,18 @@ use crate::primitives::metrics::SinkMetrics;
 
 const HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long the reason for a lost connection, or for a refused probe, may take to arrive.
+/// How long to wait for the broker's reason for closing the connection, or for its rejection of a running probe.
 const REASON_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// A message's tag, and whether the broker has acked (`true`) or nacked it.
 type Confirm = (u64, Result<bool, Error>);
 
 pub(super) struct PublishChannel {
+    /// The connection and its shared channel.
     pub(super) link: Link,
+    /// One future for each message that awaits its confirm.
     confirms: FuturesUnordered<BoxFuture<'static, Confirm>>,
+    /// The running probe, if there is one.
     probe: Option<BoxFuture<'static, Probed>>,
     health_checks: Interval,
 }
@@ -41,24 +50,29 @@ impl PublishChannel {
         Self { link, confirms: FuturesUnordered::new(), probe: None, health_checks }
     }
 
+    /// Starts to publish a message on the shared channel. `tag` identifies it in the resulting `BrokerEvent::Confirmed`.
     pub(super) fn publish(&mut self, tag: u64, message: AmqpMessage) {
         let channel = Arc::clone(&self.link.channel);
         let mut confirm = async move { (tag, publish(&channel, message).await) }.boxed();
-        // lapin sends in the order of the first polls.
-        if let Some(ended) = confirm.as_mut().now_or_never() {
-            confirm = ready(ended).boxed();
+        // Poll the future once now, because lapin sends messages in the order in which their futures are first polled.
+        if let Some(completed) = confirm.as_mut().now_or_never() {
+            confirm = ready(completed).boxed();
         }
         self.confirms.push(confirm);
     }
 
-    pub(super) fn probe(&mut self, message: AmqpMessage, tries: u32) {
-        self.probe = Some(probe(Arc::clone(&self.link.broker), message, tries).boxed());
+    /// Starts a probe. Its timeout grows with the number of `failed_probes` of the same destination.
+    pub(super) fn probe(&mut self, message: AmqpMessage, failed_probes: u32) {
+        self.probe = Some(probe(Arc::clone(&self.link.broker), message, failed_probes).boxed());
     }
 
+    /// Replaces the shared channel after `delay`, and discards the pending confirms and the probe.
     pub(super) async fn reopen(&mut self, delay: Duration) -> BrokerEvent {
         self.confirms.clear();
-        // lapin fails the connection if both sides close a channel at once, so the broker may first refuse the probe.
+        // Dropping the probe closes its channel, and lapin fails the whole connection if the broker closes that channel at the
+        // same time. So give the broker time to reject the probe first.
         timeout(REASON_TIMEOUT, OptionFuture::from(self.probe.take())).await.ok();
+
         sleep(delay).await;
         match self.link.reopen().await {
             Ok(()) => BrokerEvent::ChannelOpened,
@@ -66,7 +80,8 @@ impl PublishChannel {
         }
     }
 
-    /// Cancel safe. Pass an error to [`Self::on_error`].
+    /// Waits for a confirm, the probe's result, a connection event or the next health check, and appends the resulting events.
+    /// This is cancel safe. The caller must pass an error to [`Self::on_error`].
     pub(super) async fn next_events(&mut self, events: &mut Vec<BrokerEvent>) -> Result<(), Error> {
         tokio::select! {
             Some(first) = self.confirms.next() => return self.collect_confirms(Some(first), events),
@@ -76,7 +91,7 @@ impl PublishChannel {
             }
             Some(event) = self.link.events.next() => match translate(event) {
                 Ok(event) => events.extend(event),
-                // The errors of other channels arrive here too.
+                // The shared channel is still open, so this error belongs to another channel.
                 Err(_) if self.link.is_up() => {}
                 Err(error) => return Err(error),
             },
@@ -88,31 +103,35 @@ impl PublishChannel {
         Ok(())
     }
 
-    /// Takes the confirms that have arrived, and puts their returns before them.
+    /// Appends the returns and then the confirms that have arrived. `first` is a confirm that the caller has already received.
+    /// If publishes have failed, this returns one of their errors, preferably one with an AMQP reply code.
     fn collect_confirms(
         &mut self,
         first: Option<Confirm>,
         events: &mut Vec<BrokerEvent>,
     ) -> Result<(), Error> {
-        let start = events.len();
-        let mut failed = None;
+        let first_confirm_index = events.len();
+        let mut publish_error = None;
         let ready = std::iter::from_fn(|| self.confirms.next().now_or_never().flatten());
         for (tag, result) in first.into_iter().chain(ready) {
             match result {
                 Ok(is_ack) => events.push(BrokerEvent::Confirmed { tag, is_ack }),
-                Err(error) if failed.as_ref().and_then(error::reply_code).is_none() => {
-                    failed = Some(error);
+                Err(error) if publish_error.as_ref().and_then(error::reply_code).is_none() => {
+                    publish_error = Some(error);
                 }
                 Err(_) => {}
             }
         }
+
+        // The broker also acks a returned message, which would count as delivered if its confirm came first.
         let returns = self.link.broker.take_returns(&self.link.channel);
-        events
-            .splice(start..start, returns.map(|(it, failure)| BrokerEvent::Returned(it, failure)));
-        failed.map_or(Ok(()), Err)
+        let returns = returns.map(|(envelope, failure)| BrokerEvent::Returned(envelope, failure));
+        events.splice(first_confirm_index..first_confirm_index, returns);
+        publish_error.map_or(Ok(()), Err)
     }
 
-    /// Finds what no event reports.
+    /// Detects a connection that has closed without an event from lapin, or is running out of channel numbers. For a healthy
+    /// connection it returns `Tick`, on which the state machine checks its timeouts.
     fn check_health(&self) -> BrokerEvent {
         let server = &self.link.broker.site.server;
         let (message, code) = if !self.link.is_up() {
@@ -128,7 +147,7 @@ impl PublishChannel {
         BrokerEvent::ConnectionLost(Failure::transient(message).code(code))
     }
 
-    /// Finds out whether the channel or the whole connection has closed.
+    /// Determines whether `error` has closed only the channel or the whole connection, and appends the matching event.
     pub(super) async fn on_error(
         &mut self,
         error: Error,
@@ -140,13 +159,16 @@ impl PublishChannel {
             Some(_) => error,
             None => self.close_reason(events).await.unwrap_or(error),
         };
-        // What was acknowledged need not be sent again.
+        // Report the confirms that arrived before the error, so that those messages are not sent again.
         self.collect_confirms(None, events).ok();
+
         let code = error::reply_code(&error);
         let broker = &self.link.broker;
         if let Some(code) = code {
             metrics.failed(&code.to_string());
         }
+
+        // In AMQP, a soft error closes only its channel.
         events.push(if error.is_amqp_soft_error() && broker.is_connected() {
             tracing::warn!(sink, code, %error, "RabbitMQ closed the channel");
             BrokerEvent::ChannelClosed { is_about_message: error::is_about_message(&error) }
@@ -155,10 +177,12 @@ impl PublishChannel {
         });
     }
 
-    /// A publish on a closing channel fails without the reason, which arrives as an event. Without it, a closed channel would
-    /// count as a lost connection, and the message that caused it would be published again.
+    /// Waits for the error with which the broker closed the channel, and appends any other events that arrive meanwhile.
+    ///
+    /// A publish on a closing channel fails without that reason. If it were not awaited, a closed channel would count as a lost
+    /// connection, and the message that caused it would be published again.
     async fn close_reason(&mut self, events: &mut Vec<BrokerEvent>) -> Option<Error> {
-        let limit = if self.link.broker.is_connected() { ANSWER } else { REASON_TIMEOUT };
+        let max_wait = if self.link.broker.is_connected() { ANSWER } else { REASON_TIMEOUT };
         let reason = async {
             loop {
                 match translate(self.link.events.next().await?) {
@@ -167,10 +191,11 @@ impl PublishChannel {
                 }
             }
         };
-        timeout(limit, reason).await.ok()?
+        timeout(max_wait, reason).await.ok()?
     }
 }
 
+/// Converts one of lapin's connection events. Returns `None` for an event that the sink ignores.
 fn translate(event: Event) -> Result<Option<BrokerEvent>, Error> {
     match event {
         Event::ConnectionBlocked(reason) => {
@@ -183,7 +208,8 @@ fn translate(event: Event) -> Result<Option<BrokerEvent>, Error> {
     }
 }
 
-/// Returns whether the broker has acknowledged the message, as it also does after returning it.
+/// Publishes a message, waits for its confirm, and returns whether that is an ack. An ack does not prove delivery, because
+/// the broker also acks a message that it has returned.
 pub(super) async fn publish(channel: &Channel, message: AmqpMessage) -> Result<bool, Error> {
     let AmqpMessage { envelope, properties, body, .. } = message;
     // `AmqpMessage::new` has checked both lengths.

@@ -1,4 +1,9 @@
-//! Connects to the hosts in turn, each within a time.
+//! Opens a RabbitMQ sink's connection, at the start and whenever its driver reconnects. The configured servers are tried in
+//! order, each with a timeout.
+//!
+//! This module opens the socket itself, and gives it to lapin, the AMQP client. The sink can therefore close the socket at
+//! any time, and a [`Tap`] can inspect the incoming bytes for what lapin does not expose. That includes the server's
+//! *greeting*: the `connection.start` frame, with its version and SASL mechanisms.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
@@ -25,18 +30,18 @@ use crate::config::{AmqpUrl, RabbitMqConfig, Sasl, Secret};
 use crate::net::{password, tls};
 use crate::primitives::failure::{Class, Failure};
 
-/// How long one host may take to be connected to.
+/// How long connecting and logging in to one server may take.
 const CONNECT: Duration = Duration::from_secs(10);
 
-/// What RabbitMQ itself proposes. It bounds the memory that lapin takes for one frame.
+/// The largest AMQP frame to negotiate, which is RabbitMQ's own default. It bounds lapin's memory for one frame.
 pub(super) const FRAME_MAX: u32 = 131_072;
 
-/// How connections are made.
+/// Opens connections, and remembers which server to try first.
 #[derive(Debug)]
 pub(super) struct Connector {
-    /// The server to begin with is the first one.
+    /// A copy of the sink's configuration, whose `servers` are rotated so that the one to try next comes first.
     config: RabbitMqConfig,
-    /// What the broker shows the connection as.
+    /// The name under which the broker lists the connection.
     name: String,
 }
 
@@ -45,19 +50,20 @@ impl Connector {
         Self { config: config.clone(), name: name.to_owned() }
     }
 
-    /// Begins with another host than the one that was connected to last.
+    /// Moves the current server to the end of the list, so that the next attempt starts with another one.
     pub(super) fn turn(&mut self) {
-        let next = 1.min(self.config.servers.len());
-        self.config.servers.rotate_left(next);
+        if !self.config.servers.is_empty() {
+            self.config.servers.rotate_left(1);
+        }
     }
 
-    /// Connects to the first host that lets us.
+    /// Connects to the first server that accepts the login. Returns the connection with an open channel for publishing.
     ///
     /// # Errors
     ///
-    /// What an operator must fix, if any of them reports that; else what the last one reports.
+    /// If all servers fail, returns the first failure that an operator must fix, or else the last failure.
     pub(super) async fn connect(&mut self) -> Result<Link, Failure> {
-        let mut failed = Failure::configuration("no RabbitMQ server is configured");
+        let mut failure_to_report = Failure::configuration("no RabbitMQ server is configured");
         for (index, server) in self.config.servers.iter().enumerate() {
             match self.connect_to(server).await {
                 Ok(link) => {
@@ -66,18 +72,19 @@ impl Connector {
                 }
                 Err(failure) => {
                     tracing::debug!(server = server.host, %failure, "connection attempt failed");
-                    if failed.class() != Class::Fixable {
-                        failed = failure;
+                    if failure_to_report.class() != Class::Fixable {
+                        failure_to_report = failure;
                     }
                 }
             }
         }
-        Err(failed)
+        Err(failure_to_report)
     }
 
     async fn connect_to(&self, server: &AmqpUrl) -> Result<Link, Failure> {
         let AmqpUrl { host, port, .. } = server;
-        let site = Site {
+        let error_context = Site {
+            // An IPv6 address needs brackets.
             server: if host.contains(':') {
                 format!("[{host}]:{port}")
             } else {
@@ -91,69 +98,78 @@ impl Connector {
             management: self.config.management.as_ref().map(|it| it.url.clone()),
             create: self.config.create.clone(),
         };
-        timeout(CONNECT, Box::pin(self.open(server, &site))).await.map_err(|_| {
-            let message = format!("timed out connecting to RabbitMQ at `{}`", site.server);
+
+        timeout(CONNECT, Box::pin(self.open(server, &error_context))).await.map_err(|_| {
+            let message = format!("timed out connecting to RabbitMQ at `{}`", error_context.server);
             Failure::transient(message).code("timeout")
         })?
     }
 
-    async fn open(&self, server: &AmqpUrl, site: &Site) -> Result<Link, Failure> {
+    /// Opens the socket, logs in, and opens the channel for publishing.
+    async fn open(&self, server: &AmqpUrl, error_context: &Site) -> Result<Link, Failure> {
         let tap = Arc::new(Tap::default());
-        let (stream, cut) = self.stream(server, site, &tap).await?;
+        let (stream, socket_guard) = self.stream(server, error_context, &tap).await?;
         let password = match &self.config.password {
             Some(source) => password::wait_for(source, "rabbitmq").await?,
             None => server.password.clone(),
         };
         let connection = self.login(server, &password, stream).await.map_err(|error| {
-            self.not_offered(site, &tap)
-                .unwrap_or_else(|| site.login(&error, tap.greeting().is_some()))
+            self.not_offered(error_context, &tap)
+                .unwrap_or_else(|| error_context.login(&error, tap.greeting().is_some()))
         })?;
+
         let configuration = connection.configuration();
         let greeting = tap.greeting();
         tracing::info!(
-            server = site.server,
+            server = error_context.server,
             version = greeting.map(|greeting| &*greeting.version),
             heartbeat = configuration.heartbeat(),
             "connected to RabbitMQ"
         );
+
         let max_message_size = self.config.max_message_size;
         let broker = BrokerConnection {
-            site: site.clone(),
+            site: error_context.clone(),
             limits: MessageLimits::new(configuration.frame_max(), greeting, max_message_size),
             tap,
             opened: AtomicU32::new(0),
             connection,
-            _cut: cut,
+            _cut: socket_guard,
         };
-        Link::open(broker).await.map_err(|error| site.login(&error, true))
+        let has_greeted = true;
+        Link::open(broker).await.map_err(|error| error_context.login(&error, has_greeted))
     }
 
+    /// Opens the TCP or TLS stream, and lets `tap` see everything that is read from it. Dropping the returned guard shuts the
+    /// socket down.
     async fn stream(
         &self,
         server: &AmqpUrl,
-        site: &Site,
+        error_context: &Site,
         tap: &Arc<Tap>,
     ) -> Result<(BrokerStream, Cut), Failure> {
         let connecting = async {
             let stream = TcpStream::connect((server.host.as_str(), server.port)).await?;
             stream.set_nodelay(true)?;
-            let cut = Cut(SockRef::from(&stream).try_clone()?);
-            Ok::<_, std::io::Error>((stream, cut))
+            let socket_guard = Cut(SockRef::from(&stream).try_clone()?);
+            Ok::<_, std::io::Error>((stream, socket_guard))
         };
-        let (stream, cut) = connecting.await.map_err(|error| {
-            Failure::transient(format!("cannot connect to RabbitMQ at `{}`", site.server))
+        let (stream, socket_guard) = connecting.await.map_err(|error| {
+            Failure::transient(format!("cannot connect to RabbitMQ at `{}`", error_context.server))
                 .code("connection")
                 .cause(error)
         })?;
+
         let stream = match server.is_tls {
             false => Either::Left(stream),
             true => Either::Right(
                 tls::connect(&self.config.tls, "RabbitMQ", &server.host, stream).await?,
             ),
         };
-        Ok((InspectReader::new(stream, tap.reader()).compat(), cut))
+        Ok((InspectReader::new(stream, tap.reader()).compat(), socket_guard))
     }
 
+    /// Performs the AMQP handshake on `stream`, which is already encrypted if TLS is configured.
     async fn login(
         &self,
         server: &AmqpUrl,
@@ -185,18 +201,21 @@ impl Connector {
             .with_connection_name(self.name.as_str().into())
             .with_client_property("product".into(), "pgoutbox".into())
             .with_client_property("version".into(), env!("CARGO_PKG_VERSION").into());
-        // Given away once: lapin never gets to connect by itself.
+
+        // The callback yields the stream only once, so lapin can never open a connection of its own.
         let stream = Mutex::new(Some(stream));
         let connect = async move |_: AMQPUri, _: BrokerRuntime| {
             let stream = stream.lock().take();
-            let gone = || Error::from(std::io::Error::from(std::io::ErrorKind::NotConnected));
-            stream.map(AsyncTcpStream::Plain).ok_or_else(gone)
+            let not_connected =
+                || Error::from(std::io::Error::from(std::io::ErrorKind::NotConnected));
+            stream.map(AsyncTcpStream::Plain).ok_or_else(not_connected)
         };
         Connection::connector(uri, runtime::current(), connect, properties).await
     }
 
-    /// lapin asks for a mechanism whether it is offered or not, and the server then just hangs up.
-    fn not_offered(&self, site: &Site, tap: &Tap) -> Option<Failure> {
+    /// Returns a failure if the server's greeting lacks the configured SASL mechanism. lapin requests the mechanism regardless,
+    /// and the server then closes the connection without a reason.
+    fn not_offered(&self, error_context: &Site, tap: &Tap) -> Option<Failure> {
         let offered = &tap.greeting()?.mechanisms;
         let (mechanism, fix) = match self.config.sasl {
             Sasl::Plain => ("PLAIN", "add PLAIN to `auth_mechanisms` in rabbitmq.conf"),
@@ -211,7 +230,7 @@ impl Connector {
         }
         let message = format!(
             "RabbitMQ at `{}` offers the SASL mechanisms {offered}, but not {mechanism}",
-            site.server
+            error_context.server
         );
         Some(Failure::fixable(message).code("sasl").fix(fix))
     }

@@ -1,7 +1,10 @@
-//! Creates exchanges, queues and bindings that are missing, as `create` says.
+//! Creates missing exchanges, queues and bindings, if a RabbitMQ sink has a `create` section in its configuration.
 //!
-//! What exists is left as it is, and nobody has to be allowed to create it: so each thing is looked for first.
-//! Two relays that create the same do each other no harm.
+//! The sink does this at its start, and before the first message to an exchange. Each exchange and queue is first declared
+//! passively, which only checks that it exists. An existing one is thus never changed, and needs no permission to create it.
+//! Declarations are idempotent, so several relays can create the same objects. A *dry run* only lists what is missing.
+//!
+//! The *default exchange* has an empty name and always exists. It routes a message to the queue that its routing key names.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -10,7 +13,7 @@ use lapin::options::{ExchangeDeclareOptions, QueueBindOptions, QueueDeclareOptio
 use lapin::types::{AMQPValue, FieldTable, LongString, ShortString};
 use lapin::{Channel, Error, ExchangeKind};
 
-use super::error::{Site, coded, reply_code};
+use super::error::{ACCESS_REFUSED, NOT_FOUND, Site, coded, reply_code};
 use super::gates::MOST;
 use super::link::{BrokerConnection, FailedAt, answered};
 use super::message::Envelope;
@@ -18,21 +21,23 @@ use super::tap::Greeting;
 use crate::config::{CreateExchanges, MAX_AMQP_NAME};
 use crate::primitives::failure::{Class, Failure};
 
-/// Exchanges, and queues behind the default one, that are known to be there.
+/// Remembers the destinations that are known to exist, so that they are not declared for every message.
 #[derive(Debug)]
 pub(super) struct CreatedRoutes {
     how: CreateExchanges,
+    /// The exchanges that exist together with their configured queues and bindings.
     exchanges: HashSet<Arc<str>, foldhash::fast::RandomState>,
+    /// The queues that exist, and are reached through the default exchange.
     queues: HashSet<Arc<str>, foldhash::fast::RandomState>,
 }
 
 impl CreatedRoutes {
-    pub(super) fn new(how: CreateExchanges) -> Self {
-        Self { how, exchanges: HashSet::default(), queues: HashSet::default() }
+    pub(super) fn new(config: CreateExchanges) -> Self {
+        Self { how: config, exchanges: HashSet::default(), queues: HashSet::default() }
     }
 
-    /// The broker had no route for a message. If a configured queue should have received it, returns that queue, and has
-    /// the exchange's objects declared again before its next message.
+    /// Handles a message that the broker could not route. If a configured queue should have received it, this returns the
+    /// queue's name and forgets the destination, so that it is declared again before its next message.
     pub(super) fn on_no_route(&mut self, envelope: &Envelope) -> Option<String> {
         let queue = self.how.queue_for(&envelope.exchange, &envelope.routing_key)?;
         match &*envelope.exchange {
@@ -42,6 +47,7 @@ impl CreatedRoutes {
         Some(queue)
     }
 
+    /// Whether the destination of a message with this exchange and routing key is known to exist.
     pub(super) fn has(&self, envelope: &Envelope) -> bool {
         match &*envelope.exchange {
             "" => self.queues.contains(&envelope.routing_key),
@@ -49,12 +55,13 @@ impl CreatedRoutes {
         }
     }
 
+    /// Records that the message's destination exists.
     pub(super) fn add(&mut self, envelope: &Envelope) {
         let (known, name) = match &*envelope.exchange {
             "" => (&mut self.queues, &envelope.routing_key),
             _ => (&mut self.exchanges, &envelope.exchange),
         };
-        // What is forgotten is looked for again.
+        // This bounds the memory. A forgotten destination is only checked again.
         if known.len() >= MOST {
             known.clear();
         }
@@ -62,70 +69,84 @@ impl CreatedRoutes {
     }
 }
 
-/// Something that messages need.
+/// An exchange or a queue, by name.
 #[derive(Clone, Copy, Debug)]
 enum Part<'a> {
     Exchange(&'a str),
     Queue(&'a str),
 }
 
-/// One exchange with its queues in the making.
+/// Declares the exchange, queues and bindings of one destination, on a channel of its own.
 struct Creation<'a> {
     broker: &'a BrokerConnection,
     how: &'a CreateExchanges,
     channel: Channel,
-    /// Whether nothing may be created.
     is_trial: bool,
+    /// A description of each object that was found missing.
     missing: Vec<String>,
 }
 
 impl BrokerConnection {
-    /// Makes sure that `exchange` is there with its queues; behind the default exchange that is the queue
-    /// `routing_key`. Gives what was missing, which a trial leaves so.
+    /// Ensures that `exchange` exists with its configured queues and bindings. For the default exchange, it ensures that the
+    /// queue `routing_key` exists. Returns a description of each exchange and queue that was missing.
     ///
     /// # Errors
     ///
-    /// Fixable: we may not create it. Transient: the broker does not answer, or has something against it now.
+    /// The failure is `Fixable` if the user lacks permission or a queue's name is too long. It is `Transient` if the broker does
+    /// not answer, or refuses for another reason.
     pub(super) async fn create(
         &self,
-        how: &CreateExchanges,
+        config: &CreateExchanges,
         exchange: &str,
         routing_key: &str,
-        is_trial: bool,
+        is_dry_run: bool,
     ) -> Result<Vec<String>, Failure> {
         let channel = self.open_plain().await?;
-        let mut creation = Creation { broker: self, how, channel, is_trial, missing: Vec::new() };
+        let mut declarer = Creation {
+            broker: self,
+            how: config,
+            channel,
+            is_trial: is_dry_run,
+            missing: Vec::new(),
+        };
         if exchange.is_empty() {
-            creation.ensure(Part::Queue(routing_key)).await?;
-            return Ok(creation.missing);
+            declarer.ensure(Part::Queue(routing_key)).await?;
+            return Ok(declarer.missing);
         }
-        creation.ensure(Part::Exchange(exchange)).await?;
-        for (queue, keys) in how.queues_of(exchange) {
+
+        declarer.ensure(Part::Exchange(exchange)).await?;
+        for (queue, binding_keys) in config.queues_of(exchange) {
             if queue.len() > MAX_AMQP_NAME {
                 let message = format!("queue `{queue}` cannot be created: its name is too long");
                 return Err(Failure::fixable(message).fix("shorten it under `create.queues`"));
             }
-            creation.ensure(Part::Queue(&queue)).await?;
-            for key in keys.iter().filter(|_| !is_trial) {
-                creation.bind(exchange, &queue, key).await?;
+            declarer.ensure(Part::Queue(&queue)).await?;
+            if !is_dry_run {
+                for key in binding_keys {
+                    declarer.bind(exchange, &queue, key).await?;
+                }
             }
         }
-        Ok(creation.missing)
+        Ok(declarer.missing)
     }
 
-    /// The same for several exchanges, and queues behind the default one.
+    /// Calls [`Self::create`] for each of `exchanges`, and for each of the default exchange's `queues`. It stops at the first
+    /// failure, and returns it with the name of its exchange or queue.
     pub(super) async fn create_all(
         &self,
-        how: &CreateExchanges,
+        config: &CreateExchanges,
         exchanges: &[String],
         queues: &[String],
-        is_trial: bool,
+        is_dry_run: bool,
     ) -> Result<Vec<String>, FailedAt> {
+        // Turn both lists into pairs of an exchange and a queue, of which one is empty.
         let exchanges = exchanges.iter().map(|exchange| (exchange.as_str(), ""));
+        let queues = queues.iter().map(|queue| ("", queue.as_str()));
+
         let mut missing = Vec::new();
-        for (exchange, queue) in exchanges.chain(queues.iter().map(|queue| ("", queue.as_str()))) {
+        for (exchange, queue) in exchanges.chain(queues) {
             let name = if exchange.is_empty() { queue } else { exchange };
-            let created = self.create(how, exchange, queue, is_trial).await;
+            let created = self.create(config, exchange, queue, is_dry_run).await;
             missing.extend(created.map_err(|failure| (Some(name.to_owned()), failure))?);
         }
         missing.dedup();
@@ -134,30 +155,35 @@ impl BrokerConnection {
 }
 
 impl Creation<'_> {
-    async fn ensure(&mut self, part: Part<'_>) -> Result<(), Failure> {
-        match answered(self.declare(part, true)).await {
+    /// Checks whether the object exists. If not, records it in `missing`, and creates it unless this is a dry run.
+    async fn ensure(&mut self, object: Part<'_>) -> Result<(), Failure> {
+        let is_passive = true;
+        match answered(self.declare(object, is_passive)).await {
             Ok(()) => return Ok(()),
-            Err(error) if reply_code(&error) == Some(404) => {}
-            Err(error) => return Err(self.broker.site.uncreated(part, &error)),
+            Err(error) if reply_code(&error) == Some(NOT_FOUND) => {}
+            Err(error) => return Err(self.broker.site.uncreated(object, &error)),
         }
-        self.missing.push(self.words(part));
-        // The broker has closed the channel over the question.
+
+        self.missing.push(self.words(object));
+        // The broker closes the channel when a passive declaration fails.
         self.channel = self.broker.open_plain().await?;
         if self.is_trial {
             return Ok(());
         }
-        let declared = answered(self.declare(part, false)).await;
-        declared.map_err(|error| self.broker.site.uncreated(part, &error))?;
-        tracing::info!("created {}", self.words(part));
+
+        let is_passive = false;
+        let declared = answered(self.declare(object, is_passive)).await;
+        declared.map_err(|error| self.broker.site.uncreated(object, &error))?;
+        tracing::info!("created {}", self.words(object));
         Ok(())
     }
 
-    /// Declares a part; with `is_question`, only if it exists.
-    async fn declare(&self, part: Part<'_>, is_question: bool) -> Result<(), Error> {
-        match part {
+    /// Declares a durable exchange or queue. A passive declaration creates nothing, and fails if the object is missing.
+    async fn declare(&self, object: Part<'_>, is_passive: bool) -> Result<(), Error> {
+        match object {
             Part::Exchange(name) => {
                 let options = ExchangeDeclareOptions {
-                    passive: is_question,
+                    passive: is_passive,
                     durable: true,
                     ..ExchangeDeclareOptions::default()
                 };
@@ -167,7 +193,7 @@ impl Creation<'_> {
             }
             Part::Queue(name) => {
                 let options = QueueDeclareOptions {
-                    passive: is_question,
+                    passive: is_passive,
                     durable: true,
                     ..QueueDeclareOptions::default()
                 };
@@ -200,9 +226,9 @@ impl Creation<'_> {
         bound.map_err(|error| self.broker.site.uncreated(Part::Queue(queue), &error))
     }
 
-    /// ``exchange `events` (topic)``
-    fn words(&self, part: Part<'_>) -> String {
-        match part {
+    /// Describes the object for an operator, for example as ``exchange `events` (topic)``.
+    fn words(&self, object: Part<'_>) -> String {
+        match object {
             Part::Exchange(name) => format!("exchange `{name}` ({})", self.how.exchange_type),
             Part::Queue(name) => format!("queue `{name}` ({})", self.how.queue_type),
         }
@@ -210,15 +236,18 @@ impl Creation<'_> {
 }
 
 impl Site {
-    fn uncreated(&self, part: Part<'_>, error: &Error) -> Failure {
+    /// Builds the failure for an object that could not be declared or bound.
+    fn uncreated(&self, object: Part<'_>, error: &Error) -> Failure {
         let Self { username, .. } = self;
-        let (Part::Exchange(name) | Part::Queue(name)) = part;
-        let what = if matches!(part, Part::Exchange(_)) { "exchange" } else { "queue" };
-        if reply_code(error) != Some(403) {
-            let message = format!("cannot create {what} `{name}` yet");
+        let (Part::Exchange(name) | Part::Queue(name)) = object;
+        let kind = if matches!(object, Part::Exchange(_)) { "exchange" } else { "queue" };
+        if reply_code(error) != Some(ACCESS_REFUSED) {
+            let message = format!("cannot create {kind} `{name}` yet");
             return coded(Class::Transient, message, error);
         }
-        let message = format!("`{username}` lacks permission to create or bind {what} `{name}`");
+
+        let message = format!("`{username}` lacks permission to create or bind {kind} `{name}`");
+        // The fix grants the configure, write and read permissions on all names.
         coded(Class::Fixable, message, error).fix(format!(
             "`{}` (or use patterns that match only these exchanges and queues)",
             self.permit(".*", ".*", ".*")
