@@ -1,17 +1,20 @@
-//! Which exchanges and queues take messages, as far as it is known.
+//! Tracks which RabbitMQ destinations accept messages, so that the sink's state machine can decide how to publish each one.
 //!
-//! RabbitMQ does not say what is at fault:
+//! Messages normally share one channel, and RabbitMQ does not say which of them has caused a problem:
 //!
-//! - It closes a channel over one of its publishes without saying which one. The reply code tells what to
-//!   suspect: the exchanges of what was out, or single messages.
-//! - A quorum queue without a majority confirms nothing, and may hold up the others: RabbitMQ stops reading
-//!   from a channel for a minute after the channel's first message to such a queue. So once confirms have not
-//!   come, every destination is suspected until all that were in doubt confirm again.
+//! - It closes the channel because of one publish, without naming it. The reply code shows only whether a message or an
+//!   exchange is at fault. Either all unconfirmed messages become *suspects*, or all their exchanges do.
+//! - A quorum queue without a majority confirms nothing, and can delay other queues: RabbitMQ stops reading from a channel
+//!   for a minute after its first message to such a queue. When confirms time out, the destinations of all unconfirmed
+//!   messages are therefore *in doubt*. While any is, every other destination must also prove that it confirms.
 //!
-//! What is suspected is *tried*: one event at a time goes on a channel of its own ([`probe`](super::probe)). So is
-//! what may have to be [created](super::create) first.
+//! A *probe* settles these questions by publishing one message on a separate channel. Only one runs at a time. It also
+//! [creates](super::create) a missing destination, if that is configured.
 //!
-//! Without I/O: the time is an argument.
+//! [`Gates`] keeps a *gate* per name. A gate is open by default, needs a probe while it is suspected, and is closed after a
+//! failed probe. The messages of a closed gate go back to the relay, except for one probe per backoff.
+//!
+//! This module does no I/O, and the caller supplies the time.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -30,84 +33,99 @@ use crate::config::CreateExchanges;
 use crate::routing::Destination;
 use crate::sink::{DeliveryId, NO_ROUTE, Outcome};
 
-/// Suspects of which none comes for this long are gone. The longest pause in a lane, and the longest probe, are
-/// shorter.
+/// The suspect messages are forgotten if none is added or probed for this long. It exceeds both the relay's longest retry
+/// backoff and the longest probe.
 const GONE: Duration = Duration::from_secs(60);
 
-/// What is known of a sink's destinations.
+/// The health of a sink's exchanges and destinations. A destination is an exchange together with a routing key.
 #[derive(Debug, Default)]
 pub(super) struct Destinations {
     /// The sink's name, for the log.
     sink: String,
-    /// Deliveries of which one was refused, or was thought to be: each is published alone.
+    /// The messages that may have made the broker close the channel. Each is published as a probe.
     suspects: HashSet<DeliveryId, foldhash::fast::RandomState>,
-    /// When something was last learned about suspects.
+    /// When a message was last added to `suspects`, or removed by a probe.
     suspected: Option<Instant>,
+    /// The gates of the exchanges that reject messages, or are suspected of it.
     exchanges: Gates,
-    /// Exchanges that have passed a probe. While one fails, each other needs that before it can close the shared channel.
+    /// The exchanges that have passed a probe. While any exchange is failing or suspected, every other must pass one first,
+    /// because it might close the shared channel too.
     probed: HashSet<Arc<str>, foldhash::fast::RandomState>,
-    /// Destinations that may not confirm, by their names.
+    /// The gates of the destinations that are in doubt.
     in_doubt: Gates,
+    /// Limits the rate of messages to destinations that have answered with a nack.
     nacks: Nacks,
-    /// What is known to be there, if it is our task to create what is missing.
+    /// The destinations that are known to exist. It is `None` unless the sink is configured to create missing ones.
     created: Option<CreatedRoutes>,
-    /// Those that have confirmed something since there is a doubt.
+    /// The destinations that have answered a probe while another was in doubt, and may use the shared channel.
     proven: HashSet<Arc<str>, foldhash::fast::RandomState>,
 }
 
 impl Destinations {
-    /// With `create`, what is missing for a message is created when it is tried.
+    /// Creates a tracker without any known problem. With `create`, each new destination gets a probe, which creates it.
     pub(super) fn new(sink: &str, create: Option<CreateExchanges>) -> Self {
         let created = create.map(CreatedRoutes::new);
         Self { sink: sink.to_owned(), created, ..Self::default() }
     }
 
-    /// What to do with a message; `may_try` where nothing else is being tried.
+    /// Decides whether to publish a message normally, publish it as a probe, keep it waiting, or return it to the relay.
+    /// `may_probe` is false while another probe is running.
     pub(super) fn way(
         &self,
         id: DeliveryId,
         envelope: &Envelope,
-        may_try: bool,
+        may_probe: bool,
         now: Instant,
     ) -> Way {
-        match self.exchanges.way(&envelope.exchange, may_try, now) {
-            Way::Open | Way::Try(_) if self.suspects.contains(&id) => first_try(may_try),
-            Way::Open if self.needs_probe(envelope) => first_try(may_try),
+        match self.exchanges.way(&envelope.exchange, may_probe, now) {
+            Way::Open | Way::Try(_) if self.suspects.contains(&id) => first_try(may_probe),
+            Way::Open if self.needs_probe(envelope) => first_try(may_probe),
             Way::Open if self.in_doubt.is_empty() => Way::Open,
             Way::Open => {
                 let name = name(envelope);
-                match self.in_doubt.way(&name, may_try, now) {
-                    Way::Open if !self.proven.contains(&name) => first_try(may_try),
-                    way => way,
+                match self.in_doubt.way(&name, may_probe, now) {
+                    Way::Open if !self.proven.contains(&name) => first_try(may_probe),
+                    decision => decision,
                 }
             }
-            way => way,
+            decision => decision,
         }
     }
 
+    /// Whether the message's destination may have to be created, or its exchange has to be verified.
     fn needs_probe(&self, envelope: &Envelope) -> bool {
-        let checks_exchanges = !self.exchanges.is_empty() && self.probed.len() < MOST;
-        let is_uncreated = self.created.as_ref().is_some_and(|it| !it.has(envelope));
-        is_uncreated || checks_exchanges && !self.probed.contains(&envelope.exchange)
+        let may_be_missing = self.created.as_ref().is_some_and(|created| !created.has(envelope));
+        // Once the set is full, a passed probe could not be recorded, and every message would become a probe.
+        let must_verify_exchanges = !self.exchanges.is_empty() && self.probed.len() < MOST;
+        may_be_missing || (must_verify_exchanges && !self.probed.contains(&envelope.exchange))
     }
 
-    /// Whether a message that may go on the shared channel is exempt from [throttling](super::nacks).
+    /// Returns whether a message for the shared channel may be published now. After a nack, a destination gets only one message
+    /// per [backoff](super::nacks), and an admitted message counts as that one.
     pub(super) fn admit(&mut self, envelope: &Envelope, now: Instant) -> bool {
         self.nacks.admit(envelope, now)
     }
 
-    /// RabbitMQ closed a channel while these were out: over one of the messages, or one of the exchanges.
-    pub(super) fn suspect(&mut self, is_about_message: bool, out: &[Unconfirmed], now: Instant) {
+    /// Records that RabbitMQ has closed the shared channel. The `unconfirmed` messages become suspects if the reply code
+    /// `is_about_message`, and otherwise their exchanges do.
+    pub(super) fn suspect(
+        &mut self,
+        is_about_message: bool,
+        unconfirmed: &[Unconfirmed],
+        now: Instant,
+    ) {
         if is_about_message {
             self.suspected = Some(now);
-            self.suspects.extend(out.iter().map(|sent| sent.id));
+            self.suspects.extend(unconfirmed.iter().map(|sent| sent.id));
         } else {
-            out.iter().for_each(|sent| self.exchanges.suspect(&sent.envelope.exchange));
+            for sent in unconfirmed {
+                self.exchanges.suspect(&sent.envelope.exchange);
+            }
         }
     }
 
-    /// Forgets suspects that do not come any more: the relay has parked them, or its session has ended, and when they
-    /// are sent again, they are other deliveries.
+    /// Forgets the suspect messages if the relay has stopped retrying them, because it has parked them or its session has
+    /// ended. If it sends those events later, they have new delivery IDs.
     pub(super) fn forget(&mut self, now: Instant) {
         if self.suspected.is_some_and(|at| now.saturating_duration_since(at) >= GONE) {
             self.suspected = None;
@@ -115,26 +133,27 @@ impl Destinations {
         }
     }
 
-    /// What takes no messages may be tried at once.
+    /// Ends every backoff, so that each failing destination is tried with its next message.
     pub(super) fn hurry(&mut self, now: Instant) {
         self.exchanges.hurry(now);
         self.in_doubt.hurry(now);
         self.nacks.clear();
     }
 
-    /// Whether there are messages that must go alone.
+    /// Whether any message is suspected of having closed the channel.
     pub(super) fn has_suspects(&self) -> bool {
         !self.suspects.is_empty()
     }
 
-    /// A confirm has not come from there, or from elsewhere on the same channel.
+    /// Puts a message's destination in doubt, because the message was unconfirmed when a confirm on its channel timed out.
     pub(super) fn doubt(&mut self, envelope: &Envelope) {
         let name = name(envelope);
         self.proven.remove(&name);
         self.in_doubt.suspect(&name);
     }
 
-    /// Learns from a message on the shared channel; returns the outcome to report.
+    /// Records the outcome of a message on the shared channel, and returns the outcome to report to the relay. The two differ
+    /// if the message was unroutable, but the sink will declare its queue again.
     pub(super) fn confirmed(
         &mut self,
         envelope: &Envelope,
@@ -148,23 +167,26 @@ impl Destinations {
             return outcome;
         }
         self.nacks.on_other_outcome(envelope);
-        let created = self.created.as_mut().filter(|_| code == Some(NO_ROUTE));
-        match created.and_then(|created| created.on_no_route(envelope)) {
-            Some(queue) => Outcome::Returned(error::undeclared(envelope, &queue)),
-            None => outcome,
+
+        if code == Some(NO_ROUTE)
+            && let Some(created) = &mut self.created
+            && let Some(queue) = created.on_no_route(envelope)
+        {
+            return Outcome::Returned(error::undeclared(envelope, &queue));
         }
+        outcome
     }
 
-    /// Learns from a message that was tried; how its delivery ended.
+    /// Records the result of a probe, and returns its message's outcome. `Outcome::Returned` makes the relay retry later.
     pub(super) fn tried(
         &mut self,
         id: DeliveryId,
         envelope: &Envelope,
-        tried: Probed,
+        result: Probed,
         now: Instant,
     ) -> Outcome {
-        let (outcome, is_silent) = match tried {
-            // The default exchange is there, whatever is wrong with a queue behind it.
+        let (outcome, has_timed_out) = match result {
+            // A queue could not be created. That must not close the default exchange, which serves other queues too.
             Probed::Uncreated(failure) if envelope.exchange.is_empty() => {
                 return Outcome::Returned(failure);
             }
@@ -175,26 +197,36 @@ impl Destinations {
             Probed::Silent(failure) => (Outcome::Returned(failure), true),
             Probed::Takes(outcome) => (outcome, false),
         };
-        self.created.iter_mut().for_each(|created| created.add(envelope));
-        self.probed.extend((self.probed.len() < MOST).then(|| Arc::clone(&envelope.exchange)));
-        if self.exchanges.open(&envelope.exchange) {
+
+        // The broker has not rejected the exchange, so it exists and accepts messages.
+        if let Some(created) = &mut self.created {
+            created.add(envelope);
+        }
+        if self.probed.len() < MOST {
+            self.probed.insert(Arc::clone(&envelope.exchange));
+        }
+        let was_closed = self.exchanges.open(&envelope.exchange);
+        if was_closed {
             let exchange = &*envelope.exchange;
             tracing::info!(sink = self.sink, exchange, "exchange accepts messages");
         }
         if self.suspects.remove(&id) {
             self.suspected = Some(now);
         }
-        match &outcome {
-            _ if self.in_doubt.is_empty() && !is_silent => {}
-            // A queue without a majority refuses some messages after a while.
-            Outcome::Returned(failure) => {
-                self.in_doubt.close(&name(envelope), failure.clone(), now);
+
+        if has_timed_out || !self.in_doubt.is_empty() {
+            match &outcome {
+                // A nack does not remove the doubt, because a queue without a majority also nacks some messages after a while.
+                Outcome::Returned(failure) => {
+                    self.in_doubt.close(&name(envelope), failure.clone(), now);
+                }
+                _ => self.prove(envelope),
             }
-            _ => self.prove(envelope),
         }
         outcome
     }
 
+    /// Removes the doubt about a destination, and remembers that it answers for as long as any other is in doubt.
     fn prove(&mut self, envelope: &Envelope) {
         let name = name(envelope);
         self.in_doubt.open(&name);
@@ -222,6 +254,10 @@ mod tests {
     use crate::config::{Config, SinkConfig};
     use crate::primitives::failure::Failure;
 
+    // These are the values of `may_probe`.
+    const MAY_PROBE: bool = true;
+    const PROBE_RUNNING: bool = false;
+
     fn to(routing_key: &str) -> Envelope {
         let exchange = Arc::from("x");
         let routing_key = Arc::from(routing_key);
@@ -233,28 +269,36 @@ mod tests {
         let mut destinations = Destinations::default();
         let now = Instant::now();
         let id = DeliveryId(1);
-        let way = |it: &Destinations, key, may_try| it.way(id, &to(key), may_try, now);
-        assert!(matches!(way(&destinations, "stuck", true), Way::Open));
+        let decision = |destinations: &Destinations, key, may_probe| {
+            destinations.way(id, &to(key), may_probe, now)
+        };
+        assert!(matches!(decision(&destinations, "stuck", MAY_PROBE), Way::Open));
 
+        // A confirm times out. Every destination now needs a probe, even a new one. The 0 counts earlier failed probes.
         destinations.doubt(&to("stuck"));
         destinations.doubt(&to("well"));
         for key in ["stuck", "well", "new"] {
-            assert!(matches!(way(&destinations, key, true), Way::Try(0)));
-            assert!(matches!(way(&destinations, key, false), Way::Wait));
+            assert!(matches!(decision(&destinations, key, MAY_PROBE), Way::Try(0)));
+            assert!(matches!(decision(&destinations, key, PROBE_RUNNING), Way::Wait));
         }
-        let tried = |it: &mut Destinations, key, tried| it.tried(id, &to(key), tried, now);
-        tried(&mut destinations, "stuck", Probed::Silent(Failure::transient("silent")));
-        tried(&mut destinations, "well", Probed::Takes(Outcome::Acknowledged));
-        assert!(matches!(way(&destinations, "stuck", true), Way::Back(_)));
-        assert!(matches!(way(&destinations, "well", false), Way::Open));
-        assert!(matches!(way(&destinations, "new", false), Way::Wait));
 
+        // The probe of `stuck` times out, and that of `well` succeeds.
+        let finish_probe = |destinations: &mut Destinations, key, result| {
+            destinations.tried(id, &to(key), result, now)
+        };
+        finish_probe(&mut destinations, "stuck", Probed::Silent(Failure::transient("silent")));
+        finish_probe(&mut destinations, "well", Probed::Takes(Outcome::Acknowledged));
+        assert!(matches!(decision(&destinations, "stuck", MAY_PROBE), Way::Back(_)));
+        assert!(matches!(decision(&destinations, "well", PROBE_RUNNING), Way::Open));
+        assert!(matches!(decision(&destinations, "new", PROBE_RUNNING), Way::Wait));
+
+        // A nack leaves `stuck` in doubt, and an ack ends the doubt for all destinations.
         let refused = Outcome::Returned(Failure::transient("nack"));
-        tried(&mut destinations, "stuck", Probed::Takes(refused));
-        assert!(matches!(way(&destinations, "stuck", true), Way::Back(_)));
-        tried(&mut destinations, "stuck", Probed::Takes(Outcome::Acknowledged));
+        finish_probe(&mut destinations, "stuck", Probed::Takes(refused));
+        assert!(matches!(decision(&destinations, "stuck", MAY_PROBE), Way::Back(_)));
+        finish_probe(&mut destinations, "stuck", Probed::Takes(Outcome::Acknowledged));
         for key in ["stuck", "well", "new"] {
-            assert!(matches!(way(&destinations, key, false), Way::Open));
+            assert!(matches!(decision(&destinations, key, PROBE_RUNNING), Way::Open));
         }
     }
 
@@ -265,9 +309,9 @@ mod tests {
         let id = DeliveryId(1);
         let missing = Envelope { exchange: "missing".into(), ..to("k") };
         destinations.tried(id, &missing, Probed::Refuses(Failure::fixable("missing")), now);
-        assert!(matches!(destinations.way(id, &to("k"), true, now), Way::Try(0)));
+        assert!(matches!(destinations.way(id, &to("k"), MAY_PROBE, now), Way::Try(0)));
         destinations.tried(id, &to("k"), Probed::Takes(Outcome::Acknowledged), now);
-        assert!(matches!(destinations.way(id, &to("k"), false, now), Way::Open));
+        assert!(matches!(destinations.way(id, &to("k"), PROBE_RUNNING, now), Way::Open));
     }
 
     #[tokio::test(start_paused = true)]
@@ -278,14 +322,18 @@ mod tests {
         let mut destinations = Destinations::new("s", sink.create);
         let now = Instant::now();
         let id = DeliveryId(1);
-        let way = |it: &Destinations, may_try| it.way(id, &to("k"), may_try, now);
-        assert!(matches!(way(&destinations, true), Way::Try(0)));
-        assert!(matches!(way(&destinations, false), Way::Wait));
+
+        let decision =
+            |destinations: &Destinations, may_probe| destinations.way(id, &to("k"), may_probe, now);
+        assert!(matches!(decision(&destinations, MAY_PROBE), Way::Try(0)));
+        assert!(matches!(decision(&destinations, PROBE_RUNNING), Way::Wait));
+
         let uncreated = Probed::Uncreated(Failure::fixable("not allowed"));
         destinations.tried(id, &to("k"), uncreated, now);
-        assert!(matches!(way(&destinations, true), Way::Back(_)));
+        assert!(matches!(decision(&destinations, MAY_PROBE), Way::Back(_)));
+
         destinations.tried(id, &to("k"), Probed::Takes(Outcome::Acknowledged), now);
-        assert!(matches!(way(&destinations, false), Way::Open));
+        assert!(matches!(decision(&destinations, PROBE_RUNNING), Way::Open));
     }
 
     #[tokio::test(start_paused = true)]
@@ -293,24 +341,32 @@ mod tests {
         let mut destinations = Destinations::default();
         let now = Instant::now();
         let sent = |id| Unconfirmed { id: DeliveryId(id), envelope: to("k"), at: now };
-        let way = |it: &Destinations, id| it.way(DeliveryId(id), &to("k"), true, now);
-        destinations.suspect(true, &[sent(1), sent(2)], now);
-        assert!(matches!(way(&destinations, 1), Way::Try(0)));
-        assert!(matches!(way(&destinations, 3), Way::Open), "it was not out");
+        let decision = |destinations: &Destinations, id| {
+            destinations.way(DeliveryId(id), &to("k"), MAY_PROBE, now)
+        };
+
+        // The reply code blames message 1 or 2. Probing message 1 resolves only that one.
+        let is_about_message = true;
+        destinations.suspect(is_about_message, &[sent(1), sent(2)], now);
+        assert!(matches!(decision(&destinations, 1), Way::Try(0)));
+        assert!(matches!(decision(&destinations, 3), Way::Open), "it was not out");
         let poison = Outcome::Rejected(Failure::transient("large"));
         destinations.tried(DeliveryId(1), &to("k"), Probed::Takes(poison), now);
-        assert!(matches!(way(&destinations, 1), Way::Open));
+        assert!(matches!(decision(&destinations, 1), Way::Open));
 
-        assert!(matches!(way(&destinations, 2), Way::Try(0)));
+        // Message 2 is never retried, so it stays a suspect until the timeout.
+        assert!(matches!(decision(&destinations, 2), Way::Try(0)));
         destinations.forget(now + GONE / 2);
         assert!(destinations.has_suspects());
         destinations.forget(now + GONE);
         assert!(!destinations.has_suspects(), "it has been parked");
 
-        destinations.suspect(false, &[sent(2)], now);
-        assert!(matches!(way(&destinations, 3), Way::Try(0)), "to the same exchange");
+        // The reply code blames an exchange, so any message to it becomes a probe.
+        let is_about_message = false;
+        destinations.suspect(is_about_message, &[sent(2)], now);
+        assert!(matches!(decision(&destinations, 3), Way::Try(0)), "to the same exchange");
         let missing = Probed::Refuses(Failure::fixable("missing"));
         destinations.tried(DeliveryId(3), &to("k"), missing, now);
-        assert!(matches!(way(&destinations, 3), Way::Back(_)));
+        assert!(matches!(decision(&destinations, 3), Way::Back(_)));
     }
 }

@@ -1,4 +1,7 @@
-//! The task that carries out the actions of [`PublishState`] through lapin, and tells it what the broker does.
+//! Runs the RabbitMQ sink's background task, which owns the connection.
+//!
+//! The state machine [`PublishState`] makes all decisions. This task carries out its actions through the AMQP client lapin,
+//! and passes it the broker's responses as [`BrokerEvent`]s. The state is never locked across an `await`.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -17,10 +20,10 @@ use super::state::PublishState;
 use crate::primitives::metrics::SinkMetrics;
 use crate::sink::Mailbox;
 
-/// A reconnect that takes less is not reported as an outage.
+/// A reconnection that takes less than this is not reported as an outage.
 const QUICK_RECONNECT: Duration = Duration::from_secs(1);
 
-/// The state, for the relay's side and the driver.
+/// The state machine and the mailbox, which the relay's calls to the sink share with the driver.
 #[derive(Debug)]
 pub(super) struct StateHandle {
     pub(super) state: Mutex<PublishState>,
@@ -30,26 +33,30 @@ pub(super) struct StateHandle {
 }
 
 impl StateHandle {
-    /// Delivers the resulting reports under the same lock, which keeps them in order.
+    /// Runs `change` on the locked state with the current time. The resulting reports are put into the mailbox under the same
+    /// lock, which keeps them in order.
     fn update<T>(&self, change: impl FnOnce(&mut PublishState, Instant) -> T) -> T {
         let mut state = self.state.lock();
         let result = change(&mut state, Instant::now());
+        // The state needs the last report's sequence number, to know when the relay has taken these reports.
         state.flush(|reports| {
-            let mut last = 0;
-            self.mailbox.put_all_numbered(reports.drain(..), |number| last = number);
-            last
+            let mut last_number = 0;
+            self.mailbox.put_all_numbered(reports.drain(..), |number| last_number = number);
+            last_number
         });
         result
     }
 
+    /// Applies a command from the relay, and wakes the driver.
     pub(super) fn submit(&self, command: Command) {
         self.update(|state, now| state.on_command(command, now));
         self.changed.notify_one();
     }
 
-    /// `None` if the sink is stopped first.
+    /// Runs `work` to completion, or cancels it and returns `None` if the sink is stopped first.
     async fn unless_stopped<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let mut work = pin!(work);
+        // The state has a deadline only once a stop was requested.
         while self.state.lock().deadline().is_none() {
             tokio::select! {
                 result = &mut work => return Some(result),
@@ -61,6 +68,7 @@ impl StateHandle {
 }
 
 pub(super) struct Driver {
+    /// The sink's name, for the log.
     pub(super) sink: String,
     pub(super) handle: Arc<StateHandle>,
     pub(super) metrics: SinkMetrics,
@@ -68,23 +76,30 @@ pub(super) struct Driver {
 }
 
 impl Driver {
-    /// Runs until the sink is stopped.
+    /// Runs until the sink is stopped. `link` is the initial connection and its channel, or `None` if connecting has failed.
     pub(super) async fn run(mut self, link: Option<Link>) {
         let handle = Arc::clone(&self.handle);
         handle.mailbox.set_connected(link.is_some());
         let mut channel = link.map(PublishChannel::new);
         let mut events = Vec::new();
         let mut actions = Vec::new();
+
         'running: loop {
-            let deadline = handle.update(|state, now| {
-                events.drain(..).for_each(|event| state.on_event(event, now));
+            let stop_deadline = handle.update(|state, now| {
+                for event in events.drain(..) {
+                    state.on_event(event, now);
+                }
                 state.next_actions(now, &mut actions);
                 state.deadline()
             });
+
             for action in actions.drain(..) {
                 match (action, &mut channel) {
                     (Action::Publish(tag, message), Some(channel)) => channel.publish(tag, message),
-                    (Action::Probe(message, tries), Some(channel)) => channel.probe(message, tries),
+                    // A probe tests a doubtful destination with one message on a separate channel.
+                    (Action::Probe(message, failed_probes), Some(channel)) => {
+                        channel.probe(message, failed_probes)
+                    }
                     (Action::OpenChannel(delay), Some(channel)) => {
                         let Some(event) = handle.unless_stopped(channel.reopen(delay)).await else {
                             break 'running;
@@ -105,26 +120,33 @@ impl Driver {
                         events.push(event);
                     }
                     (Action::Exit, _) => break 'running,
-                    // The state asks for these only while it is connected.
+                    // The remaining actions need a channel, and the state requests them only while there is one.
                     (_, None) => {}
                 }
             }
-            let Some(channel) = channel.as_mut().filter(|_| events.is_empty()) else {
+
+            // Wait only if the state has seen all events, and there is a channel to wait on.
+            if !events.is_empty() {
                 continue;
-            };
+            }
+            let Some(channel) = &mut channel else { continue };
             let error = tokio::select! {
                 () = handle.changed.notified() => None,
-                Some(()) = OptionFuture::from(deadline.map(sleep_until)) => None,
+                Some(()) = OptionFuture::from(stop_deadline.map(sleep_until)) => None,
                 result = channel.next_events(&mut events) => result.err(),
             };
             if let Some(error) = error {
                 channel.on_error(error, &mut events, &self.sink, &self.metrics).await;
             }
         }
+
         handle.mailbox.set_connected(false);
-        OptionFuture::from(channel.map(|it| it.link.close())).await;
+        if let Some(link) = channel.map(|channel| channel.link) {
+            link.close().await;
+        }
     }
 
+    /// Connects after `delay`, and stores the new channel in `channel`. Returns the event that reports the result to the state.
     async fn connect(
         &mut self,
         delay: Duration,
@@ -139,10 +161,15 @@ impl Driver {
                 connecting.await
             }
         };
-        connected.map_or_else(BrokerEvent::ConnectFailed, |link| {
-            self.handle.mailbox.set_connected(true);
-            self.metrics.reconnects.inc();
-            BrokerEvent::Connected(channel.insert(PublishChannel::new(link)).link.broker.limits)
-        })
+
+        let link = match connected {
+            Ok(link) => link,
+            Err(failure) => return BrokerEvent::ConnectFailed(failure),
+        };
+        self.handle.mailbox.set_connected(true);
+        self.metrics.reconnects.inc();
+        let limits = link.broker.limits;
+        *channel = Some(PublishChannel::new(link));
+        BrokerEvent::Connected(limits)
     }
 }

@@ -1,4 +1,8 @@
-//! What lapin and RabbitMQ report, as failures.
+//! Converts the errors of RabbitMQ and its client, lapin, into the sink's failures.
+//!
+//! The AMQP reply code determines a failure's class. Most fixes are commands that an operator can paste into a shell, so
+//! every name in them is quoted. An exchange with an empty name is the *default exchange*, which routes a message to the
+//! queue that its routing key names.
 
 use lapin::protocol::basic;
 use lapin::{Error, ErrorKind};
@@ -10,21 +14,30 @@ use crate::primitives::failure::{Class, Failure};
 use crate::primitives::shell;
 use crate::sink::{NO_ROUTE, Outcome};
 
+// These are the reply codes of AMQP 0-9-1. The specification calls `UNROUTABLE` "no-route".
+const CONTENT_TOO_LARGE: u16 = 311;
+const UNROUTABLE: u16 = 312;
+pub(super) const ACCESS_REFUSED: u16 = 403;
+pub(super) const NOT_FOUND: u16 = 404;
+const PRECONDITION_FAILED: u16 = 406;
+const NOT_ALLOWED: u16 = 530;
+
 const IS_AMQP: &str = "check that this is RabbitMQ's AMQP port (usually 5672, or 5671 with TLS)";
 
-/// What messages and fixes name.
+/// Builds failures whose messages and fixes name one connection's server, virtual host and user.
 #[derive(Clone, Debug)]
 pub(super) struct Site {
-    /// `host:port`.
+    /// The server's address, as `host:port`.
     pub(super) server: String,
     pub(super) vhost: String,
     pub(super) username: String,
     /// The configured URL of the management API.
     pub(super) management: Option<String>,
+    /// The sink's `create` section, if it is configured to create missing exchanges and queues.
     pub(super) create: Option<CreateExchanges>,
 }
 
-/// The reply code that closed a channel or a connection, if one did.
+/// Returns the reply code with which the broker closed a channel or the connection, or `None` for any other error.
 pub(super) fn reply_code(error: &Error) -> Option<u16> {
     match error.kind() {
         ErrorKind::ProtocolError(error) => Some(error.get_id()),
@@ -32,64 +45,74 @@ pub(super) fn reply_code(error: &Error) -> Option<u16> {
     }
 }
 
-/// Whether a channel was closed over one message (content too large, precondition failed), not over its
-/// exchange.
+/// Whether the broker closed a channel because of a message's size or properties, as opposed to its exchange.
 pub(super) fn is_about_message(error: &Error) -> bool {
-    matches!(reply_code(error), Some(311 | 406))
+    matches!(reply_code(error), Some(CONTENT_TOO_LARGE | PRECONDITION_FAILED))
 }
 
 impl Site {
-    /// A `declare` command of `rabbitmqadmin` v2. Without `management` it guesses the usual port of the same host.
+    /// Returns the `rabbitmqadmin` v2 command that declares an object of this `kind`, with `fields` as the names and values of
+    /// its options. Without a `management` URL, it assumes the default port on the same host.
     fn declare(&self, kind: &str, fields: &[(&str, &str)]) -> String {
         let Self { server, vhost, management, .. } = self;
         let host = server.rsplit_once(':').map_or(&**server, |(host, _)| host);
-        let usual = format!("http://{host}:15672");
-        let url = management.as_ref().unwrap_or(&usual);
-        let (place, port, tls) = match url.strip_prefix("https://") {
-            Some(place) => (place, "443", Some("--use-tls")),
-            None => (url.trim_start_matches("http://"), "80", None),
+        let default_url = format!("http://{host}:15672");
+        let url = management.as_ref().unwrap_or(&default_url);
+
+        // Split the URL into the parts that the tool takes as separate options.
+        let (address, default_port, uses_tls) = match url.strip_prefix("https://") {
+            Some(address) => (address, "443", true),
+            None => (url.trim_start_matches("http://"), "80", false),
         };
-        let (place, path) = place
-            .trim_end_matches('/')
-            .split_once('/')
-            .unwrap_or((place.trim_end_matches('/'), ""));
-        let has_port = |(_, port): &(&str, &str)| !port.contains(']');
-        let (host, port) = place.rsplit_once(':').filter(has_port).unwrap_or((place, port));
+        let address = address.trim_end_matches('/');
+        let (authority, path) = address.split_once('/').unwrap_or((address, ""));
+        let (host, port) = match authority.rsplit_once(':') {
+            // A colon before `]` belongs to an IPv6 address.
+            Some((host, port)) if !port.contains(']') => (host, port),
+            _ => (authority, default_port),
+        };
+
         // The tool puts the host into a URL, so an IPv6 address keeps its brackets.
         let mut words =
             vec!["rabbitmqadmin".to_owned(), format!("--host={host}"), format!("--port={port}")];
-        words.extend(tls.map(str::to_owned));
-        words.extend((!path.is_empty()).then(|| format!("--path-prefix=/{path}/api")));
+        if uses_tls {
+            words.push("--use-tls".to_owned());
+        }
+        if !path.is_empty() {
+            words.push(format!("--path-prefix=/{path}/api"));
+        }
         words.extend([format!("--vhost={vhost}"), "declare".to_owned(), kind.to_owned()]);
         words.extend(fields.iter().map(|(name, value)| format!("--{name}={value}")));
         shell::command(words)
     }
 
-    /// Commands for a queue that takes what goes there.
+    /// Returns the commands that make a queue receive the messages with this exchange and routing key.
     fn bind(&self, exchange: &str, routing_key: &str) -> String {
         if exchange.is_empty() {
             return self.declare("queue", &[("name", routing_key)]);
         }
-        let configured = self.create.as_ref().and_then(|how| {
-            let first = || how.queues_of(exchange).next().map(|(name, _)| name);
-            how.queue_for(exchange, routing_key).or_else(first)
+
+        // Prefer the configured queue that matches the routing key, and otherwise take the first configured one.
+        let configured_queue = self.create.as_ref().and_then(|create| {
+            let first = || create.queues_of(exchange).next().map(|(name, _)| name);
+            create.queue_for(exchange, routing_key).or_else(first)
         });
         let binding = [
             ("source", exchange),
             ("destination-type", "queue"),
-            // Without a configured queue any name will do; this one says what is in it.
-            ("destination", configured.as_deref().unwrap_or(exchange)),
+            // Without a configured queue, suggest one that is named after the exchange.
+            ("destination", configured_queue.as_deref().unwrap_or(exchange)),
             ("routing-key", routing_key),
         ];
         let binding = self.declare("binding", &binding);
-        match configured {
-            // The relay declares it, with the configured type.
+        match configured_queue {
+            // The relay declares a configured queue itself, with the configured type.
             Some(_) => binding,
             None => format!("{}; {binding}", self.declare("queue", &[("name", exchange)])),
         }
     }
 
-    /// The command that sets the user's permissions, each a regular expression.
+    /// Returns the command that sets the user's three permissions, each of which is a regular expression for names.
     pub(super) fn permit(&self, configure: &str, write: &str, read: &str) -> String {
         let vhost = &self.vhost;
         let user = &self.username;
@@ -105,15 +128,15 @@ impl Site {
         ])
     }
 
-    /// A login that failed; whether the server said anything before.
+    /// Describes a failed login. `has_greeted` is whether the server had begun the AMQP handshake with `connection.start`.
     pub(super) fn login(&self, error: &Error, has_greeted: bool) -> Failure {
         let Self { server, vhost, username, .. } = self;
         match reply_code(error) {
             None if !has_greeted && matches!(error.kind(), ErrorKind::IOError(_)) => {
-                // A broker that is starting does so too.
+                // The port may be wrong, but a broker that is still starting also closes connections this way.
                 self.lost(error, "closed the connection before the AMQP handshake").fix(IS_AMQP)
             }
-            Some(403) => coded(
+            Some(ACCESS_REFUSED) => coded(
                 Class::Fixable,
                 format!("RabbitMQ at `{server}` rejected the credentials of `{username}`"),
                 error,
@@ -122,13 +145,13 @@ impl Site {
                 "correct the user name or password; to test them: `{}`",
                 shell::command(["rabbitmqctl", "authenticate_user", username])
             )),
-            Some(530) if vhost.is_empty() => coded(
+            Some(NOT_ALLOWED) if vhost.is_empty() => coded(
                 Class::Fixable,
                 format!("RabbitMQ at `{server}` denies `{username}` access to the virtual host with an empty name"),
                 error,
             )
             .fix("for the default virtual host, end the URL with `/%2f` instead of `/`"),
-            Some(530) => coded(
+            Some(NOT_ALLOWED) => coded(
                 Class::Fixable,
                 format!(
                     "RabbitMQ at `{server}` denies `{username}` access to virtual host `{vhost}`"
@@ -143,13 +166,15 @@ impl Site {
         }
     }
 
-    /// A connection that was lost.
+    /// Describes the loss of an established connection.
     pub(super) fn connection(&self, error: &Error) -> Failure {
         self.lost(error, "closed the connection")
     }
 
-    fn lost(&self, error: &Error, what: &str) -> Failure {
-        let message = format!("RabbitMQ at `{}` {what}", self.server);
+    /// Classifies an error that has ended a connection. `what_happened` completes the sentence "RabbitMQ at … ", unless the
+    /// error has a more specific message.
+    fn lost(&self, error: &Error, what_happened: &str) -> Failure {
+        let message = format!("RabbitMQ at `{}` {what_happened}", self.server);
         if let ErrorKind::IOError(error) = error.kind()
             && let Some(refusal) = tls::refusal(&**error, message.clone())
         {
@@ -169,7 +194,7 @@ impl Site {
         }
     }
 
-    /// A message that the broker closes the channel for.
+    /// Describes a poison message, with a body of `size` bytes, that has made the broker close its channel.
     pub(super) fn message(&self, envelope: &Envelope, size: usize, error: &Error) -> Failure {
         let exchange = &envelope.exchange;
         let message =
@@ -177,7 +202,8 @@ impl Site {
         coded(Class::Poison, message, error)
     }
 
-    /// An exchange that does not take messages, or not the one with this routing key.
+    /// Describes a failed check of, or publish to, an exchange. With a `routing_key`, the fix for a missing exchange also binds a
+    /// queue for that key.
     pub(super) fn exchange(
         &self,
         exchange: &str,
@@ -186,7 +212,7 @@ impl Site {
     ) -> Failure {
         let Self { vhost, username, .. } = self;
         match reply_code(error) {
-            Some(404) => coded(
+            Some(NOT_FOUND) => coded(
                 Class::Fixable,
                 format!("exchange `{exchange}` does not exist in virtual host `{vhost}`"),
                 error,
@@ -197,7 +223,7 @@ impl Site {
                 let bind = bind.unwrap_or_default();
                 format!("`{declare}{bind}`")
             }),
-            Some(403) => coded(
+            Some(ACCESS_REFUSED) => coded(
                 Class::Fixable,
                 format!("`{username}` lacks permission to publish to exchange `{exchange}`"),
                 error,
@@ -214,7 +240,7 @@ impl Site {
         }
     }
 
-    /// Only the reply text tells the causes of a 403 apart.
+    /// Returns the fix for a publish that failed with `ACCESS_REFUSED`. Only the `reply` text distinguishes its three causes.
     fn allow_publishing(&self, exchange: &str, reply: &str) -> String {
         if reply.contains("cannot publish to internal exchange") {
             return "route the events to an exchange that is not internal".to_owned();
@@ -222,6 +248,7 @@ impl Site {
         if reply.contains("access to topic") {
             let verb = "set_topic_permissions";
             let user = &self.username;
+            // The last two arguments are the patterns of the routing keys that the user may write and read.
             let words = ["rabbitmqctl", verb, "-p", &self.vhost, user, exchange, ".*", ""];
             return format!("`{}` (this allows every routing key)", shell::command(words));
         }
@@ -232,7 +259,7 @@ impl Site {
         )
     }
 
-    /// A destination whose queues do not answer.
+    /// Describes a message whose publisher confirm has timed out, so that the broker may or may not have it.
     pub(super) fn unconfirmed(&self, envelope: &Envelope) -> Failure {
         let message = format!("RabbitMQ is not confirming messages to {}", place(envelope));
         let list = ["rabbitmqctl", "list_queues", "-p", &self.vhost, "name", "online", "members"];
@@ -241,36 +268,41 @@ impl Site {
         Failure::transient(message).unconfirmed().fix(fix)
     }
 
-    /// A message that no queue took.
+    /// Describes a message that the broker has sent back with `basic.return`, usually because no queue is bound for it.
     pub(super) fn returned(&self, envelope: &Envelope, returned: &basic::Return) -> Failure {
-        let to = place(envelope);
-        if returned.reply_code != 312 {
-            let message = format!("RabbitMQ returned a message to {to}: {}", returned.reply_text);
+        let destination = place(envelope);
+        if returned.reply_code != UNROUTABLE {
+            let message =
+                format!("RabbitMQ returned a message to {destination}: {}", returned.reply_text);
             return Failure::transient(message).code(returned.reply_code.to_string());
         }
-        Failure::fixable(format!("no queue is bound for {to}")).code(NO_ROUTE).fix(format!(
+        Failure::fixable(format!("no queue is bound for {destination}")).code(NO_ROUTE).fix(format!(
             "`{}`; or, if these events need no subscriber, set `unroutable: drop` on their route",
             self.bind(&envelope.exchange, &envelope.routing_key)
         ))
     }
 }
 
-/// A message that was returned although the configured `queue` should have received it.
+/// Describes a message that was returned although the configured `queue` should have received it.
 pub(super) fn undeclared(envelope: &Envelope, queue: &str) -> Failure {
-    let to = place(envelope);
+    let destination = place(envelope);
     Failure::transient(format!(
-        "queue `{queue}` is missing or not bound for {to}; declaring it again"
+        "queue `{queue}` is missing or not bound for {destination}; declaring it again"
     ))
     .code(NO_ROUTE)
 }
 
-/// RabbitMQ also acknowledges a message that it has returned.
+/// Returns the outcome of a confirmed message. `returned` is set if the broker has sent the message back. That overrides
+/// `is_ack`, because RabbitMQ also acks a returned message.
 pub(super) fn outcome(envelope: &Envelope, returned: Option<Failure>, is_ack: bool) -> Outcome {
-    let failure = returned.or_else(|| (!is_ack).then(|| nacked(envelope)));
-    failure.map_or(Outcome::Acknowledged, Outcome::Returned)
+    match returned {
+        Some(failure) => Outcome::Returned(failure),
+        None if is_ack => Outcome::Acknowledged,
+        None => Outcome::Returned(nacked(envelope)),
+    }
 }
 
-/// A message that a queue refused.
+/// Describes a nack, which means that a queue has rejected the message. It is in doubt, because other queues may have it.
 pub(super) fn nacked(envelope: &Envelope) -> Failure {
     Failure::transient(format!("RabbitMQ rejected a message to {}", place(envelope)))
         .code("nack").in_doubt()
@@ -291,18 +323,19 @@ fn place(envelope: &Envelope) -> String {
     }
 }
 
-/// A failure with the server's reply code and text, or with what else is behind it.
+/// Builds a failure with the broker's reply code, and its reply text as the cause. An error without a reply gets the code
+/// `connection`, and is itself the cause.
 pub(super) fn coded(class: Class, message: String, error: &Error) -> Failure {
     let failure = Failure::new(class, message);
     match error.kind() {
-        ErrorKind::ProtocolError(said) => {
-            failure.code(said.get_id().to_string()).cause(Said(said.get_message().to_string()))
+        ErrorKind::ProtocolError(reply) => {
+            failure.code(reply.get_id().to_string()).cause(Said(reply.get_message().to_string()))
         }
         _ => failure.code("connection").cause(error.clone()),
     }
 }
 
-/// What the server itself says.
+/// The broker's reply text, as an error that can be a failure's cause.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 struct Said(String);
@@ -316,6 +349,9 @@ mod tests {
     use super::*;
     use crate::sink::pasted::{AWKWARD_NAMES, paste};
 
+    const HAS_GREETED: bool = true;
+
+    /// Returns a context whose virtual host and user are both called `name`.
     fn site(name: &str) -> Site {
         let vhost = name.to_owned();
         let username = name.to_owned();
@@ -329,7 +365,8 @@ mod tests {
     #[test]
     fn a_pasted_permission_fix_allows_exactly_the_exchange() {
         for name in AWKWARD_NAMES {
-            let calls = paste(&site(name).exchange(name, None, &reply(403)));
+            // The fix runs in a real shell, where stubs record the words of each command. Word 6 is the write permission.
+            let calls = paste(&site(name).exchange(name, None, &reply(ACCESS_REFUSED)));
             let pattern = &calls[0][6];
             assert_eq!(
                 calls,
@@ -347,7 +384,7 @@ mod tests {
     #[test]
     fn pasted_fixes_pass_each_name_as_one_argument() {
         for name in AWKWARD_NAMES {
-            let site = site(name);
+            let context = site(name);
             let [vhost, named, source, destination, key] =
                 ["--vhost", "--name", "--source", "--destination", "--routing-key"]
                     .map(|field| format!("{field}={name}"));
@@ -358,23 +395,23 @@ mod tests {
                 [&admin[..], &["binding", &source, "--destination-type=queue", &destination, &key]]
                     .concat(),
             ];
-            assert_eq!(paste(&site.exchange(name, Some(name), &reply(404))), declared);
+            assert_eq!(paste(&context.exchange(name, Some(name), &reply(NOT_FOUND))), declared);
 
             let envelope = Envelope {
                 exchange: name.into(),
                 routing_key: name.into(),
                 message_id: Bytes::new(),
             };
-            let unroutable = basic::Return { reply_code: 312, ..Default::default() };
-            assert_eq!(paste(&site.returned(&envelope, &unroutable)), declared[1..]);
+            let unroutable = basic::Return { reply_code: UNROUTABLE, ..Default::default() };
+            assert_eq!(paste(&context.returned(&envelope, &unroutable)), declared[1..]);
             let list = ["rabbitmqctl", "list_queues", "-p", name, "name", "online", "members"];
-            assert_eq!(paste(&site.unconfirmed(&envelope)), [list]);
+            assert_eq!(paste(&context.unconfirmed(&envelope)), [list]);
 
             let authenticate = ["rabbitmqctl", "authenticate_user", name];
-            assert_eq!(paste(&site.login(&reply(403), true)), [authenticate]);
+            assert_eq!(paste(&context.login(&reply(ACCESS_REFUSED), HAS_GREETED)), [authenticate]);
             let add = vec!["rabbitmqctl", "add_vhost", name];
             let permit = vec!["rabbitmqctl", "set_permissions", "-p", name, name, "", ".*", ".*"];
-            assert_eq!(paste(&site.login(&reply(530), true)), [add, permit]);
+            assert_eq!(paste(&context.login(&reply(NOT_ALLOWED), HAS_GREETED)), [add, permit]);
         }
     }
 
@@ -385,9 +422,9 @@ mod tests {
             ("https://mq/rabbit/", "--host=mq --port=443 --use-tls --path-prefix=/rabbit/api"),
             ("http://[::1]", "'--host=[::1]' --port=80"),
         ] {
-            let site = Site { management: Some(url.to_owned()), ..site("/") };
+            let context = Site { management: Some(url.to_owned()), ..site("/") };
             assert_eq!(
-                site.bind("", "q"),
+                context.bind("", "q"),
                 format!("rabbitmqadmin {options} --vhost=/ declare queue --name=q")
             );
         }
@@ -395,7 +432,9 @@ mod tests {
 
     #[test]
     fn a_trailing_slash_is_not_answered_with_a_nameless_virtual_host() {
-        let failure = Site { vhost: String::new(), ..site("guest") }.login(&reply(530), true);
+        // A URL that ends with `/` selects the virtual host with an empty name.
+        let failure =
+            Site { vhost: String::new(), ..site("guest") }.login(&reply(NOT_ALLOWED), HAS_GREETED);
         assert!(failure.known_fix().unwrap().contains("`/%2f`"), "{failure:?}");
     }
 }

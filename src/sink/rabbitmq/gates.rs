@@ -1,10 +1,15 @@
-//! Exchanges, or destinations, that do not take messages at the moment.
+//! Keeps messages away from the RabbitMQ exchanges or destinations that currently fail. `destinations` consults it for
+//! every message, and supplies the time.
 //!
-//! A publish to a missing exchange closes the channel, along with what else is on it; one to a queue without
-//! a majority may [hold it up](super::destinations). So once a gate is known to be closed, its events come
-//! back without being published, except for one now and then that is *tried* beside the channel.
+//! A publish to a missing exchange closes the shared channel, and fails all other messages on it. One to a quorum queue
+//! without a majority can stall that channel. Each name therefore has a *gate*, which works like a circuit breaker. A *probe*
+//! tests a gate by publishing one message on a separate channel, and only one probe runs at a time.
 //!
-//! Pure: the time is an argument.
+//! | Gate | Entered by | What happens to its messages |
+//! |---|---|---|
+//! | Open | Default, or [`Gates::open`] | They are published normally |
+//! | Suspected | [`Gates::suspect`] | One becomes a probe, and the others wait |
+//! | Closed | [`Gates::close`] | They go back to the relay, except for one probe after each backoff |
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,72 +20,83 @@ use tokio::time::Instant;
 use crate::primitives::backoff::Pauses;
 use crate::primitives::failure::Failure;
 
-/// Pause before the first try, and the longest one. The relay tries events that came back after pauses of its own,
-/// which are twice as long: its try should never be spent on an answer that is known already.
+/// The backoff between the probes of a closed gate. The relay's own backoff for a returned event is twice as long, so its
+/// retry finds a probe due, and is not wasted on the cached failure.
 const PAUSES: Pauses =
     Pauses { first: Duration::from_millis(500), longest: Duration::from_secs(15) };
 
-/// Most names that are remembered: routing can make them without end, and memory has one. What is forgotten
-/// is found out again.
+/// The most names that each of the sink's per-destination collections holds, because routes can produce any number of
+/// names. Forgetting a name is safe, since its state is discovered again.
 pub(super) const MOST: usize = 4096;
 
-/// By name; those that are not here are open.
+/// The gates of a set of exchanges or destinations.
 #[derive(Debug, Default)]
 pub(super) struct Gates {
+    /// The closed and suspected gates, by name. All others are open.
     closed: HashMap<Arc<str>, Closed, foldhash::fast::RandomState>,
 }
 
 #[derive(Debug)]
 enum Closed {
-    /// It does not take messages, and `tries` confirmed that.
-    Known { failure: Failure, tries: u32, try_at: Instant },
-    /// It or another one does not take messages.
+    /// The last probe has failed.
+    Known {
+        failure: Failure,
+        /// How many more probes have failed after the one that closed the gate.
+        tries: u32,
+        try_at: Instant,
+    },
+    /// This is one of several names that may have caused a failure on the shared channel.
     Suspected,
 }
 
-/// What to do with an event.
+/// What the sink must do with a message.
 #[derive(Debug)]
 pub(super) enum Way {
-    /// Publish it.
+    /// Publish the message on the shared channel.
     Open,
-    /// Try the gate with it; how often that failed before.
+    /// Publish the message as a probe. The value is the number of earlier probes that have failed.
     Try(u32),
-    /// Keep it until what is being tried has ended.
+    /// Keep the message until the running probe has ended.
     Wait,
-    /// Return it.
+    /// Return the message to the relay with this failure, without publishing it.
     Back(Failure),
 }
 
 impl Gates {
-    /// Whether all are open.
     pub(super) fn is_empty(&self) -> bool {
         self.closed.is_empty()
     }
 
-    /// What to do with an event for `name`; `may_try` where nothing else is being tried.
-    pub(super) fn way(&self, name: &str, may_try: bool, now: Instant) -> Way {
+    /// Decides what to do with a message for `name`. `may_probe` is false while another probe is running.
+    pub(super) fn way(&self, name: &str, may_probe: bool, now: Instant) -> Way {
         match self.closed.get(name) {
             None => Way::Open,
-            Some(Closed::Suspected) => first_try(may_try),
-            Some(Closed::Known { tries, try_at, .. }) if may_try && now >= *try_at => {
-                Way::Try(tries + 1)
+            Some(Closed::Suspected) => first_try(may_probe),
+            Some(Closed::Known { tries: failed_retries, try_at: next_probe_at, .. })
+                if may_probe && now >= *next_probe_at =>
+            {
+                Way::Try(failed_retries + 1)
             }
             Some(Closed::Known { failure, .. }) => Way::Back(failure.clone()),
         }
     }
 
-    /// It does not take messages, as was just found; tried again after a pause.
+    /// Closes the gate after a failed probe, and schedules the next probe with exponential backoff.
     pub(super) fn close(&mut self, name: &Arc<str>, failure: Failure, now: Instant) {
-        let tries = match self.closed.get(name) {
-            Some(Closed::Known { tries, .. }) => tries.saturating_add(1),
+        let failed_retries = match self.closed.get(name) {
+            Some(Closed::Known { tries: failed_retries, .. }) => failed_retries.saturating_add(1),
             Some(Closed::Suspected) | None => 0,
         };
         self.forget_at_most();
-        let closed = Closed::Known { failure, tries, try_at: now + PAUSES.whole(tries) };
+        let closed = Closed::Known {
+            failure,
+            tries: failed_retries,
+            try_at: now + PAUSES.whole(failed_retries),
+        };
         self.closed.insert(Arc::clone(name), closed);
     }
 
-    /// It may be the one that does not take messages.
+    /// Makes an open gate suspected. A closed gate stays closed.
     pub(super) fn suspect(&mut self, name: &Arc<str>) {
         self.forget_at_most();
         self.closed.entry(Arc::clone(name)).or_insert(Closed::Suspected);
@@ -92,31 +108,36 @@ impl Gates {
         }
     }
 
-    /// Those that take no messages may be tried at once.
+    /// Makes the next probe of every closed gate due immediately.
     pub(super) fn hurry(&mut self, now: Instant) {
-        for closed in self.closed.values_mut() {
-            if let Closed::Known { try_at, .. } = closed {
-                *try_at = now;
+        for gate in self.closed.values_mut() {
+            if let Closed::Known { try_at: next_probe_at, .. } = gate {
+                *next_probe_at = now;
             }
         }
     }
 
-    /// It takes messages; `true` if it was known to take none.
+    /// Opens the gate. Returns whether it was closed, as opposed to suspected or already open.
     pub(super) fn open(&mut self, name: &str) -> bool {
         matches!(self.closed.remove(name), Some(Closed::Known { .. }))
     }
 }
 
-pub(super) fn first_try(may_try: bool) -> Way {
-    if may_try { Way::Try(0) } else { Way::Wait }
+/// Returns the decision for a message that needs a probe, when no probe of its destination has failed yet.
+pub(super) fn first_try(may_probe: bool) -> Way {
+    if may_probe { Way::Try(0) } else { Way::Wait }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn is_try(way: &Way) -> bool {
-        matches!(way, Way::Try(_))
+    // These are the values of `may_probe`.
+    const MAY_PROBE: bool = true;
+    const PROBE_RUNNING: bool = false;
+
+    fn is_try(decision: &Way) -> bool {
+        matches!(decision, Way::Try(_))
     }
 
     #[tokio::test(start_paused = true)]
@@ -124,22 +145,24 @@ mod tests {
         let mut gates = Gates::default();
         let name = Arc::from("x");
         let mut now = Instant::now();
-        let mut pauses = Vec::new();
+        let mut backoff_seconds = Vec::new();
+        // Fail seven probes in a row, and measure the time until the next is due.
         for _ in 0..7 {
             gates.close(&name, Failure::fixable("missing"), now);
-            let mut pause = Duration::ZERO;
-            while !is_try(&gates.way("x", true, now + pause)) {
-                pause += Duration::from_millis(500);
+            let mut backoff = Duration::ZERO;
+            while !is_try(&gates.way("x", MAY_PROBE, now + backoff)) {
+                backoff += Duration::from_millis(500);
             }
-            now += pause;
-            pauses.push(pause.as_secs_f32());
+            now += backoff;
+            backoff_seconds.push(backoff.as_secs_f32());
         }
-        assert_eq!(pauses, [0.5, 1.0, 2.0, 4.0, 8.0, 15.0, 15.0]);
+        assert_eq!(backoff_seconds, [0.5, 1.0, 2.0, 4.0, 8.0, 15.0, 15.0]);
+
         gates.close(&name, Failure::fixable("missing"), now);
         gates.hurry(now);
-        assert!(is_try(&gates.way("x", true, now)));
+        assert!(is_try(&gates.way("x", MAY_PROBE, now)));
         gates.open("x");
-        assert!(matches!(gates.way("x", true, now), Way::Open));
+        assert!(matches!(gates.way("x", MAY_PROBE, now), Way::Open));
     }
 
     #[tokio::test(start_paused = true)]
@@ -147,10 +170,11 @@ mod tests {
         let mut gates = Gates::default();
         let now = Instant::now();
         gates.suspect(&Arc::from("x"));
-        assert!(is_try(&gates.way("x", true, now)));
-        assert!(matches!(gates.way("x", false, now), Way::Wait));
-        assert!(matches!(gates.way("y", false, now), Way::Open));
+        assert!(is_try(&gates.way("x", MAY_PROBE, now)));
+        assert!(matches!(gates.way("x", PROBE_RUNNING, now), Way::Wait));
+        assert!(matches!(gates.way("y", PROBE_RUNNING, now), Way::Open));
+
         gates.close(&Arc::from("x"), Failure::fixable("refused"), now);
-        assert!(matches!(gates.way("x", true, now), Way::Back(_)));
+        assert!(matches!(gates.way("x", MAY_PROBE, now), Way::Back(_)));
     }
 }

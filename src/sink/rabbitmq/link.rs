@@ -1,8 +1,8 @@
-//! One connection and its channels.
+//! Wraps one connection of the RabbitMQ sink, and opens its channels. Every request to the broker here has a timeout.
 //!
-//! lapin has a fault here: once the server has closed a channel, lapin answers whatever is sent on a
-//! later channel of the same number with what closed the first (`Frames::poison_channel`). So no
-//! number is used twice: a connection has as many channels as it has numbers, and then it is worn.
+//! The AMQP client, lapin, has a bug: once the server has closed a channel, lapin fails everything on a later channel of the
+//! same number with the old error (`Frames::poison_channel`). No channel number is therefore used twice, and the sink
+//! reconnects when a connection has nearly used them up.
 
 use std::net::Shutdown;
 use std::pin::Pin;
@@ -22,43 +22,49 @@ use super::message::{Envelope, MessageLimits};
 use super::tap::Tap;
 use crate::primitives::failure::Failure;
 
-/// How long the server may take to answer one question.
+/// How long the server may take to answer one request.
 pub(super) const ANSWER: Duration = Duration::from_secs(5);
 
-/// How long a polite goodbye may take.
+/// How long to wait for the server to confirm `connection.close`.
 const GOODBYE: Duration = Duration::from_secs(1);
 
-/// Numbers that a worn connection still has, for what is under way.
+/// A connection is replaced once fewer channel numbers than this remain. The rest serve the operations in progress.
 const RESERVE: u32 = 8;
+
+/// The AMQP reply code for a normal close.
+const REPLY_SUCCESS: u16 = 200;
 
 /// A connection, and the channel on it that events are published on.
 pub(super) struct Link {
     pub(super) broker: Arc<BrokerConnection>,
-    /// By reference count, since a clone of lapin's own has fifteen.
+    /// The channel is in an `Arc` because cloning lapin's `Channel` would update fifteen reference counts for every message.
     pub(super) channel: Arc<Channel>,
+    /// lapin's notifications about the connection, such as errors and `connection.blocked`.
     pub(super) events: Pin<Box<dyn Stream<Item = Event> + Send>>,
 }
 
 /// A connection that is logged in.
 #[derive(Debug)]
 pub(super) struct BrokerConnection {
+    /// Builds failures that name this connection's server, virtual host and user.
     pub(super) site: Site,
     pub(super) limits: MessageLimits,
+    /// Parses the incoming bytes for the server's properties, and for the messages that it returns as unroutable.
     pub(super) tap: Arc<Tap>,
-    /// How many channels it has had.
+    /// How many channel numbers have been used, including those of closed channels.
     pub(super) opened: AtomicU32,
     pub(super) connection: Connection,
     pub(super) _cut: Cut,
 }
 
-/// Ends a connection when it is dropped, and lapin's thread with it. Nothing else does while the server
-/// blocks the connection or is silent: lapin's `close` waits for it.
+/// Shuts the socket down when it is dropped, which also ends lapin's thread. Nothing else can end a connection that the
+/// server has blocked or does not answer, because lapin's `close` waits for the server.
 #[derive(Debug)]
 pub(super) struct Cut(pub(super) Socket);
 
 impl Drop for Cut {
     fn drop(&mut self) {
-        // An error says that the connection has ended already.
+        // An error only means that the connection has already ended.
         self.0.shutdown(Shutdown::Both).ok();
     }
 }
@@ -71,53 +77,54 @@ impl Link {
         Ok(Self { broker: Arc::new(broker), channel, events })
     }
 
-    /// Opens another channel in the place of one that was closed.
+    /// Replaces the channel for publishing with a new one.
     pub(super) async fn reopen(&mut self) -> Result<(), Error> {
+        // Discard the old channel's returned messages.
         self.broker.tap.take_returns(self.channel.id());
         self.channel = Arc::new(self.broker.open_confirming().await?);
         Ok(())
     }
 
-    /// Whether the connection and the channel stand, as far as is known.
+    /// Whether lapin considers both the connection and the channel open.
     pub(super) fn is_up(&self) -> bool {
         self.broker.is_connected() && self.channel.status().connected()
     }
 
-    /// Says goodbye, for a moment, and cuts.
+    /// Tries briefly to close the connection gracefully. The socket is shut down in any case when the connection is dropped.
     pub(super) async fn close(self) {
-        let goodbye = self.broker.connection.close(200, "OK".into());
-        if let Ok(Err(error)) = timeout(GOODBYE, goodbye).await {
+        let closing = self.broker.connection.close(REPLY_SUCCESS, "OK".into());
+        if let Ok(Err(error)) = timeout(GOODBYE, closing).await {
             tracing::debug!(%error, "closing the connection");
         }
     }
 }
 
-/// A failure with the exchange or queue that it concerns, if any.
+/// The name of an exchange or queue, and its failure. The name is `None` if the connection has failed.
 pub(super) type FailedAt = (Option<String>, Failure);
 
 impl BrokerConnection {
-    /// Whether the connection stands, as far as is known.
+    /// Whether lapin considers the connection open.
     pub(super) fn is_connected(&self) -> bool {
         self.connection.status().connected()
     }
 
-    /// The messages that were returned on `channel` since the last call.
+    /// Takes the messages that the broker has returned on `channel` since the last call, each with the reason as a failure.
     pub(super) fn take_returns(
         &self,
         channel: &Channel,
     ) -> impl Iterator<Item = (Envelope, Failure)> {
-        self.tap.take_returns(channel.id()).into_iter().map(|(envelope, method)| {
-            let failure = self.site.returned(&envelope, &method);
+        self.tap.take_returns(channel.id()).into_iter().map(|(envelope, basic_return)| {
+            let failure = self.site.returned(&envelope, &basic_return);
             (envelope, failure)
         })
     }
 
-    /// Whether it has hardly any channel left.
+    /// Whether so few unused channel numbers remain that the connection must be replaced.
     pub(super) fn is_worn(&self) -> bool {
         self.opened.load(Ordering::Relaxed) + RESERVE > self.most()
     }
 
-    /// Opens a channel that confirms.
+    /// Opens a channel with publisher confirms.
     pub(super) async fn open_confirming(&self) -> Result<Channel, Error> {
         answered(async {
             let channel = self.open().await?;
@@ -127,23 +134,31 @@ impl BrokerConnection {
         .await
     }
 
-    /// Makes sure that these exchanges exist.
+    /// Verifies that these exchanges exist, without creating any.
     ///
     /// # Errors
     ///
-    /// What the broker says of the first that does not.
+    /// Returns the failure of the first exchange that is missing or cannot be checked.
     pub(super) async fn find_exchanges(&self, exchanges: &[String]) -> Result<(), FailedAt> {
         let channel = self.open_plain().await.map_err(|failure| (None, failure))?;
         for exchange in exchanges {
-            // Every server has the default exchange, and lets nobody declare it.
-            let name = ShortString::try_new(exchange).ok().filter(|name| !name.is_empty());
-            let Some(name) = name else { continue };
+            // A name that is too long for AMQP cannot be checked. Its events are rejected when they are sent.
+            let Ok(name) = ShortString::try_new(exchange) else { continue };
+            // The default exchange, whose name is empty, always exists and may not be declared.
+            if name.is_empty() {
+                continue;
+            }
+
+            // A passive declaration only checks for existence, and the broker ignores its kind and arguments.
             let options = ExchangeDeclareOptions { passive: true, ..Default::default() };
             let kind = ExchangeKind::Direct;
             let arguments = FieldTable::default();
-            answered(channel.exchange_declare(name, kind, options, arguments)).await.map_err(
-                |error| (Some(exchange.clone()), self.site.exchange(exchange, None, &error)),
-            )?;
+            let declared = answered(channel.exchange_declare(name, kind, options, arguments)).await;
+            if let Err(error) = declared {
+                let routing_key = None;
+                let failure = self.site.exchange(exchange, routing_key, &error);
+                return Err((Some(exchange.clone()), failure));
+            }
         }
         Ok(())
     }
@@ -153,6 +168,7 @@ impl BrokerConnection {
         answered(self.open()).await.map_err(|error| self.site.connection(&error))
     }
 
+    /// Opens a channel, or fails if that would reuse a channel number.
     async fn open(&self) -> Result<Channel, Error> {
         if self.opened.fetch_add(1, Ordering::Relaxed) >= self.most() {
             return Err(ErrorKind::ChannelsLimitReached.into());
@@ -160,17 +176,17 @@ impl BrokerConnection {
         self.connection.create_channel().await
     }
 
-    /// lapin gives out numbers from 1 in turn.
+    /// Returns how many channels can be opened before a number repeats. lapin assigns the numbers in order, starting at 1.
     fn most(&self) -> u32 {
         u32::from(self.connection.configuration().channel_max())
     }
 }
 
-/// What the server answers, or a time-out as an error.
+/// Awaits a request to the server, and fails it with an I/O error after `RESPONSE_TIMEOUT`.
 pub(super) async fn answered<T>(
-    question: impl Future<Output = Result<T, Error>>,
+    request: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, Error> {
-    timeout(ANSWER, question)
+    timeout(ANSWER, request)
         .await
         .unwrap_or_else(|_| Err(std::io::Error::from(std::io::ErrorKind::TimedOut).into()))
 }
@@ -189,11 +205,11 @@ mod tests {
         let address = listener.local_addr().unwrap();
         let (client, server) = tokio::join!(TcpStream::connect(address), listener.accept());
         let mut client = client.unwrap();
-        let _silent = server.unwrap();
-        let cut = Cut(SockRef::from(&client).try_clone().unwrap());
+        let _silent_server = server.unwrap();
+        let guard = Cut(SockRef::from(&client).try_clone().unwrap());
         let waiting = tokio::spawn(async move { client.read(&mut [0; 16]).await });
         tokio::task::yield_now().await;
-        drop(cut);
+        drop(guard);
         assert_eq!(waiting.await.unwrap().unwrap(), 0);
     }
 }

@@ -1,15 +1,18 @@
-//! An event as an AMQP message.
+//! Converts an event to an AMQP message when the RabbitMQ sink accepts it.
 //!
-//! ```text
-//!  id ─▶ message_id         event type ─▶ type        time ─▶ timestamp (seconds)
-//!  value ─▶ body, what it is ─▶ content_type          headers ─▶ headers
-//! ```
+//! | Event | Message |
+//! |---|---|
+//! | ID | `message_id` |
+//! | Event type | `type` |
+//! | Timestamp | `timestamp`, in seconds |
+//! | Payload, and its media type | The body, and `content_type` |
+//! | Headers | `headers` |
 //!
-//! Everything comes from the row or its commit, so a message that is sent again is the same.
+//! Everything comes from the row or its commit, so a redelivered message equals the original.
 //!
-//! What a broker would refuse is found before it is sent: RabbitMQ answers by closing the channel or the
-//! connection, along with everything that is on its way. The bounds are AMQP 0-9-1's own (a short string
-//! has one byte for its length, a content header is one frame) and RabbitMQ's `max_message_size`.
+//! The broker's limits are checked here, because RabbitMQ answers a violation by closing the channel or the connection,
+//! which fails every message in flight. In AMQP 0-9-1, a *short string* has at most 255 bytes, and the *content header*,
+//! which holds all properties, must fit into one frame. RabbitMQ's `max_message_size` limits the body.
 
 use std::str;
 use std::sync::Arc;
@@ -22,21 +25,32 @@ use super::tap::Greeting;
 use crate::routing::{CONTENT_TYPE, Destination, RoutedEvent};
 use crate::sink::DeliveryId;
 
-/// `app_id` of every message.
+/// The `app_id` property of every message.
 const APP: &str = "pgoutbox";
 
-/// Survives a restart of the broker, in a queue that does.
+/// The delivery mode with which a message in a durable queue survives a restart of the broker.
 const PERSISTENT: u8 = 2;
 
-/// A body cannot be missing, so that of a NULL payload is empty and has this header, `true`.
+/// The header that is set to `true` for a NULL payload. AMQP has no null body, so such a message has an empty one.
 const NULL_PAYLOAD: &str = "pgoutbox-null";
 
-/// The most bytes of a short string: names, keys, most properties.
-const SHORT: usize = 255;
+/// The limit of a short string, which is the type of names, routing keys and most properties.
+const MAX_SHORT_STRING_BYTES: usize = 255;
 
-/// What a content header's frame holds besides the texts among its properties: the frame's type,
-/// channel, size and end; class, weight, body size and property flags; delivery mode and timestamp.
-const HEADER: usize = 8 + (2 + 2 + 8 + 2) + (1 + 8);
+/// The size of the length prefix of a short string.
+const SHORT_PREFIX_BYTES: usize = 1;
+/// The size of the length prefix of a long string, a byte array or a table.
+const LONG_PREFIX_BYTES: usize = 4;
+/// The size of the tag that precedes each value in a table.
+const TYPE_TAG_BYTES: usize = 1;
+const BOOLEAN_BYTES: usize = 1;
+
+/// The size of a content header's frame without its strings and its table of headers. The three terms are:
+///
+/// - the frame's type, channel, size and end marker;
+/// - the class, weight, body size and property flags;
+/// - the delivery mode and timestamp.
+const FIXED_HEADER_BYTES: usize = 8 + (2 + 2 + 8 + 2) + (1 + 8);
 
 const MIB: usize = 1024 * 1024;
 
@@ -49,7 +63,7 @@ pub(super) struct AmqpMessage {
     pub(super) body: Bytes,
 }
 
-/// Where a message goes and which event it is; a returned message is known by these.
+/// A message's destination and ID. They identify a message that the broker returns as unroutable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Envelope {
     pub(super) exchange: Arc<str>,
@@ -58,39 +72,39 @@ pub(super) struct Envelope {
     pub(super) message_id: Bytes,
 }
 
-/// What one connection takes.
+/// The size limits for the messages on one connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct MessageLimits {
-    /// Bytes of a frame, as negotiated.
+    /// The frame size that was negotiated with the broker.
     pub(super) frame: usize,
-    /// Bytes of a message's body.
     pub(super) body: usize,
 }
 
 impl MessageLimits {
-    /// `max_message_size` is the configuration's, which counts more than what the server's version suggests.
+    /// Determines a connection's limits. The configured `max_message_size` overrides the default for the server's version.
+    /// `greeting` holds the product and version that the server has announced, if they are known.
     pub(super) fn new(
-        frame: u32,
+        frame_bytes: u32,
         greeting: Option<&Greeting>,
         max_message_size: Option<usize>,
     ) -> Self {
         let body = max_message_size.unwrap_or_else(|| default_body(greeting));
-        Self { frame: usize::try_from(frame).unwrap_or(usize::MAX), body }
+        Self { frame: usize::try_from(frame_bytes).unwrap_or(usize::MAX), body }
     }
 
-    /// Whether a content header whose frame has `header` bytes and a body of `body` bytes fit.
-    fn check(&self, header: usize, body: usize) -> Result<(), Unfit> {
-        if header > self.frame {
-            return Err(Unfit::LargeHeaders { size: header, limit: self.frame });
+    /// Checks the sizes of a message's content header frame and of its body.
+    fn check(&self, header_bytes: usize, body_bytes: usize) -> Result<(), Unfit> {
+        if header_bytes > self.frame {
+            return Err(Unfit::LargeHeaders { size: header_bytes, limit: self.frame });
         }
-        if body > self.body {
-            return Err(Unfit::LargeBody { size: body, limit: self.body });
+        if body_bytes > self.body {
+            return Err(Unfit::LargeBody { size: body_bytes, limit: self.body });
         }
         Ok(())
     }
 }
 
-/// RabbitMQ's `max_message_size` where nobody changed it: 128 MiB up to 3.x, 16 MiB from 4.0.
+/// Returns RabbitMQ's default `max_message_size`: 128 MiB up to 3.x, and 16 MiB from 4.0 or for an unknown server.
 fn default_body(greeting: Option<&Greeting>) -> usize {
     let major = greeting
         .filter(|greeting| greeting.product == "RabbitMQ")
@@ -101,10 +115,10 @@ fn default_body(greeting: Option<&Greeting>) -> usize {
     }
 }
 
-/// Why an event can never be a message.
+/// Why an event can never be published. The strings name the offending part, such as "its routing key".
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Unfit {
-    #[error("{what} has {size} bytes, but AMQP allows at most {SHORT}")]
+    #[error("{what} has {size} bytes, but AMQP allows at most {MAX_SHORT_STRING_BYTES}")]
     LongText { what: &'static str, size: usize },
     #[error("its headers need a frame of {size} bytes, but the broker allows at most {limit}")]
     LargeHeaders { size: usize, limit: usize },
@@ -119,9 +133,11 @@ pub(super) enum Unfit {
 }
 
 impl AmqpMessage {
+    /// Builds the message for an event.
+    ///
     /// # Errors
     ///
-    /// What the broker would close the channel for, or what AMQP cannot say.
+    /// Fails if the event exceeds the broker's `limits`, or cannot be represented in AMQP.
     pub(super) fn new(
         id: DeliveryId,
         event: &RoutedEvent,
@@ -132,30 +148,38 @@ impl AmqpMessage {
         };
         check_short("its exchange", exchange.as_bytes())?;
         check_short("its routing key", routing_key.as_bytes())?;
-        let mut size = HEADER;
-        let mut counted = |text: ShortString| {
-            size += 1 + text.as_str().len();
-            text
-        };
+
         let message_id = event.message_id();
+        let id_property = short("its id", &message_id)?;
+        let content_type = short("its content type", event.content_type())?;
+        let app_id = ShortString::from(APP);
+        let encoded_size = |text: &ShortString| SHORT_PREFIX_BYTES + text.as_str().len();
+        let mut frame_size = FIXED_HEADER_BYTES
+            + encoded_size(&id_property)
+            + encoded_size(&content_type)
+            + encoded_size(&app_id);
+
         let mut properties = BasicProperties::default()
-            .with_message_id(counted(short("its id", &message_id)?))
-            .with_content_type(counted(short("its content type", event.content_type())?))
-            .with_app_id(counted(ShortString::from(APP)))
+            .with_message_id(id_property)
+            .with_content_type(content_type)
+            .with_app_id(app_id)
             .with_delivery_mode(PERSISTENT);
         if let Some(micros) = event.timestamp_micros {
             let seconds = u64::try_from(micros.div_euclid(1_000_000)).unwrap_or(0);
             properties = properties.with_timestamp(seconds);
         }
         if let Some(event_type) = event.event_type() {
-            properties = properties.with_type(counted(short("its type", event_type)?));
+            let event_type = short("its type", event_type)?;
+            frame_size += encoded_size(&event_type);
+            properties = properties.with_type(event_type);
         }
         let (headers, headers_size) = headers(event)?;
         if headers_size > 0 {
             properties = properties.with_headers(headers);
         }
+
         let body = event.value.clone().unwrap_or_default();
-        limits.check(size + headers_size, body.len())?;
+        limits.check(frame_size + headers_size, body.len())?;
         let envelope = Envelope {
             exchange: Arc::clone(exchange),
             routing_key: Arc::clone(routing_key),
@@ -165,42 +189,47 @@ impl AmqpMessage {
     }
 }
 
+/// Converts `text` to a short string. `what` names the text in the error.
 fn short(what: &'static str, text: &[u8]) -> Result<ShortString, Unfit> {
     check_short(what, text)?;
     let text = str::from_utf8(text).map_err(|_| Unfit::NotUtf8(what))?;
     Ok(ShortString::from(text))
 }
 
+/// Checks that `text` fits into a short string, and has no zero byte. `what` names the text in the error.
 fn check_short(what: &'static str, text: &[u8]) -> Result<(), Unfit> {
     match text.len() {
-        size if size > SHORT => Err(Unfit::LongText { what, size }),
+        size if size > MAX_SHORT_STRING_BYTES => Err(Unfit::LongText { what, size }),
         _ if text.contains(&0) => Err(Unfit::HasZero(what)),
         _ => Ok(()),
     }
 }
 
-/// The headers, and the bytes they take with their length before them; 0 for none.
+/// Returns the event's headers as an AMQP table, and its encoded size. The size is 0 for an empty table, which is not sent.
 fn headers(event: &RoutedEvent) -> Result<(FieldTable, usize), Unfit> {
     let mut table = FieldTable::default();
     let mut size = 0;
     let mut insert = |name: &str, value: AMQPValue, value_size: usize| {
         check_short("the name of a header", name.as_bytes())?;
-        // The name with its length, the value with its type.
-        size += 1 + name.len() + 1 + value_size;
+        size += SHORT_PREFIX_BYTES + name.len() + TYPE_TAG_BYTES + value_size;
         table.insert(ShortString::from(name), value);
         Ok::<_, Unfit>(())
     };
+
+    // The content type is sent as a property instead.
     for (name, value) in event.headers.iter().filter(|(name, _)| *name != CONTENT_TYPE) {
-        let value_size = value.map_or(0, |value| 4 + value.len());
+        let value_size = value.map_or(0, |value| LONG_PREFIX_BYTES + value.len());
         insert(name, header(value), value_size)?;
     }
     if event.value.is_none() {
-        insert(NULL_PAYLOAD, AMQPValue::Boolean(true), 1)?;
+        insert(NULL_PAYLOAD, AMQPValue::Boolean(true), BOOLEAN_BYTES)?;
     }
-    Ok((table, if size == 0 { 0 } else { 4 + size }))
+
+    let table_size = if size == 0 { 0 } else { LONG_PREFIX_BYTES + size };
+    Ok((table, table_size))
 }
 
-/// Text is a long string, which clients show as text; what is not UTF-8 is a byte array.
+/// Encodes a header's value. UTF-8 becomes a long string, which clients display as text, and anything else a byte array.
 fn header(value: Option<&Bytes>) -> AMQPValue {
     match value {
         None => AMQPValue::Void,
@@ -221,15 +250,15 @@ mod tests {
 
     #[test]
     fn the_largest_body_is_the_configurations_or_the_versions() {
-        let body = |greeting: Option<&Greeting>, configured| {
+        let limit_mib = |greeting: Option<&Greeting>, configured| {
             MessageLimits::new(131_072, greeting, configured).body / MIB
         };
-        assert_eq!(body(Some(&greeting("RabbitMQ", "3.10.8")), None), 128);
-        assert_eq!(body(Some(&greeting("RabbitMQ", "4.0.5")), None), 16);
-        assert_eq!(body(Some(&greeting("RabbitMQ", "5.0.0-rc.1")), None), 16);
-        assert_eq!(body(Some(&greeting("LavinMQ", "2.3.0")), None), 16);
-        assert_eq!(body(None, None), 16);
-        assert_eq!(body(Some(&greeting("RabbitMQ", "4.0.5")), Some(64 * MIB)), 64);
+        assert_eq!(limit_mib(Some(&greeting("RabbitMQ", "3.10.8")), None), 128);
+        assert_eq!(limit_mib(Some(&greeting("RabbitMQ", "4.0.5")), None), 16);
+        assert_eq!(limit_mib(Some(&greeting("RabbitMQ", "5.0.0-rc.1")), None), 16);
+        assert_eq!(limit_mib(Some(&greeting("LavinMQ", "2.3.0")), None), 16);
+        assert_eq!(limit_mib(None, None), 16);
+        assert_eq!(limit_mib(Some(&greeting("RabbitMQ", "4.0.5")), Some(64 * MIB)), 64);
     }
 
     #[test]
