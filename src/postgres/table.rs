@@ -1,4 +1,12 @@
-//! The one description of an outbox table, and the one reader of its rows.
+//! Describes outbox tables, reads their rows, and builds the SQL for conditions on them.
+//!
+//! [`Catalog`] reads a [`Table`] from PostgreSQL's catalog. Sources, background jobs and commands all use that one
+//! description, so they agree on what each column means. Two optional columns matter besides those of the event:
+//!
+//! - The *order column* is an identity or serial column, which gives the order of the inserts.
+//! - The *`xid` column* is an `xid8` column that defaults to the ID of the inserting transaction.
+//!
+//! A table with both can be polled *by transaction*. Any other table needs a status column to be polled.
 
 mod snapshot;
 mod incarnation;
@@ -47,92 +55,102 @@ use crate::postgres::replication::quote::{TableName, literal};
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 
+/// An outbox table, as the catalog and the configuration describe it.
 #[derive(Clone, Debug)]
 pub struct Table {
     pub oid: u32,
     pub name: TableName,
     pub config: TableConfig,
-    /// The configuration lists it by name, not through a pattern.
+    /// Whether the configuration lists the table by name, rather than through a pattern.
     pub is_named: bool,
-    /// May lack required roles; see [`Table::check_shape`].
+    /// The column layout. It may lack required roles; see [`Table::check_shape`].
     pub shape: Arc<Shape>,
     columns: Vec<TableColumn>,
-    /// The column with the event ID.
+    /// The name of the column with the event ID.
     pub id: String,
-    /// The identity or serial column.
+    /// The name of the order column.
     pub order: Option<String>,
-    /// Its sequence, if that may not follow the order of the inserts.
+    /// The sequence of the order column, if its values may not follow the order of the inserts.
     pub unordered_sequence: Option<UnorderedSequence>,
-    /// The `xid8` column that defaults to the writer's transaction.
+    /// The name of the `xid` column.
     pub xid: Option<String>,
     /// The columns of the primary key, or else of a unique index.
     key: Option<Vec<String>>,
     /// The OIDs of the table and of its partitions or inheritance children.
     pub members: Vec<u32>,
-    /// The partitions that a pattern would match if they were detached.
+    /// The OIDs of the partitions that a configured table pattern would match if they were detached.
     pub matching_partitions: Vec<u32>,
     pub is_partitioned: bool,
-    /// The session's role has the privileges to read it.
+    /// Whether the connected database role has `USAGE` on the schema and `SELECT` on the table.
     is_granted: bool,
-    /// Row-level security applies to that role.
+    /// Whether row-level security applies to the connected database role.
     pub hides_rows: bool,
-    /// The shard's predicate, or else the publication's row filter, in SQL.
+    /// The SQL condition for this relay's rows: the shard's predicate, or else the publication's row filter.
     pub filter: Option<String>,
-    /// `None` unless the relay is one of several shards.
+    /// How rows are assigned to shards, or why they cannot be. It is `None` unless the relay is one of several shards.
     pub shard_key: Option<Result<ShardKey, Failure>>,
-    /// Changes whenever the publication may have omitted rows. `None` while it does not cover the table.
+    /// A summary of the catalog rows that put the table in the publication. It changes whenever the publication may
+    /// have omitted rows, and is `None` while the publication does not cover the table.
     pub fingerprint: Option<String>,
-    /// The transactions that wrote the catalog rows behind the fingerprint.
+    /// The IDs of the transactions that wrote the catalog rows that `fingerprint` summarizes.
     pub covered_by: Vec<u32>,
 }
 
 impl Table {
-    /// Fails if events cannot be built from the table's columns.
+    /// Fails if events cannot be built from the table's columns, or if its rows cannot be assigned to shards.
     pub fn check_shape(&self) -> Result<(), Failure> {
         Shape::resolve(&self.config, self.shape.columns.clone())?;
-        self.shard_key.clone().transpose().map(drop)
+        if let Some(Err(failure)) = &self.shard_key {
+            return Err(failure.clone());
+        }
+        Ok(())
     }
 
     pub fn valid_shard_key(&self) -> Option<&ShardKey> {
         self.shard_key.as_ref()?.as_ref().ok()
     }
 
-    /// The status column by which the table is polled, or `None` if it is polled by transaction.
+    /// Returns the status column by which the table is polled, or `None` if it is polled by transaction.
     ///
     /// # Errors
     ///
-    /// The table supports neither.
+    /// Fails if the table cannot be polled in either way.
     pub fn polling_mark(&self) -> Result<Option<Mark>, Failure> {
         self.check_shape()?;
         if self.config.mark.is_none() && self.transaction_columns().is_some() {
             return Ok(None);
         }
-        let mark = Mark::of(self)?.ok_or_else(|| self.unpollable())?;
-        if let (None, Some(column)) = (&mark.values, self.column(&mark.column)) {
+        let status = Mark::of(self)?.ok_or_else(|| self.unpollable())?;
+        // Without configured status values, NULL must stand for an unprocessed row.
+        if status.values.is_none()
+            && let Some(column) = self.column(&status.column)
+        {
             column.check_null_means_unsent(&self.name)?;
         }
-        Ok(Some(mark))
+        Ok(Some(status))
     }
 
-    /// The quoted `xid` and order columns, if the table has both.
+    /// Returns the quoted names of the `xid` column and the order column, if the table has both.
     pub fn transaction_columns(&self) -> Option<(String, String)> {
         Some((escape_identifier(self.xid.as_ref()?), self.order_sql()?))
     }
 
+    /// Returns the quoted name of the order column.
     pub fn order_sql(&self) -> Option<String> {
         self.order.as_deref().map(escape_identifier)
     }
 
-    /// Identifies the order column: unlike its name, this changes when the column is dropped and added again.
+    /// Returns the `attnum` of the order column. Unlike the name, it changes when the column is dropped and added again.
     pub fn order_number(&self) -> Option<i16> {
         Some(self.column(self.order.as_ref()?)?.number)
     }
 
-    /// The same for the `xid` column; 0 without one.
+    /// Returns the `attnum` of the `xid` column, or 0 if the table has none.
     pub fn xid_number(&self) -> i16 {
         self.xid.as_deref().and_then(|xid| self.column(xid)).map_or(0, |it| it.number)
     }
 
+    /// Returns the quoted name of the column with the row's creation time.
     pub fn created_at_sql(&self) -> Option<String> {
         Some(escape_identifier(&self.columns.get(self.shape.created_at?)?.name))
     }
@@ -145,25 +163,25 @@ impl Table {
         self.order.as_deref().and_then(|order| self.column(order)).is_some_and(|it| it.is_nullable)
     }
 
-    /// An SQL condition that the name still denotes this table.
+    /// Returns an SQL condition that holds as long as the table's name resolves to the same OID.
     pub fn is_same(&self) -> String {
         format!("{}::regclass::oid = '{}'", literal(&self.name.sql()), self.oid)
     }
 
-    /// An SQL condition for the rows with these event IDs, which can use an index for the usual types.
+    /// Returns an SQL condition for the rows with these event IDs. It can use an index for the usual ID types.
     pub fn has_id_in(&self, ids: &[String]) -> String {
         let id = escape_identifier(&self.id);
         let id = match self.column(&self.id).map(|column| column.type_oid).unwrap_or_default() {
             types::UUID | types::INT8 | types::INT4 | types::INT2 | types::NUMERIC => id,
             types::TEXT | types::VARCHAR | types::BPCHAR | types::BYTEA => id,
-            // Its equality operator may be outside `pg_catalog`.
+            // Other types are compared as text, because their equality operator may be outside `pg_catalog`.
             _ => format!("concat({id})"),
         };
         let ids: Vec<_> = ids.iter().map(|id| literal(id)).collect();
         if ids.is_empty() { "false".to_owned() } else { format!("{id} IN ({})", ids.join(", ")) }
     }
 
-    /// An SQL condition that is false for this one event.
+    /// Returns an SQL condition for all rows except those with the event ID `id`.
     pub fn other_than(&self, id: &str) -> String {
         format!("{}::text IS DISTINCT FROM {}", escape_identifier(&self.id), literal(id))
     }
@@ -173,7 +191,7 @@ impl Table {
         self.is_granted && !self.hides_rows
     }
 
-    /// The statements that let `role` read every row.
+    /// Returns the text of a fix, with the statements that let `role` read every row.
     pub fn select_fix(&self, role: &str) -> String {
         let schema = escape_identifier(&self.name.schema);
         let role = escape_identifier(role);
@@ -190,6 +208,7 @@ impl Table {
         self.columns.iter().find(|column| column.name == name)
     }
 
+    /// Builds the failure for a table that cannot be polled. Its fix adds the missing columns.
     fn unpollable(&self) -> Failure {
         let name = &self.name;
         let table = self.name.sql();
@@ -198,10 +217,13 @@ impl Table {
             changes.push("ADD COLUMN seq bigint GENERATED BY DEFAULT AS IDENTITY");
         }
         if self.xid.is_none() {
-            changes.extend((!self.has_column("xid")).then_some("ADD COLUMN xid xid8"));
+            if !self.has_column("xid") {
+                changes.push("ADD COLUMN xid xid8");
+            }
             changes.push("ALTER COLUMN xid SET DEFAULT pg_current_xact_id()");
         }
-        let duplicates = match self.xid.is_none() && !self.has_column("xid") {
+
+        let duplicates_note = match self.xid.is_none() && !self.has_column("xid") {
             true => {
                 " (a relay that has polled the table before then sends its delivered rows again)"
             }
@@ -212,7 +234,7 @@ impl Table {
              a status column such as `processed_at`"
         ))
         .fix(format!(
-            "`ALTER TABLE {table} {}`, `{INIT}`{duplicates}; or configure a \
+            "`ALTER TABLE {table} {}`, `{INIT}`{duplicates_note}; or configure a \
              status column with `mark: processed_at` for `{name}`",
             changes.join(", ")
         ))

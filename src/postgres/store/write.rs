@@ -1,4 +1,16 @@
-//! The statements that write a relay's rows.
+//! Writes a relay's two rows in `pgoutbox.relay`, for the running relay and for commands such as `init` and `recover`.
+//!
+//! The *relay row* is named after the slot. It holds:
+//!
+//! - the *epoch*, a fencing token that is incremented by whoever takes ownership of the relay;
+//! - the *lease*, which reserves the right to send rows from the tables for one process until a given time;
+//! - the *mirror*, a copy of the progress in the older storage format 1, from which a downgraded relay resumes.
+//!
+//! The *state row*, `<slot>/state`, holds the state in the current format. It reuses the columns, so that an upgrade
+//! needs no DDL: `polled` is the *checkpoint* (the position and shared progress), `resend` is the *registry* (one entry
+//! per table), and `epoch` is the ID of the transaction that wrote the row.
+//!
+//! The state is written only if the epoch is the expected one, and the server has neither restarted nor failed over.
 
 use std::time::Duration;
 
@@ -17,34 +29,44 @@ use crate::postgres::table::{Catalog, Incarnation, PgSnapshot};
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 
+/// Describes the operation in error messages.
 pub(super) const WRITING: &str = "writing `pgoutbox.relay`";
 
-/// A frozen process must not keep the row locked.
+/// The timeouts of a [`StateTransaction`]. They keep a frozen process from holding the row lock.
 const EDIT_LIMITS: Limits = Limits::INHERITED
     .with_idle_in_transaction(Duration::from_secs(10))
     .with_lock(Duration::from_secs(15));
-/// No write waits for a standby that may be down.
+/// Keeps the commit from waiting for a synchronous standby, which may be down.
 const LOCAL_COMMIT: &str = "SET LOCAL synchronous_commit = local";
 
 const LOCK: &str = "SELECT FROM pgoutbox.relay WHERE slot = $1 FOR NO KEY UPDATE";
 
-// Only columns of format 0. The timeline is informational; the first stream corrects it.
+/// Inserts the relay row. It sets only the columns that even the oldest version of the table (format 0) has.
+/// The timeline is informational, and is corrected when the relay first streams.
 const CREATE_RELAY: &str = "\
 INSERT INTO pgoutbox.relay (slot, system_identifier, timeline, created_lsn, created_at)
 SELECT $1, system_identifier::text, 1, $2::text::pg_lsn, CASE WHEN $3 THEN now() END FROM pg_control_system()
 ON CONFLICT DO NOTHING RETURNING slot";
 
-// Format 1 binaries take this row for a relay of another server, and so clean nothing.
+/// Inserts the state row. Because of the empty system identifier, a format 1 release takes it for a relay of another
+/// server, and therefore deletes no outbox rows.
 const CREATE_STATE: &str = "\
 INSERT INTO pgoutbox.relay (slot, system_identifier, timeline, created_lsn, home)
 VALUES ($1 || '/state', '', 0, '0/0', NULL) ON CONFLICT DO NOTHING";
 
+/// Records the server's identifier and, in `home`, the OID of `pgoutbox.relay`, so that a restored dump is recognized.
 const CLAIM: &str = "\
 UPDATE pgoutbox.relay
 SET system_identifier = (SELECT system_identifier::text FROM pg_control_system()), home = tableoid
 WHERE slot = $1";
 
-// The first row is always locked before the second.
+/// Writes the state in three steps, each of which runs only if the one before it found its row:
+///
+/// 1. `owner` locks the relay row, if the epoch and the server match. It is always locked before the state row.
+/// 2. `state` updates the state row. If `$3` is given, that transaction must have been the last to write it.
+/// 3. `mirror` updates the mirror and the lease in the relay row, if the caller owns the epoch.
+///
+/// [`StateWrite::run`] lists the parameters, and replaces each `$name$` with a condition.
 const SAVE: &str = "\
 WITH owner AS MATERIALIZED (
     SELECT FROM pgoutbox.relay WHERE slot = $1 AND epoch = $2 AND $incarnation$ FOR NO KEY UPDATE
@@ -64,22 +86,27 @@ WITH owner AS MATERIALIZED (
 )
 SELECT epoch, set_config('synchronous_commit', 'local', true) FROM state";
 
-/// One write of the state.
+/// The preconditions and options for one write of the state.
 pub(super) struct Save<'a> {
     pub(super) slot: &'a str,
+    /// The epoch that the relay row must still have.
     pub(super) epoch: i64,
+    /// The run of the server from which the state was read. Nothing is written after a restart or failover.
     pub(super) incarnation: &'a Incarnation,
-    /// The last write that the caller knows; `None` if it has locked the row.
+    /// The ID of the transaction that must have written the state row last. `None` skips this check, for a caller that
+    /// holds the row lock.
     pub(super) writer: Option<i64>,
+    /// Whether to write the registry as well as the checkpoint.
     pub(super) has_new_registry: bool,
-    /// The epoch's owner also writes the mirror.
+    /// Whether the caller has taken ownership of the relay. Only the owner writes the mirror and the lease.
     pub(super) has_epoch: bool,
-    /// How long it holds the lease from now on. A command leaves the lease alone, because a fenced poller may still be sending.
+    /// How long this process holds the lease from now on. Zero releases the lease, and `None` leaves it unchanged.
+    /// Commands pass `None`, because a fenced poller may still be sending.
     pub(super) lease: Option<Duration>,
 }
 
 impl Save<'_> {
-    /// Returns the writing transaction, or `None` if the epoch, the server or the row is not the expected one.
+    /// Writes `state`, and returns the ID of the writing transaction. Returns `None` if a precondition does not hold.
     pub(super) async fn run(
         self,
         session: &SqlSession,
@@ -89,21 +116,28 @@ impl Save<'_> {
         let registry = self.has_new_registry.then(|| to_json(&*state.registry)).transpose()?;
         let fingerprints =
             self.has_new_registry.then(|| to_json(&mirrored_fingerprints(state))).transpose()?;
-        let lease = self.lease.map(|it| it.as_secs().cast_signed());
+        let lease_seconds = self.lease.map(|lease| lease.as_secs().cast_signed());
+        let holds_lease = lease_seconds.is_some_and(|seconds| seconds > 0);
+
         let parameters: [&(dyn ToSql + Sync); 12] = [
+            // $1 to $3 are the preconditions.
             &self.slot,
             &self.epoch,
             &self.writer,
+            // $4 and $5 are the state.
             &checkpoint,
             &registry,
+            // $6 says whether to update the relay row, and $7 to $10 are the mirror.
             &self.has_epoch,
             &mirrored_snapshot(state).map(ToString::to_string),
             &state.checkpoint.at,
             &fingerprints,
             &mirrored_polling(state),
-            &(lease > Some(0)).then(|| ThisProcess::new().name),
-            &lease,
+            // $11 and $12 are the holder and the duration of the lease.
+            &holds_lease.then(|| ThisProcess::new().name),
+            &lease_seconds,
         ];
+        // `is_original` requires that transaction $3 wrote the row in this database, which rules out a restored dump.
         let sql = SAVE
             .replace("$incarnation$", self.incarnation.condition())
             .replace("$is_original$", &is_original("state", "$3"));
@@ -111,21 +145,21 @@ impl Save<'_> {
     }
 }
 
-/// A transaction that has locked the relay's row. After a failure, drop the session to roll it back.
+/// A transaction that has locked the relay row. After a failure, drop the SQL session to roll it back.
 pub struct Edit<'a> {
     session: &'a SqlSession,
     slot: &'a str,
     incarnation: Incarnation,
-    /// Set once the epoch was raised.
+    /// The proof of ownership, with the new epoch. It is set by [`Self::take_ownership`].
     holder: Option<ParkingHolder>,
 }
 
 impl<'a> Edit<'a> {
     pub async fn begin(session: &'a SqlSession, slot: &'a str) -> Result<Self, Failure> {
-        let incarnation = Incarnation::read(session).await?;
+        let server_run = Incarnation::read(session).await?;
         session.begin(WRITING, EDIT_LIMITS, LOCAL_COMMIT).await?;
         session.query(WRITING, LOCK, &[&slot]).await?;
-        Ok(Self { session, slot, incarnation, holder: None })
+        Ok(Self { session, slot, incarnation: server_run, holder: None })
     }
 
     /// Locks another relay's row in the same transaction.
@@ -134,12 +168,13 @@ impl<'a> Edit<'a> {
         'a: 'b,
     {
         let session = self.session;
-        let incarnation = self.incarnation.clone();
+        let server_run = self.incarnation.clone();
         session.query(WRITING, LOCK, &[&slot]).await?;
-        Ok(Edit { session, slot, incarnation, holder: None })
+        Ok(Edit { session, slot, incarnation: server_run, holder: None })
     }
 
     /// Raises the epoch, which fences any running session, binds the state to this server, and applies table renames.
+    /// Returns the proof of ownership, which is required to write parked events.
     pub async fn take(
         &mut self,
         state: &mut State,
@@ -149,6 +184,7 @@ impl<'a> Edit<'a> {
             ParkingHolder::take_on(self.session, self.slot, self.incarnation.clone()).await?;
         self.session.query(WRITING, CLAIM, &[&self.slot]).await?;
         state.checkpoint.epoch = Some(holder.epoch);
+
         let mut renames = Vec::new();
         for (oid, old, new) in state.renames(catalog) {
             state.edit(oid, |entry| entry.name = new.clone());
@@ -168,22 +204,24 @@ impl<'a> Edit<'a> {
             .map(drop)
     }
 
+    /// Writes `state` and commits, leaving the lease unchanged.
     pub async fn commit(self, state: &State) -> Result<(), Failure> {
         self.commit_with_lease(state, None).await.map(drop)
     }
 
-    /// Commits without writing the state.
     pub async fn end(self) -> Result<(), Failure> {
         self.session.commit(WRITING).await
     }
 
+    /// Writes `state` and the lease (see [`StateWrite::lease`]), commits, and returns the ID of this transaction.
     pub(super) async fn commit_with_lease(
         self,
         state: &State,
         lease: Option<Duration>,
     ) -> Result<i64, Failure> {
-        let writer = self.write(state, lease).await?;
-        self.end().await.map(|()| writer)
+        let writer_xid = self.write(state, lease).await?;
+        self.end().await?;
+        Ok(writer_xid)
     }
 
     /// Writes the state without committing.
@@ -205,55 +243,62 @@ impl<'a> Edit<'a> {
         self.session.query(WRITING, sql, &[&self.slot]).await.map(drop)
     }
 
+    /// Writes `state`, creating the state row if necessary, and returns the ID of this transaction.
     async fn write(&self, state: &State, lease: Option<Duration>) -> Result<i64, Failure> {
-        let Self { session, slot, incarnation, holder } = self;
+        let Self { session, slot, incarnation: server_run, holder } = self;
         session.query(WRITING, CREATE_STATE, &[&slot]).await?;
         let epoch = session
             .query_one(WRITING, "SELECT epoch FROM pgoutbox.relay WHERE slot = $1", &[&slot])
             .await?
             .get(0);
+
         let save = Save {
             slot,
             epoch,
-            incarnation,
+            incarnation: server_run,
             writer: None,
             has_new_registry: true,
             has_epoch: holder.is_some(),
             lease,
         };
-        let writer = save.run(session, state).await?;
-        Incarnation::check(writer.is_some())?;
-        Ok(writer.unwrap_or_default())
+        let writer_xid = save.run(session, state).await?;
+        // The row is locked, so the only precondition that can fail is that of the server run.
+        Incarnation::check(writer_xid.is_some())?;
+        Ok(writer_xid.unwrap_or_default())
     }
 }
 
-/// Changes the state beside the session that has `epoch`, whose next write merges the change. After a failure, drop the session.
+/// Applies `change` to the stored state, without fencing the relay session that owns `epoch`. That session merges the
+/// change at its next write. Fails if the epoch has changed. After a failure, drop the SQL session to roll back.
 pub async fn amend(
     session: &SqlSession,
     slot: &str,
     epoch: i64,
     change: impl FnOnce(&mut State),
 ) -> Result<(), Failure> {
-    let edit = Edit::begin(session, slot).await?;
+    let transaction = Edit::begin(session, slot).await?;
     let stored = Stored::read(session, slot).await?;
+    // State is not trusted if it was copied, for example from a dump.
     let stored = stored.filter(|it| it.is_trusted && it.row.epoch == epoch);
     let mut state = stored.and_then(|it| it.current().cloned()).ok_or_else(|| {
         Failure::transient("another session has taken over the relay").code(parked::OTHER_HOLDER)
     })?;
     change(&mut state);
-    edit.commit(&state).await
+    transaction.commit(&state).await
 }
 
-/// Creates the relay's first row, and returns whether it was missing. `is_own` unless the slot is adopted.
+/// Creates the relay row, and returns whether it was missing. `position` is where the slot starts.
+/// `is_own_slot` is false if the relay adopts a slot that something else has created.
 pub async fn create_relay(
     session: &SqlSession,
     slot: &str,
     position: Lsn,
-    is_own: bool,
+    is_own_slot: bool,
 ) -> Result<bool, Failure> {
+    // A new relay must not inherit the incomplete keys of a removed one.
     incomplete::clear_orphans(session).await?;
     Ok(session
-        .query_opt(WRITING, CREATE_RELAY, &[&slot, &position.to_string(), &is_own])
+        .query_opt(WRITING, CREATE_RELAY, &[&slot, &position.to_string(), &is_own_slot])
         .await?
         .is_some())
 }

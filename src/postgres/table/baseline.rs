@@ -1,7 +1,11 @@
-//! Keeps published rows published if their `xid` is NULL or comes from another server.
+//! Keeps processed rows processed if their `xid` column is NULL or *foreign*, that is, restored from another server.
 //!
-//! No snapshot covers such a row, and an update or a rewrite moves its `xmin` past the horizon. So the relay also records the
-//! last order value and creation time among them. Neither is proof alone, because a sequence can restart.
+//! A table's [`Progress`] counts a row as processed if its snapshot sees the row's `xid` column (the inserting
+//! transaction), or if the row's `xmin` precedes the *progress horizon*, a transaction ID. No snapshot sees a NULL or
+//! foreign `xid`, and an update or a table rewrite moves `xmin` past the horizon, so such a row would be sent again.
+//!
+//! `init` and the poller therefore record a *baseline*: the highest value of the order column (the identity or serial
+//! column) and the latest creation time among these rows. Neither is proof alone, because a sequence can restart.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,57 +15,73 @@ use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::literal;
 use crate::primitives::failure::Failure;
 
+/// The bounds of a table's processed rows whose `xid` is NULL or foreign. It is part of the stored state.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Baseline {
-    /// The number of the order column.
+    /// The `attnum` of the order column. The baseline no longer applies once that column is replaced.
     order: i16,
+    /// The highest value of the order column that the baseline covers.
     last: i64,
-    /// As PostgreSQL prints it; `None` without a timestamp column.
+    /// The latest creation time that it covers, as PostgreSQL prints it. It is `None` without a timestamp column.
     created_at: Option<String>,
     /// The lowest and the highest `xid` from another server.
     foreign: Option<(u64, u64)>,
 }
 
+/// The result of the query in [`Baseline::measure`], which aggregates the rows with a NULL or foreign `xid`.
 #[derive(Deserialize)]
 struct Measured {
+    /// Whether the table's name still resolves to the same OID.
     is_same: bool,
+    /// The highest order value of a processed row.
     last: Option<i64>,
+    /// The lowest order value of an unprocessed row.
     first_unpublished: Option<i64>,
+    /// The latest creation time of a processed row.
     created_at: Option<String>,
+    /// The lowest foreign `xid` of a processed row.
     lowest: Option<u64>,
+    /// The highest foreign `xid` of a processed row.
     highest: Option<u64>,
 }
 
-/// The columns of a table as SQL expressions.
+/// The SQL expressions for the columns that a baseline bounds.
 struct Columns {
     xid: String,
+    /// The order column as a `bigint`, with NULL as the lowest value.
     order: String,
     created_at: Option<String>,
 }
 
 impl Baseline {
-    /// An SQL condition for published rows that the baseline of `progress` lacks. `xmax` is the server's next transaction.
+    /// Returns an SQL condition for the processed rows that need a baseline, but are outside that of `progress`.
+    /// `xmax` is the server's next transaction ID. Returns `None` if the table lacks an `xid` or order column.
     pub fn missing_rows(table: &Table, progress: &Progress, xmax: u64) -> Option<String> {
-        let known = progress.baseline.as_ref().and_then(|it| it.bounds(table));
+        let current_bounds = progress.baseline.as_ref().and_then(|it| it.bounds(table));
         Some(format!(
             "{} AND NOT {} AND ({}) IS NOT TRUE",
             Columns::of(table)?.candidates(xmax),
             progress.unpublished(table),
-            known.as_deref().unwrap_or("false")
+            current_bounds.as_deref().unwrap_or("false")
         ))
     }
 
-    /// Describes the rows that `progress` covers. No writer that was open when its horizon was taken may still be open.
+    /// Scans the table for the baseline of the rows that `progress` covers. Returns `None` if none can be recorded.
+    ///
+    /// `xmax` is the server's next transaction ID. Every writing transaction that was open when the progress horizon
+    /// was taken must have ended.
     pub async fn measure(
         session: &SqlSession,
         table: &Table,
         progress: &Progress,
         xmax: u64,
     ) -> Result<Option<Self>, Failure> {
-        let Some((columns, number)) = Columns::of(table).zip(table.order_number()) else {
+        let Some((columns, order_attnum)) = Columns::of(table).zip(table.order_number()) else {
             return Ok(None);
         };
+
         let Columns { xid, order, created_at } = &columns;
+        // The subquery classifies each row as processed (`is_published`) or not. `OFFSET 0` keeps it from being inlined.
         let sql = format!(
             "SELECT {} AS is_same, max(place) FILTER (WHERE is_published) AS last,
                     min(place) FILTER (WHERE NOT is_published) AS first_unpublished,
@@ -78,34 +98,54 @@ impl Baseline {
         let doing = format!("reading the published rows of `{}`", table.name);
         let Measured { is_same, last, first_unpublished, created_at, lowest, highest } =
             session.fetch_one(&doing, Limits::SCAN, &sql).await?;
-        let limit = first_unpublished.map_or(Some(i64::MAX), |first| first.checked_sub(1));
-        let last = last.min(limit).filter(|_| is_same);
-        Ok(last.map(|last| Self { order: number, last, created_at, foreign: lowest.zip(highest) }))
+        if !is_same {
+            return Ok(None);
+        }
+
+        // The baseline must end before the first unprocessed row.
+        let highest_allowed =
+            first_unpublished.map_or(Some(i64::MAX), |first| first.checked_sub(1));
+        let (Some(last), Some(highest_allowed)) = (last, highest_allowed) else { return Ok(None) };
+        Ok(Some(Self {
+            order: order_attnum,
+            last: last.min(highest_allowed),
+            created_at,
+            foreign: lowest.zip(highest),
+        }))
     }
 
-    /// An SQL condition for the rows that are published. It may be NULL.
+    /// Returns an SQL condition for the rows that this baseline proves processed. The condition may evaluate to NULL.
+    /// Returns `None` if one of the baseline's columns is gone.
     pub(super) fn covers(&self, table: &Table) -> Option<String> {
-        let was_copied = precedes_rewrite("xmin", &format!("ARRAY{:?}::oid[]", table.members));
+        let was_rewritten = precedes_rewrite("xmin", &format!("ARRAY{:?}::oid[]", table.members));
         let xid = Columns::of(table)?.xid;
-        // This server will assign a foreign `xid` too, but never to a row version from an earlier transaction. Without a
-        // timestamp, only a rewrite is told from an insert.
+        // A new row can be within the bounds too, because this server will eventually reach the foreign IDs. But the
+        // `xid` of a new row never exceeds its `xmin`. Without a creation time, an updated row cannot be distinguished
+        // from a new one, so only the rows that a table rewrite has copied count as old.
         let is_old = match self.created_at {
             Some(_) => {
-                format!("({xid} IS NULL OR {xid}::text::numeric > {} OR {was_copied})", full_xmin())
+                format!(
+                    "({xid} IS NULL OR {xid}::text::numeric > {} OR {was_rewritten})",
+                    full_xmin()
+                )
             }
-            None => was_copied,
+            None => was_rewritten,
         };
         Some(format!("{} AND {is_old}", self.bounds(table)?))
     }
 
-    /// Which of two baselines covers more.
+    /// Returns a sort key that is greater for a baseline that covers more rows.
     pub(super) fn extent(&self) -> impl Ord {
         (self.last, self.created_at.clone())
     }
 
+    /// Returns an SQL condition for the rows within the recorded bounds, or `None` if one of their columns is gone.
     fn bounds(&self, table: &Table) -> Option<String> {
-        let Columns { xid, order, created_at } =
-            Columns::of(table).filter(|_| table.order_number() == Some(self.order))?;
+        let Columns { xid, order, created_at } = Columns::of(table)?;
+        if table.order_number() != Some(self.order) {
+            return None;
+        }
+
         let foreign =
             self.foreign.map(|(low, high)| format!(" OR {xid} BETWEEN '{low}' AND '{high}'"));
         let created = match &self.created_at {
@@ -121,19 +161,21 @@ impl Baseline {
 }
 
 impl Columns {
+    /// Returns `None` if the table lacks an `xid` or order column.
     fn of(table: &Table) -> Option<Self> {
         let (xid, order) = table.transaction_columns()?;
-        let kind = table.shape.created_at.and_then(|index| table.columns.get(index));
-        let is_time =
-            kind.is_some_and(|it| [types::TIMESTAMPTZ, types::TIMESTAMP].contains(&it.type_oid));
+        let created_at_column = table.shape.created_at.and_then(|index| table.columns.get(index));
+        let is_timestamp = created_at_column
+            .is_some_and(|it| [types::TIMESTAMPTZ, types::TIMESTAMP].contains(&it.type_oid));
         Some(Self {
             xid,
             order: format!("coalesce({order}::bigint, '{}')", i64::MIN),
-            created_at: table.created_at_sql().filter(|_| is_time),
+            created_at: if is_timestamp { table.created_at_sql() } else { None },
         })
     }
 
-    /// A future timestamp would also cover rows that are inserted later.
+    /// Returns an SQL condition for the rows whose `xid` is NULL, or foreign because it is at least `xmax`. It excludes
+    /// rows dated in the future, because a baseline with such a time would also cover rows that are inserted later.
     fn candidates(&self, xmax: u64) -> String {
         let Self { xid, created_at, .. } = self;
         let is_past = created_at.as_ref().map(|it| format!(" AND {it} < now()"));
@@ -141,8 +183,8 @@ impl Columns {
     }
 }
 
-/// An SQL expression for a row's `xmin` with its epoch. After a wraparound it can be too high, but never too low.
+/// Returns an SQL expression for a row's `xmin` as a 64-bit ID. After a wraparound it can be too high, but never too low.
 fn full_xmin() -> String {
-    let next = "(SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint)";
-    format!("({next} - (({next} - xmin::text::bigint) & {}))", u32::MAX)
+    let next_xid = "(SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint)";
+    format!("({next_xid} - (({next_xid} - xmin::text::bigint) & {}))", u32::MAX)
 }

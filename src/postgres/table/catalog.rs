@@ -1,4 +1,9 @@
-//! All tables of a relay, described by one statement, and a cheap test for changes.
+//! Reads the descriptions of all outbox tables of a relay from PostgreSQL's catalog, in one statement.
+//!
+//! Sources, jobs and commands get every [`Table`] from here. One that keeps a [`Catalog`] detects DDL through the
+//! *signature*, a hash of the `xmin` values of the relevant catalog rows, which is much cheaper to read.
+//!
+//! A *known* table is one that the caller requests by OID, usually because the stored state has an entry for it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,40 +21,50 @@ use crate::postgres::replication::publication::{self, Family};
 use crate::postgres::replication::quote::{TableName, literal, text_array};
 use crate::primitives::failure::Failure;
 
+/// Describes the operation in error messages.
 const DOING: &str = "reading the catalog";
 const DESCRIBE: &str = include_str!("describe.sql");
 const SIGNATURE: &str = include_str!("signature.sql");
 
-/// The signature omits role memberships, and the columns of tables that match a pattern.
+/// The age at which a catalog is stale even if its signature is unchanged. The signature misses changes to role
+/// memberships, and to the columns of tables that match a pattern.
 const MAX_AGE: Duration = Duration::from_secs(60);
 
+/// The descriptions of a relay's tables at one point in time.
 #[derive(Clone, Debug)]
 pub struct Catalog {
     /// The configured tables that exist, by OID.
     pub tables: BTreeMap<u32, Arc<Table>>,
-    /// Known tables that this configuration does not match.
+    /// The known tables that this configuration does not match, by OID.
     pub others: BTreeMap<u32, Arc<Table>>,
-    /// Known tables that no longer exist.
+    /// The OIDs of the known tables that no longer exist.
     pub dropped: Vec<u32>,
     pub signature: String,
     read_at: Instant,
 }
 
+/// One row of `describe.sql`.
 #[derive(Deserialize)]
 struct Described {
     oid: u32,
     is_configured: bool,
     name: TableName,
+    /// The OIDs of the table and of its partitions or inheritance children.
     members: Vec<u32>,
+    /// The OIDs of the partitions whose own names match a configured pattern.
     #[serde(default)]
     matching_partitions: Vec<u32>,
     is_partitioned: bool,
+    /// Whether the connected role has the privileges to read the table.
     is_granted: bool,
+    /// Whether row-level security applies to the connected role.
     hides_rows: bool,
     columns: Vec<TableColumn>,
+    /// The sequences of its columns whose values may not follow the order of the inserts.
     unordered_sequences: Vec<UnorderedSequence>,
+    /// The columns of the primary key, or else of a unique index.
     key: Option<Vec<String>>,
-    /// `None` if the publication does not exist.
+    /// How the publication includes the table and its partitions. It is `None` if the publication does not exist.
     family: Option<Family>,
 }
 
@@ -60,7 +75,7 @@ impl Catalog {
         source: &PostgresConfig,
         known: Vec<u32>,
     ) -> Result<Self, Failure> {
-        // First, so that a concurrent change makes the result stale.
+        // The signature is read first, so that a concurrent change makes the result stale.
         let signature = signature(session, source, &known).await?;
         let mut catalog = Self { signature, ..Self::of([]) };
         let limits = Limits::INHERITED.with_lock(Duration::from_secs(1));
@@ -80,7 +95,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// A catalog of only these tables.
+    /// Builds a catalog of only these tables, without a signature.
     pub fn of(tables: impl IntoIterator<Item = Arc<Table>>) -> Self {
         let tables = tables.into_iter().map(|table| (table.oid, table)).collect();
         Self {
@@ -103,7 +118,8 @@ impl Catalog {
         Ok(Self::read(session, &source, Vec::new()).await?.tables.into_values().next())
     }
 
-    /// `shape` with the current declarations of its table. A dropped tenant has those of one with the same columns.
+    /// Returns `shape` with the column declarations (type modifier, `NOT NULL`, default and enum labels) that its table
+    /// has now. If the table was dropped, they come from a configured table with the same columns, such as another tenant's.
     pub async fn declare(
         session: &SqlSession,
         source: &PostgresConfig,
@@ -113,7 +129,7 @@ impl Catalog {
         let table = shape.table.clone();
         let name = TableConfig { schema, table, ..TableConfig::default() };
         let mut current = Self::table(session, source, &name).await?;
-        // Logical messages have no schema.
+        // An empty schema name stands for a logical message, which never had a table.
         if current.is_none() && !shape.schema.is_empty() {
             let mut tables = Self::read(session, source, Vec::new()).await?.tables.into_values();
             current = tables.find(|table| table.shape.columns == shape.columns);
@@ -123,10 +139,12 @@ impl Catalog {
                 "the table no longer exists, so converters may encode its remaining events differently"
             );
         }
-        Ok(Arc::new(shape.clone().declared_as(current.as_ref().map_or(shape, |it| &it.shape))))
+
+        let declaring_shape = current.as_ref().map_or(shape, |table| &table.shape);
+        Ok(Arc::new(shape.clone().declared_as(declaring_shape)))
     }
 
-    /// Whether it must be read again.
+    /// Returns whether the catalog must be read again, because it is too old or its signature has changed.
     pub async fn is_stale(
         &self,
         session: &SqlSession,
@@ -137,7 +155,7 @@ impl Catalog {
             || signature(session, source, &known).await? != self.signature)
     }
 
-    /// The predicate of each table for this shard; empty for an ordinary relay.
+    /// Reads the predicate that selects this shard's rows in each table. An unsharded relay has none.
     pub async fn shard_filters(
         session: &SqlSession,
         source: &PostgresConfig,
@@ -154,7 +172,7 @@ impl Catalog {
         sharded.filter_map(|table| Some((table.name.clone(), table.filter.clone()?))).collect()
     }
 
-    /// The columns of a configured table, or none if it does not exist. Unlike in
+    /// Returns the columns of a configured table, or none if it does not exist. Unlike in
     /// [`Table::shape`], a domain is not resolved to its base type.
     pub fn declared_columns(&self, config: &TableConfig) -> Vec<Column> {
         let name = TableName::from(config);
@@ -179,7 +197,8 @@ impl Catalog {
         missing.map_or(Ok(()), |name| Err(publication::no_table(&name, None)))
     }
 
-    /// The configured tables by name, for a command that must read all of them. Fails if one has no event columns.
+    /// Returns the configured tables, sorted by name, for a command that must read all of them. A table that lacks the
+    /// columns of an event is an error if it is listed by name, and is skipped with a warning if it matches a pattern.
     pub fn readable(&self, source: &PostgresConfig) -> Result<Vec<Arc<Table>>, Failure> {
         self.require_named(source)?;
         let mut tables: Vec<_> = self.tables.values().cloned().collect();
@@ -214,30 +233,42 @@ impl Described {
             family,
             ..
         } = self;
+
+        // The fingerprint is present only while the publication covers the table.
         let mut fingerprint = family.as_ref().and_then(Family::fingerprint);
         let covered_by = family.as_ref().map(Family::covered_by).unwrap_or_default();
         let mut filter = family.and_then(|family| family.row_filter);
 
         let config = source.table(&name.schema, &name.table).unwrap_or_default();
         let column = |it: &TableColumn| Column { name: it.name.clone(), type_oid: it.type_oid };
-        let unordered =
+        let unordered_sequence_of =
             |column: &TableColumn| unordered_sequences.iter().find(|it| it.column == column.number);
-        let order =
-            columns.iter().filter(|it| it.is_sequence()).min_by_key(|it| unordered(it).is_some());
+        // The order column is the first identity or serial column, preferring one whose sequence follows the inserts.
+        let sequence_columns = columns.iter().filter(|column| column.is_sequence());
+        let order = sequence_columns.min_by_key(|column| unordered_sequence_of(column).is_some());
         let shape = Arc::new(Shape {
             declarations: columns.iter().map(TableColumn::declaration).collect(),
             ..Shape::of(&config, columns.iter().map(column).collect())
         });
+
         let sharding = &source.sharding;
         let shard_key =
             sharding.is_split().then(|| ShardKey::of(sharding, &config, &shape, &columns));
         if let Some(key) = &shard_key {
             let predicate = key.as_ref().ok().map(|key| key.predicate(sharding.own));
-            let published = std::mem::replace(&mut filter, predicate);
-            let pair = published.as_ref().zip(filter.as_ref());
-            fingerprint = fingerprint
-                .filter(|_| pair.is_some_and(|(a, b)| publication::is_same_filter(a, b)));
+            // A shard's publication covers the table only if its row filter is the shard's predicate.
+            let filters_agree = match (&filter, &predicate) {
+                (Some(row_filter), Some(predicate)) => {
+                    publication::is_same_filter(row_filter, predicate)
+                }
+                _ => false,
+            };
+            if !filters_agree {
+                fingerprint = None;
+            }
+            filter = predicate;
         }
+
         Table {
             shard_key,
             is_named: source
@@ -250,7 +281,7 @@ impl Described {
                 _ => Role::Id.name().to_owned(),
             },
             order: order.map(|it| it.name.clone()),
-            unordered_sequence: order.and_then(unordered).cloned(),
+            unordered_sequence: order.and_then(unordered_sequence_of).cloned(),
             xid: columns.iter().find(|it| it.is_writer()).map(|it| it.name.clone()),
             oid,
             name,
@@ -277,19 +308,25 @@ async fn signature(
     let names: Vec<&str> = source.tables.iter().map(|table| &*table.table).collect();
     let known: Vec<i64> = known.iter().copied().map(i64::from).collect();
     // The planner uses the index on `relname` only for a constant expression.
-    let patterns =
-        source.patterns.iter().map(|it| format!(" OR relname ~ {}", literal(it.expressions().1)));
+    let patterns = source.patterns.iter().map(|pattern| {
+        let (_, table_regex) = pattern.expressions();
+        format!(" OR relname ~ {}", literal(table_regex))
+    });
     let sql = SIGNATURE.replace("$patterns$", &patterns.collect::<String>());
+    // A pattern can match thousands of tables, whose columns would be too expensive to include.
+    let includes_columns = source.patterns.is_empty();
     Ok(session
-        .query_one(DOING, &sql, &[&names, &known, &source.publication, &source.patterns.is_empty()])
+        .query_one(DOING, &sql, &[&names, &known, &source.publication, &includes_columns])
         .await?
         .get(0))
 }
 
+/// Builds the query that describes each table as JSON, by filling the placeholders `@1@` to `@8@` of `describe.sql`.
 fn describe_sql(source: &PostgresConfig, known: &[u32]) -> String {
     let values = [
         text_array(source.tables.iter().map(|it| &*it.schema)),
         text_array(source.tables.iter().map(|it| &*it.table)),
+        // Each pattern has one regular expression for the schema, and one for the table.
         text_array(source.patterns.iter().map(|it| it.expressions().0)),
         text_array(source.patterns.iter().map(|it| it.expressions().1)),
         format!("ARRAY{known:?}"),
@@ -297,9 +334,14 @@ fn describe_sql(source: &PostgresConfig, known: &[u32]) -> String {
         publication::TREE_SQL.to_owned(),
         publication::family_sql(),
     ];
-    let value = |word: &str| values.get(word.parse::<usize>().ok()?.checked_sub(1)?);
-    // A single pass, so that no inserted name is taken for a placeholder.
-    let query: String =
-        DESCRIBE.split('@').map(|part| value(part).map_or(part, String::as_str)).collect();
+    let placeholder_value = |part: &str| {
+        let number: usize = part.parse().ok()?;
+        values.get(number.checked_sub(1)?)
+    };
+    // All placeholders are replaced in a single pass, so that no inserted name is taken for one.
+    let query: String = DESCRIBE
+        .split('@')
+        .map(|part| placeholder_value(part).map_or(part, String::as_str))
+        .collect();
     format!("SELECT to_json(described) FROM ({query}) AS described")
 }

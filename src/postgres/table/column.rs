@@ -1,4 +1,6 @@
-//! One column of an outbox table, as the catalog describes it.
+//! Describes one column of an outbox table, as PostgreSQL's catalog has it.
+//!
+//! The other modules of `table` use this to find the special columns, and to limit the size of a page of rows.
 
 use postgres_protocol::escape::escape_identifier;
 use serde::Deserialize;
@@ -10,14 +12,20 @@ use crate::primitives::failure::Failure;
 /// `pg_type.oid` of `xid8`.
 const XID8: u32 = 5069;
 
-/// How long a column's values are as text.
+// These are values of `pg_type.typcategory`.
+const BOOLEAN_CATEGORY: char = 'B';
+const DATE_TIME_CATEGORY: char = 'D';
+pub(super) const NUMERIC_CATEGORY: char = 'N';
+const STRING_CATEGORY: char = 'S';
+
+/// How a query determines the length of a column's values in text form.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ValueLength {
-    /// No type of a fixed length has long ones.
+    /// The type has a fixed size, so its text is always short and need not be measured.
     Short,
-    /// As long as they are stored, once they are unpacked.
+    /// The type is a string, so `octet_length` of the stored value gives the length.
     Stored,
-    /// Only the text itself tells.
+    /// The value must be converted to text before it can be measured, as for `jsonb`.
     Printed,
 }
 
@@ -26,69 +34,80 @@ pub(super) struct TableColumn {
     pub(super) name: String,
     /// `pg_attribute.attnum`.
     pub(super) number: i16,
+    /// The OID of the declared type, which may be a domain, as text.
     pub(super) own_type: String,
+    /// Whether the type has a fixed size.
     pub(super) is_short: bool,
+    /// The OID of the type, or of its base type if it is a domain.
     pub(super) type_oid: u32,
     pub(super) is_nullable: bool,
-    /// It has a domain or a user-defined collation.
+    /// Whether the column has a domain or a user-defined collation.
     pub(super) is_custom: bool,
-    /// The default expression.
+    /// The default expression. It is `nextval()` for an identity column.
     default: Option<String>,
     /// `pg_type.typcategory`.
     pub(super) category: char,
+    /// The type modifier (`atttypmod`), which encodes a length or precision.
     pub(super) modifier: Option<i32>,
-    /// It is an identity or generated column.
+    /// Whether it is an identity or generated column.
     is_computed: bool,
+    /// The labels of the type, if it is an enum.
     labels: Option<Vec<String>>,
 }
 
 impl TableColumn {
+    /// Returns the parts of the column's definition that Kafka Connect's encodings depend on.
     pub(super) fn declaration(&self) -> Declaration {
-        // Without the sequence's name, the tables of all tenants have equal declarations.
+        // The sequence's name is left out, so that identical tables in per-tenant schemas have equal declarations.
         let default =
             if self.is_sequence() { Some("nextval()".to_owned()) } else { self.default.clone() };
         Declaration {
             modifier: self.modifier.and_then(|it| it.try_into().ok()),
             is_required: !self.is_nullable,
-            default: default.filter(|_| !self.is_computed),
+            default: if self.is_computed { None } else { default },
             labels: self.labels.clone(),
         }
     }
 
     /// Whether it is an identity or serial column.
     pub(super) fn is_sequence(&self) -> bool {
-        self.category == 'N' && self.default.as_ref().is_some_and(|it| it.starts_with("nextval("))
+        self.category == NUMERIC_CATEGORY
+            && self.default.as_ref().is_some_and(|it| it.starts_with("nextval("))
     }
 
-    /// Whether it records the writing transaction.
+    /// Whether it is an `xid8` column that defaults to the ID of the inserting transaction.
     pub(super) fn is_writer(&self) -> bool {
         self.type_oid == XID8 && self.default.as_deref() == Some("pg_current_xact_id()")
     }
 
-    /// A status column without explicit values must start as NULL and accept `now()`. Otherwise every row looks delivered.
+    /// Fails unless this column can be a status column without configured values. It must accept `now()`, and start as
+    /// NULL, because every row would otherwise look delivered.
     pub(super) fn check_null_means_unsent(&self, table: &TableName) -> Result<(), Failure> {
         let problem = match self {
             Self { is_nullable: false, .. } => "is NOT NULL",
-            Self { default: Some(it), .. } if it != "NULL" && !it.starts_with("NULL::") => {
+            Self { default: Some(default), .. }
+                if default != "NULL" && !default.starts_with("NULL::") =>
+            {
                 "has a default"
             }
-            Self { category: 'D' | 'S', .. } => return Ok(()),
+            Self { category: DATE_TIME_CATEGORY | STRING_CATEGORY, .. } => return Ok(()),
             _ => "cannot hold a timestamp",
         };
+
         let column = escape_identifier(&self.name);
-        let quoted = serde_json::Value::from(&*self.name);
-        let values = |values: &str| {
+        let yaml_name = serde_json::Value::from(&*self.name);
+        let configure_values = |values: &str| {
             format!(
-                "in the settings of table `{table}`, name its values: `mark: {{column: {quoted}, {values}}}`"
+                "in the settings of table `{table}`, name its values: `mark: {{column: {yaml_name}, {values}}}`"
             )
         };
         let fix = match self.category {
-            'B' => values("unsent: false, sent: true"),
-            'D' => format!(
+            BOOLEAN_CATEGORY => configure_values("unsent: false, sent: true"),
+            DATE_TIME_CATEGORY => format!(
                 "`ALTER TABLE {} ALTER {column} DROP NOT NULL, ALTER {column} DROP DEFAULT`, and set it to NULL in undelivered rows",
                 table.sql()
             ),
-            _ => values("unsent: VALUE, sent: VALUE"),
+            _ => configure_values("unsent: VALUE, sent: VALUE"),
         };
         Err(Failure::fixable(format!(
             "status column `{}` of `{table}` {problem}, but the relay reads rows where it is NULL and sets it to the delivery time", self.name

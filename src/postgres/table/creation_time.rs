@@ -1,4 +1,7 @@
-//! The columns by which a row is compared with its receipt.
+//! Describes the two columns by which a row is matched with its receipt: the event ID and the creation time.
+//!
+//! A receipt holds digests of both values. The audit stores a *signature* of the columns, a text of their names and
+//! types, to notice a migration after which existing rows no longer match their receipts.
 
 use postgres_protocol::escape::escape_identifier;
 
@@ -8,14 +11,17 @@ use crate::outbox::types;
 use crate::primitives::timestamp::Timestamp;
 
 const TIMES: [u32; 2] = [types::TIMESTAMPTZ, types::TIMESTAMP];
-/// How far a local time can be ahead of UTC, in microseconds.
+/// The fractional digits of a timestamp column that declares no precision.
+const DEFAULT_TIMESTAMP_PRECISION: i32 = 6;
+/// How far a local time can be ahead of UTC: 14 hours.
 const LARGEST_OFFSET: i64 = 14 * 3_600_000_000;
 
 /// The column that says when a row was inserted.
 #[derive(Clone, Debug)]
 pub struct CreationTime {
+    /// The quoted name of the column.
     pub sql: String,
-    /// How far its values can be ahead of the real time, in microseconds.
+    /// How far its values can be ahead of the real time, because a `timestamp` without time zone may hold local time.
     pub lead: i64,
 }
 
@@ -28,27 +34,36 @@ impl Table {
         })
     }
 
-    /// Changes whenever a row may no longer match its receipt. `None` if rows cannot be compared with receipts: nothing
-    /// tells an updated old row from a new one, or the ID is a timestamp, which `pgoutbox.parked` formats differently.
+    /// Returns the signature of both columns, which changes whenever a row may no longer match its receipt.
+    ///
+    /// Returns `None` if rows cannot be compared with receipts. Either there is no creation time to distinguish an updated
+    /// old row from a new one, or the ID column is missing or is a timestamp, which `pgoutbox.parked` formats differently.
     pub fn receipt_columns(&self) -> Option<String> {
-        self.column(&self.id).filter(|it| !TIMES.contains(&it.type_oid))?;
+        let id_column = self.column(&self.id)?;
+        if TIMES.contains(&id_column.type_oid) {
+            return None;
+        }
+
         let time = self.creation_column()?;
-        // A lower precision rounds the stored times.
-        let precision = time.modifier.filter(|it| *it >= 0).unwrap_or(6);
+        // The precision is part of the signature, because lowering it rounds the stored times.
+        let precision =
+            time.modifier.filter(|digits| *digits >= 0).unwrap_or(DEFAULT_TIMESTAMP_PRECISION);
         Some(format!("{}/{}:{}:{precision}", self.id_signature(), time.name, time.type_oid))
     }
 
-    /// Changes whenever the text of a row's ID may have changed.
+    /// Returns the signature of the ID column, which changes whenever the text of a row's ID may have changed.
     pub fn id_signature(&self) -> String {
-        let widest = match self.column(&self.id).map_or(0, |it| it.type_oid) {
+        // Widening the type keeps the text, so it must keep the signature. A missing column has the type OID 0.
+        let widest_type = match self.column(&self.id).map_or(0, |it| it.type_oid) {
             types::INT2 | types::INT4 => types::INT8,
             types::VARCHAR => types::TEXT,
             other => other,
         };
-        format!("{}:{widest}", self.id)
+        format!("{}:{widest_type}", self.id)
     }
 
-    /// The type that converts another spelling of an ID, such as an uppercase UUID, to the one in its receipt.
+    /// Returns the SQL type to which an ID that a user typed, such as an uppercase UUID, is cast to get the spelling in
+    /// its receipt. Returns `None` if the ID is compared as it is.
     pub fn id_type(&self) -> Option<&'static str> {
         match self.column(&self.id)?.type_oid {
             types::UUID => Some("uuid"),
@@ -64,7 +79,7 @@ impl Table {
 }
 
 impl CreationTime {
-    /// The lowest value that proves that a row was inserted at or after `time`.
+    /// Returns the lowest value of the column that proves that a row was inserted at or after `time`.
     pub fn surely_after(&self, time: Timestamp) -> Timestamp {
         Timestamp::from_micros(time.as_micros().saturating_add(self.lead))
     }

@@ -1,4 +1,7 @@
-//! Recognizes one event in the WAL, in its table and in `pgoutbox.parked`, where its positions differ.
+//! Identifies an event by a *digest*, a 64-bit hash of its table's name and its values.
+//!
+//! An event has different positions in the WAL, in its table and in `pgoutbox.parked`, but the same digest. The sources
+//! use digests to avoid sending an event again that a backfill has sent, or that is already parked.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -7,7 +10,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use super::page::KEPT_VALUE;
 use crate::outbox::{OutboxEvent, RoleSource, Shape, Value};
 
-/// A multiset of digests. They are never stored.
+/// A multiset of digests, which maps each to its number of occurrences. Digests are never persisted.
 #[derive(Clone, Debug, Default)]
 pub struct Digests(HashMap<u64, u32>);
 
@@ -26,7 +29,7 @@ impl Digests {
         true
     }
 
-    /// The same for an event.
+    /// Removes one occurrence of the digest of `event`. Returns whether there was one.
     pub fn take(&mut self, event: &OutboxEvent) -> bool {
         !self.0.is_empty() && self.remove(digest(event))
     }
@@ -43,19 +46,23 @@ impl Digests {
 impl FromIterator<u64> for Digests {
     fn from_iter<I: IntoIterator<Item = u64>>(digests: I) -> Self {
         let mut all = Self::default();
-        digests.into_iter().for_each(|digest| all.insert(digest));
+        for digest in digests {
+            all.insert(digest);
+        }
         all
     }
 }
 
-/// The indexes of the columns that make up an event. The others may be updated, added or omitted from the publication.
+/// Returns the indexes of the columns in a digest: those with a role, and the creation time. The other columns are left
+/// out, because they may be updated, added or omitted from the publication.
 pub fn digest_columns(shape: &Shape) -> impl Iterator<Item = usize> {
     let column =
         |role: &RoleSource| if let RoleSource::Column(index) = role { Some(*index) } else { None };
     shape.roles.iter().filter_map(column).chain(shape.created_at)
 }
 
-/// A large value counts by its length, which is all that an oversized event keeps of it.
+/// Computes the digest of `event`. Only the length of a large value is hashed, because an event over `max_event_size`
+/// keeps nothing else of such a value.
 pub fn digest(event: &OutboxEvent) -> u64 {
     let mut hasher = DefaultHasher::new();
     (&event.shape.schema, &event.shape.table).hash(&mut hasher);
@@ -64,6 +71,7 @@ pub fn digest(event: &OutboxEvent) -> u64 {
             Some(Value::Text(text)) if text.len() <= KEPT_VALUE => text.hash(&mut hasher),
             Some(Value::Text(text)) => hasher.write_u64(text.len() as u64),
             Some(Value::Omitted(length)) => hasher.write_u64(length.into()),
+            // A NULL or absent value is hashed as an impossible length.
             _ => hasher.write_u64(u64::MAX),
         }
     }

@@ -1,35 +1,37 @@
-//! Fences in-memory progress to the server process that it was read from.
+//! Detects that the server has restarted or failed over since the relay read its progress.
 //!
-//! A promoted standby that lagged, or a server after a crash, reuses transaction IDs. A snapshot from before would count
-//! their rows as published, so it must be neither used nor written there.
+//! A promoted standby that lagged, or a server after a crash, reuses transaction IDs. An earlier snapshot would count the
+//! rows of those transactions as processed, so it must be neither used nor stored there. The statements that read rows or
+//! write the state therefore include the condition of a [`ServerRun`].
 
 use crate::postgres::client::{SqlSession, is_lasting};
 use crate::postgres::replication::quote::literal;
 use crate::primitives::failure::Failure;
 use crate::primitives::sabotage::{self, Fault};
 
-/// The code of the failure after which only the stored state can be trusted.
+/// The code of the failure that reports a restart or failover, after which only the stored state can be trusted.
 pub const RESTARTED: &str = "restarted";
 
 const STARTED: &str = "extract(epoch FROM pg_postmaster_start_time())";
-/// A backend crash keeps the postmaster, but resets the statistics.
+/// Reveals a backend crash, which keeps the postmaster running, but resets the statistics.
 const STATISTICS: &str = "extract(epoch FROM pg_stat_get_bgwriter_stat_reset_time())";
 
 const DOING: &str = "identifying the server";
 
-/// One run of one server.
+/// One run of one server, from its start to its stop or crash. It holds an SQL condition that is true only in that run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Incarnation(String);
 
 impl Incarnation {
-    /// Call it outside a transaction and before reading state: behind a pooler, the server can change between statements.
+    /// Identifies the current run of the server. Call this outside a transaction and before reading the state: behind a
+    /// pooler, the server can change between statements.
     pub async fn read(session: &SqlSession) -> Result<Self, Failure> {
         match Self::by(session, &format!("concat({STARTED}, '/', {STATISTICS})")).await {
-            // Managed services may refuse the statistics function.
+            // Managed services may permanently deny the statistics function.
             Err(failure) if is_lasting(&failure) => {
                 Self::by(session, &format!("{STARTED}::text")).await
             }
-            read => read,
+            result => result,
         }
     }
 
@@ -38,7 +40,7 @@ impl Incarnation {
         Ok(Self::new(expression, row.get(0)))
     }
 
-    /// The incarnation in which the SQL `expression` has this value.
+    /// Returns the run in which the SQL `expression` has this value.
     pub fn new(expression: &str, value: &str) -> Self {
         match sabotage::active(Fault::IgnoreIncarnation) {
             true => Self("true".to_owned()),
@@ -46,19 +48,20 @@ impl Incarnation {
         }
     }
 
-    /// An SQL condition that holds only in this incarnation.
+    /// Returns an SQL condition that holds only in this run.
     pub fn condition(&self) -> &str {
         &self.0
     }
 
-    /// Fails unless the condition was true.
-    pub fn check(holds: bool) -> Result<(), Failure> {
+    /// Fails with [`RESTARTED`] unless `is_same_run`, which is what a query returned for [`Self::condition`].
+    pub fn check(is_same_run: bool) -> Result<(), Failure> {
         let message = "the server may have lost transactions: it restarted or failed over; resuming from `pgoutbox.relay`";
-        if holds { Ok(()) } else { Err(Failure::transient(message).code(RESTARTED)) }
+        if is_same_run { Ok(()) } else { Err(Failure::transient(message).code(RESTARTED)) }
     }
 
-    /// Fails unless `session` is connected to this incarnation.
+    /// Fails unless `session` is connected to this run of the server.
     pub async fn verify(&self, session: &SqlSession) -> Result<(), Failure> {
-        Self::check(session.query_one(DOING, &format!("SELECT {}", self.0), &[]).await?.get(0))
+        let row = session.query_one(DOING, &format!("SELECT {}", self.0), &[]).await?;
+        Self::check(row.get(0))
     }
 }

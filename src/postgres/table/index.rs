@@ -1,10 +1,13 @@
-//! The indexes by which the relay finds rows.
+//! Defines the indexes that polling and backfills need, and checks whether a table has them.
+//!
+//! `init` creates a missing index, and `check` recommends it.
 
 use super::{Mark, Table};
 use crate::postgres::client::SqlSession;
 use crate::primitives::failure::Failure;
 
-// By the predicate's parse tree, because deparsing it would wait for a lock on the table.
+/// Finds whether table `$1` has a valid partial index with column `$2` in its predicate, or a full one that starts with it.
+/// It searches the predicate's parse tree for the column number, because deparsing would wait for a lock on the table.
 const IS_INDEXED: &str = "\
 SELECT EXISTS (
            SELECT FROM pg_index JOIN pg_attribute ON attrelid = indrelid AND attname = $2
@@ -13,38 +16,42 @@ SELECT EXISTS (
 FROM pg_class AS class
 WHERE class.oid = $1";
 
+/// An index that a table should have.
 #[derive(Clone, Debug)]
 pub struct Index {
-    /// The column for [`Table::has_index`].
+    /// The column to pass to [`Table::has_index`] to find out whether such an index exists.
     pub column: String,
     /// The text after the table's name in `CREATE INDEX`.
     pub keys: String,
 }
 
 impl Table {
-    /// Whether an index starts with `column`, or has it in its predicate. A dropped table needs none.
+    /// Returns whether an index starts with `column`, or has it in its predicate. Returns true for a dropped table, which
+    /// needs no index.
     pub async fn has_index(&self, session: &SqlSession, column: &str) -> Result<bool, Failure> {
         let doing = "checking for an index";
         let row = session.query_opt(doing, IS_INDEXED, &[&self.oid, &column]).await?;
         Ok(row.is_none_or(|row| row.get(0)))
     }
 
-    /// The index that finds new rows, by `mark` or else by transaction.
-    pub fn index(&self, mark: Option<&Mark>) -> Option<Index> {
-        let Some(mark) = mark else {
+    /// Returns the index that finds new rows by `status_column`, or else by their transaction ID and identity columns.
+    /// Returns `None` if the table lacks those two.
+    pub fn index(&self, status_column: Option<&Mark>) -> Option<Index> {
+        let Some(status_column) = status_column else {
             let (xid, order) = self.transaction_columns()?;
             return Some(Index { column: self.xid.clone()?, keys: format!("({xid}, {order})") });
         };
-        // All shards use one index.
-        let filter = self.filter.as_ref().filter(|_| self.shard_key.is_none());
+
+        // All shards use one index, so it must not include the row filter of one of them.
+        let filter = if self.shard_key.is_none() { self.filter.as_ref() } else { None };
         let filter = filter.map(|it| format!(" AND {it}")).unwrap_or_default();
         let order = self.mark_index_order();
-        let is_unsent = mark.is_unsent();
-        let keys = format!("({order}) WHERE {is_unsent}{filter}");
-        Some(Index { column: mark.column.clone(), keys })
+        let is_unmarked = status_column.is_unsent();
+        let keys = format!("({order}) WHERE {is_unmarked}{filter}");
+        Some(Index { column: status_column.column.clone(), keys })
     }
 
-    /// The index for a long backfill.
+    /// Returns the index on the identity or serial column, which speeds up a long backfill.
     pub fn order_index(&self) -> Option<Index> {
         Some(Index { column: self.order.clone()?, keys: format!("({})", self.order_sql()?) })
     }
