@@ -1,7 +1,9 @@
-//! The rows whose status was neither `unsent` nor `sent` when the relay first saw that column, or stopped polling by it.
+//! Records a table's *leftovers*: the rows whose status was neither the configured `unsent` nor the `sent` value, such as
+//! `RETRY`, when the relay first saw the status column or stopped polling by it.
 //!
-//! Afterwards a snapshot defines what is published, and the slot brings only inserts. If such a row is set to `unsent`, it
-//! looks like a streamed row that awaits its mark. This record tells the two apart, so that it is neither marked nor deleted.
+//! From then on, a snapshot defines which rows are processed, and the slot delivers only inserts. If a leftover is later
+//! *reset*, that is, updated to `unsent`, nothing sends it, yet it looks like a delivered row that has yet to be marked.
+//! The record in the stored state distinguishes the two, so that a reset row is neither marked nor deleted.
 
 use postgres_protocol::escape::escape_identifier;
 use serde::{Deserialize, Serialize};
@@ -17,55 +19,69 @@ struct LeftoversRow {
     record: Leftovers,
 }
 
-/// From so many rows on, the record is an upper bound of the order column.
+/// With this many leftovers, the highest value of the order (identity or serial) column is recorded instead of their IDs.
 const LISTED_WITH_ORDER: usize = 1000;
-/// The same for the creation time, which a reset may change as well.
+/// With this many leftovers and no order column, their latest creation time is recorded instead of their IDs. That bound
+/// is less reliable, because a reset may change the creation time as well.
 const LISTED_WITH_TIME: usize = 50_000;
 
+/// One record of a table's leftovers.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Leftovers {
     rows: Rows,
-    /// The status column at that time, for relays that are configured without it.
+    /// The status column when the record was made, for relays that are configured without it.
     mark: Mark,
-    /// Unsent row versions before this transaction were sent or skipped.
+    /// A transaction ID. An `unsent` row with an earlier `xmin` was sent or skipped, and any other counts as reset.
     horizon: u64,
 }
 
+/// Identifies the leftovers by a list, or by the upper bound of a column if they are too many.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 enum Rows {
-    /// In lower case, as they are after a conversion to `uuid`.
+    /// The event IDs. They are in lower case, so that they still match after the column is converted to `uuid`.
     Ids(Vec<String>),
-    /// The highest value of the order column, as text. NULL if no row has one.
+    /// The highest value of the order column, as text. It is `None` if no row has one.
     MaxOrder(Option<String>),
+    /// The latest creation time, as text. It is `None` if no row has one.
     MaxCreatedAt(Option<String>),
 }
 
 impl Leftovers {
-    /// Scans the table. `None` without explicit status values.
+    /// Scans the table for its leftovers. Returns `None` unless its status column has configured values.
     ///
-    /// The result replaces the records in `earlier` that have lost their column. Their rows may have been reset, so it then
-    /// includes every unsent row.
+    /// The result replaces the records in `earlier` whose bounding column was dropped. Their rows may have been reset, so
+    /// the result then includes every `unsent` row, and keeps their oldest `horizon`.
     pub async fn read(
         session: &SqlSession,
         table: &Table,
         earlier: &[Self],
     ) -> Result<Option<Self>, Failure> {
-        let Some((other, mark)) = OtherStatus::of(table).zip(Mark::of(table)?) else {
+        let Some((other_status, status_column)) = OtherStatus::of(table).zip(Mark::of(table)?)
+        else {
             return Ok(None);
         };
-        let lost = earlier.iter().filter(|it| !it.applies_to(table)).map(|it| it.horizon).min();
-        let record = Self::of_rows(table, &mark, &other.with_reset(lost.map(|_| mark.is_unsent())));
+
+        let obsolete_records = earlier.iter().filter(|record| !record.applies_to(table));
+        let inherited_horizon = obsolete_records.map(|record| record.horizon).min();
+        let possibly_reset =
+            if inherited_horizon.is_some() { Some(status_column.is_unsent()) } else { None };
+        let record = Self::of_rows(table, &status_column, &other_status.with_reset(possibly_reset));
+
         let doing = format!("reading the status values of `{}`", table.name);
         let sql = format!("SELECT {record} AS record");
         let LeftoversRow { record: found } = session.fetch_one(&doing, Limits::SCAN, &sql).await?;
-        Ok(Some(Self { horizon: lost.unwrap_or(found.horizon), ..found }))
+        Ok(Some(Self { horizon: inherited_horizon.unwrap_or(found.horizon), ..found }))
     }
 
-    /// An SQL expression for the table's leftovers as JSON; NULL without explicit status values.
+    /// Returns an SQL expression for the table's leftovers as JSON. It is NULL without configured status values.
     pub fn sql(table: &Table) -> String {
-        let found = OtherStatus::of(table).zip(Mark::of(table).ok().flatten());
-        found.map_or("NULL".to_owned(), |(other, mark)| Self::of_rows(table, &mark, &other))
+        match (OtherStatus::of(table), Mark::of(table)) {
+            (Some(other_status), Ok(Some(status_column))) => {
+                Self::of_rows(table, &status_column, &other_status)
+            }
+            _ => "NULL".to_owned(),
+        }
     }
 
     /// Whether the table still has the column that identifies the rows.
@@ -77,53 +93,72 @@ impl Leftovers {
         }
     }
 
-    fn of_rows(table: &Table, mark: &Mark, other: &OtherStatus) -> String {
-        let rows = format!("FROM {} WHERE {}", table.name.sql(), other.condition());
-        let bound = table.order_sql().map(|order| ("max_order", order, LISTED_WITH_ORDER));
-        let bound =
-            bound.or(table.created_at_sql().map(|time| ("max_created_at", time, LISTED_WITH_TIME)));
-        let (limit, many) = bound.map_or_else(Default::default, |(key, column, most)| {
-            let bound = format!("(SELECT json_build_object('{key}', max({column})::text) {rows})");
-            (format!("LIMIT {most}"), format!("WHEN count(*) = {most} THEN {bound}"))
-        });
+    /// Returns an SQL expression that builds the JSON form of a record for the rows that `other_status` selects.
+    fn of_rows(table: &Table, status_column: &Mark, other_status: &OtherStatus) -> String {
+        let rows = format!("FROM {} WHERE {}", table.name.sql(), other_status.condition());
+        let order_bound = table.order_sql().map(|order| ("max_order", order, LISTED_WITH_ORDER));
+        let time_bound =
+            table.created_at_sql().map(|time| ("max_created_at", time, LISTED_WITH_TIME));
+        let (limit, when_too_many) = match order_bound.or(time_bound) {
+            Some((variant, column, id_limit)) => {
+                let bound =
+                    format!("(SELECT json_build_object('{variant}', max({column})::text) {rows})");
+                (format!("LIMIT {id_limit}"), format!("WHEN count(*) = {id_limit} THEN {bound}"))
+            }
+            // Without a column to bound them, all IDs are listed.
+            None => (String::new(), String::new()),
+        };
+
+        // The query lists the IDs, or computes the bound if the list reaches its limit. `WHEN false` keeps the `CASE`
+        // valid if `when_too_many` is empty.
         format!(
             "(SELECT json_build_object(
                   'horizon', {} -> 'horizon', 'mark', {}::json,
-                  'rows', CASE WHEN false THEN NULL {many} ELSE json_build_object('ids', coalesce(array_agg(id), '{{}}')) END)
+                  'rows', CASE WHEN false THEN NULL {when_too_many} ELSE json_build_object('ids', coalesce(array_agg(id), '{{}}')) END)
               FROM (SELECT lower(concat({})) AS id {rows} {limit}) AS found)",
             Progress::NOW,
-            literal(&serde_json::json!(mark).to_string()),
+            literal(&serde_json::json!(status_column).to_string()),
             escape_identifier(&table.id)
         )
     }
 
-    /// An SQL condition for those that have been set to `unsent` since. Never NULL.
+    /// Returns an SQL condition, which is never NULL, for the leftovers that have been reset. Returns `None` if the record
+    /// is empty or the table has no valid status column.
     pub fn reset_rows(&self, table: &Table) -> Option<String> {
-        let is_reset = self.is_reset(&Mark::of(table).ok()??);
+        let Ok(Some(status_column)) = Mark::of(table) else { return None };
+        let is_reset = self.is_reset(&status_column);
         Some(format!("(({} AND {is_reset}) IS TRUE)", self.includes(table)?))
     }
 
-    /// An SQL condition for those that still have another status or were reset, by the recorded column. Never NULL.
+    /// Returns an SQL condition, which is never NULL, for the leftovers that still have another status or were reset. It
+    /// uses the recorded status column. Returns `None` if that column is gone or the record is empty.
     pub fn undecided_rows(&self, table: &Table) -> Option<String> {
-        let mark = Some(&self.mark).filter(|mark| table.has_column(&mark.column))?;
-        let is_other = format!("({} OR {}) IS NOT TRUE", mark.is_sent(), mark.is_unsent());
+        let status_column = &self.mark;
+        if !table.has_column(&status_column.column) {
+            return None;
+        }
+
+        let is_other =
+            format!("({} OR {}) IS NOT TRUE", status_column.is_sent(), status_column.is_unsent());
         Some(format!(
             "(({} AND ({is_other} OR {})) IS TRUE)",
             self.includes(table)?,
-            self.is_reset(mark)
+            self.is_reset(status_column)
         ))
     }
 
-    fn is_reset(&self, mark: &Mark) -> String {
+    /// Returns an SQL condition for the `unsent` rows that were written at or after `horizon`.
+    fn is_reset(&self, status_column: &Mark) -> String {
         let is_updated = Progress { horizon: self.horizon, ..Progress::default() }.is_recent();
-        format!("{} AND {is_updated}", mark.is_unsent())
+        format!("{} AND {is_updated}", status_column.is_unsent())
     }
 
-    /// An SQL condition for the recorded rows; `None` if there are none. Without its bounding column, any row may be one.
+    /// Returns an SQL condition for the recorded rows, or `None` if there are none. If the bounding column was dropped,
+    /// any row may be a leftover, so the condition is `true`.
     fn includes(&self, table: &Table) -> Option<String> {
         let up_to = |column: Option<String>, max: &Option<String>| {
             let max = max.as_deref().map_or("NULL".to_owned(), literal);
-            column.map_or("true".to_owned(), |it| format!("({it} <= {max} OR {it} IS NULL)"))
+            column.map_or("true".to_owned(), |name| format!("({name} <= {max} OR {name} IS NULL)"))
         };
         match &self.rows {
             Rows::Ids(ids) => (!ids.is_empty()).then(|| {
@@ -138,15 +173,15 @@ impl Leftovers {
         }
     }
 
-    /// Adds it to `all`, or merges it into a record of the same rows.
-    pub fn add_to(self, all: &mut Vec<Self>) {
-        match all.iter_mut().find(|known| known.rows == self.rows) {
+    /// Adds this record to `records`, or merges it into a record of the same rows.
+    pub fn add_to(self, records: &mut Vec<Self>) {
+        match records.iter_mut().find(|known| known.rows == self.rows) {
             Some(known) => known.horizon = known.horizon.min(self.horizon),
-            None => all.push(self),
+            None => records.push(self),
         }
     }
 
-    /// The same in a logical copy of the database, which has other transaction IDs.
+    /// Adapts the record to a logical copy of the database. Transaction IDs differ there, so any `unsent` leftover counts as reset.
     pub fn in_copy(&self) -> Self {
         Self { horizon: 0, ..self.clone() }
     }

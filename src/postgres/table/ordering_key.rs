@@ -1,4 +1,6 @@
-//! A row's ordering key in SQL.
+//! Builds SQL expressions for a row's ordering key and event ID.
+//!
+//! Resends, backfills and the store use them to group rows by key on the server, without reading the rows.
 
 use postgres_protocol::escape::escape_identifier;
 
@@ -8,27 +10,34 @@ use crate::postgres::replication::quote::literal;
 use crate::routing::{KeyColumns, KeyPart, Ordering};
 
 impl Table {
+    /// Returns the rule that derives the ordering key from a row of this table.
     pub fn ordering(&self) -> Ordering {
         Ordering::new(&self.shape, &self.config.order_by)
     }
 
-    /// An SQL expression for a 64-bit hash of these columns. A row without a key has the hash of its ID.
+    /// Returns an SQL expression for a 64-bit hash of the columns of `key`. A row without an ordering key gets the hash of
+    /// its event ID, with a different seed, so that it forms a group of its own.
     pub fn key_hash(&self, key: &KeyColumns) -> String {
         let list = |parts: &[KeyPart]| {
             parts.iter().map(|it| key_part(&self.shape, it)).collect::<Vec<_>>().join(", ")
         };
-        let whole = format!("hashtextextended(ROW({})::text, 0)", list(&key.parts));
-        let alone = format!("hashtextextended({}, 1)", self.id_text());
+        let key_hash = format!("hashtextextended(ROW({})::text, 0)", list(&key.parts));
+        let id_hash = format!("hashtextextended({}, 1)", self.id_text());
+        // A row has no ordering key if all the parts in this list are NULL. Without a list, every row has one.
         match key.needed.as_deref() {
-            None => whole,
-            Some([]) => alone,
+            None => key_hash,
+            Some([]) => id_hash,
             Some(needed) => {
-                format!("CASE num_nonnulls({}) WHEN 0 THEN {alone} ELSE {whole} END", list(needed))
+                format!(
+                    "CASE num_nonnulls({}) WHEN 0 THEN {id_hash} ELSE {key_hash} END",
+                    list(needed)
+                )
             }
         }
     }
 
-    /// The same for the ordering key, unless it has a member of a column that may hold invalid JSON.
+    /// Returns [`Self::key_hash_sql`] for the table's ordering key, or `None` if evaluating it could raise an error. That
+    /// is so if the key uses a JSON member of a column that is not `jsonb`, and may therefore hold invalid JSON.
     pub fn infallible_key_hash(&self) -> Option<String> {
         let key = self.ordering().columns();
         let is_safe = |part: &KeyPart| {
@@ -38,7 +47,7 @@ impl Table {
         key.parts.iter().all(is_safe).then(|| self.key_hash(&key))
     }
 
-    /// An SQL expression for the event ID as pgoutput sends it.
+    /// Returns an SQL expression for the event ID as pgoutput sends it.
     pub fn id_text(&self) -> String {
         match self.shape.role(Role::Id) {
             &RoleSource::Column(column) => {
@@ -50,17 +59,20 @@ impl Table {
     }
 }
 
+/// Returns an SQL expression for one part of a key: a column, or the text of the JSON member at `path` in it.
 pub fn key_part(shape: &Shape, KeyPart { column, path }: &KeyPart) -> String {
     let column = escape_identifier(shape.columns.get(*column).map_or("", |it| &it.name));
     if path.is_empty() {
         return column;
     }
-    // Unlike `#>>`, this never takes a name for an array index.
+    // The path is followed with `->`, because `#>>` would take a numeric name for an array index. The final `#>>` with an
+    // empty path only converts the member to text.
     let members: String = path.iter().map(|name| format!(" -> {}::text", literal(name))).collect();
     format!("(({column}::json{members}) #>> '{{}}')")
 }
 
-/// A column's value as pgoutput sends it: that is not always what a cast gives.
+/// Returns an SQL expression for a column's value as pgoutput sends it, or NULL. `concat` calls the type's output
+/// function, whose result can differ from that of a cast to `text`.
 pub fn output_text(column: &str) -> String {
     format!("CASE num_nulls({column}) WHEN 0 THEN concat({column}) END")
 }

@@ -1,5 +1,8 @@
-//! Rows whose status is neither `unsent` nor `sent`, such as those that an earlier poller left in `RETRY`. Nothing shows
-//! whether they were delivered, so retention keeps them until an operator decides.
+//! Finds the rows with an *other status*: a value in the status column that is neither the configured `unsent` nor the
+//! `sent` value, such as `RETRY` from an application's earlier poller.
+//!
+//! Nothing shows whether they were delivered, so retention keeps them until an operator decides. `init` and `check`
+//! report them.
 
 use std::time::Duration;
 
@@ -18,50 +21,57 @@ use crate::primitives::unit::counted;
 /// One of the most frequent other statuses, with totals over all of them.
 #[derive(Deserialize)]
 struct StatusValue {
+    /// The value as an SQL literal, shortened to 40 characters.
     quoted: String,
     total_rows: u64,
     has_more_values: bool,
 }
 
-/// Further values are not listed.
+/// How many distinct status values a message lists.
 const LISTED: usize = 5;
 
-/// All texts are SQL.
+/// Selects one table's rows with an other status. All names and values are already quoted for SQL.
 #[derive(Clone, Debug)]
 pub struct OtherStatus {
     table: String,
     column: String,
     unsent: String,
     sent: String,
-    /// Conditions for rows that had such a status, and were set to `unsent` when that no longer sent them.
+    /// SQL conditions for further rows to include. These had an other status, and were reset to `unsent` while the relay
+    /// was not polling by the status column, so the reset did not send them.
     reset: Vec<String>,
 }
 
 impl OtherStatus {
-    /// `None` unless the table has a status column with explicit values.
+    /// Returns `None` unless the table has a status column with configured values.
     pub fn of(table: &Table) -> Option<Self> {
-        let Mark { column, values } = Mark::of(table).ok()??;
+        let Ok(Some(Mark { column, values })) = Mark::of(table) else { return None };
         let [unsent, sent] = values?.map(|value| literal(&value));
         let table = table.name.sql();
         let column = escape_identifier(&column);
         Some(Self { table, column, unsent, sent, reset: Vec::new() })
     }
 
-    /// Includes the rows that meet one of these conditions, which come from [`super::Leftovers::reset_rows`].
+    /// Also selects the reset rows that meet one of these conditions, which come from [`super::Leftovers::reset_rows`].
     pub fn with_reset(self, reset: impl IntoIterator<Item = String>) -> Self {
         Self { reset: reset.into_iter().collect(), ..self }
     }
 
-    /// An SQL condition for the rows. Never NULL.
+    /// Returns an SQL condition for the selected rows. It is never NULL.
     pub fn condition(&self) -> String {
         let Self { column, unsent, sent, reset, .. } = self;
-        let other = format!("({column} IN ({unsent}, {sent})) IS NOT TRUE");
-        reset.iter().fold(other, |all, reset| format!("({all} OR {reset})"))
+        let mut condition = format!("({column} IN ({unsent}, {sent})) IS NOT TRUE");
+        for is_reset in reset {
+            condition = format!("({condition} OR {is_reset})");
+        }
+        condition
     }
 
-    /// `20 rows whose status is 'RETRY' or NULL`. `None` if there are none, or if the table cannot be scanned within 3 s.
+    /// Describes the rows for a message, such as `20 rows whose status is 'RETRY' or NULL`. Returns `None` if there are
+    /// none, or if the table cannot be scanned within 3 s.
     pub async fn describe(&self, session: &SqlSession) -> Result<Option<String>, Failure> {
         let Self { table, column, .. } = self;
+        // The query returns the most frequent values. Its window functions also count those beyond the `LIMIT`.
         let sql = format!(
             "SELECT quote_nullable(left({column}::text, 40)) AS quoted, (sum(count(*)) OVER ())::bigint AS total_rows,
                     count(*) OVER () > {LISTED} AS has_more_values
@@ -76,10 +86,12 @@ impl OtherStatus {
                 }
                 rows => rows?,
             };
+
         let Some(first) = rows.first() else { return Ok(None) };
-        let values = rows.iter().map(|row| row.quoted.as_str());
-        let values: Vec<_> =
-            values.chain(first.has_more_values.then_some("another value")).collect();
+        let mut values: Vec<_> = rows.iter().map(|row| row.quoted.as_str()).collect();
+        if first.has_more_values {
+            values.push("another value");
+        }
         Ok(Some(format!(
             "{} whose status is {}",
             counted(first.total_rows, "row"),
@@ -87,12 +99,14 @@ impl OtherStatus {
         )))
     }
 
-    /// Makes the rows unsent.
+    /// Sets the status of the rows to `unsent`.
     pub async fn reset(&self, session: &SqlSession) -> Result<(), Failure> {
+        // The prefix restores the role's own `search_path`, on which the application's triggers may rely.
         let sql = format!("{TRIGGER_PATH}{}", self.update(&self.unsent));
         session.execute("resetting status values", Limits::SCAN, &sql).await
     }
 
+    /// Returns the fix that tells an operator how to send the rows, or to accept them as sent.
     pub fn fix(&self, mode: SourceMode) -> String {
         let accept = self.update(&self.sent);
         match mode {
@@ -102,7 +116,7 @@ impl OtherStatus {
                     self.update(&self.unsent)
                 )
             }
-            // An update is not an event.
+            // The WAL source sends only inserts, so updating the status would not send the rows.
             SourceMode::Wal => format!(
                 "send those that are undelivered with `{RESEND} --id ID`, with --only if the table has no order (setting them to {} does not send them); then treat all as sent: `{accept}`",
                 self.unsent

@@ -1,8 +1,15 @@
-//! One page of a table's new rows, read by one short statement.
+//! Reads one page of a table's rows with one short statement, for polling, backfills, resends and commands.
 //!
-//! The server itself sees to it that the page is neither long nor large: a row's values may take a gigabyte. First it
-//! takes rows, whose values it has not unpacked yet; of them those that are small as they are stored; and then those whose
-//! texts fit. The texts are those of the types' output functions, as pgoutput sends them, which a cast is not always.
+//! A row's values may take a gigabyte, so the server limits the page before it sends anything:
+//!
+//! 1. The caller's query selects a limited number of rows, without detoasting their values.
+//! 2. The page is cut where the stored sizes of the rows exceed the byte limit.
+//! 3. The remaining values are converted to text, and the page is cut again by the sizes of the texts.
+//!
+//! The texts come from the types' output functions, as in pgoutput. A cast to `text` can give a different result.
+//!
+//! In this module, a row's *place* is the integer sort key that the caller's query assigns to it. The rows with the
+//! lowest place are always returned, however large they are, so that the reader makes progress.
 
 use std::sync::Arc;
 
@@ -15,64 +22,74 @@ use crate::outbox::{OutboxEvent, Tuple, Value};
 use crate::postgres::client::{Limits, SqlSession};
 use crate::primitives::failure::Failure;
 
-/// Of an event that is too large, values up to this size are kept.
+/// The size up to which the values of an oversized event are kept. Only the length of a larger value is read.
 pub const KEPT_VALUE: usize = 8 * 1024;
 
 /// The code of the failure when a table no longer matches its description.
 pub const CHANGED: &str = "changed";
 
-/// Columns of the row that ends a page's result. Every other row has more.
+/// How many columns the *check row* has, which follows the rows of a page. It says whether the server run and the table
+/// are unchanged, and holds [`PageQuery::extra`]. Every other row has more columns.
 const CHECK_COLUMNS: usize = 3;
 
-/// The rows of a page.
+/// The index of the table's first column in a result row. It follows the place and the transaction ID.
+const FIRST_VALUE_INDEX: usize = 2;
+
+// Three more columns follow those of the table. Their indexes are these offsets plus the table's number of columns.
+const VALUE_LENGTHS_OFFSET: usize = 2;
+const SELECTED_COUNT_OFFSET: usize = 3;
+const IDENTITY_OFFSET: usize = 4;
+
+/// The query for one page.
 #[derive(Debug)]
 pub struct PageQuery {
-    /// A query with the columns of [`select`]. Rows that share a place are never split between pages.
+    /// A query that starts with [`select_rows_sql`]. Rows that share a place are never split between pages.
     pub rows: String,
-    /// An SQL expression to evaluate while the table is locked.
+    /// An SQL expression that the caller wants evaluated after the rows are read, while the table is still locked.
     pub extra: String,
     pub statement_limits: Limits,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub struct PageLimits {
+    /// The number of rows in a full page. The caller's query must apply this limit.
     pub rows: usize,
     pub bytes: usize,
-    /// A larger event keeps only its small values.
+    /// The size above which an event is oversized, and keeps only its small values.
     pub event: usize,
 }
 
 #[derive(Debug, Default)]
 pub struct RowPage {
     pub rows: Vec<PolledRow>,
-    /// How many there were before some were left out for their size.
+    /// How many rows the query selected, before the page was cut to the byte limit.
     pub found: usize,
     /// The value of [`PageQuery::extra`].
     pub extra: String,
 }
 
 impl RowPage {
-    /// The last place, if rows were left out after it.
+    /// Returns the place of the last row, if the byte limit cut off later rows.
     pub fn cut_at(&self) -> Option<i128> {
-        self.rows.last().filter(|_| self.rows.len() < self.found).map(|row| row.place)
+        let last = self.rows.last()?;
+        let was_cut = self.rows.len() < self.found;
+        was_cut.then_some(last.place)
     }
 
-    /// The last place, if more rows may follow.
+    /// Returns the place of the last row, if more rows may follow because the page is full or was cut.
     pub fn continues_after(&self, limits: PageLimits) -> Option<i128> {
-        self.cut_at().or(self
-            .rows
-            .last()
-            .filter(|_| self.found >= limits.rows)
-            .map(|row| row.place))
+        let is_full = self.found >= limits.rows;
+        if is_full { self.rows.last().map(|row| row.place) } else { self.cut_at() }
     }
 }
 
 #[derive(Debug)]
 pub struct PolledRow {
-    /// Its sort key.
+    /// The sort key that the query assigned to the row.
     pub place: i128,
+    /// The ID of the writing transaction, from the table's `xid8` column or else from `xmin`.
     pub xid: u32,
-    /// See [`Table::identity`].
+    /// The text by which the row is found again to be marked, if the query selected one.
     pub identity: Option<String>,
     pub event: OutboxEvent,
 }
@@ -82,63 +99,73 @@ impl PageQuery {
         Self { rows, extra: "NULL".to_owned(), statement_limits: Limits::PAGE }
     }
 
-    /// Even an empty page is checked against the description and the server: it proves that there are no rows.
+    /// Reads the page. Fails if the table no longer matches its description, or if `server_run` is given and the server
+    /// has restarted. Even an empty page is checked, because callers take it as proof that there are no rows.
     pub async fn read(
         self,
         session: &SqlSession,
         table: &Table,
-        incarnation: Option<&Incarnation>,
+        server_run: Option<&Incarnation>,
         limits: PageLimits,
     ) -> Result<RowPage, Failure> {
         let Self { rows, extra, statement_limits } = self;
         let doing = format!("polling `{}`", table.name);
-        let types: Vec<_> = table
+        let expected_types: Vec<_> = table
             .columns
             .iter()
             .map(|column| format!("{}:{}", column.number, column.own_type))
             .collect();
+        // The second statement returns the check row. It compares the column numbers and types with the expected ones.
         let sql = format!(
             "{};
              SELECT {}, {} AND string_agg(concat(attnum, ':', atttypid), ',' ORDER BY attnum) = '{}', {extra}
              FROM pg_attribute WHERE attrelid = '{}' AND attnum > 0 AND NOT attisdropped",
             statement(table, &rows, limits),
-            incarnation.map_or("true", Incarnation::condition),
+            server_run.map_or("true", Incarnation::condition),
             table.is_same(),
-            types.join(","),
+            expected_types.join(","),
             table.oid
         );
         let changed =
             || Failure::transient(format!("{doing}: its columns have changed")).code(CHANGED);
+
         // Rows are converted while the server sends the next ones. The checks come last.
         let mut page = RowPage::default();
         let mut checks = None;
-        let mut is_valid = true;
-        let take = |row: &SimpleQueryRow| {
+        let mut all_rows_parsed = true;
+        let on_row = |row: &SimpleQueryRow| {
             if row.len() == CHECK_COLUMNS {
-                checks = Some([0, 1].map(|column| row.get(column) == Some("t")));
+                let is_same_run = row.get(0) == Some("t");
+                let is_same_table = row.get(1) == Some("t");
+                checks = Some((is_same_run, is_same_table));
                 row.get(2).unwrap_or_default().clone_into(&mut page.extra);
             } else if let Some(polled) = polled_row(table, row) {
-                page.found =
-                    row.get(table.columns.len() + 3).and_then(|it| it.parse().ok()).unwrap_or(0);
+                let selected_count = row.get(table.columns.len() + SELECTED_COUNT_OFFSET);
+                page.found = selected_count.and_then(|count| count.parse().ok()).unwrap_or(0);
                 page.rows.push(polled);
             } else {
-                is_valid = false;
+                all_rows_parsed = false;
             }
             Ok(())
         };
-        session.each_text(&doing, statement_limits, &sql, take).await?;
-        let strange =
+        session.each_text(&doing, statement_limits, &sql, on_row).await?;
+
+        let unexpected_result =
             || Failure::fixable(format!("{doing}: unexpected query result")).code(CHANGED);
-        let [is_here, is_same] = checks.ok_or_else(strange)?;
-        Incarnation::check(is_here)?;
-        if !is_same {
+        let (is_same_run, is_same_table) = checks.ok_or_else(unexpected_result)?;
+        Incarnation::check(is_same_run)?;
+        if !is_same_table {
             return Err(changed());
         }
-        is_valid.then_some(page).ok_or_else(strange)
+        if !all_rows_parsed {
+            return Err(unexpected_result());
+        }
+        Ok(page)
     }
 }
 
-/// `SELECT … FROM table` for a [`PageQuery`]. `place` is an SQL expression for an integer sort key.
+/// Returns the `SELECT … FROM table` of a [`PageQuery`], which names the table's columns `c0`, `c1` and so on.
+/// `place` and `identity` are SQL expressions for those fields of [`PolledRow`].
 pub fn select(table: &Table, place: &str, identity: Option<&str>) -> String {
     let columns = table.columns.iter().enumerate();
     let columns: Vec<_> =
@@ -154,65 +181,77 @@ pub fn select(table: &Table, place: &str, identity: Option<&str>) -> String {
     )
 }
 
+/// Converts a result row of [`page_sql`]. Returns `None` if its place or transaction ID is not a number.
 fn polled_row(table: &Table, row: &SimpleQueryRow) -> Option<PolledRow> {
-    let columns = table.shape.columns.len();
-    // `{12,NULL,90000}`
-    let lengths = row.get(columns + 2).map(|lengths| lengths.trim_matches(['{', '}']));
+    let column_count = table.shape.columns.len();
+    // Only an oversized event has the lengths of its values, as an array such as `{12,NULL,90000}`.
+    let lengths = row
+        .get(column_count + VALUE_LENGTHS_OFFSET)
+        .map(|lengths| lengths.trim_matches(['{', '}']));
     let lengths: Vec<Option<u32>> = lengths
         .into_iter()
         .flat_map(|it| it.split(','))
         .map(|length| length.parse().ok())
         .collect();
-    let value = |index: usize| match (row.get(index + 2), lengths.get(index)) {
+    let value = |index: usize| match (row.get(FIRST_VALUE_INDEX + index), lengths.get(index)) {
         (Some(text), _) => Value::Text(text.as_bytes()),
         (None, Some(Some(length))) => Value::Omitted(*length),
         (None, _) => Value::Null,
     };
-    let tuple = Tuple::from_values((0..columns).map(value));
+    let tuple = Tuple::from_values((0..column_count).map(value));
     Some(PolledRow {
         place: row.get(0)?.parse().ok()?,
         xid: row.get(1)?.parse().ok()?,
-        identity: row.get(columns + 4).map(str::to_owned),
+        identity: row.get(column_count + IDENTITY_OFFSET).map(str::to_owned),
         event: OutboxEvent { shape: Arc::clone(&table.shape), tuple },
     })
 }
 
-fn statement(table: &Table, found: &str, limits: PageLimits) -> String {
-    let PageLimits { bytes, event, .. } = limits;
-    let each = |column: &dyn Fn(usize, ValueLength) -> String| {
+/// Wraps `rows_query` in the statement that applies the size limits.
+fn statement(table: &Table, rows_query: &str, limits: PageLimits) -> String {
+    let PageLimits { bytes: max_page_bytes, event: max_event_bytes, .. } = limits;
+    let select_list = |expression_for: &dyn Fn(usize, ValueLength) -> String| {
         let columns = table.columns.iter().map(TableColumn::length).enumerate();
-        columns.map(|(n, length)| column(n, length)).collect::<Vec<_>>().join(", ")
+        columns.map(|(n, length)| expression_for(n, length)).collect::<Vec<_>>().join(", ")
     };
-    let sum = |size: &str| {
+    // Columns of a fixed size (`Short`) do not count towards a row's size.
+    let row_size_sql = |size_function: &str| {
         let columns = table.columns.iter().map(TableColumn::length).enumerate();
         let long = columns.filter(|(_, length)| *length != ValueLength::Short);
-        let sizes = long.map(|(n, _)| format!(" + coalesce({size}(c{n}), 0)"));
+        let sizes = long.map(|(n, _)| format!(" + coalesce({size_function}(c{n}), 0)"));
         format!("0{}", sizes.collect::<String>())
     };
-    let texts = each(&|n, length| match length {
+
+    // Strings (`Stored`) can be measured as they are. The other long types (`Printed`) are converted to text first.
+    let texts = select_list(&|n, length| match length {
         ValueLength::Printed => {
             format!("CASE num_nulls(c{n}) WHEN 0 THEN concat(c{n}) END AS c{n}")
         }
         ValueLength::Short | ValueLength::Stored => format!("c{n}"),
     });
-    let values = each(&|n, length| match length {
+    // The large values of an oversized event are replaced with NULL.
+    let values = select_list(&|n, length| match length {
         ValueLength::Short => format!("c{n}"),
         ValueLength::Stored | ValueLength::Printed => {
-            format!("CASE WHEN size <= {event} OR octet_length(c{n}) <= {KEPT_VALUE} THEN c{n} END")
+            format!(
+                "CASE WHEN size <= {max_event_bytes} OR octet_length(c{n}) <= {KEPT_VALUE} THEN c{n} END"
+            )
         }
     });
-    let lengths = each(&|n, length| match length {
+    let lengths = select_list(&|n, length| match length {
         ValueLength::Short => "NULL::integer".to_owned(),
         ValueLength::Stored | ValueLength::Printed => format!("octet_length(c{n})"),
     });
-    // `OFFSET 0` has each value printed once, and keeps the order known, so that the rows need no second sort.
+
+    // `stored` and `texts` cut the page by the running total of the stored sizes, and the rest by that of the text sizes.
+    // `OFFSET 0` makes the server convert each value only once, and keeps the order known, which avoids a second sort.
     format!(
-        "WITH found AS MATERIALIZED ({found}
+        "WITH found AS MATERIALIZED ({rows_query}
          ), stored AS (
              SELECT *, sum({}) OVER (ORDER BY place) AS total FROM found
          ), texts AS (
              SELECT place, writer, identity, {texts} FROM stored
-             WHERE total <= {bytes} OR place = (SELECT min(place) FROM found)
+             WHERE total <= {max_page_bytes} OR place = (SELECT min(place) FROM found)
              OFFSET 0
          ), sized AS (
              SELECT *, {} AS size FROM texts
@@ -220,13 +259,13 @@ fn statement(table: &Table, found: &str, limits: PageLimits) -> String {
              SELECT *, sum(size) OVER (ORDER BY place) AS total FROM sized
          )
          SELECT place, writer, {values},
-                CASE WHEN size > {event} THEN ARRAY[{lengths}]::text END,
+                CASE WHEN size > {max_event_bytes} THEN ARRAY[{lengths}]::text END,
                 (SELECT count(*) FROM found),
                 identity
          FROM summed
-         WHERE total <= {bytes} OR place = (SELECT min(place) FROM found)
+         WHERE total <= {max_page_bytes} OR place = (SELECT min(place) FROM found)
          ORDER BY place",
-        sum("pg_column_size"),
-        sum("octet_length"),
+        row_size_sql("pg_column_size"),
+        row_size_sql("octet_length"),
     )
 }

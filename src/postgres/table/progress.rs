@@ -1,4 +1,12 @@
-//! The definition of "published" that every command shares (docs/internals/design.md).
+//! Defines which rows of a table are processed, in SQL that the relay and all commands share.
+//!
+//! A [`Progress`] *covers* a row, which makes it processed, if one of these holds:
+//!
+//! - Its snapshot sees the row's `xid` column, which holds the ID of the inserting transaction.
+//! - The row's `xmin` precedes the *progress horizon*.
+//! - The row is within the *baseline*, which bounds the old rows whose `xid` is NULL or comes from another server.
+//!
+//! docs/internals/design.md has examples.
 
 use postgres_protocol::escape::escape_identifier;
 use serde::{Deserialize, Serialize};
@@ -13,17 +21,19 @@ use crate::primitives::sabotage::{self, Fault};
 pub struct Progress {
     /// Covers the rows whose `xid` column is visible in it.
     pub snapshot: PgSnapshot,
-    /// Covers the row versions of all earlier transactions, whatever their `xid` column says. Polling never advances it,
-    /// because it finds rows by that column alone. 0 covers none.
+    /// The progress horizon, a transaction ID. It covers the row versions of all earlier transactions, whatever their `xid`
+    /// column says. Polling never advances it, because it finds rows by that column alone. A horizon of 0 covers nothing.
     pub horizon: u64,
-    /// Covers the rows that only the horizon covered, even after their `xmin` has changed. It belongs to one table.
+    /// Keeps the rows that only the horizon covered processed after their `xmin` changes. It is valid for one table only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub baseline: Option<Box<Baseline>>,
 }
 
 impl Progress {
-    /// An SQL expression for everything that the statement sees, as JSON. Transactions of other databases cannot write
-    /// to an outbox table, so they do not hold the horizon back.
+    /// An SQL expression for the progress of the statement's own snapshot, as JSON.
+    ///
+    /// The horizon is the oldest running transaction, or else the snapshot's `xmax`. Transactions of other databases cannot
+    /// write to an outbox table, so they do not hold it back.
     pub const NOW: &str = "\
 (SELECT json_build_object('snapshot', now::text, 'horizon', coalesce(
      (SELECT min(running::text::bigint) FROM pg_snapshot_xip(now) AS running
@@ -33,25 +43,25 @@ impl Progress {
      pg_snapshot_xmax(now)::text::bigint))
  FROM pg_current_snapshot() AS now)";
 
-    /// Everything committed so far.
+    /// Reads the progress of the server's current snapshot, which sees everything committed so far.
     pub async fn now(session: &SqlSession) -> Result<Self, Failure> {
         let doing = "reading a snapshot";
         let row = session.query_one(doing, &format!("SELECT {}::text", Self::NOW), &[]).await?;
         serde_json::from_str(row.get(0)).map_err(|error| Failure::definite(doing).cause(error))
     }
 
-    /// Everything that `snapshot` sees.
+    /// Returns the progress of a read of all rows that `snapshot` sees. Its horizon is the snapshot's `xmin`.
     pub fn of(snapshot: PgSnapshot) -> Self {
         let horizon = if snapshot.is_empty() { 0 } else { snapshot.xmin() };
         Self { horizon, ..Self::polled(snapshot) }
     }
 
-    /// The rows whose `xid` column is visible in `snapshot`.
+    /// Returns a progress without a horizon, which covers only the rows whose `xid` column is visible in `snapshot`.
     pub fn polled(snapshot: PgSnapshot) -> Self {
         Self { snapshot, ..Self::default() }
     }
 
-    /// The later of two results, both of which hold.
+    /// Combines two valid progress values by taking the later snapshot, the later horizon and the larger baseline.
     pub fn max(&self, other: &Self) -> Self {
         let later = if other.snapshot.covers(&self.snapshot) { other } else { self };
         let baseline = self.baseline.iter().chain(&other.baseline).max_by_key(|it| it.extent());
@@ -62,17 +72,18 @@ impl Progress {
         }
     }
 
-    /// What both cover.
+    /// Returns a progress that covers only rows that both cover.
     pub fn min(&self, other: &Self) -> Self {
         let snapshot = self.snapshot.intersection(&other.snapshot);
-        let baseline = self.baseline.clone().filter(|_| self.baseline == other.baseline);
+        let baseline = if self.baseline == other.baseline { self.baseline.clone() } else { None };
         Self { snapshot, horizon: self.horizon.min(other.horizon), baseline }
     }
 
-    /// An SQL condition for the rows that are not covered. It is never NULL, and can use an index on the `xid` column.
+    /// Returns an SQL condition for the rows that are not covered. It is never NULL, and can use an index on the `xid` column.
     pub fn unpublished(&self, table: &Table) -> String {
-        let Some(xid) = table.xid.as_deref().filter(|_| !self.snapshot.is_empty()) else {
-            return self.is_new(table);
+        let xid = match &table.xid {
+            Some(xid) if !self.snapshot.is_empty() => xid,
+            _ => return self.is_new(table),
         };
         let xid = escape_identifier(xid);
         format!(
@@ -82,7 +93,7 @@ impl Progress {
         )
     }
 
-    /// An SQL condition for the rows that neither the horizon nor the baseline covers.
+    /// Returns an SQL condition for the rows that neither the horizon nor the baseline covers.
     pub fn is_new(&self, table: &Table) -> String {
         match self.baseline.as_ref().and_then(|baseline| baseline.covers(table)) {
             Some(is_old) => format!("({} AND ({is_old}) IS NOT TRUE)", self.is_recent()),
@@ -90,12 +101,13 @@ impl Progress {
         }
     }
 
-    /// The horizon by which rows are judged.
+    /// Returns the horizon, unless a test's sabotage disables it.
     pub fn effective_horizon(&self) -> u64 {
         if sabotage::active(Fault::IgnoreHorizon) { 0 } else { self.horizon }
     }
 
-    /// An SQL condition for row versions from the horizon on. After a wraparound it also holds for some ancient rows.
+    /// Returns an SQL condition for the rows whose `xmin` is between the horizon and the server's next transaction ID.
+    /// After a wraparound, it also holds for some very old rows.
     pub fn is_recent(&self) -> String {
         match self.effective_horizon() {
             0 => "true".to_owned(),
@@ -106,7 +118,7 @@ impl Progress {
         }
     }
 
-    /// An SQL expression for the distance of a recent row version from the horizon, in transactions.
+    /// Returns an SQL expression for the number of transactions from the horizon to a row's `xmin`, modulo 2^32.
     pub fn version(&self) -> String {
         format!("((xmin::text::bigint - {}) & {})", self.horizon, u32::MAX)
     }

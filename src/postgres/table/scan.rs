@@ -1,7 +1,10 @@
 //! Reads a table by ranges of blocks, for retention, the audit and `verify`.
 //!
-//! This needs no index, and each statement is short, so no snapshot holds VACUUM back. A rewrite moves rows between blocks, so
-//! it fails the scan.
+//! This needs no index, and each statement is short, so no snapshot holds VACUUM back. The length of the range adapts to
+//! how long each *step* takes, from the first read of a range to the move to the next. A table rewrite moves rows between
+//! blocks, so it fails the scan.
+//!
+//! A *file* is the heap of a plain table, a partition or an inheritance child.
 
 mod files;
 
@@ -20,10 +23,12 @@ use crate::primitives::failure::Failure;
 
 const MIN_BLOCKS: u64 = 8;
 const FIRST_BLOCKS: u64 = 64;
-/// The range grows after a shorter step, and shrinks after a longer one.
-const STEP_TIME: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(200));
+/// The range doubles after a step that took less than this.
+const FAST_STEP_TIME: Duration = Duration::from_millis(50);
+/// The range is halved after a step that took longer than this.
+const SLOW_STEP_TIME: Duration = Duration::from_millis(200);
 
-// Only a TID range scan reads just the requested blocks.
+/// The settings that force a TID range scan, the only plan that reads just the requested blocks.
 const PLAN: Limits = Limits::INHERITED
     .with(Switch::NoRowSecurity)
     .with(Switch::TidScan)
@@ -37,20 +42,21 @@ const PLAN: Limits = Limits::INHERITED
 pub struct ScanLimits {
     pub lock_timeout: Duration,
     pub statement_timeout: Duration,
-    /// Over all partitions.
+    /// The most blocks that one statement reads, summed over all partitions.
     pub max_blocks: u64,
 }
 
-/// Call [`BlockScan::read`] and [`BlockScan::advance`] until [`BlockScan::is_done`].
+/// A scan in progress. Call [`BlockScan::read`] and [`BlockScan::advance`] in turn until [`BlockScan::is_done`].
 #[derive(Debug)]
 pub struct BlockScan {
     table: Arc<Table>,
     limits: ScanLimits,
-    /// The first one is in progress.
+    /// The segments that remain to be read. The first one is in progress.
     segments: VecDeque<ScanSegment>,
-    /// The current range of blocks.
+    /// The first block of the current range.
     start: u64,
     length: u64,
+    /// When the current range was first read. It is `None` until then.
     step_began: Option<Instant>,
     total_bytes: u64,
 }
@@ -59,6 +65,7 @@ pub struct BlockScan {
 #[derive(Debug)]
 struct ScanSegment {
     files: Vec<TableFile>,
+    /// Selects the rows to return from these files.
     rows: Condition,
 }
 
@@ -85,12 +92,15 @@ impl BlockScan {
         filter: &Condition,
         limits: ScanLimits,
     ) -> Result<Self, Failure> {
-        let rows_of = |file: &TableFile| Some(Condition::in_table(file.oid).and(&select(file)?));
-        let selected: Vec<_> = files
-            .iter()
-            .filter(|it| it.bytes > 0)
-            .filter_map(|it| Some((it, rows_of(it)?)))
-            .collect();
+        let mut selected = Vec::new();
+        for file in files {
+            if file.bytes > 0
+                && let Some(rows) = select(file)
+            {
+                selected.push((file, Condition::in_table(file.oid).and(&rows)));
+            }
+        }
+
         let oids: Vec<_> = selected.iter().map(|(file, _)| file.oid).collect();
         let segments = match files::constraints(session, table, &oids).await? {
             Some(constraints) => selected
@@ -128,47 +138,53 @@ impl BlockScan {
     }
 
     pub fn remaining_bytes(&self) -> u64 {
-        let starts = std::iter::once(self.start).chain(std::iter::repeat(0));
-        let segments = self.segments.iter().zip(starts);
-        segments
-            .flat_map(|(it, start)| it.files.iter().map(move |file| file.bytes_from(start)))
-            .sum()
+        let mut bytes = 0;
+        for (index, segment) in self.segments.iter().enumerate() {
+            // Only the first segment is partly read.
+            let next_block = if index == 0 { self.start } else { 0 };
+            for file in &segment.files {
+                bytes += file.bytes_from(next_block);
+            }
+        }
+        bytes
     }
 
-    /// From 0 to 1.
+    /// Returns the fraction of the bytes that have been scanned, from 0 to 1.
     pub fn fraction_done(&self) -> f64 {
         1.0 - self.remaining_bytes() as f64 / self.total_bytes.max(1) as f64
     }
 
-    /// The limits of a statement that uses [`BlockScan::current_rows`].
+    /// Returns the timeouts and planner settings for a statement that uses [`BlockScan::current_rows`].
     pub fn statement_limits(&self) -> Limits {
         let ScanLimits { lock_timeout, statement_timeout, .. } = self.limits;
         PLAN.with_lock(lock_timeout).with_statement(statement_timeout)
     }
 
-    /// The selected rows of the current range.
+    /// Returns the condition for the selected rows of the current range. It is false once the scan is done.
     pub fn current_rows(&self) -> Condition {
         let start = self.start;
         let end = self.start + self.length;
         let range = Condition::from_sql(format!("ctid >= '({start},0)' AND ctid < '({end},0)'"));
-        Condition::any(self.segments.front().map(|it| range.and(&it.rows)))
+        let rows_in_range = self.segments.front().map(|segment| range.and(&segment.rows));
+        // Without a segment, this is an empty disjunction, which is false.
+        Condition::any(rows_in_range)
     }
 
-    /// Evaluates `columns` for the current range.
+    /// Selects `columns` from the rows of the current range, and passes each result row to `on_row`.
     pub async fn read(
         &mut self,
         session: &SqlSession,
         columns: &[Expression],
-        take: impl FnMut(&SimpleQueryRow) -> Result<(), Failure>,
+        on_row: impl FnMut(&SimpleQueryRow) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         self.step_began.get_or_insert_with(Instant::now);
         let name = &self.table.name;
         let columns = Expression::list(columns);
         let sql = format!("SELECT {columns} FROM {} WHERE {}", name.sql(), self.current_rows());
-        session.each_text(&format!("reading `{name}`"), self.statement_limits(), &sql, take).await
+        session.each_text(&format!("reading `{name}`"), self.statement_limits(), &sql, on_row).await
     }
 
-    /// Shortens the current range by this factor. Returns false if it is already the shortest.
+    /// Shortens the current range by `factor`, but at least by half. Returns false if it is already the shortest.
     pub fn shrink(&mut self, factor: u64) -> bool {
         let before = self.length;
         self.set_length(before / factor.max(2));
@@ -180,21 +196,23 @@ impl BlockScan {
         let Some(ScanSegment { files, .. }) = self.segments.front() else { return Ok(()) };
         let took = self.step_began.take().map(|it| it.elapsed()).unwrap_or_default();
         self.start += self.length;
-        if files.iter().all(|it| it.bytes_from(self.start) == 0) {
+        let is_segment_done = files.iter().all(|file| file.bytes_from(self.start) == 0);
+        if is_segment_done {
             files::check_unmoved(session, &self.table, files).await?;
             self.segments.pop_front();
             self.start = 0;
-        } else if took < STEP_TIME.0 {
+        } else if took < FAST_STEP_TIME {
             self.set_length(self.length * 2);
-        } else if took > STEP_TIME.1 {
+        } else if took > SLOW_STEP_TIME {
             self.set_length(self.length / 2);
         }
         Ok(())
     }
 
+    /// Sets the length of the range to `blocks`, within the limits, and resets the timing of the step.
     fn set_length(&mut self, blocks: u64) {
-        let files = self.segments.front().map_or(0, |it| it.files.len() as u64).max(1);
-        self.length = blocks.min(self.limits.max_blocks / files).max(MIN_BLOCKS);
+        let file_count = self.segments.front().map_or(0, |it| it.files.len() as u64).max(1);
+        self.length = blocks.min(self.limits.max_blocks / file_count).max(MIN_BLOCKS);
         self.step_began = None;
     }
 }

@@ -1,43 +1,49 @@
-//! Sequences whose values may not follow the order of the inserts.
+//! Explains why the sequence of an identity or serial column may not follow the order of the inserts.
+//!
+//! Polling and backfills sort rows by that column, so the checks warn about such a sequence.
 
 use serde::Deserialize;
 
 use crate::postgres::replication::quote::TableName;
 
+/// A sequence whose `INCREMENT` or `CACHE` is not 1.
 #[derive(Clone, Debug, Deserialize)]
 pub struct UnorderedSequence {
-    /// The number of the column that uses it.
+    /// The `attnum` of the column that uses the sequence.
     pub(super) column: i16,
-    /// As SQL.
+    /// The name of the sequence, quoted for SQL.
     name: String,
     increment: i64,
     cache: i64,
 }
 
 impl UnorderedSequence {
-    /// What is wrong with it, and the fix.
-    pub fn problem(&self, table: &TableName, has_seq: bool) -> (String, String) {
+    /// Returns what is wrong with the sequence, and the fix. `has_seq_column` says that the table already has a column
+    /// named `seq`, so that a new one needs another name.
+    pub fn problem(&self, table: &TableName, has_seq_column: bool) -> (String, String) {
         let Self { name, increment, cache, .. } = self;
-        // An application that allocates blocks depends on the increment, so the table needs another column.
-        let column = if has_seq { "outbox_seq" } else { "seq" };
-        let add = format!(
+        // The fix adds a column instead of changing the increment, because an application that allocates blocks of IDs
+        // depends on the increment.
+        let column = if has_seq_column { "outbox_seq" } else { "seq" };
+        let add_column_fix = format!(
             "`ALTER TABLE {} ADD COLUMN {column} bigserial`, and grant its writers USAGE on the new sequence (this \
              rewrites the table under an exclusive lock; drain the relay first)",
             table.sql()
         );
         match increment {
+            // The increment is correct, so the cache is the problem.
             1 => (
                 format!(
                     "sequence `{name}` has CACHE {cache}, so each connection takes a block of values"
                 ),
                 format!("`ALTER SEQUENCE {name} CACHE 1`"),
             ),
-            ..=0 => (format!("sequence `{name}` descends"), add),
+            ..=0 => (format!("sequence `{name}` descends"), add_column_fix),
             _ => (
                 format!(
                     "sequence `{name}` has INCREMENT BY {increment}, so each application instance may take a block of values"
                 ),
-                add,
+                add_column_fix,
             ),
         }
     }

@@ -1,4 +1,7 @@
-//! The row predicate of a shard.
+//! Builds the SQL predicate that selects one shard's rows, from a hash of the *shard column*.
+//!
+//! The predicate serves as the row filter of the shard's publication, and in its queries. The shard column must be part of
+//! the ordering key, so that all events of a key belong to one shard.
 
 use postgres_protocol::escape::escape_identifier;
 use serde::{Deserialize, Serialize};
@@ -10,25 +13,27 @@ use crate::outbox::{Role, RoleSource, Shape, types};
 use crate::postgres::replication::quote::TableName;
 use crate::primitives::failure::Failure;
 
-/// What assigns a table's rows to shards.
+/// The column and the hash function that assign a table's rows to shards.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct ShardKey {
     pub column: String,
     /// `pg_attribute.attnum`.
     number: i16,
-    /// Hash partitioning depends on these functions, so their results do not change between server versions.
+    /// The name of PostgreSQL's hash function for the column's type. Hash partitioning depends on these functions, so
+    /// their results do not change between server versions.
     pub function: String,
 }
 
 impl ShardKey {
-    /// Fails unless the shard column is part of the ordering key, and a row filter can hash it.
+    /// Determines a table's shard key. Fails unless the column is part of the ordering key, and a row filter can hash it.
     pub(super) fn of(
         sharding: &Sharding,
         config: &TableConfig,
         shape: &Shape,
         columns: &[TableColumn],
     ) -> Result<Self, Failure> {
-        let position = |name: &str| {
+        // The configuration can name a column by its role or by its own name.
+        let column_index = |name: &str| {
             let role = Role::ALL.into_iter().find(|role| role.name() == name);
             match role.map(|role| shape.role(role)) {
                 Some(RoleSource::Column(index)) => Some(*index),
@@ -36,47 +41,52 @@ impl ShardKey {
                 Some(RoleSource::Missing) | None => shape.column(name),
             }
         };
-        let wanted = sharding.column_of(config);
+        let shard_column = sharding.column_of(config);
         let table = TableName::from(config);
-        let refuse = |problem: &str| {
-            Failure::fixable(format!("shard column `{wanted}` of table `{table}` {problem}")).fix(
+        let invalid_column = |problem: &str| {
+            Failure::fixable(format!("shard column `{shard_column}` of table `{table}` {problem}")).fix(
                 "set `shard.column` to a text, uuid or integer column of the table's ordering key \
                  (`order_by`)",
             )
         };
-        let index = position(wanted);
+
+        let index = column_index(shard_column);
         let column =
-            index.and_then(|it| columns.get(it)).ok_or_else(|| refuse("does not exist"))?;
-        if config.ordering_key().into_iter().all(|part| position(part) != index) {
-            return Err(refuse("is not part of its ordering key"));
+            index.and_then(|it| columns.get(it)).ok_or_else(|| invalid_column("does not exist"))?;
+        if config.ordering_key().into_iter().all(|part| column_index(part) != index) {
+            return Err(invalid_column("is not part of its ordering key"));
         }
         if column.is_custom {
-            return Err(refuse(
+            return Err(invalid_column(
                 "has a domain or a user-defined collation, which a row filter cannot hash",
             ));
         }
+
         let function = match column.type_oid {
             types::TEXT | types::VARCHAR | types::BPCHAR => "hashtextextended",
             types::UUID => "uuid_hash_extended",
             types::INT2 | types::INT4 | types::INT8 => "hashint8extended",
-            _ => return Err(refuse("has an unsupported type")),
+            _ => return Err(invalid_column("has an unsupported type")),
         };
         Ok(Self { column: column.name.clone(), number: column.number, function: function.into() })
     }
 
-    /// An SQL condition that holds for exactly one shard. The mask avoids negative remainders; NULL belongs to shard 0.
-    pub fn predicate(&self, Shard { index, of }: Shard) -> String {
+    /// Returns the SQL condition for the rows of one shard. Every row meets that of exactly one shard: the mask, 2^31 - 1,
+    /// avoids negative remainders, and NULL belongs to shard 0.
+    pub fn predicate(&self, Shard { index, of: shard_count }: Shard) -> String {
         let function = &self.function;
         let column = escape_identifier(&self.column);
-        format!("(COALESCE({function}({column}, 0), 0) & 2147483647) % {of} = {index}")
+        format!("(COALESCE({function}({column}, 0), 0) & 2147483647) % {shard_count} = {index}")
     }
 
-    /// Whether both assign every row alike. A rename keeps the number; a column that replaces it has other values.
+    /// Whether both keys assign every row to the same shard. Columns are compared by `attnum`, because a renamed column
+    /// keeps its values, whereas a new column with the old name does not.
     pub fn agrees_with(&self, other: &Self) -> bool {
-        (&self.function, self.number) == (&other.function, other.number)
+        self.function == other.function && self.number == other.number
     }
 
-    /// The same key in a logical copy of the database, which keeps names but not numbers.
+    /// Adapts the key to `table` in a logical copy of the database, which keeps column names but not their numbers.
+    /// A missing column gets the number 0, which matches no column.
     #[must_use]
     pub fn in_copy(&self, table: &Table) -> Self {
         Self { number: table.column(&self.column).map_or(0, |it| it.number), ..self.clone() }

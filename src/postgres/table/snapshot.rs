@@ -1,4 +1,7 @@
-//! Which transactions a snapshot of the server's sees (PostgreSQL manual, "pg_snapshot Components"). Pure.
+//! Represents PostgreSQL's `pg_snapshot` type (see "pg_snapshot Components" in its manual), without I/O.
+//!
+//! The relay stores snapshots to record which transactions it has processed. A snapshot *sees* a transaction that had
+//! ended when the snapshot was taken. Transaction IDs have 64 bits here, so they do not wrap around.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -6,23 +9,25 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// The first ordinary transaction ID.
 const FIRST: u64 = 3;
 
-/// `xmin:xmax:running,…`: it sees every transaction before `xmax` but those that ran. The default sees none.
+/// A snapshot, whose text form is `xmin:xmax:running,…`. It sees every transaction before `xmax`, except those that were
+/// running. The default sees none.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct PgSnapshot {
     pub xmax: u64,
+    /// The transactions before `xmax` that were in progress, in ascending order.
     running: Vec<u64>,
 }
 
 impl PgSnapshot {
-    /// Sees exactly the transactions before `xid`.
+    /// Returns the snapshot that sees exactly the transactions before `xid`.
     pub fn before(xid: u64) -> Self {
         Self { xmax: xid, running: Vec::new() }
     }
 
+    /// Whether the snapshot sees no normal transaction.
     pub fn is_empty(&self) -> bool {
         self.xmax <= FIRST
     }
@@ -31,19 +36,19 @@ impl PgSnapshot {
         self.running.first().copied().unwrap_or(self.xmax)
     }
 
-    /// The whole number of a transaction that is in question now.
+    /// Widens a 32-bit transaction ID to 64 bits. The transaction must be from about the time of this snapshot.
     pub fn whole(&self, xid: u32) -> u64 {
-        // Those that are given out at one time differ by less than half of what 32 bits hold.
-        let low = u32::try_from(self.xmax & u64::from(u32::MAX)).unwrap_or_default();
-        let ahead = xid.wrapping_sub(low).cast_signed();
-        self.xmax.saturating_add_signed(ahead.into())
+        // IDs that are in use at the same time differ by less than 2^31, so the signed difference is their distance.
+        let xmax_low_bits = u32::try_from(self.xmax & u64::from(u32::MAX)).unwrap_or_default();
+        let distance = xid.wrapping_sub(xmax_low_bits).cast_signed();
+        self.xmax.saturating_add_signed(distance.into())
     }
 
     pub fn sees(&self, xid: u64) -> bool {
         xid < self.xmax && !self.running.contains(&xid)
     }
 
-    /// What ran here, and has ended according to a later snapshot.
+    /// Returns the transactions that this snapshot lists as running, and that have ended according to `later`.
     pub fn ended_by(&self, later: &Self) -> Vec<u64> {
         self.running.iter().copied().filter(|xid| later.sees(*xid)).collect()
     }
@@ -53,25 +58,25 @@ impl PgSnapshot {
         self.ended_until(other).next().is_none()
     }
 
-    /// Sees what both see.
+    /// Returns the snapshot that sees only the transactions that both see.
     pub fn intersection(&self, other: &Self) -> Self {
         let xmax = self.xmax.min(other.xmax);
         let running = self.running.iter().chain(&other.running).copied().filter(|xid| *xid < xmax);
         Self { xmax, running: running.collect::<BTreeSet<_>>().into_iter().collect() }
     }
 
-    /// Conditions in SQL for rows that it does not see, by their column `xid`. No row meets two of them, and each can use an
-    /// index.
-    pub fn unseen(&self, xid: &str) -> Vec<String> {
-        let mut conditions = vec![format!("{xid} >= '{}'", self.xmax)];
+    /// Returns SQL conditions that together select the rows whose transaction, in the quoted column `xid_column`, this
+    /// snapshot does not see. No row meets two of them, and each can use an index.
+    pub fn unseen(&self, xid_column: &str) -> Vec<String> {
+        let mut conditions = vec![format!("{xid_column} >= '{}'", self.xmax)];
         if !self.running.is_empty() {
             let running: Vec<_> = self.running.iter().map(u64::to_string).collect();
-            conditions.push(format!("{xid} = ANY ('{{{}}}')", running.join(",")));
+            conditions.push(format!("{xid_column} = ANY ('{{{}}}')", running.join(",")));
         }
         conditions
     }
 
-    /// The transactions that `later` sees and this one does not.
+    /// Returns the transactions that `later` sees and this snapshot does not.
     pub fn ended_until(&self, later: &Self) -> impl Iterator<Item = u64> {
         self.running.iter().copied().chain(self.xmax..later.xmax).filter(|xid| later.sees(*xid))
     }
@@ -139,11 +144,11 @@ mod tests {
 
     #[test]
     fn a_snapshot_covers_another_once_all_that_it_sees_has_ended() {
-        let slot = snapshot("7:10:7");
-        assert!(!snapshot("7:10:7,8").covers(&slot));
-        assert!(!snapshot("7:9:7").covers(&slot));
-        assert!(snapshot("7:10:7").covers(&slot));
-        assert!(snapshot("7:12:7,10").covers(&slot));
+        let other = snapshot("7:10:7");
+        assert!(!snapshot("7:10:7,8").covers(&other));
+        assert!(!snapshot("7:9:7").covers(&other));
+        assert!(snapshot("7:10:7").covers(&other));
+        assert!(snapshot("7:12:7,10").covers(&other));
     }
 
     #[test]
