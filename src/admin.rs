@@ -1,4 +1,4 @@
-//! The administrative commands, apart from parsing, prompting and printing.
+//! Implements the administrative commands. `cli` calls them, and does all parsing, prompting and printing.
 //!
 //! A command that changes the database has a read-only `plan` and an `apply`. Progress is reported through callbacks.
 

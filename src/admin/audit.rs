@@ -1,4 +1,7 @@
-//! `pgoutbox audit`: compares all published rows with their receipts, and accepts unaccounted ones.
+//! Implements `pgoutbox audit` for PostgreSQL, which compares all processed rows with their receipts.
+//!
+//! A processed row without a receipt is *unaccounted*, and retention keeps it. An operator can *accept* such rows, which
+//! gives them a receipt without sending them.
 
 use super::connection;
 use crate::config::{Config, PostgresConfig};
@@ -13,18 +16,22 @@ use crate::relay::receipt::{Disposition, FinalOutcome, Receipts};
 
 const APPLICATION_NAME: &str = "pgoutbox audit";
 
-/// Fails unless the relay's role can use the receipts.
+/// Prepares an audit. Fails unless the relay's database role can use the receipts.
 pub async fn open(config: &Config<PostgresConfig>) -> Result<Audit, Failure> {
     if config.source.slot.is_none() {
         return Err(Failure::configuration("`audit` requires `source.postgres.slot`"));
     }
     let settings = Settings::of(config)?;
     let session = connection::to_state(config, &settings, APPLICATION_NAME).await?;
+    // `None` checks the access of the connected role.
     if ReceiptAccess::read(&session, None).await? != ReceiptAccess::Ready {
         return Err(Failure::fixable("receipts are not enabled for this relay")
             .fix(format!("as an administrator: `{INIT} --url ADMIN`")));
     }
-    let session = RenewedSession::new(settings, APPLICATION_NAME.to_owned(), renew_after(None));
+
+    // A command has no `wal_sender_timeout` that would shorten the interval.
+    let renewal_interval = renew_after(None);
+    let session = RenewedSession::new(settings, APPLICATION_NAME.to_owned(), renewal_interval);
     Ok(Audit::new(session, &config.source))
 }
 
@@ -32,16 +39,19 @@ pub async fn open(config: &Config<PostgresConfig>) -> Result<Audit, Failure> {
 pub async fn accept(
     audit: &mut Audit,
     rows: &[UnaccountedRow],
-    by: String,
+    accepted_by: String,
     reason: String,
 ) -> Result<(), Failure> {
     let mut accepted = Receipts::default();
     let now = Timestamp::now();
-    let disposition = Disposition::new(FinalOutcome::Accepted, Some(by), Some(reason));
-    rows.iter().for_each(|row| {
+    let disposition = Disposition::new(FinalOutcome::Accepted, Some(accepted_by), Some(reason));
+    for row in rows {
+        // The schema is left empty, because `row.table` is already a qualified name.
         accepted.add_key(("", &row.table), row.key, row.created_at, &disposition, now);
-    });
-    let findings = audit.findings().await?;
-    receipts::insert(findings.session, findings.relay, accepted.batches()).await?;
-    findings.remove(rows).await
+    }
+
+    // Store the receipts, and then take the rows off the stored list of unaccounted rows.
+    let unaccounted = audit.findings().await?;
+    receipts::insert(unaccounted.session, unaccounted.relay, accepted.batches()).await?;
+    unaccounted.remove(rows).await
 }

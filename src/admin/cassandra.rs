@@ -1,4 +1,7 @@
-//! The commands for a Cassandra source, in the terms that the command line prints.
+//! Implements the commands for a Cassandra source. They return the same report types as PostgreSQL's, for `cli` to print.
+//!
+//! A Cassandra outbox divides its rows by topic, partition number and *bucket*, a period of time. A row's *offset* is its
+//! time-based UUID. A *group* is a relay with all its shards, like a consumer group.
 
 mod parked;
 mod resend;
@@ -32,7 +35,10 @@ use crate::report::finding::{Finding, Level};
 use crate::report::teardown::DropStep;
 use crate::routing::{Routed, Router};
 
-/// Fails at the first of the options that was given.
+/// The most buckets from which `check` reads a row for its sample.
+const MAX_SAMPLED_BUCKETS: usize = 50;
+
+/// Fails if an option was given that only PostgreSQL supports. Each pair is an option's name and whether it was given.
 fn refuse_options<const N: usize>(options: [(&str, bool); N]) -> Result<(), Failure> {
     match options.into_iter().find(|(_, is_given)| *is_given) {
         Some((option, _)) => Err(Failure::configuration(format!("`{option}` needs PostgreSQL"))),
@@ -55,7 +61,7 @@ fn setup_options(options: &InitOptions) -> Result<SetupOptions, Failure> {
     })
 }
 
-/// `init --print`.
+/// Returns the CQL script that `init --print` prints.
 pub fn script(cassandra: &CassandraConfig, options: &InitOptions) -> Result<String, Failure> {
     Ok(setup::script(cassandra, setup_options(options)?.create_table))
 }
@@ -65,11 +71,11 @@ pub async fn init(
     options: &InitOptions,
     observer: &mut dyn InitObserver,
 ) -> Result<(), Failure> {
-    let mut report = |verb: &str, what: &str| observer.report(verb, what);
+    let mut report = |verb: &str, object: &str| observer.report(verb, object);
     setup::init(cassandra, setup_options(options)?, &mut report).await
 }
 
-/// The source's findings, and the sinks and destinations of a sample of its rows.
+/// Checks the Cassandra source. Returns the findings, and a sample of its rows for the checks of the sinks.
 pub(super) async fn check(
     config: &Config,
     cassandra: &CassandraConfig,
@@ -80,6 +86,7 @@ pub(super) async fn check(
             return (vec![Finding::from_failure("Cassandra", &failure)], RowSample::default());
         }
     };
+
     let finding = |Check { subject, outcome }| match outcome {
         Outcome::Ok(message) => Finding::ok(subject, message),
         Outcome::Warning(failure) => {
@@ -87,7 +94,7 @@ pub(super) async fn check(
         }
         Outcome::Error(failure) => Finding::from_failure(subject, &failure),
     };
-    let (checks, heads) = connected.all_checks(config).await;
+    let (checks, bucket_heads) = connected.all_checks(config).await;
     let mut findings: Vec<Finding> = checks.into_iter().map(finding).collect();
     if cassandra.keep.is_none() {
         let subject = format!("table `{}.{}`", cassandra.keyspace, cassandra.table);
@@ -95,74 +102,83 @@ pub(super) async fn check(
         let fix = "add `retention: {keep: 7d}` to `source.cassandra`";
         findings.push(Finding::ok(subject, message).fix(fix));
     }
-    // A failure to read has its own finding.
-    (findings, sample(config, &connected.outbox, &heads).await.unwrap_or_default())
+
+    // A failure to read the sample is ignored, because the checks above report it.
+    (findings, sample(config, &connected.outbox, &bucket_heads).await.unwrap_or_default())
 }
 
-async fn sample(config: &Config, outbox: &Outbox, heads: &[Head]) -> Result<RowSample, Failure> {
+/// Reads and routes the rows that `bucket_heads` point to. Each head gives the offset of one row of a bucket.
+async fn sample(
+    config: &Config,
+    outbox: &Outbox,
+    bucket_heads: &[Head],
+) -> Result<RowSample, Failure> {
     let mut router = Router::new(config);
-    let mut found = HashSet::new();
+    let mut destinations = HashSet::new();
     let mut recent = Vec::new();
-    for head in heads.iter().filter(|head| outbox.config.topics.contains(&head.topic)).take(50) {
+    let configured_heads =
+        bucket_heads.iter().filter(|head| outbox.config.topics.contains(&head.topic));
+    for head in configured_heads.take(MAX_SAMPLED_BUCKETS) {
         let Some(offset) = head.offset else { continue };
         let bucket = Arc::new(Bucket {
             partition: head.partition,
             name: head.bucket.clone(),
             is_stray: false,
         });
-        let query = outbox.select(
-            Projection::Rows,
-            &head.topic,
-            &bucket,
-            (Offset::before(offset.time()), offset),
-            1,
-        );
+        let offset_range = (Offset::before(offset.time()), offset);
+        let row_limit = 1;
+        let query = outbox.select(Projection::Rows, &head.topic, &bucket, offset_range, row_limit);
         for cells in outbox.client.run(&outbox.name, &query, outbox.consistency).await?.rows {
             let row =
                 Row { id: RowId::new(offset, head.partition), bucket: Arc::clone(&bucket), cells };
-            let event = outbox.event(&head.topic, &row, None);
+            let extra_headers = None;
+            let event = outbox.event(&head.topic, &row, extra_headers);
             recent.push(event.clone());
             if let Routed::Deliver(event) = router.route(event, &Transaction::default()) {
-                found.insert((event.route, event.destination));
+                destinations.insert((event.route, event.destination));
             }
         }
     }
+
     Ok(RowSample {
-        destinations: found.into_iter().collect(),
+        destinations: destinations.into_iter().collect(),
         recent: Some(Ok(recent)),
         ..RowSample::default()
     })
 }
 
-/// One report per topic. `keep` overrides the configured period.
+/// Deletes the expired rows, and returns one report per topic. `keep` overrides the configured retention period.
 pub async fn clean(
     cassandra: &CassandraConfig,
     keep: Option<Duration>,
-    is_dry: bool,
+    dry_run: bool,
 ) -> Result<Vec<CleaningReport>, Failure> {
     let keep = keep.or(cassandra.keep).ok_or_else(|| {
         Failure::configuration("`source.cassandra.retention` is not configured")
             .fix(format!("`{CLEAN} --keep 3d`"))
     })?;
     let connected = Connected::open(cassandra).await?;
+    // `held` describes the expired rows that must stay, because a reader has not processed them.
     let report = |Cleaned { topic, rows, held }| CleaningReport {
         table: format!("topic {topic}"),
         rows,
         overdue: held.as_ref().map_or(0, |held| held.rows),
-        held_back: Vec::from_iter(held.map(|it| HeldBack {
-            by: it.by,
-            rows: it.rows,
-            fix: it.fix,
+        held_back: Vec::from_iter(held.map(|hold| HeldBack {
+            by: hold.by,
+            rows: hold.rows,
+            fix: hold.fix,
             reason: HoldReason::Unpublished,
         })),
         ..CleaningReport::default()
     };
-    Ok(retention::clean(&connected, keep, is_dry).await?.into_iter().map(report).collect())
+    Ok(retention::clean(&connected, keep, dry_run).await?.into_iter().map(report).collect())
 }
 
-/// What `drop` would do.
+/// The plan of `pgoutbox drop` for a group.
 pub struct GroupDrop {
+    /// What to delete. It is `None` if the group has no stored state.
     teardown: Option<Teardown>,
+    /// Why the drop must not proceed without `--force`.
     refusal: Option<Failure>,
     pub steps: Vec<DropStep>,
 }
@@ -175,14 +191,16 @@ impl GroupDrop {
         let mut steps = Vec::new();
         if let Some(teardown) = &teardown {
             refusal = if options.force { None } else { teardown.refusal().await? };
-            let why = "its consumers can resume from them; until they do, they hold back retention";
+            let reason_to_keep =
+                "its consumers can resume from them; until they do, they hold back retention";
             steps.push(DropStep::Drop(
                 format!("the state and parked events of group {}", teardown.group.name),
+                // The step needs no statement, because `Teardown::execute` does the deletion.
                 String::new(),
             ));
             steps.push(DropStep::Keep(
                 format!("its offsets in {}", cassandra.lock_table),
-                why.to_owned(),
+                reason_to_keep.to_owned(),
             ));
         }
         Ok(Self { teardown, refusal, steps })
@@ -191,6 +209,7 @@ impl GroupDrop {
     /// Fails if a relay is running or events would be lost, unless the drop is forced.
     pub fn check(&self) -> Result<(), Failure> {
         let Some(failure) = self.refusal.clone() else { return Ok(()) };
+        // The refusal's fix is worded so that the forced command completes it.
         let fix = format!("{} `{DROP} --force`", failure.known_fix().unwrap_or_default());
         Err(failure.fix(fix))
     }

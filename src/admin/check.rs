@@ -1,13 +1,14 @@
-//! What is checked before anything is read: by `run`, which stops at the first error, and by `check`, which prints a
-//! line for each finding and checks much more.
+//! Implements `pgoutbox check`, which examines the source, the routes and the sinks, and returns all findings.
 //!
-//! | | `run` | `check` |
+//! `run` performs only the first of these groups of checks, and stops at the first error:
+//!
+//! | Checks | `run` | `check` |
 //! |---|---|---|
-//! | [`preflight()`]: PostgreSQL, as far as a start needs it | ✓ | ✓ |
-//! | [`doctor`]: what would cause trouble later | | ✓ |
+//! | [`preflight()`]: what a relay needs from PostgreSQL to start | ✓ | ✓ |
+//! | [`doctor`]: database settings that would cause trouble later | | ✓ |
 //! | [`sinks`]: brokers, topics, bindings and queues, routes | | ✓ |
 //!
-//! A question that cannot be answered because an earlier one failed is left out: one line per cause.
+//! A check that depends on a failed one is skipped, so that each cause is reported once.
 
 mod doctor;
 mod scatter;
@@ -33,25 +34,31 @@ use crate::postgres::preflight::{Context, Preflight, Reading, polling, preflight
 use crate::primitives::failure::Failure;
 use crate::report::finding::Finding;
 
-/// Everything there is to check. Fails only where the configuration cannot be used.
+/// Runs all checks. Problems are returned as findings, so this fails only if the configuration cannot be used.
 pub async fn everything(config: &Config) -> Result<Vec<Finding>, Failure> {
-    let (findings, sample) = match &config.source {
+    let (source_findings, sample) = match &config.source {
         SourceConfig::Postgres(source) => postgres(&config.for_postgres(source)).await?,
         #[cfg(feature = "cassandra")]
         SourceConfig::Cassandra(source) => super::cassandra::check(config, source).await,
     };
+
     let columns = sample.shapes.iter().flat_map(|it| &it.columns).map(|it| it.name.as_str());
-    let mut own = super::validate::warnings(config, &Vec::from_iter(columns));
-    let certificate = config.http_tls.as_ref().and_then(|files| server_config(files).err());
-    own.extend(certificate.map(|failure| Finding::from_failure("HTTP endpoint", &failure)));
-    let expired = config.http_tls.as_ref().and_then(expiry);
-    own.extend(expired.map(|it| {
-        Finding::warning("HTTP endpoint", it.to_string()).fix(it.known_fix().unwrap_or_default())
-    }));
-    Ok([findings, own, sinks::ask(config, sample).await?].concat())
+    let mut config_findings = super::validate::warnings(config, &Vec::from_iter(columns));
+    if let Some(tls_files) = &config.http_tls {
+        if let Err(failure) = server_config(tls_files) {
+            config_findings.push(Finding::from_failure("HTTP endpoint", &failure));
+        }
+        if let Some(expired) = expiry(tls_files) {
+            let warning = Finding::warning("HTTP endpoint", expired.to_string());
+            config_findings.push(warning.fix(expired.known_fix().unwrap_or_default()));
+        }
+    }
+
+    let sink_findings = sinks::ask(config, sample).await?;
+    Ok([source_findings, config_findings, sink_findings].concat())
 }
 
-/// What the routes alone show. `shapes` are the tables whose columns are known.
+/// Runs the checks of the routes that need no connection. `shapes` describes the tables whose columns are known.
 pub(super) fn of_routes(config: &Config, shapes: &[Shape]) -> Vec<Finding> {
     scatter::scatters(config, shapes)
         .into_iter()
@@ -59,6 +66,7 @@ pub(super) fn of_routes(config: &Config, shapes: &[Shape]) -> Vec<Finding> {
         .collect()
 }
 
+/// Checks PostgreSQL for each selected shard, and samples the outbox rows for the checks of the sinks.
 async fn postgres(config: &Config<PostgresConfig>) -> Result<(Vec<Finding>, RowSample), Failure> {
     let settings = Settings::of(config)?;
     let mut findings = Vec::new();
@@ -77,45 +85,52 @@ async fn postgres(config: &Config<PostgresConfig>) -> Result<(Vec<Finding>, RowS
     Ok((findings, rows::sample(config, &session).await))
 }
 
-/// The findings about PostgreSQL for one relay or shard, and the session, if it could connect.
+/// Checks PostgreSQL for one relay or shard. Also returns the SQL session, if it could connect.
 async fn database(
     config: &Config<PostgresConfig>,
     settings: &Settings,
 ) -> Result<(Vec<Finding>, Option<SqlSession>), Failure> {
+    // Check for a relay that reads new rows, as `run` does, rather than old ones from the WAL.
     let (preflight, session) = preflight(config, settings, Reading::New).await?;
     let Preflight { mut findings, slot, members, is_outside_set, .. } = preflight;
     findings.extend(unverified(settings));
-    let set = members.status().unwrap_or_default();
-    for advice in set.inactivity().into_iter().chain(set.unfinished_reshard()) {
+    let set_status = members.status().unwrap_or_default();
+    for advice in set_status.inactivity().into_iter().chain(set_status.unfinished_reshard()) {
         findings.push(Finding::from_advice("shards", advice));
     }
-    // Where the ordinary connection fails, the replication connection only fails again.
-    if let Some(session) = session.as_ref().filter(|_| !is_outside_set) {
+
+    // The remaining checks are skipped for a shard that is not an active member of its set. They are also skipped without
+    // an SQL session, because the replication connection would only fail for the same reason.
+    if !is_outside_set && let Some(session) = &session {
         let context = Context { config, settings, session };
         match config.source.mode {
             SourceMode::Wal => findings.extend(doctor::ask(&context, slot.as_ref()).await),
             SourceMode::Table => {
+                // Check that the notifications of an insert trigger reach the poller.
                 findings.extend(polling::wakeup(&context).await);
                 findings.extend(doctor::without_slot(&context).await);
             }
         }
         findings.extend(doctor::in_any_mode(&context).await);
+        // Adapt the fixes to the service or cluster manager that runs the server.
         reword(&mut findings, session).await;
     }
     Ok((findings, session))
 }
 
-/// The answer to `question`, or that there was none in time.
+/// Awaits `operation`, or returns a transient failure once `limit` has passed.
 async fn within<T>(
     limit: Duration,
-    question: impl Future<Output = Result<T, Failure>>,
+    operation: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
-    let answer = tokio::time::timeout(limit, question).await;
-    let late = |_| Err(Failure::transient(format!("no response within {} s", limit.as_secs())));
-    answer.unwrap_or_else(late)
+    match tokio::time::timeout(limit, operation).await {
+        Ok(result) => result,
+        Err(_) => Err(Failure::transient(format!("no response within {} s", limit.as_secs()))),
+    }
 }
 
-/// Whoever is on the way to the server can pose as it, and so read and change what the relay reads.
+/// Warns if TLS does not verify the identity of a remote server. Anyone on the network path could then pose as the
+/// server, and read or change what the relay reads.
 fn unverified(settings: &Settings) -> Option<Finding> {
     let (host, _) = settings.servers().find(|(host, _)| !host.is_local())?;
     let mode = settings.encryption.mode.name();

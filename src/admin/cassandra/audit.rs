@@ -1,4 +1,8 @@
-//! `pgoutbox audit`: lists the rows that the relay does not read, and resends or accepts them.
+//! Implements `pgoutbox audit` for Cassandra: lists the rows that the relay will not read, and resends or accepts them.
+//!
+//! Rows are stored in time buckets, and ordered by their *offset*, a time-based UUID. A row stays *unread* if it is in a
+//! *stray bucket*, one whose name or partition number does not follow the configuration. It is listed until a resend has
+//! delivered it, or an operator accepts that it is not sent.
 
 use std::collections::BTreeMap;
 
@@ -15,21 +19,24 @@ use crate::primitives::advice::AUDIT;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 
-/// Bounds the size of one request. Whole minutes are included.
+/// The number of offset ranges at which a resend request is full. It can be exceeded, because a minute is never split.
 const MAX_RANGES: usize = 5000;
 
+/// The result of an audit of a *group*, which is a relay with all its shards.
 pub struct GroupAudit {
+    /// The connection, through which the unread rows can be resent.
     pub resends: GroupResends,
     found: BTreeMap<StrayBucket, UnreadRows>,
 }
 
+/// One line of the command's output, which summarizes the unread rows of a bucket.
 #[derive(Serialize)]
 pub struct UnreadLine<'a> {
     #[serde(flatten)]
     pub bucket: &'a StrayBucket,
     pub rows: u64,
     pub oldest: Option<Timestamp>,
-    /// Further rows have a UUID that is not time-based.
+    /// Whether the bucket also has rows whose UUID is not time-based. They are not counted, and cannot be delivered.
     pub has_invalid_offsets: bool,
 }
 
@@ -49,17 +56,23 @@ impl GroupAudit {
         lines.collect()
     }
 
-    /// A resend of the oldest rows. `None` unless the relays have passed the offset of one.
+    /// Plans a resend of the oldest unread rows whose offsets every shard has passed. Returns `None` if there are none.
+    /// `only` is the option `--only`, which omits the later events of the rows' keys.
     pub async fn plan(&self, only: bool) -> Result<Option<ResendPlan<ResendRequest>>, Failure> {
         let shards = self.resends.shards().await?;
-        let mut minutes = BTreeMap::<_, Vec<_>>::new();
+
+        // Divide the rows into one range per bucket and minute.
+        let mut ranges_by_minute = BTreeMap::<_, Vec<_>>::new();
         for (bucket, rows) in &self.found {
-            let cursors = shards
+            let cursors: Option<Vec<Offset>> = shards
                 .iter()
-                .map(|(_, progress, _)| Some(progress.topics.get(&bucket.topic)?.cursor.offset()));
-            let end = cursors.min().flatten();
-            let (passed, _) =
-                rows.offsets.split_at(rows.offsets.partition_point(|it| Some(*it) <= end));
+                .map(|(_, progress, _)| Some(progress.topics.get(&bucket.topic)?.cursor.offset()))
+                .collect();
+            // A shard without a cursor for the topic has passed none of its rows.
+            let Some(cursors) = cursors else { continue };
+            let Some(slowest_cursor) = cursors.into_iter().min() else { continue };
+            let passed_count = rows.offsets.partition_point(|offset| *offset <= slowest_cursor);
+            let (passed, _) = rows.offsets.split_at(passed_count);
             for offsets in passed.chunk_by(|a, b| minute_of(a.time()) == minute_of(b.time())) {
                 let Some((first, last)) = offsets.first().zip(offsets.last()) else { continue };
                 let range = StrayRange {
@@ -67,41 +80,52 @@ impl GroupAudit {
                     after: Offset::before(first.time()),
                     until: *last,
                 };
-                minutes.entry(minute_of(last.time())).or_default().push(range);
+                ranges_by_minute.entry(minute_of(last.time())).or_default().push(range);
             }
         }
+
+        // Fill the request, starting with the oldest minute. Each topic is read from its first such minute.
         let extension = ResendExtension { only, ..ResendExtension::default() };
         let mut request =
             ResendRequest { asked_at: Timestamp::now(), extension, ..ResendRequest::default() };
         while request.extension.strays.len() < MAX_RANGES
-            && let Some((minute, ranges)) = minutes.pop_first()
+            && let Some((minute, ranges)) = ranges_by_minute.pop_first()
         {
             for range in &ranges {
                 request.from.entry(range.bucket.topic.clone()).or_insert(Cursor::start(minute));
             }
+            // The request ends one full minute after the end of this minute.
             request.until = Some(Cursor::start(minute + 2).time());
             request.extension.strays.extend(ranges);
         }
         if request.from.is_empty() {
             return Ok(None);
         }
-        self.resends.measure(request, Vec::new()).await.map(Some)
+        let notes = Vec::new();
+        self.resends.measure(request, notes).await.map(Some)
     }
 
-    /// Takes the rows of a finished resend off the list. They existed before the request, so the relays have read them.
+    /// Takes the rows of a resend off the list. Fails unless every shard has finished `request`. The rows existed before
+    /// the request, so a finished resend has read them.
     pub async fn confirm(&mut self, request: &ResendRequest) -> Result<(), Failure> {
         for (_, progress, _) in self.resends.shards().await? {
-            let state = progress.resend.filter(|it| {
-                it.asked_at == request.asked_at && it.is_extended && it.canceled_at.is_none()
+            // An earlier release ignores the request's extension, which holds the ranges, so its resend does not count.
+            let is_complete = progress.resend.is_some_and(|state| {
+                state.asked_at == request.asked_at
+                    && state.is_extended
+                    && state.canceled_at.is_none()
+                    && request.from.keys().all(|topic| state.done.contains(topic))
             });
-            if !state.is_some_and(|it| request.from.keys().all(|topic| it.done.contains(topic))) {
+            if !is_complete {
                 return Err(Failure::definite("the resend is incomplete, so its rows stay listed")
                     .fix(format!("`{AUDIT} --resend`")));
             }
         }
+
         for StrayRange { bucket, until, .. } in &request.extension.strays {
             let Some(UnreadRows { offsets, .. }) = self.found.get_mut(bucket) else { continue };
-            let sent: Vec<_> = offsets.drain(..offsets.partition_point(|it| it <= until)).collect();
+            let sent_count = offsets.partition_point(|offset| offset <= until);
+            let sent: Vec<_> = offsets.drain(..sent_count).collect();
             audit::settle(&self.resends.connected, bucket, &sent).await?;
         }
         self.refresh().await
@@ -115,9 +139,11 @@ impl GroupAudit {
             audit::settle(&self.resends.connected, bucket, &std::mem::take(&mut rows.offsets))
                 .await?;
         }
-        self.refresh().await.map(|()| count)
+        self.refresh().await?;
+        Ok(count)
     }
 
+    /// Forgets the buckets that have no unread rows left, and runs a partial audit to update the stored result.
     async fn refresh(&mut self) -> Result<(), Failure> {
         self.found.retain(|_, rows| !rows.is_empty());
         audit::run(&self.resends.connected, AuditMode::Background).await.map(drop)

@@ -1,4 +1,4 @@
-//! `pgoutbox parked`: reads one shard's parked events.
+//! Reads one shard's parked events from Cassandra, for `pgoutbox parked` and `pgoutbox wait`. It changes nothing.
 
 use crate::cassandra::preflight::Connected;
 use crate::cassandra::store::parked::{ParkedIndex, Record};
@@ -9,50 +9,57 @@ use crate::primitives::failure::{Class, Failure};
 use crate::relay::parked::{Fate, ParkedFilter};
 use crate::report::parked::{ParkedColumn, ParkedLine, ParkedRow};
 
+/// The metadata of one shard's parked events. Their column values are loaded on demand.
 pub struct ParkedEvents(ParkedIndex);
 
 impl ParkedEvents {
+    /// Connects, and reads the parked events of the configured shard.
     pub async fn read(cassandra: &CassandraConfig) -> Result<Self, Failure> {
         let connected = Connected::open(cassandra).await?;
         Self::of(&connected.relay(), cassandra).await
     }
 
+    /// Reads the parked events of the shard whose state is stored in the partition `shard`.
     pub(super) async fn of(
-        relay: &StatePartition,
+        shard: &StatePartition,
         cassandra: &CassandraConfig,
     ) -> Result<Self, Failure> {
-        ParkedIndex::read(relay, &cassandra.events).await.map(Self)
+        ParkedIndex::read(shard, &cassandra.events).await.map(Self)
     }
 
+    /// Lists up to `limit` events that match `filter` and are in one of `states`. If `after` is given, the list starts
+    /// behind that place.
     pub fn find(
         &self,
         filter: &ParkedFilter,
-        fates: &[Fate],
+        states: &[Fate],
         after: Option<Place>,
         limit: usize,
     ) -> Vec<ParkedLine> {
-        let found = self
-            .0
-            .selected(filter)
-            .filter(|(place, it)| Some(*place) > after && fates.contains(&it.fate));
+        let found = self.0.selected(filter).filter(|(place, record)| {
+            after.is_none_or(|after| *place > after) && states.contains(&record.fate)
+        });
         found.take(limit).map(|found| self.line(found)).collect()
     }
 
+    /// Loads the events that match `filter` with their column values, for `parked show`.
     pub async fn show(&self, filter: &ParkedFilter) -> Result<Vec<ParkedRow>, Failure> {
         let lines: Vec<_> = self.0.selected(filter).map(|found| self.line(found)).collect();
-        let events = self.0.load(&lines.iter().map(ParkedLine::place).collect::<Vec<_>>()).await?;
+        let places: Vec<_> = lines.iter().map(ParkedLine::place).collect();
+        let events = self.0.load(&places).await?;
         Ok(lines
             .into_iter()
             .zip(events)
-            .map(|(line, it)| ParkedRow { line, columns: columns(&it.event) })
+            .map(|(line, parked)| ParkedRow { line, columns: columns(&parked.event) })
             .collect())
     }
 
+    /// Converts a stored record to its line in the command's output.
     fn line(&self, (place, record): (Place, &Record)) -> ParkedLine {
         let (schema, table) = self.0.table();
-        let refusal = record.refusal();
+        let rejection = record.refusal();
         let skip = record.skip.as_ref();
-        let refusal = refusal.as_ref();
+        let rejection = rejection.as_ref();
         ParkedLine {
             id: record.id.clone(),
             fate: record.fate,
@@ -65,42 +72,47 @@ impl ParkedEvents {
             commit_lsn: place.commit_lsn,
             ordinal: place.ordinal,
             committed_at: record.written_at,
-            code: refusal.and_then(|it| it.failure.peer_code()).map(str::to_owned),
+            code: rejection.and_then(|it| it.failure.peer_code()).map(str::to_owned),
             reason: record.reason().map(str::to_owned),
-            fix: refusal.and_then(|it| it.failure.known_fix()).map(str::to_owned),
-            attempts: refusal.map_or(0, |it| it.attempts),
-            first_tried_at: refusal.map(|it| it.first_at),
-            last_tried_at: refusal.map(|it| it.last_at),
+            fix: rejection.and_then(|it| it.failure.known_fix()).map(str::to_owned),
+            attempts: rejection.map_or(0, |it| it.attempts),
+            first_tried_at: rejection.map(|it| it.first_at),
+            last_tried_at: rejection.map(|it| it.last_at),
             parked_at: record.parked_at,
             skipped_at: skip.map(|it| it.at),
             skipped_by: skip.map(|it| it.by.clone()),
             skip_reason: skip.map(|it| it.reason.clone()),
             bytes: record.bytes,
-            is_poison: refusal.is_some_and(|it| it.failure.class() == Class::Poison),
+            is_poison: rejection.is_some_and(|it| it.failure.class() == Class::Poison),
         }
     }
 }
 
-/// Values that are not UTF-8 are shown as CQL blob literals.
+/// Returns the event's columns for display. Values that are not UTF-8 are shown as CQL blob literals.
 fn columns(event: &OutboxEvent) -> Vec<ParkedColumn> {
     let hex = |bytes: &[u8]| {
         bytes.iter().fold("0x".to_owned(), |text, byte| text + &format!("{byte:02x}"))
     };
-    let own = event
+    // A name that starts with `@` is metadata that the relay adds.
+    let table_columns = event
         .shape
         .columns
         .iter()
         .zip(event.tuple.values())
-        .filter(|(it, _)| !it.name.starts_with('@'));
-    own.map(|(column, value)| {
-        let value = match value {
-            Value::Text(bytes) if column.type_oid == types::PAIRS => Some(pairs::to_json(bytes)),
-            Value::Text(bytes) => {
-                Some(std::str::from_utf8(bytes).map_or_else(|_| hex(bytes), str::to_owned))
-            }
-            _ => None,
-        };
-        ParkedColumn { name: column.name.clone(), value, omitted_bytes: None }
-    })
-    .collect()
+        .filter(|(column, _)| !column.name.starts_with('@'));
+    table_columns
+        .map(|(column, value)| {
+            let value = match value {
+                // This type is the relay's encoding of a map, such as the headers.
+                Value::Text(bytes) if column.type_oid == types::PAIRS => {
+                    Some(pairs::to_json(bytes))
+                }
+                Value::Text(bytes) => {
+                    Some(std::str::from_utf8(bytes).map_or_else(|_| hex(bytes), str::to_owned))
+                }
+                _ => None,
+            };
+            ParkedColumn { name: column.name.clone(), value, omitted_bytes: None }
+        })
+        .collect()
 }

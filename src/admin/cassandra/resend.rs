@@ -1,4 +1,9 @@
-//! `pgoutbox resend`: one request for all shards of a group.
+//! Implements `pgoutbox resend` for Cassandra. It stores one request for each shard of the *group* (a relay with all its
+//! shards), and combines the progress that they report. The running relays do the sending.
+//!
+//! Unless `--only` is given, a resend includes the *followers* of the selected events: the later events of their keys, so
+//! that each key ends on its newest event. A request's *extension* holds the options that earlier releases lack. A request
+//! is identified by the time at which it was made.
 
 use std::collections::BTreeMap;
 
@@ -27,6 +32,7 @@ use crate::relay::parked::Fate;
 use crate::report::resend::{ResendProgress, ResendStatus};
 use crate::routing::{Router, ordering_hash};
 
+/// Plans, requests, reports and cancels the resends of one group.
 pub struct GroupResends {
     pub(super) connected: Connected,
     config: Config,
@@ -37,7 +43,8 @@ impl GroupResends {
         Ok(Self { connected: Connected::open(cassandra).await?, config: config.clone() })
     }
 
-    /// Counts the request's events, and checks their destinations.
+    /// Turns `request` into a plan, by counting its events and checking their destinations. `notes` are shown to the
+    /// operator with the plan. Fails if no event matches.
     pub(super) async fn measure(
         &self,
         request: ResendRequest,
@@ -45,14 +52,17 @@ impl GroupResends {
     ) -> Result<ResendPlan<ResendRequest>, Failure> {
         let outbox = &self.connected.outbox;
         let mut forecast = ResendForecast::new(request.extension.to.clone());
-        // Without a redirect, the events of a parked key are parked behind it instead of being omitted.
+        // A resend to another destination (`--to`) omits the keys that have parked events. Any other resend parks its
+        // events behind them.
         if forecast.redirect.is_some() {
             self.omit_parked_keys(&mut forecast).await?;
         }
 
         let mut router = Router::new(&self.config);
         let visit = |topic: &str, row: &Row| {
-            forecast.add(&mut router, &outbox.event(topic, row, None), 1);
+            let extra_headers = None;
+            let event_count = 1;
+            forecast.add(&mut router, &outbox.event(topic, row, extra_headers), event_count);
         };
         let ResendCount { events, followers, keys } =
             count(&self.connected, &request, visit).await?;
@@ -61,6 +71,7 @@ impl GroupResends {
             return Err(Failure::definite(notes.join("; ")));
         }
         if request.extension.only {
+            // Without the followers, compaction would keep an old event as the last record of its key.
             refuse_compacted(&self.config, &forecast).await?;
         }
         forecast.later_events = followers;
@@ -88,7 +99,7 @@ impl GroupResends {
         Ok(())
     }
 
-    /// Each shard with its last request.
+    /// Reads, for each shard, the partition that stores its state, its progress, and its last resend request.
     pub(super) async fn shards(
         &self,
     ) -> Result<Vec<(StatePartition, Progress, Option<ResendRequest>)>, Failure> {
@@ -114,12 +125,12 @@ impl ResendStore for GroupResends {
             ("--type", options.event_type.is_some()),
             ("--table", options.table.is_some()),
         ])?;
-        if !options.all
-            && ids.is_empty()
-            && [key, topic, since, until].iter().all(|it| it.is_none())
-        {
+        let has_filter =
+            !ids.is_empty() || [key, topic, since, until].iter().any(|option| option.is_some());
+        if !options.all && !has_filter {
             return Ok(None);
         }
+
         let mut request = ResendRequest {
             asked_at: Timestamp::now(),
             from: BTreeMap::new(),
@@ -139,27 +150,35 @@ impl ResendStore for GroupResends {
             },
             ..ResendRequest::default()
         };
-        let earliest = request.since.max(request.ids.iter().copied().min().map(Offset::time));
+
+        // No selected row precedes `--since` or the oldest of the IDs, which are time-based UUIDs.
+        let oldest_id_time = request.ids.iter().copied().min().map(Offset::time);
+        let earliest = [request.since, oldest_id_time].into_iter().flatten().max();
         let outbox = &self.connected.outbox;
         let mut notes = Vec::new();
-        for name in
-            outbox.config.topics.iter().filter(|name| topic.as_ref().is_none_or(|it| it == *name))
-        {
-            // A bucket can have a row of the next minute.
-            let period =
-                earliest.map_or(0, |time| minute_of(time) - 1)..minute_of(Timestamp::now()) + 1;
+        for name in &outbox.config.topics {
+            if topic.as_ref().is_some_and(|selected| selected != name) {
+                continue;
+            }
+
+            // Rows are stored in one bucket per minute, but a bucket can have a row of the next minute. So the search for
+            // the topic's first row starts one minute early.
+            let start_minute = earliest.map_or(0, |time| minute_of(time) - 1);
+            let end_minute = minute_of(Timestamp::now()) + 1;
+            let all_partitions = whole(0..outbox.config.partitions);
             let first =
-                first_minute(outbox, name, whole(0..outbox.config.partitions), period).await?;
-            request.from.extend(first.map(|minute| (name.clone(), Cursor::start(minute))));
-            let cleaned = self
-                .connected
-                .registry
-                .cleaned(name)
-                .await?
-                .filter(|cleaned| earliest < Some(*cleaned));
-            notes.extend(cleaned.map(|time| {
-                format!("retention has deleted the rows of topic `{name}` up to {time}")
-            }));
+                first_minute(outbox, name, all_partitions, start_minute..end_minute).await?;
+            if let Some(minute) = first {
+                request.from.insert(name.clone(), Cursor::start(minute));
+            }
+
+            if let Some(deleted_until) = self.connected.registry.cleaned(name).await?
+                && earliest.is_none_or(|earliest| earliest < deleted_until)
+            {
+                notes.push(format!(
+                    "retention has deleted the rows of topic `{name}` up to {deleted_until}"
+                ));
+            }
         }
         self.measure(request, notes).await.map(Some)
     }
@@ -171,19 +190,21 @@ impl ResendStore for GroupResends {
             ))
         };
         let shards = self.shards().await?;
-        if shards
-            .iter()
-            .any(|(_, progress, old)| old.as_ref().is_some_and(|it| it.is_open(progress)))
-        {
-            return Err(busy());
+        for (_, progress, previous) in &shards {
+            if previous.as_ref().is_some_and(|previous| previous.is_open(progress)) {
+                return Err(busy());
+            }
         }
+
+        // The shards share the rate limit equally.
         let rate = request.rate.map(|rate| rate.div_ceil(self.connected.group.shards));
-        for (relay, _, old) in shards {
-            ResendRequest { rate, ..request.clone() }
-                .store(&relay, old.as_ref())
-                .await?
-                .then_some(())
-                .ok_or_else(busy)?;
+        for (relay, _, previous) in shards {
+            let shard_request = ResendRequest { rate, ..request.clone() };
+            // Nothing is stored if another command has replaced the previous request in the meantime.
+            let was_stored = shard_request.store(&relay, previous.as_ref()).await?;
+            if !was_stored {
+                return Err(busy());
+            }
         }
         Ok(())
     }
@@ -192,70 +213,90 @@ impl ResendStore for GroupResends {
         let shards = self.shards().await?;
         let request = shards
             .iter()
-            .filter_map(|(.., it)| it.clone())
-            .max_by_key(|it| it.asked_at)
+            .filter_map(|(.., stored_request)| stored_request.clone())
+            .max_by_key(|stored_request| stored_request.asked_at)
             .ok_or_else(nothing)?;
-        let asked = shards
-            .iter()
-            .filter(|(.., it)| it.as_ref().is_some_and(|it| it.asked_at == request.asked_at));
-        let states: Vec<_> = asked
-            .map(|(_, it, _)| {
-                it.resend.clone().filter(|it| it.asked_at == request.asked_at).unwrap_or_default()
-            })
-            .collect();
-        if states.len() < shards.len() && states.iter().all(|it| it.ended_at.is_some()) {
+
+        // Collect the state of each shard that has this request. One that has not started it gets the default state.
+        let mut states = Vec::new();
+        for (_, progress, stored_request) in &shards {
+            if stored_request.as_ref().is_some_and(|stored| stored.asked_at == request.asked_at) {
+                let state =
+                    progress.resend.clone().filter(|state| state.asked_at == request.asked_at);
+                states.push(state.unwrap_or_default());
+            }
+        }
+
+        if states.len() < shards.len() && states.iter().all(|state| state.ended_at.is_some()) {
             return Err(Failure::definite("the last resend did not reach every shard")
                 .fix("request it again"));
         }
+        // A request with an extension stores its topics there. An earlier release finds none, and ends without sending.
         if request.from.is_empty()
             && !request.is_canceled
-            && states.iter().any(|it| it.ended_at.is_some() && !it.is_extended)
+            && states.iter().any(|state| state.ended_at.is_some() && !state.is_extended)
         {
             return Err(Failure::definite(
                 "a relay of an earlier release has ignored the last resend",
             )
             .fix("upgrade all relays of the group, and request it again"));
         }
-        let each = states.into_iter().map(|it| ResendProgress {
-            sent: it.sent,
-            not_sent: it.not_sent,
-            refused: it.refused,
-            left_out: it.left_out,
-            stopped: it.stopped + it.rejected_keys.len() as u64,
+
+        let progress_per_shard = states.into_iter().map(|state| ResendProgress {
+            sent: state.sent,
+            not_sent: state.not_sent,
+            refused: state.refused,
+            left_out: state.left_out,
+            stopped: state.stopped + state.rejected_keys.len() as u64,
             started: None,
             cursor: None,
-            waits: it.waits,
-            ended_at: it.ended_at,
+            waits: state.waits,
+            ended_at: state.ended_at,
         });
-        let progress = each.reduce(ResendProgress::merge).unwrap_or_default();
+        let progress = progress_per_shard.reduce(ResendProgress::merge).unwrap_or_default();
         Ok(ResendStatus { events: request.events, is_canceled: request.is_canceled, progress })
     }
 
+    /// Cancels the resend in every shard. Returns a note on what becomes of the followers, if the resend has any.
     async fn cancel(&self, force: bool) -> Result<Option<String>, Failure> {
         let mut is_canceled = false;
         let mut has_followers = false;
         for (relay, progress, request) in self.shards().await? {
-            if let Some((stored, open)) =
-                request.zip(ResendRequest::read_open(&relay, &progress).await?)
-            {
-                is_canceled |= stored.cancel(&relay, force).await?;
-                has_followers |= !open.extension.only;
+            let unfinished = ResendRequest::read_open(&relay, &progress).await?;
+            let (Some(stored), Some(unfinished)) = (request, unfinished) else { continue };
+            if stored.cancel(&relay, force).await? {
+                is_canceled = true;
+            }
+            if !unfinished.extension.only {
+                has_followers = true;
             }
         }
-        is_canceled.then_some(()).ok_or_else(nothing)?;
+        if !is_canceled {
+            // There was no resend to cancel.
+            return Err(nothing());
+        }
+
         let ResendStatus { events, progress, .. } = self.latest().await?;
         let rest = counted(events.saturating_sub(progress.sent), "event");
-        Ok(has_followers.then(|| match force {
-        true => "the last record of a resent key may now be an old event".to_owned(),
-        false => format!("up to {rest} still follow, so that each started key ends with its newest event; to stop now: `{RESEND} --cancel --force`"),
-    }))
+        if !has_followers {
+            return Ok(None);
+        }
+        let note = if force {
+            "the last record of a resent key may now be an old event".to_owned()
+        } else {
+            format!(
+                "up to {rest} still follow, so that each started key ends with its newest event; to stop now: `{RESEND} --cancel --force`"
+            )
+        };
+        Ok(Some(note))
     }
 }
 
-/// An age, or an ISO 8601 time whose seconds, time of day and zone (UTC) may be omitted.
+/// Parses an age such as `2h`, or an ISO 8601 time whose seconds, time of day and zone (UTC) may be omitted.
 fn parse_time(text: &str) -> Result<Timestamp, Failure> {
     let (date, rest) = text.split_once([' ', 'T']).unwrap_or((text, "00:00"));
     let (clock, zone) = rest.split_at(rest.find(['Z', '+', '-']).unwrap_or(rest.len()));
+    // Complete the text to RFC 3339: `HH:MM` (5 characters) lacks its seconds, and a zone `+HH` (3) its minutes.
     let seconds = if clock.trim().len() == 5 { ":00" } else { "" };
     let zone = match zone.len() {
         0 => "Z".to_owned(),

@@ -1,4 +1,7 @@
-//! `pgoutbox wait`: compares each shard's stored cursors with the time of the call.
+//! Implements `pgoutbox wait` for Cassandra, which waits until the rows written before the command are delivered.
+//!
+//! Rows are ordered by a time-based UUID, and each shard stores a *cursor* per topic, up to which it has settled them. The
+//! wait is over once every cursor has passed the start of the command, and no earlier event is parked.
 
 use super::ParkedEvents;
 use crate::admin::wait::{DeliveryTarget, undeliverable};
@@ -11,14 +14,16 @@ use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::show_duration;
 use crate::relay::parked::{Fate, ParkedFilter};
 
-/// The rows whose offsets precede a moment.
+/// The rows to wait for: those that were written up to `time`.
 pub(in crate::admin) struct WrittenRows {
     time: Timestamp,
     connected: Connected,
+    /// The stored state of each shard to wait for.
     shards: Vec<StatePartition>,
 }
 
 impl WrittenRows {
+    /// Selects the rows written so far, of the shard that `--shard` names or else of all shards.
     pub(in crate::admin) async fn until_now(
         config: &Config,
         cassandra: &CassandraConfig,
@@ -34,26 +39,44 @@ impl WrittenRows {
 }
 
 impl DeliveryTarget for WrittenRows {
+    /// Returns why the wait must continue, or `None` if all rows are delivered. Fails if waiting cannot help.
     async fn obstacle(&mut self) -> Result<Option<String>, Failure> {
         let end = Cursor::at(self.time);
         let mut obstacle = None;
         let cassandra = &self.connected.outbox.config;
         for relay in &self.shards {
             let topics = self.connected.lease(relay).await?.progress.topics;
-            let is_behind = |name: &&String| topics.get(*name).is_none_or(|it| it.cursor < end);
+            let is_behind =
+                |name: &&String| topics.get(*name).is_none_or(|topic| topic.cursor < end);
             let delay = show_duration(cassandra.delay);
             let behind = cassandra.topics.iter().find(is_behind);
-            obstacle = obstacle.or(behind.map(|name| format!("topic `{name}` is not delivered up to {}; the relay reads it with a delay of {delay}", self.time)));
-            // After the cursors, which pass an event only once it is delivered or stored.
+            if obstacle.is_none()
+                && let Some(name) = behind
+            {
+                obstacle = Some(format!(
+                    "topic `{name}` is not delivered up to {}; the relay reads it with a delay of {delay}",
+                    self.time
+                ));
+            }
+
+            // Parked events are read after the cursors. A cursor passes an event only once it is delivered or parked, so
+            // this order misses none.
             let all = ParkedFilter { all: true, ..ParkedFilter::default() };
             let stored = ParkedEvents::of(relay, cassandra).await?;
-            let mut parked =
-                stored.find(&all, &[Fate::Parked, Fate::Halted, Fate::Dead], None, usize::MAX);
+            let undelivered_states = [Fate::Parked, Fate::Halted, Fate::Dead];
+            let start_after = None;
+            let mut parked = stored.find(&all, &undelivered_states, start_after, usize::MAX);
             parked.retain(|it| it.committed_at <= self.time);
             if let Some(first) = parked.first() {
                 return Err(undeliverable(parked.len() as u64, &first.id, first.reason.as_deref()));
             }
         }
-        self.connected.unread().await?.and_then(|it| it.failure()).map_or(Ok(obstacle), Err)
+
+        // The last audit may have found rows that are stored where the relay never reads.
+        let last_audit = self.connected.unread().await?;
+        if let Some(failure) = last_audit.and_then(|unread| unread.failure()) {
+            return Err(failure);
+        }
+        Ok(obstacle)
     }
 }

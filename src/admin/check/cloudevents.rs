@@ -1,9 +1,10 @@
-//! CloudEvents settings that the relay can send, but that consumers may reject.
+//! Warns, in `check` and `validate`, about CloudEvents settings that the relay can send but consumers may reject.
 
 use crate::config::{Config, TemplatePart};
 use crate::report::finding::Finding;
 
-/// Only the fixed text of `source` is known before there are events.
+/// Returns a warning for each route whose `source` attribute is not a URI reference. Only the literal text of the template
+/// is checked, because the values of its placeholders depend on the events.
 pub(super) fn invalid_sources(config: &Config) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (number, route) in (1..).zip(&config.routes) {
@@ -11,6 +12,7 @@ pub(super) fn invalid_sources(config: &Config) -> Vec<Finding> {
         let Some(source) = attributes.find(|it| it.name == "source") else { continue };
         let example = source.value.parts.iter().map(|part| match part {
             TemplatePart::Literal(text) => text.as_str(),
+            // This stand-in is valid anywhere, even in a scheme or as the hex digits after a `%`.
             TemplatePart::Placeholder(..) => "aa",
         });
         if !is_uri_reference(&example.collect::<String>()) {
@@ -25,7 +27,8 @@ pub(super) fn invalid_sources(config: &Config) -> Vec<Finding> {
 /// Checks the characters, percent-encoding, scheme and fragment of RFC 3986, section 4.1.
 fn is_uri_reference(text: &str) -> bool {
     let is_legal = |c: char| c.is_ascii_alphanumeric() || "-._~:/?#[]@!$&'()*+,;=%".contains(c);
-    let is_octet = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
+    let starts_with_hex_pair =
+        |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
     let is_scheme = |name: &str| {
         name.starts_with(|c: char| c.is_ascii_alphabetic())
             && name.chars().all(|c| c.is_ascii_alphanumeric() || "+-.".contains(c))
@@ -33,7 +36,7 @@ fn is_uri_reference(text: &str) -> bool {
     let first_segment = text.split(['/', '?', '#']).next().unwrap_or_default();
     !text.is_empty()
         && text.chars().all(is_legal)
-        && text.split('%').skip(1).all(is_octet)
+        && text.split('%').skip(1).all(starts_with_hex_pair)
         && text.matches('#').count() < 2
         && first_segment.split_once(':').is_none_or(|(scheme, _)| is_scheme(scheme))
 }
@@ -44,7 +47,7 @@ mod tests {
 
     #[test]
     fn a_source_that_is_no_uri_reference_is_a_warning() {
-        let warnings = |source: &str| {
+        let warning_count = |source: &str| {
             let text = format!(
                 "source: {{postgres: {{url: x}}}}\nroutes: [{{cloudevents: {{source: '{source}'}}}}]"
             );
@@ -53,10 +56,10 @@ mod tests {
         for source in
             ["/shop", "urn:shop:1", "https://[::1]/a%20b?c#d", "1-555", "/${aggregate_type}/x"]
         {
-            assert_eq!(warnings(source), 0, "{source}");
+            assert_eq!(warning_count(source), 0, "{source}");
         }
         for source in ["my shop", "/grün", "/100%", "1:a", "a#b#c", "/${aggregate_type} x"] {
-            assert_eq!(warnings(source), 1, "{source}");
+            assert_eq!(warning_count(source), 1, "{source}");
         }
     }
 }

@@ -1,8 +1,7 @@
-//! What `check` asks beyond the preflight of `run`: nothing here keeps a relay from starting, but
-//! much of it would otherwise come to light only on the day of an outage.
+//! Runs the PostgreSQL checks that `pgoutbox check` adds to the preflight of `run`. They look for problems that do not keep
+//! a relay from starting, and that would often come to light only during an outage.
 //!
-//! A question that fails is a warning of its own, and the others are asked all the same; each is
-//! bounded in time.
+//! Each check has a timeout. One that fails or times out becomes a warning, and the others still run.
 
 mod role;
 mod wal;
@@ -33,18 +32,19 @@ use crate::primitives::failure::Failure;
 use crate::report::finding::Finding;
 use crate::report::finding::Remedy;
 
-/// How long one question may take.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Asks everything; `slot` is the configured one, where it exists.
+/// Runs the checks for a relay that reads the WAL. `slot` is the configured slot, if it exists.
 pub(super) async fn ask(context: &Context<'_>, slot: Option<&SlotInfo>) -> Vec<Finding> {
     let mut findings = vec![replication_connection(context).await];
     let limits = Limits::INHERITED.with_statement(PATIENCE);
     if let Err(failure) = context.session.set_limits("setting the statement timeout", limits).await
     {
+        // The message reads "is not checked".
         findings.push(Finding::not_checked("server", "is", &failure));
         return findings;
     }
+
     collect(&mut findings, "role", role::ask(context)).await;
     collect(&mut findings, "retention of WAL", wal::retention(context, slot)).await;
     collect(&mut findings, "volume of WAL", wal::volume(context)).await;
@@ -53,6 +53,7 @@ pub(super) async fn ask(context: &Context<'_>, slot: Option<&SlotInfo>) -> Vec<F
     collect(&mut findings, "failover", failover::ask(context, slot)).await;
     collect(&mut findings, "tables", table::ask(context)).await;
     collect(&mut findings, "other tables", unread::ask(context)).await;
+    // This checks that the relay may set the status columns.
     collect(&mut findings, "marks", polling::marks(context)).await;
     collect(&mut findings, "partitioning", partition_key::ask(context)).await;
     collect(&mut findings, "other slots", left_behind::ask(context)).await;
@@ -60,7 +61,7 @@ pub(super) async fn ask(context: &Context<'_>, slot: Option<&SlotInfo>) -> Vec<F
     findings
 }
 
-/// The questions that also apply to a relay without a slot.
+/// Runs those checks of WAL mode that also apply to a polling relay, which has no slot.
 pub(super) async fn without_slot(context: &Context<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
     collect(&mut findings, "failover", failover::ask(context, None)).await;
@@ -68,7 +69,7 @@ pub(super) async fn without_slot(context: &Context<'_>) -> Vec<Finding> {
     findings
 }
 
-/// The checks that run in both source modes.
+/// Runs the remaining checks, which are the same in both source modes.
 pub(super) async fn in_any_mode(context: &Context<'_>) -> Vec<Finding> {
     let mut findings = Vec::from_iter(origin::ignored(&context.config.source));
     collect(&mut findings, "time zone", local_time::ask(context)).await;
@@ -79,22 +80,25 @@ pub(super) async fn in_any_mode(context: &Context<'_>) -> Vec<Finding> {
     findings
 }
 
-/// Whether the role may replicate is found by trying: `rolreplication` is not the only way to have that
-/// privilege.
+/// Checks that the role may replicate by opening a replication connection. Reading `rolreplication` would not suffice,
+/// because it is not the only way to have that privilege.
 pub async fn replication_connection(context: &Context<'_>) -> Finding {
     let settings = context.settings.clone();
     let timeout = context.config.source.wal_sender_timeout;
     let subject = "replication connection";
-    // Pgpool-II, which answers this itself, takes part in everything but the stream.
-    if context
+
+    // Pgpool-II would pass the test below, but cannot forward the replication stream. Only it answers this command.
+    let is_pgpool = context
         .session
         .texts("checking for Pgpool-II", Limits::INHERITED, "SHOW pool_version")
         .await
-        .is_ok()
-    {
-        return Finding::from_failure(subject, &settings.is_pooler());
+        .is_ok();
+    if is_pgpool {
+        let pooler_failure = settings.is_pooler();
+        return Finding::from_failure(subject, &pooler_failure);
     }
-    // Takes at most a few times the connection's timeout.
+
+    // This needs no timeout of its own, because it takes at most a few times the connection's timeout.
     let connecting = tokio::task::spawn_blocking(move || {
         Connection::connect(&settings, "pgoutbox check", timeout)?.identify()
     });
@@ -111,13 +115,13 @@ pub async fn replication_connection(context: &Context<'_>) -> Finding {
     }
 }
 
-/// Adds what a question gives.
+/// Runs `check` and appends its findings. If it fails or times out, appends a warning that `subject` is not checked.
 async fn collect(
     findings: &mut Vec<Finding>,
     subject: &str,
-    question: impl Future<Output = Result<Vec<Finding>, Failure>>,
+    check: impl Future<Output = Result<Vec<Finding>, Failure>>,
 ) {
-    match within(PATIENCE, question).await {
+    match within(PATIENCE, check).await {
         Ok(found) => findings.extend(found),
         Err(failure) => findings.push(Finding::not_checked(subject, "is", &failure)),
     }

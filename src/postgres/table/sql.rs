@@ -1,4 +1,6 @@
-//! SQL fragments over a table's rows. Each is parenthesized, so it keeps its meaning wherever it is inserted.
+//! Provides composable SQL fragments over a table's rows, for block scans, retention and the audit.
+//!
+//! Each compound fragment is parenthesized, so it keeps its meaning wherever it is inserted.
 
 use std::fmt;
 
@@ -13,12 +15,12 @@ pub struct Condition(String);
 pub struct Expression(String);
 
 impl Condition {
-    /// The names and values in `sql` must be quoted.
+    /// Wraps `sql`, whose names and values must already be quoted.
     pub fn from_sql(sql: impl fmt::Display) -> Self {
         Self(format!("({sql})"))
     }
 
-    /// Holds for every row.
+    /// Returns the condition that holds for every row.
     pub fn always() -> Self {
         Self("true".to_owned())
     }
@@ -27,23 +29,23 @@ impl Condition {
         &self.0
     }
 
-    /// The text that [`Condition::from_sql`] was given. The caller must mind operator precedence.
+    /// Returns the text that [`Condition::from_sql`] was given. The caller must mind operator precedence.
     pub fn without_parentheses(&self) -> &str {
         let inner = self.0.strip_prefix('(').and_then(|rest| rest.strip_suffix(')'));
         inner.unwrap_or(&self.0)
     }
 
-    /// The rows stored in one partition, child or plain table.
+    /// Selects the rows that are stored in the partition, inheritance child or plain table with this OID.
     pub fn in_table(oid: u32) -> Self {
         Self::from_sql(format!("tableoid = {oid}::oid"))
     }
 
-    /// True if there are none.
+    /// Joins the conditions with `AND`. The result is true if there are none.
     pub fn all(conditions: impl IntoIterator<Item = Self>) -> Self {
         Self::join(conditions, " AND ", true)
     }
 
-    /// False if there are none.
+    /// Joins the conditions with `OR`. The result is false if there are none.
     pub fn any(conditions: impl IntoIterator<Item = Self>) -> Self {
         Self::join(conditions, " OR ", false)
     }
@@ -60,19 +62,27 @@ impl Condition {
         Self::from_sql(format!("NOT {self}"))
     }
 
-    /// The number of rows for which it holds.
+    /// Returns an aggregate that counts the rows for which the condition holds.
     pub fn count(&self) -> Expression {
         Expression::from_sql(format!("count(*) FILTER (WHERE {self})"))
     }
 
-    fn join(conditions: impl IntoIterator<Item = Self>, operator: &str, empty: bool) -> Self {
+    fn join(
+        conditions: impl IntoIterator<Item = Self>,
+        operator: &str,
+        value_if_empty: bool,
+    ) -> Self {
         let terms: Vec<_> = conditions.into_iter().map(|it| it.0).collect();
-        Self::from_sql(if terms.is_empty() { empty.to_string() } else { terms.join(operator) })
+        Self::from_sql(if terms.is_empty() {
+            value_if_empty.to_string()
+        } else {
+            terms.join(operator)
+        })
     }
 }
 
 impl Expression {
-    /// The names and values in `sql` must be quoted.
+    /// Wraps `sql`, whose names and values must already be quoted.
     pub fn from_sql(sql: impl fmt::Display) -> Self {
         Self(format!("({sql})"))
     }
@@ -81,6 +91,7 @@ impl Expression {
         Self(escape_identifier(name))
     }
 
+    /// Joins the expressions into a select list.
     pub fn list(expressions: &[Self]) -> String {
         expressions.iter().map(|it| it.0.as_str()).collect::<Vec<_>>().join(", ")
     }

@@ -1,10 +1,10 @@
-//! The statements that prepare a table for polling, as `check` suggests them and `init` runs or prints them.
+//! Builds the `GRANT` that a relay needs to mark rows. `check` suggests it, and `init` runs or prints it.
 
 use postgres_protocol::escape::escape_identifier;
 
 use crate::postgres::replication::quote::TableName;
 
-/// Lets `role` update the status column.
+/// Returns the statement that lets the database role `role` update the status column `column`.
 pub fn mark_grant_sql(table: &TableName, column: &str, role: &str) -> String {
     let column = escape_identifier(column);
     let role = escape_identifier(role);

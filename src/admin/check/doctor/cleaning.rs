@@ -1,4 +1,5 @@
-//! Whether old rows will go, and whether tomorrow's will have a partition.
+//! Checks, for `pgoutbox check`, that retention can delete each table's old rows, and that a table with daily partitions
+//! has one for tomorrow.
 
 use super::default_partition::blocks_tomorrow;
 use crate::config::{OnOperation, Operation, RetentionConfig, TableConfig};
@@ -14,7 +15,7 @@ use crate::report::finding::Finding;
 
 pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
     let mut findings = Vec::new();
-    // Nothing is cleaned without a marker.
+    // A relay without a configured slot stores no state, so it runs no retention.
     if context.config.source.slot.is_none() {
         return Ok(findings);
     }
@@ -29,9 +30,10 @@ pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> 
     Ok(findings)
 }
 
-/// One note for all tables without `retention`. It is no warning, because the application may delete the rows itself.
+/// Returns one note for all tables without `retention`. It is not a warning, because the application may delete the rows
+/// itself.
 fn unbounded_growth(tables: &[TableConfig]) -> Option<Finding> {
-    // A table whose deletes are reported is append-only by choice, and cannot have `retention`.
+    // A table for which the relay is configured to report a `DELETE` is append-only by choice, and cannot have `retention`.
     let mut growing = tables.iter().filter(|table| {
         table.retention.is_none() && table.on(Operation::Delete) == OnOperation::Ignore
     });
@@ -49,6 +51,7 @@ fn unbounded_growth(tables: &[TableConfig]) -> Option<Finding> {
     Some(Finding::ok(subject, message).fix(fix))
 }
 
+/// Reports how retention removes the table's old rows, or why it cannot.
 async fn cleaning(
     context: &Context<'_>,
     table: &TableConfig,
@@ -59,13 +62,15 @@ async fn cleaning(
     let described = CleanedTable::describe(session, &config.source, table, retention).await;
     let cleaned = match described {
         Ok(Some(cleaned)) => cleaned,
-        // The coverage reports that.
+        // The table does not exist, which the check of the publication reports.
         Ok(None) => return Ok(None),
         Err(failure) => return Ok(Some(Finding::from_failure(subject, &failure))),
     };
+    // The relay's role needs the privileges to remove the rows.
     if let Err(failure) = cleaned.denied(settings) {
         return Ok(Some(Finding::from_failure(subject, &failure)));
     }
+
     let keep = show_duration(cleaned.keep);
     Ok(Some(match cleaned.way {
         CleaningWay::Delete => {
@@ -84,20 +89,26 @@ async fn cleaning(
     }))
 }
 
-/// Inserts still work without them, since there is a default partition, but its rows have to be deleted one by one.
+/// Checks that the partitions for the coming days exist. Without them, inserts go to the default partition, whose rows
+/// have to be deleted one by one.
 async fn next_partitions(
     context: &Context<'_>,
     table: &TableName,
 ) -> Result<Option<Finding>, Failure> {
-    let Some(lacking) = Days::lacking(context.session, table).await? else {
+    let Some(missing) = Days::lacking(context.session, table).await? else {
+        // The table does not have the daily partitions that `init` creates. Other partitioning may need a warning.
         return Ok(live::partitioning(context.session, table).await?.warning(table));
     };
     let subject = format!("partitions of `{table}`");
-    if !lacking.tomorrow {
-        let ahead = i64::from(AHEAD) + 1 - lacking.days;
-        let message = format!("exist for {}", counted(ahead.unsigned_abs(), "day"));
+    let is_tomorrow_missing = missing.tomorrow;
+    if !is_tomorrow_missing {
+        // Partitions are created for today, and for a fixed number of days ahead.
+        let expected_days = i64::from(AHEAD) + 1;
+        let existing_days = expected_days - missing.days;
+        let message = format!("exist for {}", counted(existing_days.unsigned_abs(), "day"));
         return Ok(Some(Finding::ok(subject, message)));
     }
+
     if let Some(blocked) = blocks_tomorrow(context, table, &subject).await? {
         return Ok(Some(blocked));
     }
