@@ -1,4 +1,6 @@
-//! The server's clock beside the relay's: ages are differences of the two.
+//! Compares the server's clock with the relay's, for `pgoutbox check`.
+//!
+//! The relay computes ages and lag by subtracting a server time from its own, so any clock skew distorts them.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -8,19 +10,23 @@ use crate::report::finding::Finding;
 
 const NOW: &str = "SELECT extract(epoch FROM clock_timestamp())::float8";
 
-/// Seconds by which clocks may differ.
-const TOLERATED: f64 = 1.0;
+/// The largest difference between the clocks that gets no warning.
+const MAX_SKEW_SECONDS: f64 = 1.0;
+
+const SAMPLE_COUNT: usize = 3;
 
 pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
     let mut readings = Vec::new();
-    for _ in 0..3 {
+    for _ in 0..SAMPLE_COUNT {
         let before = now();
         let row = context.session.query_one("reading the server's clock", NOW, &[]).await?;
         readings.push([before, row.get(0), now()]);
     }
-    // The quickest answer says most.
-    let trip = |[before, _, after]: &[f64; 3]| after - before;
-    let quickest = readings.into_iter().min_by(|one, other| trip(one).total_cmp(&trip(other)));
+
+    // The reading with the shortest round trip is the most precise.
+    let round_trip = |[before, _, after]: &[f64; 3]| after - before;
+    let quickest =
+        readings.into_iter().min_by(|one, other| round_trip(one).total_cmp(&round_trip(other)));
     Ok(quickest.map(judge).into_iter().collect())
 }
 
@@ -28,20 +34,20 @@ fn now() -> f64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64()
 }
 
-/// Compares our clock before and after the server read its own, in seconds: the difference is known
-/// give or take half a round trip.
-fn judge([before, theirs, after]: [f64; 3]) -> Finding {
-    let difference = theirs - f64::midpoint(before, after);
-    let off = difference.abs();
+/// Compares the server's time with the local times before and after the query, all in seconds. The skew is known only to
+/// within half the round trip, so this warns only if even the smallest possible skew is too large.
+fn judge([before, server_time, after]: [f64; 3]) -> Finding {
+    let difference = server_time - f64::midpoint(before, after);
+    let skew = difference.abs();
     let half_trip = (after - before).abs() / 2.0;
-    if off - half_trip <= TOLERATED {
-        let millis = ((off + half_trip) * 1000.0).ceil();
+    if skew - half_trip <= MAX_SKEW_SECONDS {
+        let millis = ((skew + half_trip) * 1000.0).ceil();
         let message = format!("differs from the server clock by at most {millis} ms");
         return Finding::ok("clock", message);
     }
     let side = if difference > 0.0 { "ahead of" } else { "behind" };
     let message = format!(
-        "the server clock is {off:.1} s {side} the relay's: `delivery_seconds`, ages, lag times \
+        "the server clock is {skew:.1} s {side} the relay's: `delivery_seconds`, ages, lag times \
          and their alerts are off by the same amount"
     );
     Finding::warning("clock", message)
@@ -53,9 +59,10 @@ mod tests {
     use super::*;
     use crate::report::finding::Level;
 
+    /// Asserts the severity of the finding for one reading, and returns its message.
     #[track_caller]
-    fn check(before: f64, theirs: f64, after: f64, severity: Level) -> String {
-        let finding = judge([before, theirs, after]);
+    fn check(before: f64, server_time: f64, after: f64, severity: Level) -> String {
+        let finding = judge([before, server_time, after]);
         assert_eq!(finding.severity, severity);
         finding.message
     }

@@ -1,4 +1,5 @@
-//! Why tomorrow's partition is missing: PostgreSQL cannot create it while the default partition has rows of that day.
+//! Explains, for `pgoutbox check`, why tomorrow's partition is missing: PostgreSQL cannot create it while the default
+//! partition has rows of that day.
 
 use crate::postgres::client::{HasSqlState as _, SqlState};
 use crate::postgres::preflight::Context;
@@ -8,7 +9,8 @@ use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 use crate::report::finding::Finding;
 
-// The session's time zone is UTC, like the bounds of the partitions.
+/// Returns the default partition of table `$1`, the partition key, and the start and end of tomorrow. The SQL session's
+/// time zone is UTC, like the bounds of the partitions.
 const DEFAULT_PARTITION: &str = "\
 SELECT partdefid::regclass::text, quote_ident(attname),
        (current_date + 1)::timestamptz::text, (current_date + 2)::timestamptz::text
@@ -16,7 +18,8 @@ FROM pg_partitioned_table
 JOIN pg_attribute ON attrelid = partrelid AND attnum = partattrs[0]
 WHERE partrelid = to_regclass($1) AND partdefid <> 0";
 
-/// The warning for a table without a partition for tomorrow, if `init` alone may not create it.
+/// Returns a warning if rows in the default partition keep `init` from creating tomorrow's partition, or if the role lacks
+/// the privilege to rule that out. Call it only if that partition is missing.
 pub(super) async fn blocks_tomorrow(
     context: &Context<'_>,
     table: &TableName,
@@ -28,11 +31,12 @@ pub(super) async fn blocks_tomorrow(
         return Ok(None);
     };
     let [partition, key, since, until] = [0_usize, 1, 2, 3].map(|index| row.get::<_, &str>(index));
-    // Through the parent, because the relay's role has no privileges on partitions.
+
+    // The rows are counted through the parent table, because the relay's role has no privileges on partitions.
     let since = literal(since);
     let until = literal(until);
-    let rows = format!("FROM {} WHERE {key} >= {since} AND {key} < {until}", table.sql());
-    let count = session.query_one(&doing, &format!("SELECT count(*) {rows}"), &[]).await;
+    let from_where = format!("FROM {} WHERE {key} >= {since} AND {key} < {until}", table.sql());
+    let count = session.query_one(&doing, &format!("SELECT count(*) {from_where}"), &[]).await;
     let cause = match count.map(|row| row.get::<_, i64>(0).unsigned_abs()) {
         Ok(0) => return Ok(None),
         Ok(count) => {
@@ -43,10 +47,11 @@ pub(super) async fn blocks_tomorrow(
         }
         Err(failure) => return Err(failure),
     };
+
     let message =
         format!("tomorrow's partition is missing, and cannot be created {cause} dated tomorrow");
     let fix = format!(
-        "list the rows with `SELECT * {rows}`, delete them once they are published, and run `{INIT}`; \
+        "list the rows with `SELECT * {from_where}`, delete them once they are published, and run `{INIT}`; \
          otherwise tomorrow's events go to the default partition, where only cleanup is slower",
     );
     Ok(Some(Finding::warning(subject, message).fix(fix)))

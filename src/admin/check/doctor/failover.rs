@@ -1,5 +1,7 @@
-//! Whether a promoted standby would have the slot. PostgreSQL copies slots from 17 on; managers of clusters have
-//! their own ways, and Patroni drops what it does not know.
+//! Checks, for `pgoutbox check`, that the relay's slot would survive a failover, and that the cluster has only one primary.
+//!
+//! The slot survives if the promoted standby has a synchronized *copy* of it. PostgreSQL 17 and later can synchronize
+//! failover slots. Patroni and CloudNativePG have their own settings for this, and Patroni drops slots that it does not know.
 
 use serde_json::json;
 
@@ -13,8 +15,12 @@ use crate::primitives::shell;
 use crate::report::finding::Finding;
 use crate::report::finding::Remedy;
 
-// A walsender that serves neither a logical slot nor an archive of WAL. Without `pg_read_all_stats`
-// its state cannot be seen; the standby's slot can. It has a `catalog_xmin` only while the standby has a logical slot too.
+/// Returns three values:
+///
+/// 1. `synchronized_standby_slots`, which is NULL before PostgreSQL 17.
+/// 2. The slot of each connected standby, or an empty name if it has none. A standby is a walsender that serves neither a
+///    logical slot nor a WAL archive or backup. Without `pg_read_all_stats` its state is hidden, but its slot is not.
+/// 3. Whether a physical slot has a `catalog_xmin`, which it has only while its standby has a logical slot.
 const STANDBYS: &str = "\
 SELECT current_setting('synchronized_standby_slots', true),
        ARRAY(
@@ -33,6 +39,7 @@ SELECT current_setting('synchronized_standby_slots', true),
 const GONE: &str =
     "a failover loses the slot, and events committed in the meantime are not delivered";
 
+/// Runs the check. `slot` is the relay's slot, if it exists. Without one, this only looks for a second primary.
 pub(super) async fn ask(
     context: &Context<'_>,
     slot: Option<&SlotInfo>,
@@ -42,46 +49,71 @@ pub(super) async fn ask(
         let others = standbys::other_primaries(session, settings).await?;
         return Ok(others.iter().filter_map(split_brain).collect());
     };
+
     let row = session.query_one("listing standbys", STANDBYS, &[]).await?;
-    let (standbys, is_copied): (Vec<String>, bool) = (row.get(1), row.get(2));
+    let standby_slots: Vec<String> = row.get(1);
+    let standby_has_logical_slot: bool = row.get(2);
     let managed = Managed::find(session).await?;
-    let by = managed.as_ref().map(|it| it.by);
-    let copies = standbys::ask(session, settings, name, false).await?;
+    let manager = managed.as_ref().map(|managed| managed.by);
+
+    // Query the other hosts of the connection URL for their copies of the slot.
+    let drop_stale_copies = false;
+    let copies = standbys::ask(session, settings, name, drop_stale_copies).await?;
     if copies.iter().any(|it| it.copy == SlotCopy::Primary) {
         return Ok(copies.iter().filter_map(split_brain).collect());
     }
-    let is_patroni = by == Some(Manager::Patroni);
-    // If no standby can be asked, the only sign is that one holds the catalog back, possibly for another slot.
-    let is_copied = match copies.iter().all(|it| it.copy == SlotCopy::Unknown) {
-        true => is_copied,
-        false => copies.iter().any(|it| !matches!(it.copy, SlotCopy::Missing | SlotCopy::Unknown)),
+
+    let no_standby_answered = copies.iter().all(|it| it.copy == SlotCopy::Unknown);
+    let is_copied = if no_standby_answered {
+        // This is the only evidence left, although that logical slot may be a different one.
+        standby_has_logical_slot
+    } else {
+        copies.iter().any(|it| !matches!(it.copy, SlotCopy::Missing | SlotCopy::Unknown))
     };
-    let is_kept = is_copied && matches!(by, Some(Manager::Patroni | Manager::CloudNativePg));
-    let synchronized: Option<&str> = row.get(0);
-    let setup = match (slot.failover, synchronized, &managed) {
-        _ if standbys.is_empty() && is_patroni && !is_copied => Some(no_standby(name)),
-        (failover, _, Some(managed)) if is_patroni && !is_copied => {
-            Some(unknown_to_patroni(name, &settings.dbname, &managed.cluster, failover))
+    let is_copied_by_manager =
+        is_copied && matches!(manager, Some(Manager::Patroni | Manager::CloudNativePg));
+    let synchronized_standby_slots: Option<&str> = row.get(0);
+    let supports_failover_slots = synchronized_standby_slots.is_some();
+    let has_standby = !standby_slots.is_empty();
+
+    // Look for a setting that keeps the slot from being copied.
+    let setup_problem = match &managed {
+        Some(managed) if managed.by == Manager::Patroni && !is_copied => {
+            if has_standby {
+                Some(unknown_to_patroni(name, &settings.dbname, &managed.cluster, slot.failover))
+            } else {
+                Some(no_standby(name))
+            }
         }
-        _ if standbys.is_empty() => None,
-        (_, synchronized, Some(managed)) if by == Some(Manager::CloudNativePg) && !is_copied => {
-            Some(not_copied(name, &managed.cluster, synchronized.is_some()))
+        _ if !has_standby => None,
+        Some(managed) if managed.by == Manager::CloudNativePg && !is_copied => {
+            Some(not_copied(name, &managed.cluster, supports_failover_slots))
         }
-        (false, Some(_), _) if !is_kept => Some(left_behind(settings, name)),
+        _ if supports_failover_slots && !slot.failover && !is_copied_by_manager => {
+            Some(left_behind(settings, name))
+        }
         _ => None,
     };
-    // That finding already explains a missing copy.
-    let listed = copies.iter().filter(|it| setup.is_none() || it.copy != SlotCopy::Missing);
+
+    // A setup problem already explains the missing copies, so they get no findings of their own.
+    let listed = copies
+        .iter()
+        .filter(|standby| setup_problem.is_none() || standby.copy != SlotCopy::Missing);
     let mut findings: Vec<_> = listed.map(|copy| of_copy(name, copy)).collect();
-    let may_be_ahead = slot.failover && synchronized == Some("") && !standbys.is_empty();
-    findings.extend(setup.or_else(|| may_be_ahead.then(|| ahead(standbys))));
+    if let Some(problem) = setup_problem {
+        findings.push(problem);
+    } else if slot.failover && synchronized_standby_slots == Some("") && has_standby {
+        findings.push(ahead(standby_slots));
+    }
     Ok(findings)
 }
 
+/// Returns a finding if `server` is a second primary of the cluster.
 fn split_brain(server: &StandbySlot) -> Option<Finding> {
     server.split_brain().map(|advice| Finding::from_advice("server", advice))
 }
 
+/// Reports whether the slot `name` is synchronized to `standby`.
 fn of_copy(name: &str, standby: &StandbySlot) -> Finding {
     let subject = format!("slot `{name}`");
     let server = &standby.server;
@@ -99,7 +131,7 @@ fn of_copy(name: &str, standby: &StandbySlot) -> Finding {
     }
 }
 
-/// Without a standby, nothing shows whether Patroni knows the slot.
+/// Warns of a Patroni cluster without a connected standby, in which nothing shows whether Patroni knows the slot.
 fn no_standby(slot: &str) -> Finding {
     let message = "has no copy, because no standby of this Patroni cluster is connected";
     Finding::warning(format!("slot `{slot}`"), message).fix(
@@ -108,20 +140,27 @@ fn no_standby(slot: &str) -> Finding {
     )
 }
 
-/// Patroni leaves failover slots to PostgreSQL, which then has to be told to copy them.
-fn unknown_to_patroni(slot: &str, database: &str, cluster: &str, failover: bool) -> Finding {
+/// Warns that no standby of a Patroni cluster has the slot. An ordinary slot must be declared to Patroni. Patroni leaves a
+/// failover slot to PostgreSQL, which must be configured to synchronize it.
+fn unknown_to_patroni(
+    slot: &str,
+    database: &str,
+    cluster: &str,
+    is_failover_slot: bool,
+) -> Finding {
     let edit = |option: &str, values: &[&str]| {
         let options = values.iter().flat_map(|value| [option, *value]);
         shell::command(["patronictl", "edit-config", cluster].into_iter().chain(options))
     };
     let subject = format!("slot `{slot}`");
-    if failover {
+    if is_failover_slot {
         let message = format!("is not synchronized to any standby of this Patroni cluster: {GONE}");
         let edit = edit("--pg", &["sync_replication_slots=on", "hot_standby_feedback=on"]);
         return Finding::warning(subject, message).fix(format!(
             "`{edit}` (requires Patroni 4.1 or newer; older versions drop failover slots)"
         ));
     }
+
     let message = "is not in the Patroni configuration, so Patroni drops it when the server \
                    restarts and does not synchronize it to the standbys";
     let key = |name: &str, value: &str| format!("slots.{slot}.{name}={value}");
@@ -132,9 +171,10 @@ fn unknown_to_patroni(slot: &str, database: &str, cluster: &str, failover: bool)
     Finding::warning(subject, message).fix(format!("`{edit}`"))
 }
 
-/// CloudNativePG copies logical slots only where it is told to; before PostgreSQL 17, with an extension.
-fn not_copied(slot: &str, cluster: &str, has_failover_slots: bool) -> Finding {
-    let (setting, value) = match has_failover_slots {
+/// Warns that no standby of a CloudNativePG cluster has the slot. It synchronizes logical slots only if configured to, and
+/// needs the extension `pg_failover_slots` for that before PostgreSQL 17.
+fn not_copied(slot: &str, cluster: &str, supports_failover_slots: bool) -> Finding {
+    let (setting, value) = match supports_failover_slots {
         true => ("sync_replication_slots", "on"),
         false => ("pg_failover_slots.synchronize_slot_names", "name_like:%"),
     };
@@ -152,7 +192,8 @@ fn not_copied(slot: &str, cluster: &str, has_failover_slots: bool) -> Finding {
     .fix(format!("`{patch}`"))
 }
 
-/// A slot that is in use cannot be altered, and pgoutbox has no command of its own for it.
+/// Warns that the slot `name` is not a failover slot. The fix stops the relay, because an active slot cannot be altered,
+/// and uses `psql`, because pgoutbox has no command for this.
 fn left_behind(settings: &Settings, name: &str) -> Finding {
     let (hosts, ports): (Vec<_>, Vec<_>) =
         settings.servers().map(|(host, port)| (host.to_string(), port.to_string())).unzip();
@@ -163,6 +204,7 @@ fn left_behind(settings: &Settings, name: &str) -> Finding {
         [&host, &settings.user, &settings.dbname].map(|it| conninfo_value(it));
     let conninfo =
         format!("host={host} port={port} user={user} dbname={dbname}{target} replication=database");
+
     let alter = format!("ALTER_REPLICATION_SLOT {name} (FAILOVER true)");
     let psql = shell::command(["psql", &conninfo, "-c", &alter]);
     let message = format!("is not a failover slot, and this server has a standby: {GONE}");
@@ -180,11 +222,11 @@ fn conninfo_value(value: &str) -> String {
     format!("'{}'", value.replace('\\', r"\\").replace('\'', r"\'"))
 }
 
-/// The relay may deliver what a standby does not have yet, and after a promotion never has.
-/// `standbys` are their slots, empty for one that has none.
-fn ahead(mut standbys: Vec<String>) -> Finding {
-    standbys.retain(|slot| !slot.is_empty());
-    let names = if standbys.is_empty() { "…".to_owned() } else { standbys.join(", ") };
+/// Warns that `synchronized_standby_slots` is empty, so the relay may deliver events that a promoted standby never received.
+/// `standby_slots` has each standby's physical slot, or an empty name if it has none.
+fn ahead(mut standby_slots: Vec<String>) -> Finding {
+    standby_slots.retain(|slot| !slot.is_empty());
+    let names = if standby_slots.is_empty() { "…".to_owned() } else { standby_slots.join(", ") };
     let message = "is empty: the relay may deliver events that have not reached a standby and \
                    would be missing from the database after a failover";
     let finding = Finding::warning("`synchronized_standby_slots`", message);

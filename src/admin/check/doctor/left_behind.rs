@@ -1,4 +1,6 @@
-//! Slots of relays that nothing reads: each keeps WAL until the disk is full.
+//! Warns, in `pgoutbox check`, of abandoned slots: those that belong to a relay, but that nothing reads.
+//!
+//! Such a slot retains WAL until the disk is full.
 
 use crate::config::SourceMode;
 use crate::postgres::preflight::Context;
@@ -11,36 +13,41 @@ use crate::report::finding::Finding;
 
 pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
     let Context { config, session, .. } = context;
-    let [(_, markers), _] = store::table_states(session).await?;
-    if markers == TableState::Missing {
+    // Without the table `pgoutbox.relay`, no slot is known to belong to a relay.
+    let [(_, relay_table), _] = store::table_states(session).await?;
+    if relay_table == TableState::Missing {
         return Ok(Vec::new());
     }
-    // A relay that polls needs none. It may have been killed on its way from or to the WAL.
-    let is_read = config.source.mode == SourceMode::Wal;
-    let own = config.source.slot.as_ref().filter(|_| is_read);
-    let mut found = LeftBehind::all_except(session, own).await?;
-    // The other shards have their own findings.
-    let members =
-        Members::read(session, config.source.sharding.set.as_deref().unwrap_or_default()).await?;
-    found.retain(|it| {
-        config.source.slot.as_ref() == Some(&it.slot)
-            || members.0.iter().all(|member| member.slot != it.slot)
+
+    // This relay's own slot is abandoned too if the relay polls. It may have been killed while it was switching modes.
+    let reads_wal = config.source.mode == SourceMode::Wal;
+    let needed_slot = if reads_wal { config.source.slot.as_ref() } else { None };
+    let mut abandoned_slots = LeftBehind::all_except(session, needed_slot).await?;
+
+    // The other shards of this relay's set are reported by another check.
+    let set_name = config.source.sharding.set.as_deref().unwrap_or_default();
+    let shards = Members::read(session, set_name).await?.0;
+    abandoned_slots.retain(|abandoned| {
+        let is_own = config.source.slot.as_ref() == Some(&abandoned.slot);
+        is_own || shards.iter().all(|shard| shard.slot != abandoned.slot)
     });
 
-    let finding = |it: &LeftBehind| {
-        let is_own = config.source.slot.as_ref() == Some(&it.slot);
-        it.finding(if is_own { "this relay (now in polling mode)" } else { "another relay" })
+    let finding = |abandoned: &LeftBehind| {
+        let is_own = config.source.slot.as_ref() == Some(&abandoned.slot);
+        abandoned.finding(if is_own { "this relay (now in polling mode)" } else { "another relay" })
     };
-    Ok(found.iter().map(finding).collect())
+    Ok(abandoned_slots.iter().map(finding).collect())
 }
 
 impl LeftBehind {
+    /// Builds the warning for this slot. `owner` describes the relay that it belongs to.
     fn finding(&self, owner: &str) -> Finding {
         let Self { slot, kept, since, may_drop } = self;
         let message = format!(
             "belongs to {owner}, has been inactive since {since}, and retains {} of WAL",
             show_bytes(*kept as f64)
         );
+        // The fix names an administrator, unless the relay's role may remove the slot's stored state too.
         let admin: &[&str] = if *may_drop { &[] } else { &["--url", "ADMIN"] };
         let drop = DROP.with(["--slot", slot].iter().chain(admin));
         Finding::warning(format!("slot `{slot}`"), message)

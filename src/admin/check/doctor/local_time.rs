@@ -1,4 +1,4 @@
-//! Columns of type `timestamp` that probably hold local time, although the relay reads them as UTC.
+//! Warns, in `pgoutbox check`, of `timestamp` columns that probably hold local time, although the relay reads them as UTC.
 
 use postgres_protocol::escape::escape_identifier;
 
@@ -13,8 +13,10 @@ use crate::report::finding::Finding;
 
 const CREATED_AT: &str = "created_at";
 
-// The default zone of the database, unless its offset is zero all year. This session is pinned to UTC; `reset_val` is its
-// zone at login. That includes settings of the relay's role, so the database's own setting takes precedence.
+/// Returns the database's default time zone, or no row if its offset from UTC is zero all year.
+///
+/// This SQL session is set to UTC, so the fallback is `reset_val`, its zone at login. That value includes the settings of
+/// the relay's role, which the application does not share, so the database's own setting takes precedence.
 const LOCAL_ZONE: &str = "\
 SELECT name FROM coalesce(
     (SELECT split_part(setting, '=', 2)
@@ -26,7 +28,7 @@ SELECT name FROM coalesce(
 WHERE EXISTS (SELECT FROM generate_series(now(), now() + interval '1 year', '1 month') AS moment
               WHERE moment AT TIME ZONE name <> moment AT TIME ZONE 'UTC')";
 
-// A default that converts to UTC shows that the column holds UTC.
+/// Returns a row if column `$3` of table `$1.$2` is a `timestamp`, unless its default converts to UTC.
 const HOLDS_LOCAL_TIME: &str = "\
 SELECT FROM pg_class AS class
 JOIN pg_namespace AS schema ON schema.oid = class.relnamespace
@@ -43,6 +45,7 @@ pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> 
         return Ok(findings);
     };
     let zone: &str = zone.get(0);
+
     for table in &publication::tables(session, &config.source).await? {
         let name = TableName::from(table);
         for (column, effect) in time_columns(table) {
@@ -59,11 +62,13 @@ pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> 
     Ok(findings)
 }
 
-/// The columns that give a row's age, each with the effect of misreading it.
+/// Returns the columns that give a row's age, each with a description of what goes wrong if it is misread.
 fn time_columns(table: &TableConfig) -> Vec<(&str, String)> {
     let resend = "`resend` selects the wrong time range";
     let retention = "`retention` deletes published rows too early or too late";
-    match table.retention.as_ref().map(|it| it.column.as_deref().unwrap_or(CREATED_AT)) {
+    let retention_column =
+        table.retention.as_ref().map(|config| config.column.as_deref().unwrap_or(CREATED_AT));
+    match retention_column {
         None => vec![(CREATED_AT, resend.to_owned())],
         Some(CREATED_AT) => vec![(CREATED_AT, format!("{retention}, and {resend}"))],
         Some(column) => vec![(column, retention.to_owned()), (CREATED_AT, resend.to_owned())],
@@ -82,6 +87,7 @@ async fn holds_local_time(
     Ok(row.is_some())
 }
 
+/// Returns the fix: convert the column from the time zone `zone` to `timestamptz`, or write UTC to it.
 async fn fix(
     session: &SqlSession,
     table: &TableName,

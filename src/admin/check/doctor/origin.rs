@@ -1,9 +1,11 @@
-//! An origin filter that polling cannot apply.
+//! Warns, in `pgoutbox check`, that a polling relay ignores `origin: none`.
+//!
+//! That setting skips the rows that have a replication origin, which only the WAL records.
 
 use crate::config::{Origin, PostgresConfig, SourceMode};
 use crate::report::finding::Finding;
 
-/// Only a warning, because released versions accept the combination.
+/// Returns a warning if polling is combined with `origin: none`. It is not an error, because earlier releases accept it.
 pub(super) fn ignored(source: &PostgresConfig) -> Option<Finding> {
     (source.mode == SourceMode::Table && source.origin == Origin::None).then(|| {
         let message = "has no effect with `mode: table`: only the WAL records a row's origin, so \

@@ -1,4 +1,6 @@
-//! Rows whose status is neither `unsent` nor `sent`.
+//! Warns, in `pgoutbox check`, of rows whose status column has neither the configured `unsent` nor the `sent` value.
+//!
+//! Such rows may be undelivered, so retention keeps them until an operator decides.
 
 use std::time::Duration;
 
@@ -10,28 +12,38 @@ use crate::postgres::table::{Catalog, OtherStatus};
 use crate::primitives::failure::Failure;
 use crate::report::finding::Finding;
 
-/// Each table takes a scan, and none is started after this time.
+/// The time after which no further table is scanned, so that the check stays quick with many tables.
 const BUDGET: Duration = Duration::from_secs(1);
 
 pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
     let session = context.session;
     let source = &context.config.source;
-    if source.kinds().all(|table| table.mark.is_none()) {
+    let has_status_column = source.kinds().any(|table| table.mark.is_some());
+    if !has_status_column {
         return Ok(Vec::new());
     }
+
     let catalog = Catalog::read(session, source, Vec::new()).await?;
     let began = Instant::now();
     // Another check reports an unreadable state.
     let relays = Stored::all(session).await.unwrap_or_default();
     let mut findings = Vec::new();
-    for table in catalog.tables.values().take_while(|_| began.elapsed() < BUDGET) {
-        let Some(other) = OtherStatus::of(table).filter(|_| table.may_select()) else { continue };
-        let other =
-            other.with_reset(relays.iter().filter_map(|it| it.current()?.reset_rows(table)));
-        if let Some(rows) = other.describe(session).await? {
+    for table in catalog.tables.values() {
+        if began.elapsed() >= BUDGET {
+            break;
+        }
+        let Some(other_status) = OtherStatus::of(table) else { continue };
+        if !table.may_select() {
+            continue;
+        }
+
+        // Include the rows that had another status, and were set to `unsent` too late for a relay to send them.
+        let reset_rows = relays.iter().filter_map(|relay| relay.current()?.reset_rows(table));
+        let other_status = other_status.with_reset(reset_rows);
+        if let Some(rows) = other_status.describe(session).await? {
             let message = format!("has {rows}; they may be undelivered, so retention keeps them");
             let subject = format!("table `{}`", table.name);
-            findings.push(Finding::warning(subject, message).fix(other.fix(source.mode)));
+            findings.push(Finding::warning(subject, message).fix(other_status.fix(source.mode)));
         }
     }
     Ok(findings)

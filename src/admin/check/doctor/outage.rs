@@ -1,4 +1,7 @@
-//! Whether `wal_budget` and `on_slot_lost` can take effect.
+//! Checks, for `pgoutbox check`, that the two settings for a long outage can take effect.
+//!
+//! `wal_budget` is the lag at which the relay parks waiting events to release WAL. `on_slot_lost` lets the relay replace an
+//! invalidated slot, and backfill the missed rows.
 
 use crate::config::WalBudget;
 use crate::postgres::preflight::Context;
@@ -9,14 +12,19 @@ use crate::primitives::failure::Failure;
 use crate::primitives::unit::show_bytes;
 use crate::report::finding::Finding;
 
+/// Returns the slot's WAL limit in bytes, or -1 if there is none.
 const SLOT_LIMIT: &str = "SELECT pg_size_bytes(current_setting('max_slot_wal_keep_size'))";
 
 pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
     let Context { config, settings, session } = context;
+    // The view combines the relay's stored state, slot and tables. There is none before `init`.
     let Some(view) = View::read(session, &config.source).await? else { return Ok(Vec::new()) };
     let limit: i64 = session.query_one("reading the slot limit", SLOT_LIMIT, &[]).await?.get(0);
-    let budget = match config.source.wal_budget {
-        WalBudget::Auto if view.slot.is_some() && view.stored.row.created_at.is_none() => Some(
+
+    // A slot that the relay took over from another client has no recorded creation time.
+    let is_adopted_slot = view.slot.is_some() && view.stored.row.created_at.is_none();
+    let budget_warning = match config.source.wal_budget {
+        WalBudget::Auto if is_adopted_slot => Some(
             Finding::warning("`wal_budget`", "is off for an adopted slot, so a broker outage retains all WAL")
                 .fix("once the migration is final, set `source.postgres.wal_budget: 1GiB`; `off` keeps a rollback safe"),
         ),
@@ -29,18 +37,15 @@ pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> 
         }
         _ => None,
     };
-    let mut tables = view
-        .catalog
-        .tables
-        .values()
-        .filter(|_| config.source.recovers_lost_slot && view.has_usable_slot());
-    let recovery =
-        tables.find_map(|it| table_obstacle(it, &settings.user)).map(|Advice { cause, fix }| {
-            Finding::warning(
-                "`on_slot_lost`",
-                format!("an invalidated slot would halt the relay: {cause}"),
-            )
-            .fix(fix)
-        });
-    Ok(budget.into_iter().chain(recovery).collect())
+    let mut findings = Vec::from_iter(budget_warning);
+
+    if config.source.recovers_lost_slot && view.has_usable_slot() {
+        let backfill_obstacle =
+            view.catalog.tables.values().find_map(|table| table_obstacle(table, &settings.user));
+        if let Some(Advice { cause, fix }) = backfill_obstacle {
+            let message = format!("an invalidated slot would halt the relay: {cause}");
+            findings.push(Finding::warning("`on_slot_lost`", message).fix(fix));
+        }
+    }
+    Ok(findings)
 }

@@ -1,4 +1,6 @@
-//! A status column in a partition key, which makes the relay's own update look like a new event.
+//! Warns, in `pgoutbox check`, of a status column that is part of a partition key.
+//!
+//! Marking a row can then move it to another partition. The WAL records that as an insert, so the event is sent twice.
 
 use crate::postgres::client::SqlSession;
 use crate::postgres::preflight::Context;
@@ -7,8 +9,10 @@ use crate::postgres::replication::quote::TableName;
 use crate::primitives::failure::Failure;
 use crate::report::finding::Finding;
 
-// A key column has an internal dependency on its table, even if it appears only in an expression. Columns are matched by
-// name, because their numbers differ between partitions. Unlike `pg_partition_tree`, this locks no table.
+/// Finds the topmost table in the partition tree of `$1.$2` that has column `$3` in its partition key.
+///
+/// A key column has an internal dependency on its table, even if it appears only in an expression. Columns are matched by
+/// name, because their numbers differ between partitions. Unlike `pg_partition_tree`, this locks no table.
 const PARTITIONED_BY: &str = "\
 WITH RECURSIVE tree (relid, level) AS (
     SELECT class.oid, 0
@@ -25,14 +29,15 @@ JOIN pg_depend ON classid = 'pg_class'::regclass AND objid = relid AND objsubid 
 ORDER BY level, 1
 LIMIT 1";
 
-/// Applies to WAL mode only: polling ignores a marked row in any partition.
+/// Returns a warning for each affected table. This applies only to WAL mode: polling ignores a marked row in any partition.
 pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
     let Context { config, session, .. } = context;
     let mut findings = Vec::new();
-    // Rows are not marked with a temporary slot.
+    // Without a configured slot, the relay uses a temporary one and marks no rows.
     if config.source.slot.is_none() {
         return Ok(findings);
     }
+
     for table in &publication::tables(session, &config.source).await? {
         let Some(mark) = &table.mark else { continue };
         let name = TableName::from(table);
@@ -48,7 +53,7 @@ pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> 
     Ok(findings)
 }
 
-/// The topmost table in the partition tree of `table` whose partition key uses `column`.
+/// Returns the topmost table in the partition tree of `table` whose partition key uses `column`.
 pub(super) async fn partitioned_by(
     session: &SqlSession,
     table: &TableName,

@@ -1,4 +1,4 @@
-//! Whether receipts are stored, which tables they do not protect, and what the audit has found.
+//! Reports, for `pgoutbox check`, whether receipts are stored, what the audit has found, and which tables it leaves out.
 
 use crate::config::Origin;
 use crate::postgres::jobs::audit::{omission, postponement};
@@ -13,21 +13,26 @@ use crate::primitives::unit::counted;
 use crate::report::finding::Finding;
 
 const SUBJECT: &str = "receipts";
-/// Further tables are only counted.
+/// How many unaudited tables are listed by name. Further ones are only counted.
 const MAX_NAMED: usize = 5;
 
 pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
     let session = context.session;
     let source = &context.config.source;
-    let Some(slot) = source.slot.as_ref().filter(|_| schema::is_wanted(source)) else {
+    let Some(slot) = &source.slot else { return Ok(Vec::new()) };
+    let wants_receipts = schema::is_wanted(source);
+    if !wants_receipts {
         return Ok(Vec::new());
-    };
+    }
+
     // Another check reports an unreadable state.
     let stored = Stored::read(session, slot).await.unwrap_or_default();
-    let are_expected =
-        stored.iter().filter_map(Stored::current).any(|it| it.registry.receipts.is_some());
+    let state = stored.as_ref().and_then(Stored::current);
+    let expects_receipts = state.is_some_and(|state| state.registry.receipts.is_some());
+
+    // Check that the connected role (`None`) can write receipts.
     let access = ReceiptAccess::read(session, None).await?;
-    if are_expected && matches!(access, ReceiptAccess::Denied | ReceiptAccess::ReadOnly) {
+    if expects_receipts && matches!(access, ReceiptAccess::Denied | ReceiptAccess::ReadOnly) {
         let role = &context.settings.user;
         let problem =
             format!("role `{role}` lacks privileges on their tables, so new rows are not audited");
@@ -44,7 +49,9 @@ pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> 
         };
         return Ok(vec![Finding::ok(SUBJECT, format!("are not stored: {why}"))]);
     }
-    let Some((stored, state)) = stored.as_ref().and_then(|it| Some((it, it.current()?))) else {
+
+    // Report the stored results of the audit, which all shards of a set share.
+    let (Some(stored), Some(state)) = (&stored, state) else {
         return Ok(Vec::new());
     };
     let status = Findings { session, relay: stored.set() }.status(state).await?;
@@ -60,10 +67,13 @@ pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> 
         };
         return Ok(vec![Finding::ok(SUBJECT, why)]);
     };
+
+    // Explain each table that the audit omits, or whose newest rows it exempts for now.
     let catalog = Catalog::read(session, source, Vec::new()).await?;
     let tables = catalog.tables.values();
-    let mut omitted: Vec<_> =
-        tables.filter_map(|it| omission(state, it).or_else(|| postponement(state, it))).collect();
+    let mut omitted: Vec<_> = tables
+        .filter_map(|table| omission(state, table).or_else(|| postponement(state, table)))
+        .collect();
     if omitted.len() > MAX_NAMED {
         let more = omitted.split_off(MAX_NAMED).len() as u64;
         omitted.push(format!("{} not audited either", counted(more, "more table")));

@@ -1,5 +1,5 @@
-//! What the relay's role gets: what the monitor may see, what would keep the relay from logging in, and the
-//! timeouts that apply to its replication connection.
+//! Checks the relay's database role, for `pgoutbox check`: its monitoring privileges, the connection limits and password
+//! expiry that could keep it from logging in, and the timeouts that apply to its replication connection.
 
 use std::time::Duration;
 
@@ -11,7 +11,8 @@ use crate::primitives::failure::Failure;
 use crate::primitives::unit::{show_duration, show_seconds};
 use crate::report::finding::Finding;
 
-// The timeouts are in milliseconds.
+/// Returns whether the role can see other sessions, its own and the database's connection limits, the seconds until its
+/// password expires, and two timeouts in milliseconds.
 const ROLE: &str = "\
 SELECT pg_has_role(current_user, 'pg_read_all_stats', 'USAGE'),
        role.rolconnlimit,
@@ -24,36 +25,43 @@ SELECT pg_has_role(current_user, 'pg_read_all_stats', 'USAGE'),
 FROM pg_roles AS role, pg_database AS database
 WHERE role.rolname = current_user AND database.datname = current_database()";
 
-/// Replication, guard, monitor, store and audit, and one that is being renewed.
+/// The connections that a relay needs: one each for replication, the WAL guard, the monitor, the store and the audit, and a
+/// spare one while a connection is renewed.
 const CONNECTIONS: i32 = 6;
 
-/// Seconds before its end at which a password should be thought of: 30 days.
+/// How long before a password expires the warning starts: 30 days.
 const EXPIRY: f64 = 30.0 * 86_400.0;
 
 pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
     let Context { config, settings, session } = context;
     let row = session.query_one("reading role attributes", ROLE, &[]).await?;
-    let limits = [row.get(1), row.get(2)];
+    let may_monitor = row.get(0);
+    let connection_limits = [row.get(1), row.get(2)];
+    let expires_in = row.get(3);
     let has_schedule = config.source.tables.iter().any(|it| it.schedule.is_some());
-    let mut findings = of_role(settings, row.get(0), limits, has_schedule, row.get(3));
+    let mut findings = of_role(settings, may_monitor, connection_limits, has_schedule, expires_in);
     if findings.is_empty() {
         let subject = format!("role `{}`", settings.user);
         findings.push(Finding::ok(subject, "has the privileges required for slot monitoring"));
     }
+
     let timeout = |column| Duration::from_millis(row.get::<_, i64>(column).unsigned_abs());
-    // The relay's session may have one of its own.
+    // The configuration can override the server's value for the relay's connection.
     let wal_sender = config.source.wal_sender_timeout.unwrap_or_else(|| timeout(4));
     findings.extend(of_walsender(wal_sender));
-    findings.extend(of_tcp(timeout(5), settings));
+    let tcp_user_timeout = timeout(5);
+    findings.extend(of_tcp(tcp_user_timeout, settings));
     Ok(findings)
 }
 
-/// `limits` are the connections of the role and of the database, where -1 is no limit; the password ends in
-/// `expires_in` seconds.
+/// Returns the warnings about the role's attributes.
+///
+/// `connection_limits` has the limits of the role and of the database, where -1 means none. `has_schedule` says that the
+/// relay moves scheduled events, which takes another connection. The password expires in `expires_in` seconds, if at all.
 fn of_role(
     Settings { user, dbname, .. }: &Settings,
     may_monitor: bool,
-    limits: [i32; 2],
+    connection_limits: [i32; 2],
     has_schedule: bool,
     expires_in: Option<f64>,
 ) -> Vec<Finding> {
@@ -68,13 +76,16 @@ fn of_role(
         let fix = format!("`GRANT pg_monitor TO {role}`");
         findings.push(Finding::warning(&subject, message).fix(fix));
     }
+
+    // For each limit, this has the subject of the finding and the target of the `ALTER` statement.
     let owners = [
         (subject.clone(), format!("ROLE {role}")),
         (format!("database `{dbname}`"), format!("DATABASE {database}")),
     ];
-    let needed = CONNECTIONS + i32::from(has_schedule);
-    for ((subject, owner), limit) in owners.into_iter().zip(limits) {
+    let needed = if has_schedule { CONNECTIONS + 1 } else { CONNECTIONS };
+    for ((subject, owner), limit) in owners.into_iter().zip(connection_limits) {
         if (0..needed).contains(&limit) {
+            // The message does not count the spare connection.
             let message = format!(
                 "is limited to {limit} connections; a relay uses {}, and more for retention, a resend or a handover",
                 needed - 1
@@ -83,9 +94,13 @@ fn of_role(
             findings.push(Finding::warning(subject, message).fix(fix));
         }
     }
-    if let Some(left) = expires_in.filter(|left| *left < EXPIRY) {
-        let message = if left > 0.0 {
-            format!("password expires in {}, after which new connections fail", show_seconds(left))
+
+    if let Some(seconds_left) = expires_in.filter(|seconds_left| *seconds_left < EXPIRY) {
+        let message = if seconds_left > 0.0 {
+            format!(
+                "password expires in {}, after which new connections fail",
+                show_seconds(seconds_left)
+            )
         } else {
             "password has expired; other authentication methods may still work".to_owned()
         };
@@ -98,14 +113,14 @@ fn of_role(
     findings
 }
 
-/// Zero is "never".
+/// Warns if `wal_sender_timeout` is disabled (zero), below 5 seconds or above 10 minutes.
 fn of_walsender(timeout: Duration) -> Option<Finding> {
     let consequence = match timeout.as_millis() {
         0 => {
             "the server does not detect a crashed or unreachable relay, so the slot stays active \
              until TCP times out"
         }
-        // The relay reports four times in this.
+        // The relay sends four status updates per timeout, so only a stall can exceed it.
         1..5_000 => {
             "a host or network stall of that length ends the session, and all in-flight events \
              are redelivered"
@@ -119,7 +134,8 @@ fn of_walsender(timeout: Duration) -> Option<Finding> {
     Some(Finding::warning("`wal_sender_timeout`", message).fix(fix))
 }
 
-/// The kernel counts a reader that takes nothing as one that does not answer.
+/// Warns if `tcp_user_timeout` is set. The server's kernel treats a client that has stopped reading like one that is
+/// unreachable, and closes the connection.
 fn of_tcp(timeout: Duration, settings: &Settings) -> Option<Finding> {
     let message = format!(
         "is {}: the relay stops reading under broker backpressure, and the server closes the \
@@ -137,10 +153,17 @@ fn of_tcp(timeout: Duration, settings: &Settings) -> Option<Finding> {
 mod tests {
     use super::*;
 
+    /// Asserts that a role with these attributes gets exactly these fixes.
     #[track_caller]
-    fn check(may_monitor: bool, limits: [i32; 2], expires_in: Option<f64>, fixes: &[&str]) {
+    fn check(
+        may_monitor: bool,
+        connection_limits: [i32; 2],
+        expires_in: Option<f64>,
+        fixes: &[&str],
+    ) {
         let settings = Settings::parse("postgres://relay@db/shop", None).unwrap();
-        let found = of_role(&settings, may_monitor, limits, false, expires_in);
+        let has_schedule = false;
+        let found = of_role(&settings, may_monitor, connection_limits, has_schedule, expires_in);
         let found: Vec<_> = found.into_iter().filter_map(|finding| finding.fix).collect();
         assert_eq!(found, fixes);
     }
@@ -157,8 +180,11 @@ mod tests {
     #[test]
     fn a_password_that_ends_is_reported_in_time() {
         let settings = Settings::parse("postgres://relay@db/shop", None).unwrap();
-        let message = |left| {
-            let found = of_role(&settings, true, [-1, -1], false, Some(left)).pop();
+        let message = |seconds_left| {
+            let may_monitor = true;
+            let has_schedule = false;
+            let found =
+                of_role(&settings, may_monitor, [-1, -1], has_schedule, Some(seconds_left)).pop();
             found.map(|finding| finding.message)
         };
         assert!(message(86_400.0 * 3.0).unwrap().contains("in 3d"));

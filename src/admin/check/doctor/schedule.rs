@@ -1,4 +1,6 @@
-//! Schedule tables whose rows do not reach their outbox.
+//! Checks, for `pgoutbox check`, that scheduled events reach their outbox.
+//!
+//! A *schedule table* holds events with a delivery time. The relay moves each row to the outbox table once it is due.
 
 use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::jobs::schedule::{ScheduleTable, existing_tables};
@@ -8,7 +10,8 @@ use crate::report::finding::Finding;
 
 const SUBJECT: &str = "schedule";
 
-/// Only warnings, because the relay still starts and delivers live events.
+/// Checks the configured schedule tables, and looks for overdue events in any others. Problems are only warnings, because
+/// the relay still starts and delivers unscheduled events.
 pub(super) async fn ask(
     Context { config, session, .. }: &Context<'_>,
 ) -> Result<Vec<Finding>, Failure> {
@@ -16,34 +19,36 @@ pub(super) async fn ask(
     let mut findings = Vec::new();
     for table in &configured {
         let status = table.status(session).await?;
+        // Even without an error, rows can be late, or be left alone because the table is replicated.
         let delay = status.delay().or_else(|| status.replication());
-        findings.push(match status.error().or_else(|| Some((delay?, None))) {
-            Some((cause, fix)) => {
-                fix.into_iter().fold(Finding::warning(SUBJECT, cause), Finding::fix)
-            }
-            None => {
+        findings.push(match (status.error(), delay) {
+            (Some((cause, Some(fix))), _) => Finding::warning(SUBJECT, cause).fix(fix),
+            (Some((cause, None)), _) | (None, Some(cause)) => Finding::warning(SUBJECT, cause),
+            (None, None) => {
                 Finding::ok(SUBJECT, format!("`{}` has no overdue or failed events", table.name))
             }
         });
+        // An obstacle means that the relay cannot use the table at all, which was reported above.
         if status.obstacle.is_none() {
             findings.extend(repairs(table, session).await?);
         }
     }
-    for name in existing_tables(session)
-        .await?
-        .into_iter()
-        .filter(|name| configured.iter().all(|it| it.name != *name))
-    {
+
+    for name in existing_tables(session).await? {
+        if configured.iter().any(|table| table.name == name) {
+            continue;
+        }
+
         let sql = format!(
             "SELECT FROM {} WHERE error IS NULL AND deliver_at < now() - interval '1 min' LIMIT 1",
             name.sql()
         );
         // Another relay's table may be unreadable.
-        if session
+        let has_overdue_events = session
             .has_rows("reading a schedule table", Limits::INHERITED, &sql)
             .await
-            .unwrap_or(false)
-        {
+            .unwrap_or(false);
+        if has_overdue_events {
             let warning = Finding::warning(
                 SUBJECT,
                 format!("`{name}` has overdue events, and is not in this configuration"),
@@ -57,9 +62,10 @@ pub(super) async fn ask(
     Ok(findings)
 }
 
+/// Warns if the schedule table has the wrong owner, or if its ID sequence is behind its rows.
 async fn repairs(table: &ScheduleTable, session: &SqlSession) -> Result<Vec<Finding>, Failure> {
-    let owner = table.wrong_owner(session).await?.map(|it| {
-        Finding::warning(SUBJECT, it.to_string()).fix(it.known_fix().unwrap_or_default())
+    let owner = table.wrong_owner(session).await?.map(|failure| {
+        Finding::warning(SUBJECT, failure.to_string()).fix(failure.known_fix().unwrap_or_default())
     });
     let sequence = table.sequence_repair(session).await?.map(|repair| {
         let cause = format!(

@@ -1,4 +1,5 @@
-//! Suggests `large_transactions: stream` for a slot that spills to disk.
+//! Suggests `large_transactions: stream` in `pgoutbox check`, if logical decoding has spilled transactions to the server's
+//! disk. With that setting, the server sends a large transaction before its commit instead.
 
 use crate::postgres::preflight::Context;
 use crate::postgres::preflight::danger::STREAM_LARGE_TRANSACTIONS;
@@ -10,15 +11,15 @@ const SPILLED: &str = "SELECT spill_bytes::float8 FROM pg_stat_replication_slots
 
 pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
     let source = &context.config.source;
-    let Some(slot) = source.slot.as_ref().filter(|_| !source.streams_large_transactions) else {
+    let Some(slot) = &source.slot else { return Ok(Vec::new()) };
+    if source.streams_large_transactions {
         return Ok(Vec::new());
-    };
+    }
+
     let row = context.session.query_opt("reading the slot's statistics", SPILLED, &[slot]).await?;
-    // Not a warning, because one past spill would then be reported until the statistics are reset.
-    Ok(Vec::from_iter(row.map(|row| {
-        Finding::ok(
-            "decoding",
-            format!("has spilled {} to disk; {STREAM_LARGE_TRANSACTIONS}", show_bytes(row.get(0))),
-        )
-    })))
+    let Some(row) = row else { return Ok(Vec::new()) };
+    let message =
+        format!("has spilled {} to disk; {STREAM_LARGE_TRANSACTIONS}", show_bytes(row.get(0)));
+    // This is only a note, because a warning for one past spill would be repeated until the statistics are reset.
+    Ok(vec![Finding::ok("decoding", message)])
 }

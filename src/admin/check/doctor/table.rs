@@ -1,4 +1,5 @@
-//! Outbox tables that cost more than they should, or that would be of little help after a lost slot.
+//! Checks the outbox tables, for `pgoutbox check`. It warns of invalid indexes, which slow down inserts, and of anything that
+//! would prevent a complete and ordered backfill after a lost slot.
 
 use postgres_protocol::escape::escape_identifier;
 
@@ -10,11 +11,12 @@ use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 use crate::report::finding::Finding;
 
-// - Whether row security applies: the server knows owners, superusers and those who bypass it.
-// - Invalid indexes. That of a partitioned table itself is invalid while a partition lacks its own, which is no
-//   failure.
-// - Whether a column that counts up has to be a serial: before 17, partitioned tables have no identities.
-// - Roles that may insert into the table: they need a grant on a serial's sequence too.
+/// Returns these properties of table `$1.$2`:
+///
+/// 1. Whether row security applies to the role. The function accounts for owners, superusers and `BYPASSRLS`.
+/// 2. The invalid indexes. A partitioned index is left out, because it is invalid merely while a partition lacks its own.
+/// 3. Whether a new column must be a serial rather than an identity, which partitions support only from PostgreSQL 17.
+/// 4. The roles that may insert into the table. They would need a grant on the sequence of a serial.
 const TABLE: &str = "\
 SELECT row_security_active(class.oid),
        ARRAY(SELECT format('%I.%I', index_schema.nspname, index.relname)
@@ -40,68 +42,79 @@ pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> 
     let mut findings = Vec::new();
     let role = &context.settings.user;
     findings.extend(deleted_at_once(context).await?);
-    for rows in
-        Catalog::read(context.session, &context.config.source, Vec::new()).await?.tables.values()
-    {
-        let table = &rows.name;
-        let doing = format!("reading catalog entries for `{}`", rows.name);
-        let row = context.session.query_opt(&doing, TABLE, &[&table.schema, &table.table]).await?;
-        // The coverage reports a table that does not exist.
+
+    let catalog = Catalog::read(context.session, &context.config.source, Vec::new()).await?;
+    for table in catalog.tables.values() {
+        let name = &table.name;
+        let doing = format!("reading catalog entries for `{name}`");
+        let row = context.session.query_opt(&doing, TABLE, &[&name.schema, &name.table]).await?;
+        // The check of the publication reports a table that does not exist.
         let Some(row) = row else { continue };
-        findings.extend(polling::unordered_sequence(rows, "backfilled events"));
+        let has_row_security: bool = row.get(0);
+        let invalid_indexes: Vec<String> = row.get(1);
+        let needs_serial: bool = row.get(2);
+        let writers: Vec<String> = row.get(3);
+
+        findings.extend(polling::unordered_sequence(table, "backfilled events"));
         let mut warn = |message: String, fix: String| {
-            let subject = format!("table `{}`", rows.name);
+            let subject = format!("table `{}`", table.name);
             findings.push(Finding::warning(subject, message).fix(fix));
         };
-        for index in row.get::<_, Vec<String>>(1) {
+        for index in invalid_indexes {
             let message = "is invalid: its build failed, but every insert still updates it";
             let fix = format!("`REINDEX INDEX CONCURRENTLY {index}`");
             warn(format!("index `{index}` {message}"), fix);
         }
-        if rows.order.is_none() {
+        if table.order.is_none() {
             let message = "has no identity or serial column: if the slot is lost, unpublished \
                            events can be backfilled, but not in order";
-            let add = add_column(&rows.name.sql(), row.get(2), &row.get::<_, Vec<String>>(3));
+            let add = add_column(&name.sql(), needs_serial, &writers);
             let fix = format!("{add} (this rewrites the table under an exclusive lock)");
             warn(message.to_owned(), fix);
         }
-        if row.get(0) {
+        if has_row_security {
             let message = format!(
                 "has row-level security that role `{role}` does not bypass: if the slot is lost, \
                  the relay cannot count unpublished rows"
             );
-            // A policy that lets the role see every row would not do: the relay does not trust policies.
+            // A policy that shows the role every row is not enough, because the relay does not evaluate policies.
             warn(message, format!("`ALTER ROLE {} BYPASSRLS`", escape_identifier(role)));
         }
     }
     Ok(findings)
 }
 
-/// Rows that were there within the last hour are gone, and no recovery could send them.
+/// Warns if all outbox tables are empty although the relay processed an event within the last hour. Rows are then deleted
+/// too soon for a backfill to send them.
 async fn deleted_at_once(context: &Context<'_>) -> Result<Option<Finding>, Failure> {
     let Context { config, session, .. } = context;
     let Some(slot) = &config.source.slot else { return Ok(None) };
-    // Events may be in no table at all, and without a marker nobody knows of any.
+    // The recent events may have been logical messages, which have no row. Without stored state, no event is recorded.
     if !config.source.messages.is_empty()
         || Stored::read(session, slot).await?.is_none_or(|it| it.current().is_none())
     {
         return Ok(None);
     }
-    let Some(at) = relays::published_lately(session, slot).await? else { return Ok(None) };
+
+    let Some(last_event_at) = relays::published_lately(session, slot).await? else {
+        return Ok(None);
+    };
     for table in &publication::tables(session, &config.source).await? {
         let sql = format!("SELECT EXISTS (SELECT FROM {})", TableName::from(table).sql());
         if session.query_one("checking for rows", &sql, &[]).await?.get(0) {
             return Ok(None);
         }
     }
+
     let message = format!(
-        "are empty although events were published at {at}: if the slot is lost, rows that are \
+        "are empty although events were published at {last_event_at}: if the slot is lost, rows that are \
          deleted immediately cannot be backfilled"
     );
     let fix = "keep rows for a few days before deleting them";
     Ok(Some(Finding::warning("outbox tables", message).fix(fix)))
 }
 
+/// Returns the fix that adds an identity column to `table`, or a serial column whose sequence the roles `writers` may use.
 fn add_column(table: &str, needs_serial: bool, writers: &[String]) -> String {
     let kind = match needs_serial {
         true => "bigserial",
@@ -111,7 +124,8 @@ fn add_column(table: &str, needs_serial: bool, writers: &[String]) -> String {
     if !needs_serial || writers.is_empty() {
         return add;
     }
-    // `pg_get_serial_sequence` would give the name, but GRANT takes no expression.
+
+    // `GRANT` takes no expression for the name of the sequence, so a `DO` block builds the statement.
     let body = format!(
         "BEGIN EXECUTE format('GRANT USAGE ON SEQUENCE %s TO %s', pg_get_serial_sequence({}, 'seq'), {}); END",
         literal(table),

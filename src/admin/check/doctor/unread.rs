@@ -1,4 +1,6 @@
-//! Outbox tables that the publication includes but the configuration does not: the slot passes their events.
+//! Warns, in `pgoutbox check`, of tables that are published and look like outboxes, but are not in the configuration.
+//!
+//! The relay advances its slot past their inserts without sending them.
 
 use serde::Deserialize;
 
@@ -11,7 +13,8 @@ use crate::report::finding::Finding;
 /// The most tables that the warning names.
 const MAX_NAMED: usize = 5;
 
-// Partitions and inheritance children are read, or not, as a part of their parent.
+/// Lists the tables of publication `$1` with their columns. Partitions and inheritance children are left out, because the
+/// relay reads them as part of their parent.
 const PUBLISHED: &str = "\
 WITH published AS MATERIALIZED (
     SELECT relid::regclass AS oid
@@ -37,12 +40,14 @@ pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> 
     let publication = &source.publication;
     let mut tables: Vec<PublishedTable> =
         context.session.read("listing published tables", PUBLISHED, &[publication]).await?;
-    tables.retain(|it| source.kind(&it.schema, &it.table).is_none());
-    tables.retain(|it| source.kinds().any(|like| it.has_columns_of(like)));
+    // Keep the tables that are not configured, but have the columns of one that is.
+    tables.retain(|table| source.kind(&table.schema, &table.table).is_none());
+    tables.retain(|table| source.kinds().any(|configured| table.has_columns_of(configured)));
     if tables.is_empty() {
         return Ok(Vec::new());
     }
-    let name = |it: &PublishedTable| format!("`{}.{}`", it.schema, it.table);
+
+    let name = |table: &PublishedTable| format!("`{}.{}`", table.schema, table.table);
     let mut names: Vec<String> = tables.iter().take(MAX_NAMED).map(name).collect();
     if tables.len() > MAX_NAMED {
         names.push(format!("and {} more", tables.len() - MAX_NAMED));
@@ -57,13 +62,14 @@ pub(super) async fn ask(context: &Context<'_>) -> Result<Vec<Finding>, Failure> 
 }
 
 impl PublishedTable {
-    fn has_columns_of(&self, like: &TableConfig) -> bool {
-        let has = |name: &str| self.columns.iter().any(|column| column == name);
+    /// Whether this table has the columns from which `configured` takes the event ID, the aggregate ID and the payload.
+    fn has_columns_of(&self, configured: &TableConfig) -> bool {
+        let has_column = |name: &str| self.columns.iter().any(|column| column == name);
         [Role::Id, Role::AggregateId, Role::Payload].into_iter().all(|role| {
-            match like.columns.get(role.name()) {
-                Some(ColumnConfig::Name(name)) => has(name),
+            match configured.columns.get(role.name()) {
+                Some(ColumnConfig::Name(name)) => has_column(name),
                 Some(ColumnConfig::Value(_) | ColumnConfig::Null) => true,
-                None => role.default_columns().into_iter().any(has),
+                None => role.default_columns().into_iter().any(has_column),
             }
         })
     }
