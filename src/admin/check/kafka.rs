@@ -1,6 +1,6 @@
-//! Whether Kafka's brokers can be reached, and its topics take every event, and keep it.
+//! Checks a Kafka sink, for `pgoutbox check`: whether its brokers are reachable, and its topics accept and retain all events.
 //!
-//! What the cluster is asked stands beside the client that can ask it, in `sink::kafka`.
+//! `sink::kafka::cluster` sends the metadata and configuration requests. This module turns the responses into findings.
 
 mod faults;
 mod topics;
@@ -15,27 +15,31 @@ use crate::routing::Destination;
 use crate::sink::kafka::cluster::{self, Broker};
 use crate::sink::start::literal_destinations;
 
-/// Topics whose settings are read.
+/// The most topics whose settings are read.
 const MAX_TOPICS: usize = 200;
 
-/// Tries the brokers, and reads the settings of the topics that events go to. `answers`: the sink was started.
+/// Connects to each broker, and checks the settings of the topics that events go to. `sink_started` says whether the
+/// caller could start the sink. If not, the caller reports that failure, and only the brokers are checked.
 pub(super) async fn ask(
     sink: &Surveyed<'_>,
     kafka: &KafkaConfig,
-    answers: bool,
+    sink_started: bool,
 ) -> Result<Vec<Finding>, Failure> {
     let client_id = format!("pgoutbox-{}", sink.config.name);
     let brokers = match cluster::brokers(kafka, &client_id).await {
         Err(failure) if failure.class() == Class::Configuration => return Err(failure),
-        // Whatever else is wrong, the sink's start has said, or the questions below will.
+        // Any other failure is reported by the start of the sink, or by the request for the topics below.
         brokers => brokers.unwrap_or_default(),
     };
-    let is_cut_off = !brokers.is_empty() && brokers.iter().all(|it| it.obstacle.is_some());
-    // If none answers at all, the sink's start has said so.
-    if !answers || is_cut_off {
-        return Ok(out_of_reach(&sink.subject, &brokers, None));
+    let all_unreachable =
+        !brokers.is_empty() && brokers.iter().all(|broker| broker.obstacle.is_some());
+    if !sink_started || all_unreachable {
+        let unknown_leaders = None;
+        return Ok(out_of_reach(&sink.subject, &brokers, unknown_leaders));
     }
+
     let mut findings = Vec::new();
+    // Check the topics that the routes name literally, and those that the sampled rows would go to.
     let mut names = BTreeSet::from_iter(literal_destinations(sink.config, sink.index));
     for destination in &sink.of_rows {
         if let Destination::Topic(name) = destination {
@@ -43,20 +47,21 @@ pub(super) async fn ask(
         }
     }
     let names = names.into_iter().take(MAX_TOPICS).collect();
+
     let cluster = cluster::cluster(kafka, &client_id, names).await;
     let leaders = cluster.as_ref().ok().map(|cluster| &cluster.leaders);
     findings.extend(out_of_reach(&sink.subject, &brokers, leaders));
     match cluster {
         Ok(cluster) => {
-            let size = sink.config.source.limits().max_event_size;
-            findings.extend(topics::judge(&sink.subject, &cluster, size));
+            let max_event_size = sink.config.source.limits().max_event_size;
+            findings.extend(topics::judge(&sink.subject, &cluster, max_event_size));
         }
         Err(failure) => findings.push(Finding::not_checked(&sink.subject, "topics are", &failure)),
     }
     Ok(findings)
 }
 
-/// Those of these topics that keep only the last record of each key.
+/// Returns those of `topics` that are compacted, and so keep only the last record of each key.
 pub async fn compacted(
     kafka: &KafkaConfig,
     client_id: &str,
@@ -69,8 +74,8 @@ pub async fn compacted(
     Ok(cluster.topics.into_iter().filter(is_compacted).map(|topic| topic.name).collect())
 }
 
-/// One line for each broker that cannot be reached: an error if it is one of `leaders`, which get events now,
-/// or if those are not known.
+/// Returns a finding for each unreachable broker. `leaders` has the IDs of the brokers that lead a partition of the checked
+/// topics. The finding is an error for a leader or if the leaders are unknown, and otherwise a warning.
 fn out_of_reach(
     subject: &str,
     brokers: &[Broker],
@@ -78,10 +83,11 @@ fn out_of_reach(
 ) -> Vec<Finding> {
     let finding = |broker: &Broker| {
         let Broker { id, address, obstacle } = broker;
+        // A reachable broker has no error, and gets no finding.
+        let connect_error = obstacle.as_ref()?;
         let message = format!(
             "broker {id} advertises the address `{address}`, which is unreachable from this host: \
-             {}",
-            obstacle.as_ref()?
+             {connect_error}"
         );
         let finding = match leaders.is_none_or(|leaders| leaders.contains(id)) {
             true => Finding::error(subject, message),

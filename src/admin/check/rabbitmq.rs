@@ -1,4 +1,7 @@
-//! Whether RabbitMQ has anything bound where events go, would keep them, and takes the largest of them.
+//! Checks a RabbitMQ sink, for `pgoutbox check`: whether each destination is bound to a queue, whether those queues retain
+//! their messages, and whether the broker accepts the largest event.
+//!
+//! A destination is an `(exchange, routing key)` pair. All checks but that of the size need the management API.
 
 mod bindings;
 mod management;
@@ -9,39 +12,43 @@ use std::collections::BTreeSet;
 
 use self::management::{Api, ResourceAlarm};
 use super::surveyed::Surveyed;
-use crate::config::{RabbitMqConfig, RouteConfig, TargetConfig};
+use crate::config::{RabbitMqConfig, TargetConfig};
 use crate::report::finding::Finding;
 use crate::routing::Destination;
 use crate::sink::rabbitmq::ALARM_FIX;
 use crate::sink::start::FixedDestinations;
 
-/// Asks the management API, where the configuration names it.
+/// Runs the checks. `probe` is what the caller learned by starting the sink, or `None` if that failed.
 pub(super) async fn ask(
     sink: &Surveyed<'_>,
     rabbitmq: &RabbitMqConfig,
-    known: Option<&FixedDestinations>,
+    probe: Option<&FixedDestinations>,
 ) -> Vec<Finding> {
-    let limit = known.and_then(|known| known.details.largest);
-    let too_large =
-        |limit| too_large(&sink.subject, limit, sink.config.source.limits().max_event_size);
-    let mut findings: Vec<Finding> = limit.and_then(too_large).into_iter().collect();
+    let mut findings: Vec<Finding> = Vec::new();
+    if let Some(max_message_size) = probe.and_then(|probe| probe.details.largest) {
+        let max_event_size = sink.config.source.limits().max_event_size;
+        findings.extend(too_large(&sink.subject, max_message_size, max_event_size));
+    }
+
     let (Some(api), Some(server)) = (&rabbitmq.management, rabbitmq.servers.first()) else {
         let message = "alarms, bindings and queues are not checked: this requires the RabbitMQ management \
                        API (`management: {url: …}`)";
         findings.push(Finding::ok(sink.subject.clone(), message));
         return findings;
     };
+
+    // Check the destinations that the routes name literally, and those that the sampled rows would go to.
     let literals = sink.config.targets(sink.index).filter_map(literal);
     let destinations: BTreeSet<_> = literals.chain(sink.of_rows.iter().filter_map(names)).collect();
-    let targets = destinations.iter().map(|(exchange, _)| exchange.clone()).collect();
-    let read = async {
+    let exchanges = destinations.iter().map(|(exchange, _)| exchange.clone()).collect();
+    let read_topology = async {
         let api = Api::new(api, &rabbitmq.tls).await?;
         let (alarms, topology) =
-            tokio::join!(api.alarms(), management::topology(&api, &server.vhost, targets));
+            tokio::join!(api.alarms(), management::topology(&api, &server.vhost, exchanges));
         findings.extend(alarms.iter().map(|it| alarm(&sink.subject, it)));
         topology
     };
-    let mut topology = match Box::pin(read).await {
+    let mut topology = match Box::pin(read_topology).await {
         Ok(topology) => topology,
         Err(failure) => {
             let what = "bindings and queues are";
@@ -49,8 +56,10 @@ pub(super) async fn ask(
             return findings;
         }
     };
-    if let Some(how) = &rabbitmq.create {
-        topology.create(how, &destinations);
+
+    // What `run` would declare counts as existing.
+    if let Some(creation) = &rabbitmq.create {
+        topology.create(creation, &destinations);
     }
     findings.extend(bindings::judge(&sink.subject, &topology, &destinations, &optional(sink)));
     findings
@@ -62,18 +71,28 @@ fn alarm(subject: &str, ResourceAlarm { node, resource }: &ResourceAlarm) -> Fin
     Finding::warning(subject, message).fix(ALARM_FIX)
 }
 
-/// The exchanges and routing keys that need no queue, because all their routes have `unroutable: drop`.
+/// Returns the destinations that need no queue, because all their routes have `unroutable: drop`.
 fn optional(sink: &Surveyed<'_>) -> BTreeSet<(String, String)> {
-    let routes = || sink.config.routes.iter().filter(|route| route.sink == sink.index);
-    let targets =
-        |drops| routes().filter(move |it| it.drops_unroutable == drops).map(|it| &it.target);
-    let required = targets(false).chain(routes().filter_map(RouteConfig::dead_letter));
-    let of_rows = sink.of_rows.iter().filter(|it| !sink.optional.contains(it)).filter_map(names);
-    let required: BTreeSet<_> = required.filter_map(literal).chain(of_rows).collect();
-    let optional = targets(true).filter_map(literal).chain(sink.optional.iter().filter_map(names));
-    optional.filter(|it| !required.contains(it)).collect()
+    let mut required = BTreeSet::new();
+    let mut optional = BTreeSet::new();
+    for route in sink.config.routes.iter().filter(|route| route.sink == sink.index) {
+        if route.drops_unroutable {
+            optional.extend(literal(&route.target));
+        } else {
+            required.extend(literal(&route.target));
+        }
+        // A dead-letter destination always needs a queue.
+        required.extend(route.dead_letter().and_then(literal));
+    }
+
+    let required_by_rows =
+        sink.of_rows.iter().filter(|destination| !sink.optional.contains(destination));
+    required.extend(required_by_rows.filter_map(names));
+    optional.extend(sink.optional.iter().filter_map(names));
+    optional.difference(&required).cloned().collect()
 }
 
+/// Returns the exchange and routing key of `target`, unless one of them has a placeholder.
 fn literal(target: &TargetConfig) -> Option<(String, String)> {
     let TargetConfig::Exchange { exchange, routing_key } = target else { return None };
     Some((exchange.literal()?, routing_key.literal()?))
@@ -84,7 +103,7 @@ fn names(destination: &Destination) -> Option<(String, String)> {
     Some((exchange.to_string(), routing_key.to_string()))
 }
 
-/// A warning where the broker takes bodies of `limit` bytes at most, and an event may be larger.
+/// Warns if an event may be larger than `limit`, the size in bytes of the largest body that the broker accepts.
 fn too_large(subject: &str, limit: usize, max_event_size: usize) -> Option<Finding> {
     let message = format!(
         "the broker accepts messages of at most {limit} bytes, but `max_event_size` is \

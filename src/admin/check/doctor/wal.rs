@@ -1,6 +1,7 @@
-//! How long the server keeps WAL for a relay that is stopped, against what it writes and what its disk has.
+//! Checks, for `pgoutbox check`, how much WAL the server retains for a stopped relay. `max_slot_wal_keep_size` should hold
+//! at least an hour of WAL, and be smaller than the volume.
 //!
-//! That nothing limits it, and that a slot is lost, `run` says too: see `server` and `slot`.
+//! A missing limit and a lost slot are not reported here, because the preflight checks already report them.
 
 use std::io;
 use std::path::Path;
@@ -14,6 +15,7 @@ use crate::primitives::unit::{show_bytes, show_seconds};
 use crate::report::finding::Finding;
 use crate::report::finding::Remedy;
 
+/// Returns the limit in bytes (negative if there is none), and the WAL bytes and seconds since the statistics were reset.
 const RETENTION: &str = "\
 SELECT (SELECT setting::float8 * 1048576
         FROM pg_settings WHERE name = 'max_slot_wal_keep_size'),
@@ -23,19 +25,22 @@ FROM pg_stat_wal";
 
 const SUBJECT: &str = "`max_slot_wal_keep_size`";
 
-/// An outage of so many seconds should be survived.
+/// The length of a relay outage that the slot should survive.
 const OUTAGE: f64 = 3_600.0;
 
 const DAY: f64 = 86_400.0;
 
+const MIB: f64 = 1_048_576.0;
 const GIB: f64 = 1_073_741_824.0;
 
+/// Checks the lag of `slot`, if it exists, and compares the WAL limit with the volume's size and the write rate.
 pub(super) async fn retention(
     context: &Context<'_>,
     slot: Option<&SlotInfo>,
 ) -> Result<Vec<Finding>, Failure> {
     let Some(name) = &context.config.source.slot else { return Ok(Vec::new()) };
     let mut findings: Vec<Finding> = slot.and_then(|slot| behind(name, slot)).into_iter().collect();
+
     let row = context.session.query_one("reading WAL statistics", RETENTION, &[]).await?;
     let limit: f64 = row.get(0);
     if limit >= 0.0 {
@@ -45,21 +50,22 @@ pub(super) async fn retention(
     Ok(findings)
 }
 
-/// The server has written `bytes` of WAL in `seconds`.
+/// Reports how long an outage the `limit`, in bytes, allows on a server that has written `bytes` of WAL in `seconds`.
 fn against_growth(limit: f64, bytes: f64, seconds: f64) -> Finding {
-    // What was written in less than an outage's length counts as all that would be: a young server's start
-    // says nothing about its usual days.
-    let rate = bytes / seconds.max(OUTAGE);
-    let lasts = limit / rate.max(1.0);
-    if lasts >= OUTAGE {
+    // Less than an hour of statistics counts as a full hour. It is not extrapolated, because a new server's initial writes
+    // say nothing about its usual load.
+    let bytes_per_second = bytes / seconds.max(OUTAGE);
+    let seconds_until_limit = limit / bytes_per_second.max(1.0);
+    if seconds_until_limit >= OUTAGE {
         let message = format!(
             "is {}; at {} of WAL per hour, the slot survives a relay outage of {}",
             show_bytes(limit),
-            show_bytes(rate * 3_600.0),
-            show_seconds(lasts)
+            show_bytes(bytes_per_second * 3_600.0),
+            show_seconds(seconds_until_limit)
         );
         return Finding::ok(SUBJECT, message);
     }
+
     let message = format!(
         "is {}, but the server wrote {} of WAL in the last {}: a one-hour relay outage loses the \
          slot and the events it has not yet streamed",
@@ -67,13 +73,13 @@ fn against_growth(limit: f64, bytes: f64, seconds: f64) -> Finding {
         show_bytes(bytes),
         show_seconds(seconds)
     );
-    let day = (rate * DAY / GIB).ceil().max(1.0);
+    let gib_per_day = (bytes_per_second * DAY / GIB).ceil().max(1.0);
     let note = "one day of WAL, if disk space allows";
-    let remedy = Remedy::set("max_slot_wal_keep_size", format!("{day:.0}GB"), note);
+    let remedy = Remedy::set("max_slot_wal_keep_size", format!("{gib_per_day:.0}GB"), note);
     Finding::warning(SUBJECT, message).remedy(remedy)
 }
 
-/// Only where the configuration says how large the volume is.
+/// Warns if the `limit`, in bytes, is at least the size of the WAL volume. This needs `monitor.wal_volume_size`.
 fn beyond_the_disk(limit: f64, volume: Option<&WalVolume>) -> Option<Finding> {
     let Some(WalVolume::Size(size)) = volume else { return None };
     #[expect(clippy::cast_precision_loss, reason = "no disk is that large")]
@@ -81,38 +87,48 @@ fn beyond_the_disk(limit: f64, volume: Option<&WalVolume>) -> Option<Finding> {
     if limit < size {
         return None;
     }
+
     let message = format!(
         "is {}, but the volume size is {} (`monitor.wal_volume_size`): the disk fills up before \
          the slot is invalidated, which stops all writes",
         show_bytes(limit),
         show_bytes(size)
     );
-    let half = (size / 2.0 / 1_048_576.0).floor().max(1.0);
-    let remedy = Remedy::set("max_slot_wal_keep_size", format!("{half:.0}MB"), "");
+    let half_volume_mib = (size / 2.0 / MIB).floor().max(1.0);
+    let note = "";
+    let remedy = Remedy::set("max_slot_wal_keep_size", format!("{half_volume_mib:.0}MB"), note);
     Some(Finding::warning(SUBJECT, message).remedy(remedy))
 }
 
-/// A slot that is far behind already.
+/// Returns a finding if the slot's `wal_status` shows that it is far behind, but not yet lost.
 fn behind(name: &str, slot: &SlotInfo) -> Option<Finding> {
-    let status = slot.wal_status.as_deref().filter(|_| !slot.is_lost())?;
-    let mut danger = Danger::of_wal_status(name, status, None)?;
-    if let (Remedy::Reload { intro, .. }, None) = (&mut danger.remedy, &slot.holder) {
+    if slot.is_lost() {
+        return None;
+    }
+    let status = slot.wal_status.as_deref()?;
+    let invalidation_reason = None;
+    let mut danger = Danger::of_wal_status(name, status, invalidation_reason)?;
+
+    // If nothing reads the slot, the fix suggests starting the relay before changing a server setting.
+    if slot.holder.is_none()
+        && let Remedy::Reload { intro, .. } = &mut danger.remedy
+    {
         *intro = "start the relay; to retain more WAL: ";
     }
     Some(danger.into())
 }
 
-/// Whether the monitor can ask for the room that is left on the volume, where it is to.
+/// Checks that the monitor can read the free space at `monitor.wal_volume_path`, if that is configured.
 pub(super) async fn volume(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
     let Some(WalVolume::Path(path)) = &context.config.monitor.wal_volume else {
         return Ok(Vec::new());
     };
-    let asked = path.clone();
-    // A file system over a network may keep its caller waiting.
-    let looked = tokio::task::spawn_blocking(move || look(&asked)).await;
-    let looked =
-        looked.map_err(|_| Failure::transient("reading file system statistics was interrupted"))?;
-    Ok(looked.err().map(|error| not_seen(path, &error)).into_iter().collect())
+    let owned_path = path.clone();
+    // The call can block on a network file system.
+    let result = tokio::task::spawn_blocking(move || look(&owned_path)).await;
+    let result =
+        result.map_err(|_| Failure::transient("reading file system statistics was interrupted"))?;
+    Ok(result.err().map(|error| not_seen(path, &error)).into_iter().collect())
 }
 
 fn look(path: &Path) -> io::Result<()> {
@@ -145,6 +161,7 @@ mod tests {
 
     #[test]
     fn an_hours_outage_should_be_survived() {
+        // 1 GiB lasts exactly one hour at 24 GiB per day.
         check(GIB, GIB * 23.0, DAY, Level::Ok);
         let finding = check(GIB, GIB * 25.0, DAY, Level::Warning);
         assert!(finding.fix.unwrap().contains("'25GB'"));
@@ -167,13 +184,13 @@ mod tests {
 
     #[test]
     fn a_slot_that_is_behind_is_told() {
-        let of = |status: &str| {
+        let message_for = |status: &str| {
             let slot = SlotInfo { wal_status: Some(status.to_owned()), ..SlotInfo::default() };
             behind("s", &slot).map(|finding| finding.message)
         };
-        assert_eq!(of("reserved"), None);
-        assert!(of("extended").unwrap().contains("max_wal_size"));
-        assert!(of("unreserved").unwrap().contains("about to be lost"));
+        assert_eq!(message_for("reserved"), None);
+        assert!(message_for("extended").unwrap().contains("max_wal_size"));
+        assert!(message_for("unreserved").unwrap().contains("about to be lost"));
     }
 
     #[test]

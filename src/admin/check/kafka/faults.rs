@@ -1,66 +1,89 @@
-//! What can be wrong with a topic: that it refuses events, or does not keep them.
+//! Finds the *faults* of one Kafka topic, for `pgoutbox check`: settings or states that make it reject or lose events.
 //!
-//! A record's timestamp is its event's commit time (unless the topic puts the broker's own in its place). A
-//! topic decides by it what it refuses or deletes for its age, and after an outage events are old when they
-//! arrive.
+//! A record's timestamp is its event's commit time, unless the topic uses `LogAppendTime`. Kafka rejects and deletes records
+//! by that timestamp, which matters because events are already old when they arrive after an outage.
 
 use crate::primitives::unit::show_seconds;
 use crate::report::finding::Level;
 use crate::sink::kafka::cluster::{FoundTopic, number};
 use crate::sink::kafka::size_settings::{SizeSettings, raised};
 
-/// How old events may be when they arrive, in ms: an outage over a night and its morning.
+/// How old an event may be when it arrives: 24 hours, which covers an outage that lasts overnight.
 const OUTAGE: i64 = 24 * 3_600_000;
 
-/// How far the clocks of two machines may differ, in ms.
+/// How far the source's clock may be ahead of the broker's.
 const SKEW: i64 = 60_000;
 
 const REFUSES_OLD: &str = "an event with an older commit time, for example after an outage, is rejected and blocks its \
      ordering key";
 
-/// Settings in ms that concern an event's age: the least that is safe, what comes of less, and a good value.
-const BY_AGE: [(&str, i64, &str, i64); 4] = [
-    (
-        "retention.ms",
-        OUTAGE,
-        "retention counts from the commit time, so events delivered after a longer outage may be \
-         deleted before they are consumed",
-        604_800_000,
-    ),
-    ("message.timestamp.before.max.ms", OUTAGE, REFUSES_OLD, i64::MAX),
-    // Up to Kafka 3.x, and in both directions.
-    ("message.timestamp.difference.max.ms", OUTAGE, REFUSES_OLD, i64::MAX),
-    (
-        "message.timestamp.after.max.ms",
-        SKEW,
-        "if the source clock is further ahead of the broker clock than this, events are \
-         rejected and block their ordering keys",
-        3_600_000,
-    ),
+/// The requirement for a topic setting that depends on the timestamps of records.
+struct TimestampRule {
+    name: &'static str,
+    min_safe_ms: i64,
+    /// What goes wrong with a lower value.
+    consequence: &'static str,
+    recommended_ms: i64,
+}
+
+const TIMESTAMP_RULES: [TimestampRule; 4] = [
+    TimestampRule {
+        name: "retention.ms",
+        min_safe_ms: OUTAGE,
+        consequence: "retention counts from the commit time, so events delivered after a longer outage may be \
+                      deleted before they are consumed",
+        recommended_ms: 604_800_000, // 7 days
+    },
+    TimestampRule {
+        name: "message.timestamp.before.max.ms",
+        min_safe_ms: OUTAGE,
+        consequence: REFUSES_OLD,
+        recommended_ms: i64::MAX,
+    },
+    // This setting exists up to Kafka 3.x, and limits both past and future timestamps.
+    TimestampRule {
+        name: "message.timestamp.difference.max.ms",
+        min_safe_ms: OUTAGE,
+        consequence: REFUSES_OLD,
+        recommended_ms: i64::MAX,
+    },
+    TimestampRule {
+        name: "message.timestamp.after.max.ms",
+        min_safe_ms: SKEW,
+        consequence: "if the source clock is further ahead of the broker clock than this, events are \
+                      rejected and block their ordering keys",
+        recommended_ms: 3_600_000, // 1 hour
+    },
 ];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct TopicFault {
     pub(super) severity: Level,
-    /// What is wrong and what comes of it; the same for every topic that has this fault.
+    /// The problem and its consequence. It does not name the topic, so that topics with the same fault can be grouped.
     pub(super) message: String,
     pub(super) fix: Fix,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Fix {
-    /// `NAME=VALUE` for the topic's settings.
+    /// Change the topic's configuration to this `NAME=VALUE`.
     Setting(String),
+    /// Start the brokers whose replicas are out of sync.
     StartBrokers,
+    /// Follow this instruction.
     Other(&'static str),
 }
 
-/// The faults of `topic` in a cluster of `size` brokers. What may not be read is not judged.
-pub(super) fn of(topic: &FoundTopic, size: usize, max_event_size: usize) -> Vec<TopicFault> {
-    let least = number(&topic.settings, "min.insync.replicas");
+/// Returns the faults of `topic`. Settings that could not be read are not checked.
+pub(super) fn of(
+    topic: &FoundTopic,
+    broker_count: usize,
+    max_event_size: usize,
+) -> Vec<TopicFault> {
+    let min_in_sync = number(&topic.settings, "min.insync.replicas");
     let faults = [
-        copies(topic.copies, least, size),
-        least.and_then(|least| out_of_sync(topic, least)),
+        copies(topic.copies, min_in_sync, broker_count),
+        min_in_sync.and_then(|min_in_sync| out_of_sync(topic, min_in_sync)),
         unclean_election(topic),
         too_small(topic, max_event_size),
         compaction(topic),
@@ -72,48 +95,54 @@ fn warning(message: impl Into<String>, fix: Fix) -> TopicFault {
     TopicFault { severity: Level::Warning, message: message.into(), fix }
 }
 
+/// Builds a warning whose fix is to apply `setting`, given as `NAME=VALUE`.
 fn setting(message: impl Into<String>, setting: impl Into<String>) -> TopicFault {
     warning(message, Fix::Setting(setting.into()))
 }
 
-/// How many brokers have an event when it is acknowledged. A cluster of one broker can do no better.
-fn copies(copies: usize, least: Option<usize>, size: usize) -> Option<TopicFault> {
+/// Checks that the replication factor and `min.insync.replicas` let the topic lose a broker, without losing acknowledged
+/// events or rejecting writes. A cluster of one broker is not checked, because it can do no better.
+fn copies(replicas: usize, min_in_sync: Option<usize>, broker_count: usize) -> Option<TopicFault> {
     let reassign = Fix::Other(
         "increase the replication factor to 3 with `kafka-reassign-partitions.sh`, then set \
          `min.insync.replicas=2`",
     );
-    let (message, wanted) = match (copies, least) {
-        _ if size < 2 || copies == 0 => return None,
+    let (message, recommended_min) = match (replicas, min_in_sync) {
+        _ if broker_count < 2 || replicas == 0 => return None,
         (1, _) => {
             let message = "has replication factor 1: a disk failure loses acknowledged events, \
                            and writes fail while the broker is unavailable";
             return Some(warning(message, reassign));
         }
-        (_, Some(least)) if least >= copies => {
-            ("writes fail while any replica is unavailable", copies - 1)
+        (_, Some(min_in_sync)) if min_in_sync >= replicas => {
+            ("writes fail while any replica is unavailable", replicas - 1)
         }
         (_, Some(0 | 1)) => {
             ("an event may be acknowledged by a single replica and lost if that replica fails", 2)
         }
         _ => return None,
     };
-    let least = least.unwrap_or_default();
-    let message = format!("`min.insync.replicas` is {least} of {copies} replicas: {message}");
-    Some(match copies {
+
+    let min_in_sync = min_in_sync.unwrap_or_default();
+    let message =
+        format!("`min.insync.replicas` is {min_in_sync} of {replicas} replicas: {message}");
+    Some(match replicas {
+        // With two replicas, no value of the setting is both durable and available.
         2 => warning(message, reassign),
-        _ => setting(message, format!("min.insync.replicas={wanted}")),
+        _ => setting(message, format!("min.insync.replicas={recommended_min}")),
     })
 }
 
-/// It ends by itself when a broker comes back.
-fn out_of_sync(topic: &FoundTopic, least: usize) -> Option<TopicFault> {
-    let copies = topic.copies;
+/// Reports a partition that has too few in-sync replicas right now. This resolves itself when the broker returns.
+fn out_of_sync(topic: &FoundTopic, min_in_sync: usize) -> Option<TopicFault> {
+    let replicas = topic.copies;
+    // This is the partition with the fewest in-sync replicas.
     let (partition, in_sync) = topic.in_sync;
-    (in_sync < least.min(copies)).then(|| TopicFault {
+    (in_sync < min_in_sync.min(replicas)).then(|| TopicFault {
         severity: Level::Error,
         message: format!(
-            "partition {partition} has {in_sync} of {copies} replicas in sync, but \
-             `min.insync.replicas` requires {least}: it currently rejects writes"
+            "partition {partition} has {in_sync} of {replicas} replicas in sync, but \
+             `min.insync.replicas` requires {min_in_sync}: it currently rejects writes"
         ),
         fix: Fix::StartBrokers,
     })
@@ -130,9 +159,10 @@ fn unclean_election(topic: &FoundTopic) -> Option<TopicFault> {
     })
 }
 
-/// Kafka's `max.message.bytes` and our `max_event_size`. Both defaults together are no mistake.
+/// The defaults of Kafka's `max.message.bytes` and the relay's `max_event_size`. This pair gets a note, not a warning.
 const DEFAULT_SIZES: (u32, usize) = (1_048_588, 16 << 20);
 
+/// Checks that the lowest of the topic's size limits admits an event of `max_event_size` bytes.
 fn too_small(topic: &FoundTopic, max_event_size: usize) -> Option<TopicFault> {
     let settings = SizeSettings::of(&topic.settings);
     let (name, limit) = settings.lowest()?;
@@ -144,10 +174,8 @@ fn too_small(topic: &FoundTopic, max_event_size: usize) -> Option<TopicFault> {
         );
         let severity =
             if (limit, max_event_size) == DEFAULT_SIZES { Level::Ok } else { Level::Warning };
-        TopicFault {
-            severity,
-            ..setting(message, raised(&settings.exceeded_by(max_event_size), max_event_size))
-        }
+        let raised_limits = raised(&settings.exceeded_by(max_event_size), max_event_size);
+        TopicFault { severity, ..setting(message, raised_limits) }
     })
 }
 
@@ -162,18 +190,29 @@ fn compaction(topic: &FoundTopic) -> Option<TopicFault> {
     })
 }
 
+/// Returns a fault for each of the [`TIMESTAMP_RULES`] that the topic violates.
 fn by_age(topic: &FoundTopic) -> impl Iterator<Item = TopicFault> {
-    let is = |name: &str, value: &str| topic.settings.get(name).is_some_and(|it| it == value);
-    // If the broker's own time takes the place of ours, an event's age does not matter.
-    let rules = if is("message.timestamp.type", "LogAppendTime") { &[] } else { &BY_AGE[..] };
-    rules.iter().filter_map(move |(name, least, consequence, wanted)| {
-        let value: i64 = number(&topic.settings, name)?;
-        let is_moot = *name == "retention.ms" && is("cleanup.policy", "compact");
-        // A negative retention is for ever.
-        ((0..*least).contains(&value) && !is_moot).then(|| {
-            let time = show_seconds(value as f64 / 1e3);
-            let message = format!("`{name}` is {value} ({time}): {consequence}");
-            setting(message, format!("{name}={wanted}"))
-        })
+    let is_set_to =
+        |name: &str, value: &str| topic.settings.get(name).is_some_and(|it| it == value);
+    // If the broker replaces the timestamp with its own time, an event's age does not matter.
+    let rules = if is_set_to("message.timestamp.type", "LogAppendTime") {
+        &[]
+    } else {
+        &TIMESTAMP_RULES[..]
+    };
+    rules.iter().filter_map(move |rule| {
+        let TimestampRule { name, min_safe_ms, consequence, recommended_ms } = rule;
+        let value_ms: i64 = number(&topic.settings, name)?;
+        // A topic that is only compacted deletes nothing by age.
+        let has_no_effect = *name == "retention.ms" && is_set_to("cleanup.policy", "compact");
+        // A negative retention is unlimited.
+        let is_too_low = (0..*min_safe_ms).contains(&value_ms);
+        if has_no_effect || !is_too_low {
+            return None;
+        }
+
+        let time = show_seconds(value_ms as f64 / 1e3);
+        let message = format!("`{name}` is {value_ms} ({time}): {consequence}");
+        Some(setting(message, format!("{name}={recommended_ms}")))
     })
 }

@@ -1,14 +1,17 @@
-//! What `check` says about topics: one line for each fault, however many topics have it.
+//! Turns the description of a Kafka cluster's topics into the findings of `pgoutbox check`.
+//!
+//! A *fault* is a setting or state that makes a topic reject or lose events. Each gets one finding, however many topics have
+//! it. The subject of every finding is the sink, and the fixes are shell commands with the cluster's address and user.
 
 use super::faults::{self, Fix, TopicFault};
 use crate::config::CreateTopics;
 use crate::report::finding::Finding;
 use crate::sink::kafka::cluster::{Cluster, FoundTopic};
 
-/// Topics that are named, of those with one fault.
+/// How many topics one finding lists by name. Further ones are only counted.
 const NAMED: usize = 10;
 
-/// One line for each fault, and one that says what was read.
+/// Returns the findings for unauthorized topics, missing topics and faults, followed by a summary of what was checked.
 pub(super) fn judge(subject: &str, cluster: &Cluster, max_event_size: usize) -> Vec<Finding> {
     let mut faults: Vec<(TopicFault, Vec<&FoundTopic>)> = Vec::new();
     for topic in &cluster.topics {
@@ -19,12 +22,14 @@ pub(super) fn judge(subject: &str, cluster: &Cluster, max_event_size: usize) -> 
             }
         }
     }
+
     let missing = cluster.missing.iter().map(|name| absent(subject, name, cluster));
     let found = faults.into_iter().map(|(fault, topics)| finding(subject, fault, &topics, cluster));
     let denied = cluster.forbidden.iter().map(|name| forbidden(subject, name, cluster));
     denied.chain(missing).chain(found).chain(summary(subject, cluster)).collect()
 }
 
+/// Reports a fault that all of `topics` have. The fix is written for the first of them.
 fn finding(subject: &str, fault: TopicFault, topics: &[&FoundTopic], cluster: &Cluster) -> Finding {
     let message = format!("{}: {}", names(topics), fault.message);
     let finding = Finding { severity: fault.severity, ..Finding::warning(subject, message) };
@@ -44,14 +49,17 @@ fn forbidden(subject: &str, topic: &str, cluster: &Cluster) -> Finding {
     Finding::warning(subject, message).fix(cluster.site.allow_on(topic, &["Write", "Describe"]))
 }
 
-/// Not an error: it may be created with its first event.
+/// Reports a topic that does not exist. This is not an error, because it may be created with its first event.
 fn absent(subject: &str, topic: &str, cluster: &Cluster) -> Finding {
-    if let Some(how) = &cluster.create_topics {
-        let message =
-            format!("topic `{topic}` does not exist yet: `run` creates it with {}", words(how));
+    if let Some(creation) = &cluster.create_topics {
+        let message = format!(
+            "topic `{topic}` does not exist yet: `run` creates it with {}",
+            words(creation)
+        );
         return Finding::ok(subject, message);
     }
-    let consequence = if cluster.creates_topics {
+    let brokers_auto_create = cluster.creates_topics;
+    let consequence = if brokers_auto_create {
         "the brokers will auto-create it with default settings on first use"
     } else {
         "its events are parked unless the brokers auto-create topics"
@@ -60,23 +68,23 @@ fn absent(subject: &str, topic: &str, cluster: &Cluster) -> Finding {
     Finding::warning(subject, message).fix(format!("`{}`", cluster.site.create(topic)))
 }
 
-/// What a topic is created with.
-fn words(how: &CreateTopics) -> String {
+/// Describes the settings with which the relay creates a topic, such as "6 partitions, 3 replicas".
+fn words(creation: &CreateTopics) -> String {
     let count = |count: Option<i32>, one: &str, many: &str| {
         count.map(|count| format!("{count} {}", if count == 1 { one } else { many }))
     };
-    let partitions = count(how.partitions, "partition", "partitions");
-    let copies = count(how.replication_factor, "replica", "replicas");
-    let settings = how.config.iter().map(|(name, value)| format!("`{name}={value}`"));
-    let words: Vec<String> = partitions.into_iter().chain(copies).chain(settings).collect();
-    if words.is_empty() {
+    let partitions = count(creation.partitions, "partition", "partitions");
+    let replicas = count(creation.replication_factor, "replica", "replicas");
+    let settings = creation.config.iter().map(|(name, value)| format!("`{name}={value}`"));
+    let parts: Vec<String> = partitions.into_iter().chain(replicas).chain(settings).collect();
+    if parts.is_empty() {
         "the default partitions and replicas".to_owned()
     } else {
-        words.join(", ")
+        parts.join(", ")
     }
 }
 
-/// Which topics' settings could be read, and which not: `run` does without them.
+/// Reports which topics' settings could be read, and which could not. These are only notes, because `run` works without them.
 fn summary(subject: &str, cluster: &Cluster) -> Vec<Finding> {
     let (unread, read): (Vec<&FoundTopic>, Vec<&FoundTopic>) =
         cluster.topics.iter().partition(|topic| topic.settings.is_empty());
@@ -107,7 +115,7 @@ fn summary(subject: &str, cluster: &Cluster) -> Vec<Finding> {
     findings
 }
 
-/// `topic `a``, or `topics `a`, `b` and 3 more`.
+/// Lists the topics for a message, such as "topic `a`" or "topics `a`, `b` and 3 more".
 fn names(topics: &[&FoundTopic]) -> String {
     let quoted: Vec<String> =
         topics.iter().take(NAMED).map(|topic| format!("`{}`", topic.name)).collect();

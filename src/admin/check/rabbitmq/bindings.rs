@@ -1,15 +1,16 @@
-//! What a virtual host makes of the destinations that events go to.
+//! Checks, for `pgoutbox check`, that each destination of a RabbitMQ sink is routed to a queue, and that the exchanges and
+//! queues involved cannot lose events. It works on a [`Topology`] that was read before, and does no I/O.
 
 use std::collections::BTreeSet;
 
 use super::topology::{Exchange, Reach, Topology};
 use crate::report::finding::Finding;
 
-/// Most findings of one kind, and most queues, that are named.
+/// The most findings of one kind, and the most queue names, that are listed.
 const NAMED: usize = 20;
 
-/// One line for each fault, and one for what is well. `destinations` are exchanges with routing keys; the
-/// `optional` ones need no queue.
+/// Returns a finding for each problem, and a summary of the bound routing keys. `destinations` are `(exchange, routing key)`
+/// pairs. Those in `optional` need no queue, because their routes drop unroutable events.
 pub(super) fn judge(
     subject: &str,
     topology: &Topology,
@@ -17,14 +18,14 @@ pub(super) fn judge(
     optional: &BTreeSet<(String, String)>,
 ) -> Vec<Finding> {
     let mut errors = Vec::new();
-    let mut unknown = Vec::new();
+    let mut unchecked = Vec::new();
     let mut dropped = Vec::new();
     let mut queues = BTreeSet::new();
-    let mut routed = 0;
+    let mut routed_count = 0;
     for destination @ (exchange, routing_key) in destinations {
         match topology.reach(exchange, routing_key) {
             Reach::Queues(found) => {
-                routed += 1;
+                routed_count += 1;
                 queues.extend(found);
             }
             Reach::Unknown(kind) => {
@@ -32,7 +33,7 @@ pub(super) fn judge(
                     "routing key `{routing_key}` of exchange `{exchange}` is not checked: \
                      exchanges of type `{kind}` do not route by key alone"
                 );
-                unknown.push(Finding::ok(subject, message));
+                unchecked.push(Finding::ok(subject, message));
             }
             Reach::Nowhere if optional.contains(destination) => {
                 let message = format!(
@@ -44,8 +45,9 @@ pub(super) fn judge(
             fault => errors.push(error(subject, exchange, routing_key, &fault)),
         }
     }
-    // An exchange that is missing or internal is one fault, whatever its routing keys.
+    // A missing or internal exchange gives the same error for each of its routing keys.
     errors.dedup();
+
     let exchanges: BTreeSet<&String> = destinations.iter().map(|(exchange, _)| exchange).collect();
     let mut findings: Vec<Finding> =
         exchanges.into_iter().filter_map(|name| volatile(subject, topology, name)).collect();
@@ -56,24 +58,28 @@ pub(super) fn judge(
         }));
     }
     findings.extend(first(errors));
-    findings.extend(first(unknown));
+    findings.extend(first(unchecked));
     findings.extend(first(dropped));
+
     let names: Vec<&str> = queues.iter().map(String::as_str).take(NAMED).collect();
     let message = match destinations.len() {
         0 => {
             "bindings are not checked: routing keys depend on events, and there are none yet".into()
         }
-        asked => {
-            format!("{routed} of {asked} routing keys are bound to queues: {}", names.join(", "))
+        total => {
+            format!(
+                "{routed_count} of {total} routing keys are bound to queues: {}",
+                names.join(", ")
+            )
         }
     };
-    if destinations.is_empty() || routed > 0 {
+    if destinations.is_empty() || routed_count > 0 {
         findings.push(Finding::ok(subject, message));
     }
     findings
 }
 
-/// Why events with this routing key cannot be delivered.
+/// Builds the error that explains why events with this routing key reach no queue.
 fn error(subject: &str, exchange: &str, routing_key: &str, fault: &Reach) -> Finding {
     let (message, fix) = match fault {
         Reach::NoExchange => (
@@ -105,7 +111,7 @@ fn error(subject: &str, exchange: &str, routing_key: &str, fault: &Reach) -> Fin
     Finding::error(subject, message).fix(fix)
 }
 
-/// A warning if the exchange may vanish.
+/// Warns if the exchange `name` can disappear, because it is not durable or is auto-deleted.
 fn volatile(subject: &str, topology: &Topology, name: &str) -> Option<Finding> {
     let exchange = topology.exchanges.get(name)?;
     let why = match exchange {
@@ -121,16 +127,19 @@ fn volatile(subject: &str, topology: &Topology, name: &str) -> Option<Finding> {
     Some(finding.fix("declare the exchange as durable, without auto-delete"))
 }
 
-/// The first of many lines, and how many more there are.
+/// Keeps the first [`MAX_LISTED`] findings, and replaces the rest with one that counts them.
 fn first(mut findings: Vec<Finding>) -> Vec<Finding> {
     let more = findings.len().saturating_sub(NAMED);
     findings.truncate(NAMED);
-    let last = findings.last().filter(|_| more > 0).cloned();
-    findings.extend(last.map(|last| Finding {
-        message: format!("and {more} more routing keys like these"),
-        fix: None,
-        ..last
-    }));
+    if more > 0
+        && let Some(last) = findings.last().cloned()
+    {
+        findings.push(Finding {
+            message: format!("and {more} more routing keys like these"),
+            fix: None,
+            ..last
+        });
+    }
     findings
 }
 
@@ -140,16 +149,18 @@ mod tests {
 
     use super::*;
 
+    /// Builds a topology without policies from the management API's JSON. Each binding is `[exchange, routing key, queue]`.
     fn topology(exchanges: Value, queues: Value, bindings: Value) -> Topology {
-        let of = |source, destination: &str, key| {
+        let queue_binding = |source, destination: &str, key| {
             json!({
                 "source": source, "destination": destination, "destination_type": "queue",
                 "routing_key": key,
             })
         };
         let bindings = bindings.as_array().unwrap().iter();
-        let bindings: Vec<Value> =
-            bindings.map(|it| of(&it[0], it[2].as_str().unwrap(), &it[1])).collect();
+        let bindings: Vec<Value> = bindings
+            .map(|triple| queue_binding(&triple[0], triple[2].as_str().unwrap(), &triple[1]))
+            .collect();
         Topology::new(
             from_value(exchanges).unwrap(),
             from_value(queues).unwrap(),
@@ -158,9 +169,11 @@ mod tests {
         )
     }
 
-    fn lines(topology: &Topology, asked: &[(&str, &str)]) -> Vec<String> {
-        let asked = asked.iter().map(|(exchange, key)| ((*exchange).into(), (*key).into()));
-        let findings = judge("sink `tasks`", topology, &asked.collect(), &BTreeSet::new());
+    /// Checks these `(exchange, routing key)` pairs, and returns the severity and message of each finding.
+    fn lines(topology: &Topology, destinations: &[(&str, &str)]) -> Vec<String> {
+        let destinations =
+            destinations.iter().map(|(exchange, key)| ((*exchange).into(), (*key).into()));
+        let findings = judge("sink `tasks`", topology, &destinations.collect(), &BTreeSet::new());
         findings.iter().map(|it| format!("{} {}", it.severity, it.message)).collect()
     }
 
@@ -174,7 +187,7 @@ mod tests {
             json!([{"name": "q", "durable": false}]),
             json!([["a", "x", "q"], ["a", "y", "q"]]),
         );
-        let asked = [
+        let destinations = [
             ("a", "x"),
             ("a", "y"),
             ("a", "z"),
@@ -183,7 +196,7 @@ mod tests {
             ("gone", "y"),
             ("", "r"),
         ];
-        insta::assert_snapshot!(lines(&topology, &asked).join("\n"), @"
+        insta::assert_snapshot!(lines(&topology, &destinations).join("\n"), @"
         warning exchange `h` is not durable: a broker restart deletes it and its bindings
         warning queue `q` is not durable: a broker restart deletes it
         error queue `r`, addressed through the default exchange, does not exist
@@ -208,8 +221,8 @@ mod tests {
             json!([]),
         );
         let keys: Vec<String> = (0..100).map(|number| number.to_string()).collect();
-        let asked: Vec<(&str, &str)> = keys.iter().map(|key| ("a", key.as_str())).collect();
-        let lines = lines(&topology, &asked);
+        let destinations: Vec<(&str, &str)> = keys.iter().map(|key| ("a", key.as_str())).collect();
+        let lines = lines(&topology, &destinations);
         assert_eq!(lines.len(), NAMED + 1);
         assert_eq!(lines[NAMED], "error and 80 more routing keys like these");
     }

@@ -1,6 +1,6 @@
 //! Reads a virtual host's exchanges, queues and bindings from RabbitMQ's management API.
 //!
-//! Only `check` asks it: what a relay needs to run it learns from the broker itself.
+//! Only `pgoutbox check` uses this API. A running relay learns everything that it needs over AMQP.
 
 use std::collections::BTreeSet;
 
@@ -16,13 +16,13 @@ use crate::net::password;
 use crate::primitives::failure::Failure;
 use crate::primitives::shell;
 
-/// What is asked of a queue: without this, the broker would count its messages.
+/// The fields to request for each queue. Without this list, the broker would also count the queue's messages.
 const QUEUE_COLUMNS: &str = "name,vhost,type,durable,auto_delete,exclusive,arguments,\
                              effective_policy_definition,operator_policy";
 
 const EXCHANGE_COLUMNS: &str = "name,type,durable,auto_delete,internal,arguments,policy";
 
-/// The most that the API allows.
+/// The largest page that the API allows.
 const PAGE_SIZE: usize = 500;
 
 #[derive(Deserialize)]
@@ -44,47 +44,56 @@ struct AlarmCheck {
 #[derive(Deserialize)]
 pub(super) struct ResourceAlarm {
     pub(super) node: String,
-    /// `disk space` or `memory`, if it blocks publishers.
+    /// The exhausted resource. Only `disk space` and `memory` alarms block publishers.
     pub(super) resource: String,
 }
 
-/// The exchanges and queues of `vhost`, and the bindings that messages to the `targets` exchanges can pass.
+/// Reads the exchanges and queues of `vhost`, and the bindings that are reachable from `target_exchanges`.
 ///
 /// # Errors
 ///
-/// Fixable where the API refuses us or does not understand; transient where nobody answers.
+/// The failure is fixable if the API denies access, does not find the virtual host, or returns an unexpected body. It is
+/// transient if the API is unavailable.
 pub(super) async fn topology(
     api: &Api<'_>,
     vhost: &str,
-    targets: Vec<String>,
+    target_exchanges: Vec<String>,
 ) -> Result<Topology, Failure> {
     let vhost = path_segment(vhost);
     let exchanges = api.list(&format!("/api/exchanges/{vhost}"), EXCHANGE_COLUMNS).await?;
     let broker: Overview = api.get("/api/overview?columns=rabbitmq_version").await?;
     let mut queues: Vec<Queue> = api.list(&format!("/api/queues/{vhost}"), QUEUE_COLUMNS).await?;
-    queues.iter_mut().for_each(|queue| queue.set_defaults(&broker.rabbitmq_version));
-    // A user with the tag `management` alone may not see policies; they only add alternate exchanges.
+    for queue in &mut queues {
+        queue.set_defaults(&broker.rabbitmq_version);
+    }
+
+    // A user with only the tag `management` may not read policies. They are needed only to find alternate exchanges.
     let policies = match api.get(&format!("/api/policies/{vhost}")).await {
         Ok(policies) => policies,
         Err(failure) if matches!(failure.peer_code(), Some("401" | "403")) => Vec::new(),
         Err(failure) => return Err(failure),
     };
     let mut topology = Topology::new(exchanges, queues, Vec::new(), policies);
-    // The API does not page bindings, and a virtual host has at least one for each queue.
+
+    // Bindings are read per exchange. The API does not page them, and the full list has at least one for each queue.
     let mut seen = BTreeSet::new();
-    let mut waiting = targets;
-    while let Some(name) = waiting.pop() {
-        if name.is_empty() || !topology.exchanges.contains_key(&name) || !seen.insert(name.clone())
+    let mut to_visit = target_exchanges;
+    while let Some(name) = to_visit.pop() {
+        let is_default_exchange = name.is_empty();
+        if is_default_exchange
+            || !topology.exchanges.contains_key(&name)
+            || !seen.insert(name.clone())
         {
             continue;
         }
         let path = format!("/api/exchanges/{vhost}/{}/bindings/source", path_segment(&name));
         topology.bind(api.get(&path).await?);
-        waiting.extend(topology.next_exchanges(&name));
+        to_visit.extend(topology.next_exchanges(&name));
     }
     Ok(topology)
 }
 
+/// A client of the management API.
 pub(super) struct Api<'a> {
     config: &'a ManagementConfig,
     files: &'a TlsFiles,
@@ -94,21 +103,23 @@ pub(super) struct Api<'a> {
 impl<'a> Api<'a> {
     pub(super) async fn new(
         config: &'a ManagementConfig,
-        files: &'a TlsFiles,
+        tls: &'a TlsFiles,
     ) -> Result<Self, Failure> {
         let username = config.username.clone();
         let password = password::wait_for(&config.password, "management").await?;
-        Ok(Self { config, files, credentials: Credentials::Password { username, password } })
+        Ok(Self { config, files: tls, credentials: Credentials::Password { username, password } })
     }
 
-    /// The cluster's alarms, if the API reports any. Unlike `/api/nodes`, this needs no `monitoring` tag.
+    /// Returns the cluster's alarms that block publishers, or none if the request fails. Unlike `/api/nodes`, this
+    /// endpoint needs no `monitoring` tag.
     pub(super) async fn alarms(&self) -> Vec<ResourceAlarm> {
-        let answer = self.peer().get("/api/health/checks/alarms").await.ok();
-        let check = answer.and_then(|it| serde_json::from_slice::<AlarmCheck>(it.body()).ok());
+        let response = self.peer().get("/api/health/checks/alarms").await.ok();
+        let check = response.and_then(|it| serde_json::from_slice::<AlarmCheck>(it.body()).ok());
         let alarms = check.into_iter().flat_map(|it| it.alarms);
-        alarms.filter(|it| ["disk space", "memory"].contains(&&*it.resource)).collect()
+        alarms.filter(|alarm| matches!(alarm.resource.as_str(), "disk space" | "memory")).collect()
     }
 
+    /// Returns the address, credentials and TLS settings for an HTTP request.
     fn peer(&self) -> Peer<'_> {
         let Self { config, files: tls, credentials } = self;
         Peer { url: &config.url, name: "RabbitMQ", credentials: Some(credentials), tls }
@@ -135,11 +146,11 @@ impl<'a> Api<'a> {
     }
 
     async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
-        let answer = self.peer().get(path).await.map_err(|error| self.no_answer(error))?;
-        self.judge(answer.status())?;
-        serde_json::from_slice(answer.body()).map_err(|error| {
-            let said = "did not return a RabbitMQ management API response";
-            Failure::fixable(format!("`{}{path}` {said}", self.config.url)).cause(error)
+        let response = self.peer().get(path).await.map_err(|error| self.no_answer(error))?;
+        self.judge(response.status())?;
+        serde_json::from_slice(response.body()).map_err(|error| {
+            let problem = "did not return a RabbitMQ management API response";
+            Failure::fixable(format!("`{}{path}` {problem}", self.config.url)).cause(error)
         })
     }
 

@@ -1,10 +1,14 @@
+//! Tests the findings that `pgoutbox check` reports for Kafka topics, on cluster descriptions that need no broker.
+
 use super::*;
 use crate::report::finding::Level;
 use crate::sink::kafka::cluster::ErrorContext;
 
 const MIB: usize = 1024 * 1024;
+const BROKER_COUNT: usize = 3;
+const NO_PROBLEMS: [&str; 0] = [];
 
-/// As a cluster of three brokers has it where nobody changed anything but the copies.
+/// Returns a topic with Kafka's default settings, except for three replicas and `min.insync.replicas=2`.
 fn healthy(name: &str) -> FoundTopic {
     let settings = [
         ("cleanup.policy", "delete"),
@@ -17,15 +21,18 @@ fn healthy(name: &str) -> FoundTopic {
         ("unclean.leader.election.enable", "false"),
     ];
     let settings = settings.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+    // The pair is the partition with the fewest in-sync replicas, and their number.
     FoundTopic { name: name.to_owned(), copies: 3, in_sync: (0, 3), settings }
 }
 
+/// Returns a healthy topic `t` with one setting changed.
 fn with(name: &str, value: &str) -> FoundTopic {
     let mut topic = healthy("t");
     topic.settings.insert(name.to_owned(), value.to_owned());
     topic
 }
 
+/// Returns the broker address and the user that appear in the commands of fixes.
 fn site(user: Option<&str>) -> ErrorContext {
     ErrorContext {
         brokers: "b:9092".to_owned(),
@@ -34,17 +41,20 @@ fn site(user: Option<&str>) -> ErrorContext {
     }
 }
 
-fn lines(topics: Vec<FoundTopic>, size: usize, max_event_size: usize) -> Vec<String> {
-    let cluster = Cluster { site: site(None), size, topics, ..Cluster::default() };
+/// Checks the topics, and formats each warning and error as `severity: message | fix`.
+fn lines(topics: Vec<FoundTopic>, broker_count: usize, max_event_size: usize) -> Vec<String> {
+    let cluster = Cluster { site: site(None), size: broker_count, topics, ..Cluster::default() };
     let findings = judge("sink `events`", &cluster, max_event_size).into_iter();
     let faults = findings.filter(|finding| finding.severity != Level::Ok);
-    faults.map(|it| format!("{}: {} | {}", it.severity, it.message, it.fix.unwrap())).collect()
+    faults
+        .map(|fault| format!("{}: {} | {}", fault.severity, fault.message, fault.fix.unwrap()))
+        .collect()
 }
 
-/// The one fault of a topic.
+/// Returns the only problem of `topic`, and panics if it has none or several.
 #[track_caller]
 fn fault(topic: FoundTopic) -> String {
-    match lines(vec![topic], 3, MIB).as_slice() {
+    match lines(vec![topic], BROKER_COUNT, MIB).as_slice() {
         [line] => line.clone(),
         lines => panic!("{lines:#?}"),
     }
@@ -52,33 +62,37 @@ fn fault(topic: FoundTopic) -> String {
 
 #[test]
 fn a_healthy_topic_is_silent() {
-    assert_eq!(lines(vec![healthy("t")], 3, MIB), [""; 0]);
-    // The only broker there is.
+    assert_eq!(lines(vec![healthy("t")], BROKER_COUNT, MIB), NO_PROBLEMS);
+    // One replica is enough in a cluster of one broker.
     let single = FoundTopic { copies: 1, in_sync: (0, 1), ..with("min.insync.replicas", "1") };
-    assert_eq!(lines(vec![single], 1, MIB), [""; 0]);
-    assert_eq!(lines(vec![with("retention.ms", "-1")], 3, MIB), [""; 0]);
+    assert_eq!(lines(vec![single], 1, MIB), NO_PROBLEMS);
+    // A retention of -1 is unlimited.
+    assert_eq!(lines(vec![with("retention.ms", "-1")], BROKER_COUNT, MIB), NO_PROBLEMS);
 }
 
 #[test]
 fn an_event_that_a_topic_refuses_for_its_size_is_foreseen() {
-    assert_eq!(lines(vec![healthy("a")], 3, 16 * MIB), [""; 0], "both defaults");
+    // 16 MiB is the default `max_event_size`, which gets no warning together with Kafka's default limit.
+    assert_eq!(lines(vec![healthy("a")], BROKER_COUNT, 16 * MIB), NO_PROBLEMS, "both defaults");
     insta::assert_snapshot!(lines(vec![healthy("a"), healthy("b")], 3, 8 * MIB).join("\n"), @"warning: topics `a`, `b`: `max.message.bytes` is 1048588, but `max_event_size` is 8388608: an event between these sizes is undeliverable and blocks its ordering key (raise the topic limit or set `max_event_size: 1048588`) | `kafka-configs.sh --bootstrap-server b:9092 --alter --entity-type topics --entity-name a --add-config max.message.bytes=9438208`, and repeat for the other topics");
 }
 
 #[test]
 fn copies_are_held_against_what_an_ack_asks_for() {
-    let of = |copies, least| FoundTopic {
-        copies,
-        in_sync: (0, copies),
-        ..with("min.insync.replicas", least)
+    let replicated = |replicas, min_in_sync| FoundTopic {
+        copies: replicas,
+        in_sync: (0, replicas),
+        ..with("min.insync.replicas", min_in_sync)
     };
-    assert!(fault(of(1, "1")).contains("has replication factor 1"));
-    assert!(fault(of(2, "1")).contains("an event may be acknowledged by a single replica"));
-    assert!(fault(of(2, "2")).contains("2 of 2 replicas: writes fail while any replica"));
-    assert!(fault(of(3, "1")).ends_with("--add-config min.insync.replicas=2`"));
-    assert!(fault(of(3, "3")).ends_with("--add-config min.insync.replicas=2`"));
+    assert!(fault(replicated(1, "1")).contains("has replication factor 1"));
+    assert!(fault(replicated(2, "1")).contains("an event may be acknowledged by a single replica"));
+    assert!(fault(replicated(2, "2")).contains("2 of 2 replicas: writes fail while any replica"));
+    assert!(fault(replicated(3, "1")).ends_with("--add-config min.insync.replicas=2`"));
+    assert!(fault(replicated(3, "3")).ends_with("--add-config min.insync.replicas=2`"));
+
     let behind = FoundTopic { in_sync: (4, 1), ..healthy("t") };
     assert!(fault(behind).starts_with("error: topic `t`: partition 4 has 1 of 3 replicas in sync"));
+
     let unclean = with("unclean.leader.election.enable", "true");
     assert!(fault(unclean).ends_with("unclean.leader.election.enable=false`"));
 }
@@ -92,9 +106,10 @@ fn what_a_topic_decides_by_age_counts_from_the_commit() {
     assert!(
         fault(with("message.timestamp.after.max.ms", "0")).contains("ahead of the broker clock")
     );
+
     let mut broker_time = with("retention.ms", "3600000");
     broker_time.settings.insert("message.timestamp.type".to_owned(), "LogAppendTime".to_owned());
-    assert_eq!(lines(vec![broker_time], 3, MIB), [""; 0]);
+    assert_eq!(lines(vec![broker_time], BROKER_COUNT, MIB), NO_PROBLEMS);
 }
 
 #[test]
@@ -109,7 +124,7 @@ fn what_may_not_be_read_is_said_to_be_unknown() {
     let topic = FoundTopic { settings: std::collections::BTreeMap::new(), ..healthy("t") };
     let cluster = Cluster {
         site: site(Some("relay")),
-        size: 3,
+        size: BROKER_COUNT,
         topics: vec![topic],
         missing: vec!["gone".to_owned()],
         ..Cluster::default()
@@ -128,7 +143,7 @@ fn what_may_not_be_read_is_said_to_be_unknown() {
 fn no_acl_is_advised_for_a_service_without_describe_configs() {
     let topic = FoundTopic { settings: std::collections::BTreeMap::new(), ..healthy("t") };
     let cluster = Cluster {
-        size: 3,
+        size: BROKER_COUNT,
         topics: vec![topic],
         lacks_describe_configs: true,
         ..Cluster::default()
