@@ -1,4 +1,7 @@
-//! Where the rows that the outbox tables hold now would go.
+//! Samples the rows of PostgreSQL's outbox tables, for `pgoutbox check`.
+//!
+//! The sample shows which destinations the routes' templates produce, and provides rows to validate against the routes'
+//! schemas. Each part is read only if the routes need it, and is limited in size and time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,21 +20,27 @@ use crate::postgres::table::page::{PageLimits, PageQuery, select};
 use crate::primitives::failure::Failure;
 use crate::routing::{Destination, RouteIndex, Routed, RoutedEvent, Router};
 
-/// Rows of each table that are looked at, in whatever order they lie.
+/// How many rows of each table are scanned for destinations, in no particular order.
 const MAX_ROWS: usize = 10_000;
 
-/// Different rows of each table that are routed.
+/// How many distinct combinations of routing values are routed for each table.
 const MAX_DIFFERENT: usize = 1_000;
 
+/// Limits the reading of the tables' columns, and separately the search for destinations.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Rows that the schemas are tried on, from each of at most so many tables.
+/// How many recent rows of each table are validated against the schemas.
 const RECENT_ROWS: usize = 100;
+/// The most bytes of recent rows that are read from each table.
+const MAX_RECENT_BYTES: usize = 16 << 20;
+/// How many tables the recent rows are read from.
 const RECENT_TABLES: usize = 10;
 
 pub(super) async fn sample(config: &Config<PostgresConfig>, session: &SqlSession) -> RowSample {
     let mut sample = RowSample::default();
-    if !scatters(&config.generic(), &[]).is_empty() {
+    // The columns are needed only to refine the warnings about routes that split an ordering key.
+    let has_order_warnings = !scatters(&config.generic(), &[]).is_empty();
+    if has_order_warnings {
         sample.shapes = within(TIMEOUT, shapes(config, session)).await.unwrap_or_default();
     }
     if config.routes.iter().any(|route| route.target.depends_on_events()) {
@@ -46,7 +55,7 @@ pub(super) async fn sample(config: &Config<PostgresConfig>, session: &SqlSession
     sample
 }
 
-/// The newest rows of each table, or arbitrary ones if no index makes them quick to find.
+/// Reads the newest rows of each table, or arbitrary ones if no index makes the newest quick to find.
 async fn recent(
     source: &PostgresConfig,
     session: &SqlSession,
@@ -54,30 +63,30 @@ async fn recent(
     let tables = Catalog::read(session, source, Vec::new()).await?.readable(source)?;
     let mut events = Vec::new();
     for table in tables.iter().take(RECENT_TABLES) {
-        let read = async |order: String| {
-            // The page needs distinct places, and numbering the rows would sort the whole table.
-            let rows = format!(
-                "{} {order} LIMIT {RECENT_ROWS}",
-                select(table, "(random() * 1e15)::bigint", None)
-            );
+        let read = async |order_by: String| {
+            // A page needs a distinct sort key for each row. It is random, because numbering the rows would sort the table.
+            let sort_key = "(random() * 1e15)::bigint";
+            let row_identity = None;
+            let rows =
+                format!("{} {order_by} LIMIT {RECENT_ROWS}", select(table, sort_key, row_identity));
             let limits = PageLimits {
                 rows: RECENT_ROWS,
-                bytes: 16 << 20,
+                bytes: MAX_RECENT_BYTES,
                 event: source.limits.max_event_size,
             };
             let statement_limits = Limits::PAGE.with_statement(Duration::from_secs(2));
+            // A sample need not detect a server restart.
+            let server_run = None;
             PageQuery { statement_limits, ..PageQuery::new(rows) }
-                .read(session, table, None, limits)
+                .read(session, table, server_run, limits)
                 .await
         };
+
         let column = table.order_sql().or_else(|| table.created_at_sql());
-        let page = match read(format!(
-            "ORDER BY {} DESC",
-            column.as_deref().unwrap_or("-age(xmin)")
-        ))
-        .await
-        {
+        let newest_first = format!("ORDER BY {} DESC", column.as_deref().unwrap_or("-age(xmin)"));
+        let page = match read(newest_first).await {
             Ok(page) => page,
+            // The sort may have timed out, so retry without it.
             Err(_) => read(String::new()).await?,
         };
         events.extend(page.rows.into_iter().map(|row| row.event));
@@ -85,7 +94,7 @@ async fn recent(
     Ok(events)
 }
 
-/// The columns and roles of each outbox table.
+/// Reads the columns and roles of each outbox table.
 async fn shapes(
     config: &Config<PostgresConfig>,
     session: &SqlSession,
@@ -99,7 +108,7 @@ async fn shapes(
     Ok(shapes)
 }
 
-/// The destinations, each with its route.
+/// Returns the destinations that the sampled rows would go to, each with the route that selects it.
 async fn destinations(
     config: &Config<PostgresConfig>,
     session: &SqlSession,
@@ -111,23 +120,23 @@ async fn destinations(
     for table in &tables {
         let columns = catalog.declared_columns(table);
         let shape = Arc::new(Shape::resolve(table, columns)?);
-        let rest = format!("LIMIT {MAX_ROWS}");
+        let limit_clause = format!("LIMIT {MAX_ROWS}");
         let name = TableName::from(table);
-        let events = route_rows(session, &mut router, &shape, &name, &rest).await?;
+        let events = route_rows(session, &mut router, &shape, &name, &limit_clause).await?;
         destinations.extend(events.into_iter().map(|it| (it.route, it.destination)));
     }
     Ok(destinations)
 }
 
-/// One event for each combination of the values that decide the destination.
+/// Routes one stand-in event for each distinct combination of the values that decide the destination.
 async fn route_rows(
     session: &SqlSession,
     router: &mut Router,
     shape: &Arc<Shape>,
     table: &TableName,
-    rest: &str,
+    limit_clause: &str,
 ) -> Result<Vec<RoutedEvent>, Failure> {
-    let sql = different(shape, &router.deciding_columns(shape), table, rest);
+    let sql = different(shape, &router.deciding_columns(shape), table, limit_clause);
     let mut events = Vec::new();
     for row in session.query(&format!("reading rows of `{table}`"), &sql, &[]).await? {
         let text = |index| row.get::<_, Option<&str>>(index).map(str::as_bytes);
@@ -140,17 +149,22 @@ async fn route_rows(
     Ok(events)
 }
 
-/// The query for rows that differ in the columns that decide, all others being NULL.
-fn different(shape: &Shape, deciding: &[String], table: &TableName, rest: &str) -> String {
+/// Builds the query for the distinct combinations of `routing_columns`. It returns constants for all other columns.
+fn different(
+    shape: &Shape,
+    routing_columns: &[String],
+    table: &TableName,
+    limit_clause: &str,
+) -> String {
     let text = |(index, column): (usize, &Column)| match &column.name {
-        name if deciding.contains(name) => format!("{}::text", escape_identifier(name)),
-        // A row without an id is no event.
+        name if routing_columns.contains(name) => format!("{}::text", escape_identifier(name)),
+        // The router rejects an event without an ID, so a dummy ID is selected.
         _ if shape.role(Role::Id) == &RoleSource::Column(index) => "'check'".to_owned(),
         _ => "NULL".to_owned(),
     };
     let texts: Vec<String> = shape.columns.iter().enumerate().map(text).collect();
     format!(
-        "SELECT DISTINCT {} FROM (SELECT * FROM {} {rest}) AS seen LIMIT {MAX_DIFFERENT}",
+        "SELECT DISTINCT {} FROM (SELECT * FROM {} {limit_clause}) AS seen LIMIT {MAX_DIFFERENT}",
         texts.join(", "),
         table.sql()
     )

@@ -1,9 +1,9 @@
-//! Routes that may scatter the events of one ordering key: over several destinations, between which
-//! there is no order, or over the partitions of one topic.
+//! Warns, in `check` and `validate`, of routes that may split the events of one ordering key over several destinations or
+//! Kafka partitions, between which there is no order.
 //!
-//! Judged by the configuration and the tables' columns, before there are events. Order is promised for events of one
-//! ordering key in one destination (guarantee 5), so a destination and a message key should be
-//! functions of the ordering key; whatever else they are made of may change within it.
+//! The relay guarantees order only for the events of one key in one destination. The destination and the message key should
+//! therefore depend only on the ordering key, because any other value may differ between its events. This analysis uses
+//! the configuration and the tables' columns, and needs no events.
 
 mod key;
 mod route;
@@ -15,7 +15,7 @@ use crate::config::{ColumnConfig, Config, TableConfig, TargetConfig, is_variable
 use crate::outbox::{Role, RoleSource, Shape};
 use crate::report::finding::Finding;
 
-/// All that `config` scatters, each case once, by table and route. `shapes` are the tables whose columns are known.
+/// Returns the warnings for all tables and routes, without duplicates. `shapes` describes the tables whose columns are known.
 pub(super) fn scatters(config: &Config, shapes: &[Shape]) -> Vec<Finding> {
     let mut findings: Vec<Finding> = Vec::new();
     let tables =
@@ -28,9 +28,11 @@ pub(super) fn scatters(config: &Config, shapes: &[Shape]) -> Vec<Finding> {
     findings
 }
 
-/// `table` with `null` for each role that its tables have no column for.
+/// Returns a copy of the configuration entry `table`, in which a role is set to `null` if a table that the entry matches
+/// has no column for it. This keeps the fixes from naming columns that do not exist.
 fn with_missing_roles(config: &Config, table: &TableConfig, shapes: &[Shape]) -> TableConfig {
-    let is_of_table = |it: &&Shape| config.source.kind(&it.schema, &it.table) == Some(table);
+    let is_of_table =
+        |shape: &&Shape| config.source.kind(&shape.schema, &shape.table) == Some(table);
     let mut completed = table.clone();
     for shape in shapes.iter().filter(is_of_table) {
         for role in Role::ALL.into_iter().filter(|role| *shape.role(*role) == RoleSource::Missing) {
@@ -46,23 +48,27 @@ fn of_table(config: &Config, table: &TableConfig) -> Vec<Finding> {
         .zip(&config.routes)
         .filter_map(|(number, route)| TableRoute::new(config, &key, number, route))
         .collect();
-    let alone = routes.iter().flat_map(|route| within(&key, route));
-    let shared = if key.is_absent() { Vec::new() } else { between(&key, &routes) };
-    alone.chain(shared).collect()
+    let single_route_warnings = routes.iter().flat_map(|route| within(&key, route));
+    let route_pair_warnings = if key.is_absent() { Vec::new() } else { between(&key, &routes) };
+    single_route_warnings.chain(route_pair_warnings).collect()
 }
 
-/// What one route does by itself.
+/// Warns if the topic, the partition or the message key of a Kafka route can differ between the events of one key.
 fn within(key: &OrderingKey<'_>, route: &TableRoute<'_>) -> Vec<Finding> {
-    let (TargetConfig::Topic { topic, key: message_key, .. }, (_, Some(_))) =
-        (&route.config.target, &route.destination)
-    else {
+    let TargetConfig::Topic { topic, key: message_key, .. } = &route.config.target else {
         return Vec::new();
     };
+    if !route.is_kafka() {
+        return Vec::new();
+    }
+
     let mut findings = Vec::new();
     let subject = format!("route {}", route.number);
-    // Events without an ordering key have no order to lose between topics or routes. `${STAGE}` has its own warning.
-    if let Some(name) =
-        route.unsteady(key, topic).filter(|name| !key.is_absent() && !is_variable_name(name))
+    // Events without an ordering key have no order to lose between topics. A placeholder that looks like an environment
+    // variable, such as `${STAGE}`, gets a warning from another check.
+    if let Some(name) = route.unsteady(key, topic)
+        && !key.is_absent()
+        && !is_variable_name(name)
     {
         let message = format!(
             "topic `{}` depends on `{name}`, which is not part of the ordering key ({key}): \
@@ -77,8 +83,9 @@ fn within(key: &OrderingKey<'_>, route: &TableRoute<'_>) -> Vec<Finding> {
         }
         findings.push(Finding::warning(&subject, message).fix(fix));
     }
+
     if let Some(column) = &route.config.message.partition {
-        // It stands in for the key.
+        // This column selects the partition, so the message key does not matter.
         if let Some(name) = route.unsteady(key, column) {
             let message = format!(
                 "`partition: {name}` is not part of the ordering key ({key}): events with the \
@@ -92,8 +99,8 @@ fn within(key: &OrderingKey<'_>, route: &TableRoute<'_>) -> Vec<Finding> {
             };
             findings.push(Finding::warning(subject, message).fix(fix));
         }
-    } else if let Some(name) = message_key.as_ref().and_then(|it| route.unsteady(key, it))
-        && let Some(message_key) = message_key
+    } else if let Some(message_key) = message_key
+        && let Some(name) = route.unsteady(key, message_key)
     {
         let message = format!(
             "the message key `{}` depends on `{name}`, which is not part of the ordering key \
@@ -111,26 +118,36 @@ fn within(key: &OrderingKey<'_>, route: &TableRoute<'_>) -> Vec<Finding> {
     findings
 }
 
-/// Pairs of routes that share an ordering key, by the first of the pair.
+/// Warns of each route that matches only some events of a key, while later routes send the rest to another destination.
+/// An event takes the first route that matches it.
 fn between(key: &OrderingKey<'_>, routes: &[TableRoute<'_>]) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (index, first) in routes.iter().enumerate() {
-        // A route that takes every event of its keys leaves nothing of them to later routes.
-        let Some(by) = first.partial_by.filter(|_| !first.drops()) else { continue };
-        let is_parted = |(later, second): &(usize, &TableRoute<'_>)| {
-            !second.drops()
+        // A route that matches every event of its keys leaves none of them to later routes.
+        let Some(splitting_column) = first.partial_by else { continue };
+        if first.drops() {
+            continue;
+        }
+
+        let mut numbers = Vec::new();
+        let mut others = Vec::new();
+        for (second_index, second) in routes.iter().enumerate().skip(index + 1) {
+            let may_split = !second.drops()
                 && first.shares_a_key(second)
-                && first.destination != second.destination
-                && !routes.iter().take(*later).any(|other| other.covers(first, second))
-        };
-        let others = routes.iter().enumerate().skip(index + 1).filter(is_parted);
-        let (numbers, others): (Vec<String>, Vec<String>) =
-            others.map(|(_, other)| (other.number.to_string(), other.describe())).unzip();
+                && first.destination != second.destination;
+            // `second` gets no event of the shared keys if an earlier route matches them all.
+            let mut earlier_routes = routes.iter().take(second_index);
+            if may_split && !earlier_routes.any(|earlier| earlier.covers(first, second)) {
+                numbers.push(second.number.to_string());
+                others.push(second.describe());
+            }
+        }
         if others.is_empty() {
             continue;
         }
+
         let message = format!(
-            "{} matches some events of an ordering key ({key}) by `{by}`, and {} the rest, with \
+            "{} matches some events of an ordering key ({key}) by `{splitting_column}`, and {} the rest, with \
              no ordering between them",
             first.describe(),
             others.join(", "),

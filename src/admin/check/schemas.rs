@@ -1,4 +1,4 @@
-//! Loads the routes' schemas, and tries them on recent rows.
+//! Loads the routes' payload schemas for `pgoutbox check`, and validates recent outbox rows against them.
 
 use std::collections::BTreeMap;
 
@@ -11,9 +11,11 @@ use crate::report::finding::Finding;
 use crate::routing::{Routed, Router, SCHEMA_CODES};
 
 const SUBJECT: &str = "schemas";
+/// How many distinct schema violations are reported.
 const MAX_REASONS: usize = 5;
 
-/// A violation is only a warning, because the row may have been delivered under an earlier schema.
+/// Reports the loaded schema versions, and the rows that violate them. `recent` is the result of reading recent rows, or
+/// `None` if none were read. A violation is only a warning, because the row may have been delivered under an earlier schema.
 pub(super) async fn check(
     config: &Config,
     recent: Option<Result<Vec<OutboxEvent>, Failure>>,
@@ -21,10 +23,16 @@ pub(super) async fn check(
     let mut config = config.clone();
     let mut findings: Vec<_> =
         match Box::pin(registry::load(&mut config.routes, registry::LoadPurpose::Command)).await {
-            Ok(loaded) => loaded.versions.into_iter().map(|it| Finding::ok(SUBJECT, it)).collect(),
+            Ok(loaded) => {
+                loaded.versions.into_iter().map(|version| Finding::ok(SUBJECT, version)).collect()
+            }
             Err(failure) => return vec![Finding::from_failure(SUBJECT, &failure)],
         };
-    match recent.filter(|_| config.routes.iter().any(RouteConfig::has_schemas)) {
+    if !config.routes.iter().any(RouteConfig::has_schemas) {
+        return findings;
+    }
+
+    match recent {
         Some(Ok(rows)) => findings.extend(try_rows(&config, rows)),
         Some(Err(failure)) => {
             findings.push(Finding::not_checked(SUBJECT, "recent rows are", &failure));
@@ -34,27 +42,30 @@ pub(super) async fn check(
     findings
 }
 
+/// Routes the rows, which validates them. Returns a count of those that passed, and a warning for each kind of violation.
 fn try_rows(config: &Config, rows: Vec<OutboxEvent>) -> Vec<Finding> {
     let mut router = Router::new(config);
-    let mut valid = 0;
-    let mut invalid = BTreeMap::new();
+    let mut valid_count = 0;
+    // This maps the text of each violation to its number of rows and the first such row.
+    let mut violations = BTreeMap::new();
     for row in rows {
         match router.route(row, &Transaction::default()) {
-            Routed::Deliver(it)
-                if config
-                    .routes
-                    .get(usize::from(it.route.0))
-                    .is_some_and(RouteConfig::has_schemas) =>
-            {
-                valid += 1;
+            Routed::Deliver(event) => {
+                let route = config.routes.get(usize::from(event.route.0));
+                if route.is_some_and(RouteConfig::has_schemas) {
+                    valid_count += 1;
+                }
             }
-            Routed::Undeliverable(it) if SCHEMA_CODES.contains(&it.word) => {
-                invalid.entry(it.reason.to_string()).or_insert((0, it)).0 += 1;
+            // The event's error code shows whether a schema is what makes it undeliverable.
+            Routed::Undeliverable(event) if SCHEMA_CODES.contains(&event.word) => {
+                let (count, _) = violations.entry(event.reason.to_string()).or_insert((0, event));
+                *count += 1;
             }
             _ => {}
         }
     }
-    let warnings = invalid.into_iter().take(MAX_REASONS).map(|(reason, (count, example))| {
+
+    let warnings = violations.into_iter().take(MAX_REASONS).map(|(reason, (count, example))| {
         let message = format!(
             "{} would be undeliverable, such as `{}`: {reason}",
             counted(count, "recent row"),
@@ -62,7 +73,7 @@ fn try_rows(config: &Config, rows: Vec<OutboxEvent>) -> Vec<Finding> {
         );
         Finding::warning(SUBJECT, message).fix(example.reason.known_fix().unwrap_or_default())
     });
-    [Finding::ok(SUBJECT, format!("{} passed", counted(valid, "recent row")))]
+    [Finding::ok(SUBJECT, format!("{} passed", counted(valid_count, "recent row")))]
         .into_iter()
         .chain(warnings)
         .collect()

@@ -1,4 +1,6 @@
-//! A queue, and how it may lose what it was given.
+//! Finds the settings with which a RabbitMQ queue can lose messages after the broker has confirmed them.
+//!
+//! `pgoutbox check` prints a warning for each. A setting comes from a queue argument (`x-NAME`) or a policy (`NAME`).
 
 use std::borrow::Cow;
 
@@ -7,8 +9,8 @@ use serde_json::Value;
 
 use crate::primitives::shell;
 
-/// How often a message may come back from the consumers of a quorum queue that says nothing of it, from
-/// RabbitMQ 4.0 on. Before that, as often as it likes.
+/// How often a quorum queue redelivers a message before it drops it, unless configured otherwise. This default exists from
+/// RabbitMQ 4.0 on. Earlier versions have no limit by default.
 const DELIVERY_LIMIT: i64 = 20;
 
 /// A queue as the management API shows it.
@@ -22,17 +24,18 @@ pub(super) struct Queue {
     auto_delete: bool,
     #[serde(default)]
     exclusive: bool,
-    /// `classic`, `quorum`, `stream`.
+    /// The queue type: `classic`, `quorum` or `stream`.
     #[serde(default, rename = "type")]
     kind: String,
     #[serde(default)]
     arguments: Value,
-    /// What policies add to the arguments; an empty list where there are none.
+    /// The settings that policies apply to the queue. Older brokers send an empty list if there are none.
     #[serde(default)]
     effective_policy_definition: Value,
+    /// The name of the operator policy that applies to the queue.
     #[serde(default)]
     operator_policy: Option<String>,
-    /// Of the broker: not a queue's to say.
+    /// The broker's default, if its version has one. [`Queue::set_broker_version`] sets this field and the next.
     #[serde(skip)]
     default_delivery_limit: Option<i64>,
     #[serde(skip)]
@@ -74,7 +77,8 @@ const MESSAGES_END: Loss = loss(
     "drops expired messages (`x-message-ttl`) and has no dead letter exchange",
     "add an `x-dead-letter-exchange`, or remove `x-message-ttl`",
 );
-/// The channel resends with its own publish numbers, so the stream takes later messages for duplicates (rabbitmq-server pull request 12236).
+/// After a leader change, the broker's channel resends unconfirmed messages with its own sequence numbers, so the stream
+/// takes later messages for duplicates (rabbitmq-server pull request 12236).
 const STREAM_RESEND: Loss = loss(
     "is a stream: before version 4.0, RabbitMQ can drop confirmed messages after its leader changes, if the sink also publishes to other queues",
     "upgrade to RabbitMQ 4.0, use a quorum queue, or give the stream a sink of its own",
@@ -84,38 +88,54 @@ const DEAD_LETTERS: &str = "declare the queue with an `x-dead-letter-exchange`, 
      policy";
 
 impl Queue {
-    /// One that is still to be created.
+    /// Describes a durable queue of the type `kind`, as the relay would declare it.
     pub(super) fn durable(name: &str, kind: &str) -> Self {
         let name = name.to_owned();
         let kind = kind.to_owned();
         Self { name, kind, durable: true, ..Self::default() }
     }
 
-    /// What the queue leaves to a broker of this version.
+    /// Records the defaults and the behavior that depend on the broker's `version`, such as `4.0.5`.
     pub(super) fn set_defaults(&mut self, version: &str) {
         let major = version.split('.').next().and_then(|major| major.parse::<u32>().ok());
-        self.default_delivery_limit = major.filter(|major| *major >= 4).map(|_| DELIVERY_LIMIT);
+        let has_default_limit = major.is_some_and(|major| major >= 4);
+        self.default_delivery_limit = has_default_limit.then_some(DELIVERY_LIMIT);
         self.is_before_version_4 = major.is_some_and(|major| major < 4);
     }
 
-    /// How it may lose what it has confirmed. A stream's retention is what it is for, and left out.
+    /// Returns the ways in which the queue can lose confirmed messages. A stream's retention is intended, so it is left out.
     pub(super) fn losses(&self) -> Vec<Loss> {
         let has_dead_letters = self.has("dead-letter-exchange");
         let is_stream = self.kind == "stream";
-        let losses = [
-            (!self.durable, NOT_DURABLE),
-            (self.auto_delete || self.exclusive, LEAVES),
-            (self.has("expires"), EXPIRES),
-            (!is_stream && self.has("message-ttl") && !has_dead_letters, MESSAGES_END),
-            (is_stream && self.is_before_version_4, STREAM_RESEND),
-        ];
-        let limit = self.delivery_limit().filter(|_| self.kind == "quorum" && !has_dead_letters);
-        let found = losses.into_iter().filter(|(is_so, _)| *is_so).map(|(_, loss)| loss);
-        found.chain(self.overflow_loss()).chain(limit.map(|limit| self.gives_up(limit))).collect()
+
+        let mut risks = Vec::new();
+        if !self.durable {
+            risks.push(NOT_DURABLE);
+        }
+        if self.auto_delete || self.exclusive {
+            risks.push(LEAVES);
+        }
+        if self.has("expires") {
+            risks.push(EXPIRES);
+        }
+        if !is_stream && self.has("message-ttl") && !has_dead_letters {
+            risks.push(MESSAGES_END);
+        }
+        if is_stream && self.is_before_version_4 {
+            risks.push(STREAM_RESEND);
+        }
+        risks.extend(self.overflow_loss());
+        if self.kind == "quorum"
+            && !has_dead_letters
+            && let Some(limit) = self.delivery_limit()
+        {
+            risks.push(self.gives_up(limit));
+        }
+        risks
     }
 
-    /// A full queue drops its oldest message unless it is set to reject new ones. A classic queue prefers its argument
-    /// to a policy, and a quorum queue the policy.
+    /// Checks a queue with a length limit, which drops its oldest message when full unless it is set to reject new ones.
+    /// On a classic queue, the argument overrides a policy. On a quorum queue, the policy overrides the argument.
     fn overflow_loss(&self) -> Option<Loss> {
         if self.kind == "stream" || !(self.has("max-length") || self.has("max-length-bytes")) {
             return None;
@@ -135,24 +155,25 @@ impl Queue {
         }
     }
 
-    /// How often a message may come back from consumers; `None` where that does not matter.
+    /// Returns how often a message can be redelivered before it is dropped, or `None` if that is unlimited.
     fn delivery_limit(&self) -> Option<i64> {
         match (self.default_delivery_limit, self.delivery_limits().min()) {
             (default, None) => default,
-            // Before there was a default, -1 was just a small number.
+            // Before RabbitMQ 4.0, a negative limit acts like 0.
             (None, Some(limit)) => Some(limit.max(0)),
+            // From 4.0 on, a negative limit means unlimited, and the lowest other one applies.
             (Some(_), Some(_)) => self.delivery_limits().filter(|limit| *limit >= 0).min(),
         }
     }
 
-    /// What the queue's argument and its policies say, of which the lowest counts.
+    /// Returns the delivery limits that the queue's argument and its policies set.
     fn delivery_limits(&self) -> impl Iterator<Item = i64> {
         let argument = self.arguments.get("x-delivery-limit");
         let by_policy = self.effective_policy_definition.get("delivery-limit");
         argument.into_iter().chain(by_policy).filter_map(Value::as_i64)
     }
 
-    /// A message ends when it has come back from consumers more often than this, and goes nowhere.
+    /// Describes the risk of a queue that has this delivery `limit` and no dead letter exchange.
     fn gives_up(&self, limit: i64) -> Loss {
         let message = format!(
             "drops a message that is redelivered more than {limit} times (its delivery limit) and \
@@ -165,7 +186,8 @@ impl Queue {
         Loss { message: message.into(), fix }
     }
 
-    /// An operator's policy, since that adds to a user's, where a second one of a user's would replace it.
+    /// Returns the fix that removes the default delivery limit. It uses an operator policy, which is merged with the
+    /// queue's ordinary policy, whereas a second ordinary policy would replace it.
     fn lift_delivery_limit(&self) -> String {
         let Self { name, vhost, operator_policy, .. } = self;
         if let Some(policy) = operator_policy {
@@ -204,6 +226,7 @@ mod tests {
         serde_json::from_value::<Queue>(queue).unwrap().losses()
     }
 
+    /// Returns the risks of a durable classic queue with these arguments and this policy.
     fn with(arguments: &Value, policy: &Value) -> Vec<Loss> {
         losses(json!({
             "name": "q", "durable": true, "auto_delete": false, "exclusive": false,
@@ -239,7 +262,8 @@ mod tests {
 
     #[test]
     fn a_message_that_comes_back_too_often_must_go_somewhere() {
-        let limit = |version, argument: Value, policy: Value| {
+        // This returns the limit that the warning for a quorum queue names, or `None` if there is no warning.
+        let reported_limit = |version, argument: Value, policy: Value| {
             let mut queue: Queue = serde_json::from_value(json!({
                 "name": "q", "durable": true, "type": "quorum",
                 "arguments": argument, "effective_policy_definition": policy,
@@ -251,17 +275,19 @@ mod tests {
             let loss = losses.into_iter().next()?;
             loss.message.split_whitespace().find_map(|word| word.parse::<i64>().ok())
         };
-        let of = |limit: i64| json!({"delivery-limit": limit, "x-delivery-limit": limit});
+        // This has both keys, so that it serves as the arguments or as the policy.
+        let limit_of = |limit: i64| json!({"delivery-limit": limit, "x-delivery-limit": limit});
         let none = || json!({});
-        assert_eq!(limit("4.0.5", none(), none()), Some(20));
-        assert_eq!(limit("4.0.5", of(-1), none()), None);
-        assert_eq!(limit("4.0.5", none(), of(-1)), None);
-        assert_eq!(limit("4.0.5", of(-1), of(5)), Some(5));
-        assert_eq!(limit("4.0.5", of(30), of(40)), Some(30));
-        assert_eq!(limit("4.0.5", none(), json!({"dead-letter-exchange": "dlx"})), None);
-        assert_eq!(limit("3.10.8", none(), none()), None);
-        assert_eq!(limit("3.10.8", of(5), none()), Some(5));
-        assert_eq!(limit("3.10.8", of(-1), none()), Some(0), "at the first return");
+
+        assert_eq!(reported_limit("4.0.5", none(), none()), Some(20));
+        assert_eq!(reported_limit("4.0.5", limit_of(-1), none()), None);
+        assert_eq!(reported_limit("4.0.5", none(), limit_of(-1)), None);
+        assert_eq!(reported_limit("4.0.5", limit_of(-1), limit_of(5)), Some(5));
+        assert_eq!(reported_limit("4.0.5", limit_of(30), limit_of(40)), Some(30));
+        assert_eq!(reported_limit("4.0.5", none(), json!({"dead-letter-exchange": "dlx"})), None);
+        assert_eq!(reported_limit("3.10.8", none(), none()), None);
+        assert_eq!(reported_limit("3.10.8", limit_of(5), none()), Some(5));
+        assert_eq!(reported_limit("3.10.8", limit_of(-1), none()), Some(0), "at the first return");
     }
 
     #[test]
@@ -294,8 +320,9 @@ mod tests {
 
     #[test]
     fn a_full_quorum_queue_follows_its_policy_and_only_reject_publish_is_safe() {
-        let (drop, reject, dlx) =
-            (Some("drop-head"), Some("reject-publish"), Some("reject-publish-dlx"));
+        let drop = Some("drop-head");
+        let reject = Some("reject-publish");
+        let dlx = Some("reject-publish-dlx");
         for (kind, argument, policy, expected) in [
             ("quorum", None, None, Some(DROPS_HEAD)),
             ("quorum", reject, None, None),

@@ -1,7 +1,8 @@
-//! A virtual host's exchanges, queues and bindings, and where a routing key leads in them.
+//! Models a RabbitMQ virtual host's exchanges, queues and bindings, so that `pgoutbox check` can find the queues that a
+//! routing key leads to.
 //!
-//! Pure: `management` reads them from a broker. The rules are those of RabbitMQ's exchange types; an
-//! exchange whose type has rules of its own (headers, plugins) is said to be unknown, not guessed at.
+//! This module does no I/O: `management` reads the objects from the broker. It follows RabbitMQ's rules for direct, fanout
+//! and topic exchanges. For other types (headers, plugins), the outcome is reported as unknown.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,11 +17,11 @@ use crate::primitives::binding_key;
 #[derive(Clone, Debug, Deserialize)]
 pub(super) struct Exchange {
     name: String,
-    /// `direct`, `fanout`, `topic`, `headers`, or a plugin's.
+    /// The exchange type: `direct`, `fanout`, `topic`, `headers`, or that of a plugin.
     #[serde(rename = "type")]
     kind: String,
     pub(super) durable: bool,
-    /// Whether it goes with its last binding.
+    /// Whether the exchange is deleted when its last binding is removed.
     #[serde(default)]
     pub(super) auto_delete: bool,
     /// Whether clients may not publish to it.
@@ -28,7 +29,7 @@ pub(super) struct Exchange {
     internal: bool,
     #[serde(default)]
     arguments: Value,
-    /// The policy in force.
+    /// The name of the policy that applies to the exchange.
     #[serde(default)]
     policy: Option<String>,
 }
@@ -38,25 +39,26 @@ pub(super) struct Exchange {
 pub(super) struct Binding {
     source: String,
     destination: String,
+    /// Either `queue` or `exchange`.
     destination_type: String,
     routing_key: String,
 }
 
-/// A policy, as far as it says something of exchanges.
+/// A policy as the management API shows it. Only its `alternate-exchange` is used.
 #[derive(Clone, Debug, Deserialize)]
 pub(super) struct Policy {
     name: String,
     definition: Map<String, Value>,
 }
 
-/// Everything of one virtual host.
+/// The objects of one virtual host. Exchanges and queues are keyed by name.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Topology {
     pub(super) exchanges: BTreeMap<String, Exchange>,
     pub(super) queues: BTreeMap<String, Queue>,
-    /// By source.
+    /// The bindings, keyed by the name of their source exchange.
     bindings: BTreeMap<String, Vec<Binding>>,
-    /// By the name of the policy that gives it.
+    /// The alternate exchange that each policy sets, keyed by the name of the policy.
     alternates: BTreeMap<String, String>,
 }
 
@@ -65,17 +67,18 @@ pub(super) struct Topology {
 pub(super) enum Reach {
     /// There is no such exchange.
     NoExchange,
-    /// The exchange takes nothing from clients.
+    /// The exchange is internal, so clients cannot publish to it.
     Internal,
-    /// To no queue: the broker returns them.
+    /// The messages reach no queue, so the broker returns them.
     Nowhere,
+    /// The messages reach the queues with these names.
     Queues(BTreeSet<String>),
-    /// An exchange of this type decides by rules that are not known here.
+    /// The outcome depends on an exchange of this type, whose rules are not modeled.
     Unknown(String),
 }
 
 impl Topology {
-    /// Puts together what the management API gives.
+    /// Indexes the lists that the management API returns.
     pub(super) fn new(
         exchanges: Vec<Exchange>,
         queues: Vec<Queue>,
@@ -102,37 +105,39 @@ impl Topology {
         }
     }
 
-    /// The exchanges to which `source` can pass a message.
+    /// Returns the exchanges to which `source` can pass a message: those bound to it, and its alternate exchange.
     pub(super) fn next_exchanges(&self, source: &str) -> Vec<String> {
         let bindings = self.bindings.get(source).into_iter().flatten();
-        let bound =
-            bindings.filter(|it| it.destination_type == "exchange").map(|it| &*it.destination);
+        let bound = bindings
+            .filter(|binding| binding.destination_type == "exchange")
+            .map(|binding| &*binding.destination);
         let alternate = self.exchanges.get(source).and_then(|exchange| self.alternate(exchange));
         bound.chain(alternate).map(str::to_owned).collect()
     }
 
-    /// Adds what `run` would create for these exchanges and routing keys.
+    /// Adds to the model the objects that `run` would declare for these `(exchange, routing key)` pairs.
     pub(super) fn create(
         &mut self,
-        how: &CreateExchanges,
+        creation: &CreateExchanges,
         destinations: &BTreeSet<(String, String)>,
     ) {
         for (source, routing_key) in destinations {
+            // On the default exchange, the routing key is the name of a queue.
             if source.is_empty() {
-                self.create_queue(how, routing_key);
+                self.create_queue(creation, routing_key);
                 continue;
             }
             self.exchanges.entry(source.clone()).or_insert_with(|| Exchange {
                 name: source.clone(),
-                kind: how.exchange_type.to_owned(),
+                kind: creation.exchange_type.to_owned(),
                 durable: true,
                 auto_delete: false,
                 internal: false,
                 arguments: Value::Null,
                 policy: None,
             });
-            for (queue, keys) in how.queues_of(source) {
-                self.create_queue(how, &queue);
+            for (queue, keys) in creation.queues_of(source) {
+                self.create_queue(creation, &queue);
                 let bindings = keys.iter().map(|key| Binding {
                     source: source.clone(),
                     destination: queue.clone(),
@@ -144,12 +149,12 @@ impl Topology {
         }
     }
 
-    fn create_queue(&mut self, how: &CreateExchanges, name: &str) {
-        let queue = || Queue::durable(name, how.queue_type);
+    fn create_queue(&mut self, creation: &CreateExchanges, name: &str) {
+        let queue = || Queue::durable(name, creation.queue_type);
         self.queues.entry(name.to_owned()).or_insert_with(queue);
     }
 
-    /// Where a message goes that is published to `exchange` (the empty name is the default exchange)
+    /// Returns where a message goes that is published to `exchange` (the empty name is the default exchange)
     /// with `routing_key`.
     pub(super) fn reach(&self, exchange: &str, routing_key: &str) -> Reach {
         match self.exchanges.get(exchange) {
@@ -157,12 +162,13 @@ impl Topology {
             Some(exchange) if exchange.internal => return Reach::Internal,
             _ => {}
         }
+
         let mut queues = BTreeSet::new();
-        let mut unknown = None;
-        // Exchanges may be bound in a circle, and each has its say once.
+        let mut unknown_type = None;
+        // Bindings between exchanges can form a cycle, so each exchange is visited once.
         let mut seen = BTreeSet::new();
-        let mut waiting = vec![exchange];
-        while let Some(name) = waiting.pop() {
+        let mut to_visit = vec![exchange];
+        while let Some(name) = to_visit.pop() {
             if !seen.insert(name) {
                 continue;
             }
@@ -173,30 +179,34 @@ impl Topology {
             }
             let Some(exchange) = self.exchanges.get(name) else { continue };
             let Some(matches) = rule(&exchange.kind) else {
-                unknown.get_or_insert_with(|| exchange.kind.clone());
+                unknown_type.get_or_insert_with(|| exchange.kind.clone());
                 continue;
             };
+
             let bindings = self.bindings.get(name).map_or(&[][..], Vec::as_slice);
-            let mut matching =
-                bindings.iter().filter(|it| matches(&it.routing_key, routing_key)).peekable();
+            let mut matching = bindings
+                .iter()
+                .filter(|binding| matches(&binding.routing_key, routing_key))
+                .peekable();
             if matching.peek().is_none() {
-                waiting.extend(self.alternate(exchange));
+                to_visit.extend(self.alternate(exchange));
             }
             for Binding { destination, destination_type, .. } in matching {
                 match destination_type.as_str() {
-                    "exchange" => waiting.push(destination),
+                    "exchange" => to_visit.push(destination),
                     _ => queues.extend([destination.clone()]),
                 }
             }
         }
-        match unknown {
+
+        match unknown_type {
             _ if !queues.is_empty() => Reach::Queues(queues),
             Some(kind) => Reach::Unknown(kind),
             None => Reach::Nowhere,
         }
     }
 
-    /// Where an exchange sends what it cannot route. Its own argument goes before a policy.
+    /// Returns the exchange that receives what `exchange` cannot route. Its own argument overrides a policy.
     fn alternate<'a>(&'a self, exchange: &'a Exchange) -> Option<&'a str> {
         let own = exchange.arguments.get("alternate-exchange").and_then(Value::as_str);
         let by_policy = || self.alternates.get(exchange.policy.as_ref()?).map(String::as_str);
@@ -204,8 +214,8 @@ impl Topology {
     }
 }
 
-/// How an exchange of this type compares a binding's key with a message's; `None` where it does not,
-/// or by more than the keys.
+/// Returns the function with which an exchange of the type `kind` matches a binding key against a routing key. Returns
+/// `None` for a type that does not route by the keys alone.
 fn rule(kind: &str) -> Option<fn(&str, &str) -> bool> {
     match kind {
         "direct" => Some(|binding, key| binding == key),
@@ -219,7 +229,7 @@ fn rule(kind: &str) -> Option<fn(&str, &str) -> bool> {
 mod tests {
     use super::*;
 
-    /// (name, type)
+    /// Builds a durable exchange for each `(name, type)` pair.
     fn exchanges(exchanges: &[(&str, &str)]) -> Vec<Exchange> {
         let exchange = |(name, kind): &(&str, &str)| Exchange {
             name: (*name).to_owned(),
@@ -233,7 +243,7 @@ mod tests {
         exchanges.iter().map(exchange).collect()
     }
 
-    /// A queue for each name.
+    /// Builds a durable queue for each name.
     fn queues(names: &[&str]) -> Vec<Queue> {
         let queue = |name: &&str| {
             serde_json::from_value(serde_json::json!({"name": name, "durable": true})).unwrap()
@@ -241,7 +251,7 @@ mod tests {
         names.iter().map(queue).collect()
     }
 
-    /// `source -key-> destination`; a destination in capitals is an exchange.
+    /// Builds a binding for each `(source, key, destination)`. A capitalized destination is an exchange, and any other a queue.
     fn bindings(bindings: &[(&str, &str, &str)]) -> Vec<Binding> {
         let binding = |(source, key, destination): &(&str, &str, &str)| Binding {
             source: (*source).to_owned(),
@@ -293,14 +303,15 @@ mod tests {
 
     #[test]
     fn what_an_exchange_cannot_route_goes_to_its_alternate() {
-        let mut by_argument = exchanges(&[("A", "direct"), ("B", "direct"), ("Else", "fanout")]);
-        by_argument[0].arguments = serde_json::json!({"alternate-exchange": "Else"});
-        by_argument[1].policy = Some("catch".to_owned());
+        // `A` gets its alternate exchange from an argument, and `B` from a policy.
+        let mut all_exchanges = exchanges(&[("A", "direct"), ("B", "direct"), ("Else", "fanout")]);
+        all_exchanges[0].arguments = serde_json::json!({"alternate-exchange": "Else"});
+        all_exchanges[1].policy = Some("catch".to_owned());
         let policy = serde_json::json!({
             "name": "catch", "definition": {"alternate-exchange": "Else"}, "pattern": "B",
         });
         let topology = Topology::new(
-            by_argument,
+            all_exchanges,
             queues(&["q", "rest"]),
             bindings(&[("A", "x", "q"), ("Else", "", "rest")]),
             vec![serde_json::from_value(policy).unwrap()],

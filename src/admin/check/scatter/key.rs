@@ -1,16 +1,19 @@
-//! A table's ordering key, as far as the configuration shows it.
+//! Describes a table's ordering key from the configuration alone.
+//!
+//! The check for routes that split a key uses this to decide whether a name in a template or condition has the same value in
+//! all events of a key, and to write its fixes. Such a name is a role, a column, or metadata such as `@table`.
 
 use std::fmt;
 
 use crate::config::{ColumnConfig, TableConfig};
 use crate::outbox::Role;
 
-/// What a name in a template or a condition stands for in rows of one table.
+/// What a name in a template or a condition refers to in the rows of one table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Meaning {
-    /// The same text in every row.
+    /// The value is this text in every row.
     Fixed(String),
-    /// What may differ from row to row: a role by its own name, or a column.
+    /// The value may differ between rows. The string is the name of the column's role, or else the name as written.
     Varying(String),
 }
 
@@ -27,49 +30,53 @@ impl<'a> OrderingKey<'a> {
         key
     }
 
-    /// The roles and columns that it is made of, as the configuration names them. Roles without a column are left out.
+    /// Returns the roles and columns of the key, as the configuration names them. Roles without a column are left out.
     pub(super) fn names(&self) -> Vec<&'a str> {
         self.table.ordering_key().into_iter().filter(|name| self.is_column(name)).collect()
     }
 
-    /// Neither metadata such as `@lsn`, nor a role without a column.
+    /// Returns false for metadata such as `@lsn`, and for a role that is configured to have no column.
     fn is_column(&self, name: &str) -> bool {
         !name.starts_with('@') && self.table.columns.get(name) != Some(&ColumnConfig::Null)
     }
 
-    /// The setting that adds `name` to the key, if it can be part of one.
+    /// Returns the `order_by` setting that adds `name` to the key, or `None` if `name` is not a column.
     pub(super) fn extended_by(&self, name: &str) -> Option<String> {
         let names = if self.is_absent() { Vec::new() } else { self.names() };
         let names: Vec<_> = names.into_iter().chain([name]).map(scalar).collect();
         self.is_column(name).then(|| format!("order_by: [{}]", names.join(", ")))
     }
 
-    /// Names are equal where they lead to one column: a role first, else the column's own name.
+    /// Resolves `name`, so that a role and the column that has this role compare equal. The name of a role takes precedence
+    /// over a column of the same name.
     pub(super) fn meaning(&self, name: &str) -> Meaning {
         if name == "@table" {
             return Meaning::Fixed(self.table_name());
         }
+
         let configured = |role: Role| self.table.columns.get(role.name());
-        let role = Role::ALL.into_iter().find(|role| role.name() == name).or_else(|| {
-            Role::ALL.into_iter().find(|role| match configured(*role) {
-                Some(ColumnConfig::Name(column)) => column == name,
-                Some(ColumnConfig::Value(_) | ColumnConfig::Null) => false,
-                None => role.default_columns().contains(&name),
-            })
-        });
-        match role.map(|role| (role, configured(role))) {
-            Some((_, Some(ColumnConfig::Value(value)))) => Meaning::Fixed(value.clone()),
-            Some((role, _)) => Meaning::Varying(role.name().to_owned()),
-            None => Meaning::Varying(name.to_owned()),
+        let is_column_of = |role: &Role| match configured(*role) {
+            Some(ColumnConfig::Name(column)) => column == name,
+            Some(ColumnConfig::Value(_) | ColumnConfig::Null) => false,
+            None => role.default_columns().contains(&name),
+        };
+        let named_role = Role::ALL.into_iter().find(|role| role.name() == name);
+        let Some(role) = named_role.or_else(|| Role::ALL.into_iter().find(is_column_of)) else {
+            return Meaning::Varying(name.to_owned());
+        };
+
+        match configured(role) {
+            Some(ColumnConfig::Value(value)) => Meaning::Fixed(value.clone()),
+            _ => Meaning::Varying(role.name().to_owned()),
         }
     }
 
-    /// Whether what has this meaning never differs between events of one key.
-    pub(super) fn holds(&self, meaning: &Meaning) -> bool {
-        matches!(meaning, Meaning::Fixed(_)) || self.parts.contains(meaning)
+    /// Whether all events of one key have the same value for `resolved`, because it is fixed or is part of the key.
+    pub(super) fn holds(&self, resolved: &Meaning) -> bool {
+        matches!(resolved, Meaning::Fixed(_)) || self.parts.contains(resolved)
     }
 
-    /// Whether the configuration says that events have none.
+    /// Whether the table's events have no ordering key, because it has neither `order_by` nor an aggregate ID.
     pub(super) fn is_absent(&self) -> bool {
         let id = self.table.columns.get(Role::AggregateId.name());
         self.table.order_by.is_empty() && id == Some(&ColumnConfig::Null)
@@ -79,7 +86,8 @@ impl<'a> OrderingKey<'a> {
         format!("{}.{}", self.table.schema, self.table.table)
     }
 
-    /// A message key that is a function of the ordering key, and has as many values as it can.
+    /// Suggests a template for the message key that depends only on the ordering key, and spreads the keys over the
+    /// partitions: `${aggregate_id}`, or `${a}-${b}` for `order_by: [a, b]`.
     pub(super) fn message_key(&self) -> String {
         if self.table.order_by.is_empty() {
             return format!("${{{}}}", Role::AggregateId.name());
@@ -88,7 +96,7 @@ impl<'a> OrderingKey<'a> {
     }
 }
 
-/// A name as an item of a YAML list.
+/// Formats `name` as an item of a YAML list, with quotes if necessary.
 fn scalar(name: &str) -> String {
     let is_plain = name.chars().all(|c| c.is_alphanumeric() || matches!(c, '_' | '.'));
     if is_plain { name.to_owned() } else { serde_json::Value::from(name).to_string() }

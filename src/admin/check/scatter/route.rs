@@ -1,4 +1,7 @@
-//! One route for the rows of one table: what it takes, and where that goes.
+//! Analyzes one route for the rows of one table: which ordering keys it matches, and where it sends their events.
+//!
+//! The parent module compares the results to find routes that split the events of a key, and so lose their order. Names in
+//! conditions and templates are *resolved* first, so that a role and the column that has this role compare equal.
 
 use std::collections::BTreeMap;
 
@@ -9,96 +12,108 @@ use crate::config::{
 
 #[derive(Debug)]
 pub(super) struct TableRoute<'a> {
+    /// The route's position in the configuration, starting at 1.
     pub(super) number: usize,
     pub(super) config: &'a RouteConfig,
-    /// What keeps the order of the events: the sink, and for Kafka the topic. Topics are equal where
-    /// their templates are.
+    /// The scope within which events stay in order: the index of the sink, and for Kafka the canonical template of the
+    /// topic. Two routes have the same topic if these templates are equal.
     pub(super) destination: (usize, Option<String>),
-    /// What it chooses by among events of one ordering key; `None` where it takes all of them.
+    /// The first column outside the ordering key on which the route has a condition, so that it matches only some events of
+    /// a key. It is `None` if the route matches whole keys.
     pub(super) partial_by: Option<&'a str>,
-    /// Conditions on parts of the ordering key, by what they look at.
+    /// The route's conditions on parts of the ordering key, by resolved name.
     on_key: BTreeMap<String, &'a MatchConfig>,
-    /// What the route's events have in common.
+    /// The values that all events of the route share because a condition accepts only one, by resolved name.
     pinned: BTreeMap<String, String>,
 }
 
 impl<'a> TableRoute<'a> {
-    /// `None` where the route takes no event of the key's table.
+    /// Analyzes `route` for the table of `key`. Returns `None` if it can match no event of that table.
     pub(super) fn new(
         config: &Config,
         key: &OrderingKey<'_>,
         number: usize,
         route: &'a RouteConfig,
     ) -> Option<Self> {
-        let mut on_key = BTreeMap::new();
-        let mut pinned = BTreeMap::new();
-        let mut partial_by = None;
+        let mut key_conditions = BTreeMap::new();
+        let mut fixed_values = BTreeMap::new();
+        let mut splitting_column = None;
         for condition in &route.matches {
-            let meaning = key.meaning(&condition.column);
-            let is_of_key = key.holds(&meaning);
-            match meaning {
+            let resolved = key.meaning(&condition.column);
+            let is_key_part = key.holds(&resolved);
+            match resolved {
                 Meaning::Fixed(text) if !condition.accepts.accepts(text.as_bytes()) => return None,
                 Meaning::Fixed(_) => {}
                 Meaning::Varying(name) => {
                     if let Some([text]) = texts(&condition.accepts) {
-                        pinned.insert(name.clone(), text.clone());
+                        fixed_values.insert(name.clone(), text.clone());
                     }
-                    if is_of_key {
-                        on_key.insert(name, &condition.accepts);
+                    if is_key_part {
+                        key_conditions.insert(name, &condition.accepts);
                     } else {
-                        partial_by.get_or_insert(condition.column.as_str());
+                        splitting_column.get_or_insert(condition.column.as_str());
                     }
                 }
             }
         }
+
         let destination = (route.sink, None);
-        let mut route = Self { number, config: route, destination, partial_by, on_key, pinned };
+        let mut route = Self {
+            number,
+            config: route,
+            destination,
+            partial_by: splitting_column,
+            on_key: key_conditions,
+            pinned: fixed_values,
+        };
         if let (TargetConfig::Topic { topic, .. }, Some((_, SinkConfig::Kafka(_)))) =
             (&route.config.target, config.sinks.get(route.config.sink))
         {
-            route.destination.1 = Some(route.canonical(key, topic));
+            let canonical_topic = route.canonical(key, topic);
+            route.destination = (route.config.sink, Some(canonical_topic));
         }
         Some(route)
     }
 
-    /// What goes nowhere has no order.
+    /// Whether the route sends its events to a Kafka topic.
+    pub(super) fn is_kafka(&self) -> bool {
+        let (_, kafka_topic) = &self.destination;
+        kafka_topic.is_some()
+    }
+
+    /// Whether the route discards its events, which then have no order to lose.
     pub(super) fn drops(&self) -> bool {
         matches!(self.config.target, TargetConfig::Nowhere)
     }
 
-    /// Whether an ordering key may be in both, as far as conditions on its parts show.
+    /// Whether some ordering key may satisfy the key conditions of both routes.
     pub(super) fn shares_a_key(&self, other: &Self) -> bool {
         self.on_key.iter().all(|(name, ours)| {
             let Some(theirs) = other.on_key.get(name) else { return true };
             match (texts(ours), texts(theirs)) {
                 (Some(texts), _) => texts.iter().any(|text| theirs.accepts(text.as_bytes())),
                 (None, Some(texts)) => texts.iter().any(|text| ours.accepts(text.as_bytes())),
-                // Whether two patterns meet cannot be known.
+                // Two regular expressions are assumed to overlap.
                 (None, None) => true,
             }
         })
     }
 
-    /// Whether it takes every event of all keys that are in both others.
+    /// Whether this route certainly matches every event of the keys that both `first` and `second` match.
     pub(super) fn covers(&self, first: &Self, second: &Self) -> bool {
-        self.partial_by.is_none()
-            && self.on_key.iter().all(|(name, ours)| {
-                let conditions: Vec<&MatchConfig> =
-                    [first, second].iter().filter_map(|it| it.on_key.get(name).copied()).collect();
-                conditions.iter().any(|theirs| match (theirs, texts(theirs)) {
-                    (_, Some(texts)) => texts
-                        .iter()
-                        .filter(|text| conditions.iter().all(|it| it.accepts(text.as_bytes())))
-                        .all(|text| ours.accepts(text.as_bytes())),
-                    (MatchConfig::Regex(theirs), None) => {
-                        matches!(ours, MatchConfig::Regex(ours) if ours.as_str() == theirs.as_str())
-                    }
-                    (_, None) => false,
-                })
-            })
+        if self.partial_by.is_some() {
+            return false;
+        }
+        self.on_key.iter().all(|(name, ours)| {
+            let theirs: Vec<&MatchConfig> = [first, second]
+                .iter()
+                .filter_map(|route| route.on_key.get(name).copied())
+                .collect();
+            is_implied_by(ours, &theirs)
+        })
     }
 
-    /// The first name in `text` whose value may change within an ordering key.
+    /// Returns the first placeholder in `text` whose value may differ between the route's events of one ordering key.
     pub(super) fn unsteady<'t>(
         &self,
         key: &OrderingKey<'_>,
@@ -112,22 +127,28 @@ impl<'a> TableRoute<'a> {
         })
     }
 
-    /// `text` with what is known of its names, so that equal ones give equal topics.
+    /// Renders the template `text` with its names resolved and fixed values filled in, so that two spellings of the same
+    /// topic compare equal. The result is only for comparison.
     fn canonical(&self, key: &OrderingKey<'_>, text: &TemplateText) -> String {
-        let from = write(text, |name, filters| match self.meaning(key, name) {
+        let rendered = write(text, |name, filters| match self.meaning(key, name) {
             Meaning::Fixed(text) => text + filters,
             Meaning::Varying(name) => format!("${{{name}{filters}}}"),
         });
-        text.rename.as_ref().map_or_else(|| from.clone(), |rename| format!("{from} {rename:?}"))
+        // A regular expression that renames the result makes it a different topic.
+        match &text.rename {
+            Some(rename) => format!("{rendered} {rename:?}"),
+            None => rendered,
+        }
     }
 
-    /// What `name` stands for in the route's events.
+    /// Resolves `name` for the events of this route, whose conditions may fix its value.
     fn meaning(&self, key: &OrderingKey<'_>, name: &str) -> Meaning {
-        let meaning = key.meaning(name);
-        let Meaning::Varying(name) = &meaning else { return meaning };
-        self.pinned.get(name).cloned().map_or(meaning, Meaning::Fixed)
+        let resolved = key.meaning(name);
+        let Meaning::Varying(name) = &resolved else { return resolved };
+        self.pinned.get(name).cloned().map_or(resolved, Meaning::Fixed)
     }
 
+    /// Names the route for a message, such as "route 2 (topic `orders`)", with the sink's own word for a topic.
     pub(super) fn describe(&self) -> String {
         let (kind, name) = match &self.config.target {
             TargetConfig::Topic { topic, rules, .. } => (rules.word, topic),
@@ -138,7 +159,23 @@ impl<'a> TableRoute<'a> {
     }
 }
 
-/// The texts that a condition takes, where they can be counted.
+/// Whether `condition` certainly accepts every value that all of `premises` accept.
+fn is_implied_by(condition: &MatchConfig, premises: &[&MatchConfig]) -> bool {
+    let all_premises_accept =
+        |text: &str| premises.iter().all(|premise| premise.accepts(text.as_bytes()));
+    premises.iter().any(|premise| match premise {
+        MatchConfig::Texts(texts) => {
+            let mut common_values = texts.iter().filter(|text| all_premises_accept(text.as_str()));
+            common_values.all(|text| condition.accepts(text.as_bytes()))
+        }
+        // The values of a regular expression cannot be listed, so only an identical one is known to accept them.
+        MatchConfig::Regex(regex) => {
+            matches!(condition, MatchConfig::Regex(own) if own.as_str() == regex.as_str())
+        }
+    })
+}
+
+/// Returns the values that `condition` accepts, or `None` if it is a regular expression.
 fn texts(condition: &MatchConfig) -> Option<&[String]> {
     match condition {
         MatchConfig::Texts(texts) => Some(texts),
@@ -146,11 +183,12 @@ fn texts(condition: &MatchConfig) -> Option<&[String]> {
     }
 }
 
-/// A template as it stands in the file.
+/// Formats a template as it is written in the configuration file.
 pub(super) fn show(text: &TemplateText) -> String {
     write(text, |name, filters| format!("${{{name}{filters}}}"))
 }
 
+/// Renders a template. `placeholder` formats each placeholder from its name and its filters, which are given as `|a|b`.
 fn write(text: &TemplateText, placeholder: impl Fn(&str, &str) -> String) -> String {
     let part = |part: &TemplatePart| match part {
         TemplatePart::Literal(text) => text.replace('$', "$$"),

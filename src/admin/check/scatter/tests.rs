@@ -1,22 +1,29 @@
+//! Tests the warnings for routes that split the events of one ordering key over several destinations or partitions.
+//!
+//! Each case is a configuration with the table `public.outbox`, a Kafka sink `k` and a RabbitMQ sink `r`. It gives the routes
+//! and any further table settings as inline YAML. The table settings are empty, or start with a comma.
+
 use super::*;
 use crate::outbox::{Column, types};
 
-/// What is found in the routes of one Kafka sink `k` beside one RabbitMQ sink `r`.
+/// Returns the warnings for a table whose columns are unknown, each as `subject: message | fix`.
 #[track_caller]
-fn found(table: &str, routes: &str) -> Vec<String> {
-    found_in(None, table, routes)
+fn found(table_settings: &str, routes: &str) -> Vec<String> {
+    found_in(None, table_settings, routes)
 }
 
-/// The same if the table's columns may be known.
+/// Returns the warnings for a table with these space-separated `columns`, or with unknown columns for `None`.
 #[track_caller]
-fn found_in(columns: Option<&str>, table: &str, routes: &str) -> Vec<String> {
+fn found_in(columns: Option<&str>, table_settings: &str, routes: &str) -> Vec<String> {
     let text = format!(
-        "source: {{postgres: {{url: x, slot: s, tables: [{{table: public.outbox{table}}}]}}}}\n\
+        "source: {{postgres: {{url: x, slot: s, tables: [{{table: public.outbox{table_settings}}}]}}}}\n\
          sinks: {{k: {{kafka: {{brokers: [b:9092]}}}}, r: {{rabbitmq: {{url: amqp://h}}}}}}\n\
          routes: [{routes}]"
     );
     let config = Config::parse(&text, None, &|_| None).unwrap();
-    let line = |it: Finding| format!("{}: {} | {}", it.subject, it.message, it.fix.unwrap());
+    let line = |finding: Finding| {
+        format!("{}: {} | {}", finding.subject, finding.message, finding.fix.unwrap())
+    };
     let column = |name: &str| Column { name: name.to_owned(), type_oid: types::TEXT };
     let shape = |names: &str| {
         Shape::of(
@@ -28,11 +35,11 @@ fn found_in(columns: Option<&str>, table: &str, routes: &str) -> Vec<String> {
 }
 
 #[track_caller]
-fn is_silent(table: &str, routes: &str) {
-    assert_eq!(found(table, routes), [""; 0]);
+fn is_silent(table_settings: &str, routes: &str) {
+    assert_eq!(found(table_settings, routes), [""; 0]);
 }
 
-/// The routes of each finding, and nothing else of it.
+/// Asserts which routes get warnings. `expected` has the route numbers of each warning, such as `"1, 2"`.
 #[track_caller]
 fn check(routes: &str, expected: &[&str]) {
     let numbers = |line: String| {
@@ -53,6 +60,8 @@ fn the_default_route_keeps_everything_together() {
 #[test]
 fn a_topic_by_what_changes_within_a_key_is_named() {
     insta::assert_snapshot!(found("", "{sink: k, topic: 't.${event_type}'}").join("\n"), @"route 1: topic `t.${event_type}` depends on `event_type`, which is not part of the ordering key (aggregate type and id): events with the same key may go to several topics, with no ordering between them | remove `${event_type}` from `topic`; or, if it is constant for each key, add it to the ordering key: `order_by: [aggregate_type, aggregate_id, event_type]`");
+
+    // In these cases, the placeholder is part of the key or has a fixed value.
     is_silent(
         ", order_by: [aggregate_type, aggregate_id, region]",
         "{sink: k, topic: 't.${region}'}",
@@ -82,15 +91,25 @@ fn a_partition_by_what_changes_within_a_key_is_named() {
 
 #[test]
 fn an_advised_ordering_key_has_only_columns_of_the_table() {
-    let (topic, key) =
-        ("{sink: k, topic: '${topic}', key: null}", "{sink: k, topic: t, key: '${topic}'}");
-    let advice = |columns, route| {
-        let found = found_in(Some(columns), "", route).pop()?;
-        Some(found.split_once("`order_by: ")?.1.to_owned())
+    let topic_route = "{sink: k, topic: '${topic}', key: null}";
+    let key_route = "{sink: k, topic: t, key: '${topic}'}";
+    // This returns the end of the fix, which is the suggested list and a closing backtick.
+    let suggestion = |columns, route| {
+        let warning = found_in(Some(columns), "", route).pop()?;
+        let (_, order_by) = warning.split_once("`order_by: ")?;
+        Some(order_by.to_owned())
     };
-    assert_eq!(advice("id aggregate_id topic payload", topic).unwrap(), "[aggregate_id, topic]`");
-    assert_eq!(advice("id topic payload", key).unwrap(), "[topic]`");
-    assert_eq!(found_in(Some("id topic payload"), "", topic), [""; 0], "there is no order to lose");
+
+    assert_eq!(
+        suggestion("id aggregate_id topic payload", topic_route).unwrap(),
+        "[aggregate_id, topic]`"
+    );
+    assert_eq!(suggestion("id topic payload", key_route).unwrap(), "[topic]`");
+    assert_eq!(
+        found_in(Some("id topic payload"), "", topic_route),
+        [""; 0],
+        "there is no order to lose"
+    );
 }
 
 #[test]
@@ -128,7 +147,7 @@ fn routes_with_keys_of_their_own_are_silent() {
     for routes in [
         "{match: {aggregate_type: order}, sink: k, topic: o}, {sink: k, topic: rest}",
         "{match: {aggregate_type: order}, sink: r, exchange: o}, {sink: k, topic: rest}",
-        // Whatever `event_type` leaves of orders, the second route takes.
+        // The second route sends all remaining events of orders to the same topic.
         "{match: {aggregate_type: order, event_type: A}, sink: k, topic: o}, \
          {match: {aggregate_type: [order, task]}, sink: k, topic: o}, {sink: k, topic: rest}",
         "{match: {aggregate_type: a, event_type: X}, sink: k, topic: a}, \
@@ -136,7 +155,7 @@ fn routes_with_keys_of_their_own_are_silent() {
         "{match: {aggregate_type: {regex: 'a.*'}, event_type: X}, sink: k, topic: a}, \
          {match: {aggregate_type: b}, sink: k, topic: b}",
         "{match: {'@table': public.other, event_type: X}, sink: k, topic: a}, {sink: k, topic: b}",
-        // One destination, in two ways of writing it.
+        // In the remaining cases, both routes have the same topic or the same RabbitMQ sink.
         "{match: {event_type: X}, sink: k, topic: t, headers: {a: b}}, {sink: k, topic: t}",
         "{match: {event_type: X}, sink: r, exchange: a}, {sink: r, exchange: b}",
         "{match: {aggregate_type: o, event_type: X}, sink: k, topic: o}, \
@@ -148,12 +167,14 @@ fn routes_with_keys_of_their_own_are_silent() {
 
 #[test]
 fn a_later_route_for_the_same_keys_is_found_behind_others() {
+    // Route 2 matches the remaining events of `a`, but those of `b` reach route 3.
     check(
         "{match: {aggregate_type: [a, b], event_type: X}, sink: k, topic: x}, \
          {match: {aggregate_type: a}, sink: k, topic: x}, \
          {sink: k, topic: rest}",
         &["1, 3"],
     );
+    // Route 2 matches all remaining events of the keys of route 1.
     check(
         "{match: {aggregate_type: {regex: 'a.*'}, event_type: X}, sink: k, topic: x}, \
          {match: {aggregate_type: {regex: 'a.*'}}, sink: k, topic: x}, \
