@@ -1,4 +1,6 @@
-//! `pgoutbox clean`: deletes published rows that are older than the retention period.
+//! Implements `pgoutbox clean` for PostgreSQL, which deletes the processed rows that are older than the retention period.
+//!
+//! It runs the same steps as a relay's own retention, so it never deletes an unprocessed row.
 
 use std::time::Duration;
 
@@ -14,7 +16,7 @@ use crate::primitives::advice::CLEAN;
 use crate::primitives::failure::Failure;
 use crate::report::cleaning::CleaningReport;
 
-/// Before another try where a relay cleans the table just now: it gives way.
+/// How long to wait before retrying while a relay is cleaning the same table. The relay yields to this command.
 const BUSY: Duration = Duration::from_millis(200);
 
 /// The tables to clean. Rows are selected during the scan, batch by batch.
@@ -25,17 +27,20 @@ pub struct CleanPlan<'a> {
     tables: Vec<(TableConfig, RetentionConfig)>,
 }
 
+/// A progress notification for the command line.
 pub enum CleanEvent<'a> {
     /// A preview found that the role lacks a privilege that [`apply`] needs.
     Denied(Failure),
-    /// The table is skipped.
+    /// The table is skipped, because pg_partman manages its partitions.
     ManagedByPartman(&'a TableName),
     /// The scan of a table has started.
     Started,
-    /// A batch has ended; `scanned` runs from 0 to 1.
+    /// A batch has ended. `done` has the reports of the finished tables, and `scanned` is the fraction of the `current`
+    /// table that has been scanned, from 0 to 1.
     Progress { done: &'a [CleaningReport], current: &'a CleaningReport, scanned: f64 },
 }
 
+/// Receives the progress notifications. An error from it aborts the command.
 type CleanObserver<'a> = &'a mut dyn FnMut(CleanEvent<'_>) -> Result<(), Failure>;
 
 /// Selects the tables that have a retention period; `keep` overrides it for all tables.
@@ -43,16 +48,20 @@ pub async fn plan(
     config: &Config<PostgresConfig>,
     keep: Option<Duration>,
 ) -> Result<CleanPlan<'_>, Failure> {
-    config.source.slot.as_deref().ok_or_else(|| {
-        Failure::configuration(
+    if config.source.slot.is_none() {
+        return Err(Failure::configuration(
             "`clean` requires `source.postgres.slot` to determine which rows are published",
-        )
-    })?;
+        ));
+    }
+
     let settings = Settings::of(config)?;
     let session = connection::to_state(config, &settings, "pgoutbox clean").await?;
-    let tables = publication::tables(&session, &config.source).await?.into_iter();
-    let tables: Vec<_> =
-        tables.filter_map(|table| retention(&table, keep).map(|it| (table, it))).collect();
+    let mut tables = Vec::new();
+    for table in publication::tables(&session, &config.source).await? {
+        if let Some(retention) = retention(&table, keep) {
+            tables.push((table, retention));
+        }
+    }
     if tables.is_empty() {
         let message = "no outbox table has `retention` configured";
         return Err(Failure::configuration(message).fix(format!("`{CLEAN} --keep 3d`")));
@@ -65,7 +74,8 @@ pub async fn apply(
     plan: &CleanPlan<'_>,
     observe: CleanObserver<'_>,
 ) -> Result<Vec<CleaningReport>, Failure> {
-    plan.scan(false, observe).await
+    let dry_run = false;
+    plan.scan(dry_run, observe).await
 }
 
 impl CleanPlan<'_> {
@@ -74,9 +84,11 @@ impl CleanPlan<'_> {
         &self,
         observe: CleanObserver<'_>,
     ) -> Result<Vec<CleaningReport>, Failure> {
-        self.scan(true, observe).await
+        let dry_run = true;
+        self.scan(dry_run, observe).await
     }
 
+    /// Cleans one table after the other. With `dry_run`, it only counts the rows.
     async fn scan(
         &self,
         dry_run: bool,
@@ -88,15 +100,18 @@ impl CleanPlan<'_> {
             let described =
                 CleanedTable::describe(session, &config.source, table, retention).await?;
             let table =
+                // `None` says that the missing table is not known under a new name.
                 described.ok_or_else(|| publication::no_table(&TableName::from(table), None))?;
+            // A missing privilege fails the command, but a preview only reports it.
             match table.denied(settings) {
                 Err(failure) if dry_run => observe(CleanEvent::Denied(failure))?,
-                denied => denied?,
+                result => result?,
             }
             if table.way == CleaningWay::Partman {
                 observe(CleanEvent::ManagedByPartman(&table.table.name))?;
                 continue;
             }
+
             let mut cleaning = Cleaning::begin(session, &config.source, table, dry_run).await?;
             observe(CleanEvent::Started)?;
             loop {
@@ -104,11 +119,16 @@ impl CleanPlan<'_> {
                 match cleaning.step(session).await? {
                     CleaningStep::Done => break,
                     CleaningStep::Busy => sleep(BUSY).await,
+                    // Pause for as long as the batch took, so that the database is loaded only half of the time.
                     CleaningStep::On => sleep(began.elapsed()).await,
                 }
                 let current = &cleaning.report;
-                let scanned = cleaning.share();
-                observe(CleanEvent::Progress { done: &reports, current, scanned })?;
+                let scanned_fraction = cleaning.share();
+                observe(CleanEvent::Progress {
+                    done: &reports,
+                    current,
+                    scanned: scanned_fraction,
+                })?;
             }
             reports.push(cleaning.report);
         }
@@ -116,6 +136,7 @@ impl CleanPlan<'_> {
     }
 }
 
+/// Returns the table's retention settings, with the period `keep` if that is given.
 fn retention(table: &TableConfig, keep: Option<Duration>) -> Option<RetentionConfig> {
     let configured = table.retention.clone();
     match keep {

@@ -1,4 +1,7 @@
-//! Opens the SQL session of a command.
+//! Opens the SQL sessions of the administrative commands.
+//!
+//! A command connects as the relay's database role, or as the *administrator* whose connection URL is given with `--url`.
+//! That URL must name the configured database, but may lead to a different server.
 
 use std::time::Duration;
 
@@ -12,10 +15,11 @@ use crate::postgres::store::StateFormat;
 use crate::postgres::store::shards;
 use crate::primitives::failure::{Class, Failure};
 
-/// Limits the delay if the configured address cannot be reached from the administrator's machine.
+/// The timeout for [`other_server_warning`]. It limits the delay if the configured address is unreachable from the
+/// administrator's machine.
 const COMPARISON_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Who connects: the administrator of `--url`, if it is given, or else the relay's own role.
+/// Returns the connection settings of the administrator's `url`, or the relay's own `settings` if there is none.
 pub(super) fn administrator(
     settings: &Settings,
     url: Option<&Secret>,
@@ -23,6 +27,7 @@ pub(super) fn administrator(
     let admin = match url {
         Some(url) => Settings {
             may_be_pooled: settings.may_be_pooled,
+            // The URL has to bring its own password, so none is passed separately.
             ..Settings::parse(url.expose(), None)?
         },
         None => settings.clone(),
@@ -36,7 +41,8 @@ pub(super) fn administrator(
     Ok(admin)
 }
 
-/// A session of the relay's role, if it may manage slots and the administrator may not.
+/// Opens an SQL session as the relay's role, if that role may manage replication slots and the administrator may not.
+/// Returns `None` if the caller should use the session `admin`.
 pub(super) async fn for_slots(
     admin: &SqlSession,
     relay: &Settings,
@@ -51,7 +57,7 @@ pub(super) async fn for_slots(
     Ok((is_same && slot::is_permitted(&session).await?).then_some(session))
 }
 
-/// A warning if the administrator's `url` leads to another server than the configuration does, such as production
+/// Returns a warning if the administrator's `url` leads to another server than the configuration does, such as production
 /// instead of staging. Different addresses can lead to one server, so there is no warning unless both answer.
 pub async fn other_server_warning(config: &Config<PostgresConfig>, url: &Secret) -> Option<String> {
     let relay = Settings::of(config).ok()?;
@@ -64,7 +70,7 @@ pub async fn other_server_warning(config: &Config<PostgresConfig>, url: &Secret)
         let admin_session = connect(&admin, "pgoutbox").await?;
         is_same_server(&admin_session, &relay_session).await
     };
-    let is_same = timeout(COMPARISON_TIMEOUT, Box::pin(compare)).await.ok()?.ok()?;
+    let Ok(Ok(is_same)) = timeout(COMPARISON_TIMEOUT, Box::pin(compare)).await else { return None };
     (!is_same).then(|| {
         format!(
             "`--url` names {admin}, which is not the server of the configuration ({relay}); the command applies to {admin}"
@@ -72,7 +78,8 @@ pub async fn other_server_warning(config: &Config<PostgresConfig>, url: &Secret)
     })
 }
 
-/// Compares the start times, because a physical copy has the same system identifier.
+/// Returns whether both sessions are connected to the same server. It compares the start times, because a physical copy has
+/// the same system identifier.
 async fn is_same_server(first: &SqlSession, second: &SqlSession) -> Result<bool, Failure> {
     let doing = "identifying the server";
     let sql = "SELECT pg_postmaster_start_time()::text";
@@ -88,14 +95,16 @@ pub(super) async fn to_primary(
     application_name: &str,
 ) -> Result<SqlSession, Failure> {
     let session = connect(settings, application_name).await?;
-    let server = suitable_server(&session, settings, config.source.mode).await?;
-    if server.class == Class::Transient {
-        return Err(server.failure());
+    let finding = suitable_server(&session, settings, config.source.mode).await?;
+    // The only transient finding is that the server is a standby, which may yet be promoted.
+    if finding.class == Class::Transient {
+        return Err(finding.failure());
     }
     Ok(session)
 }
 
-/// Connects and checks that the relay's stored state, if it has any, is in the current format and has this many shards.
+/// Connects for a command that uses the relay's stored state. Fails if that state exists, but is not in the current format
+/// or has a different number of shards than the configuration.
 pub(super) async fn to_state(
     config: &Config<PostgresConfig>,
     settings: &Settings,

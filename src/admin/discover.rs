@@ -1,4 +1,6 @@
 //! Inspects a database for `run --url` and `init --example`, which have no configuration file.
+//!
+//! It finds the tables that look like outboxes, a usable publication and a name for the relay. It changes nothing.
 
 mod frameworks;
 mod guess;
@@ -18,7 +20,7 @@ use crate::report::finding::{Finding, Level};
 /// The roles that the default route needs.
 pub const STANDARD: [Role; 4] = [Role::Id, Role::AggregateType, Role::AggregateId, Role::Payload];
 
-/// Read-only access to the catalog of a server that supports at least the preview.
+/// Read-only access to the catalog of a server whose tables can be polled, even if its WAL cannot be streamed.
 pub struct Catalog {
     session: SqlSession,
     /// Why logical replication is unavailable, with the fix.
@@ -26,24 +28,28 @@ pub struct Catalog {
 }
 
 impl Catalog {
+    /// Connects, and fails unless the server supports polling. With `accepts_standby`, a standby server passes too.
     pub async fn open(settings: &Settings, accepts_standby: bool) -> Result<Self, Failure> {
         let session = client::connect(settings, "pgoutbox").await?;
-        let polled = suitable_server(&session, settings, SourceMode::Table).await?;
+        let polling_check = suitable_server(&session, settings, SourceMode::Table).await?;
         // Only a standby is a transient problem, because it may be promoted.
-        let is_standby = polled.class == Class::Transient;
-        if polled.severity == Level::Error && !(is_standby && accepts_standby) {
-            return Err(polled.failure());
+        let is_standby = polling_check.class == Class::Transient;
+        if polling_check.severity == Level::Error && !(is_standby && accepts_standby) {
+            return Err(polling_check.failure());
         }
-        let streamed = suitable_server(&session, settings, SourceMode::Wal).await?;
-        let unreadable = (streamed.severity == Level::Error).then(|| streamed.failure());
-        Ok(Self { session, unreadable })
+
+        let streaming_check = suitable_server(&session, settings, SourceMode::Wal).await?;
+        let replication_failure =
+            (streaming_check.severity == Level::Error).then(|| streaming_check.failure());
+        Ok(Self { session, unreadable: replication_failure })
     }
 
+    /// Reads the server's version and `wal_level`, and the TLS version of the connection.
     pub async fn server(&self) -> Result<FoundServer, Failure> {
         discovery::server(&self.session).await
     }
 
-    /// The name of a relay for which the user has not chosen one.
+    /// Chooses a name for a relay that the user has not named.
     pub async fn default_name(&self, dbname: &str, mode: SourceMode) -> Result<String, Failure> {
         match mode {
             SourceMode::Wal => discovery::free_slot(&self.session, dbname).await,
@@ -59,28 +65,28 @@ impl Catalog {
         })
     }
 
-    /// The tables that are most likely outboxes; the usual one comes first.
+    /// Finds the tables that are most likely outboxes. The configuration's default table comes first.
     pub async fn outboxes(&self) -> Result<Vec<FoundOutbox>, Failure> {
-        discovery::candidates(&self.session, &guess::telling_columns()).await.map(guess::likeliest)
+        let candidates = discovery::candidates(&self.session, &guess::telling_columns()).await?;
+        Ok(guess::likeliest(candidates))
     }
 
+    /// Finds the tables whose `schema.table` is exactly `table`, with or without quotes.
     pub async fn named(&self, table: &str) -> Result<Vec<FoundOutbox>, Failure> {
         discovery::named(&self.session, table).await
     }
 
+    /// Finds an existing publication through which `table` can be read without changes.
     pub async fn publication(&self, table: &TableName) -> Result<Option<String>, Failure> {
         discovery::publication(&self.session, table).await
     }
 }
 
-/// The warning for a table whose payload is a reference to a large object.
+/// Returns a warning if the table's payload column has the type `oid`, and so only refers to a large object.
 pub fn large_object_payload(table: &FoundOutbox) -> Option<Finding> {
     let guess = Guess::of(table);
     let payload =
         guess.as_ref().and_then(|it| it.column(Role::Payload)).unwrap_or(Role::Payload.name());
-    table
-        .oid_columns
-        .iter()
-        .find(|it| *it == payload)
-        .map(|it| large_object::warning(&table.name, it))
+    let column = table.oid_columns.iter().find(|column| *column == payload)?;
+    Some(large_object::warning(&table.name, column))
 }

@@ -1,4 +1,7 @@
-//! `pgoutbox drop`: removes what `init` created, unless that would lose events.
+//! Implements `pgoutbox drop` for PostgreSQL, which removes what `init` created, unless that would lose events.
+//!
+//! [`plan`] changes nothing. It finds the relays to remove (one, or all shards of a set), the steps, and any reason to
+//! refuse. [`apply`] then runs the steps.
 
 mod trial;
 
@@ -23,23 +26,24 @@ pub struct DropOptions {
     pub slot: Option<String>,
     /// Terminates the slot's connection and discards undelivered events.
     pub force: bool,
-    /// Set by [`plan_trial`].
+    /// The details for `drop --trial`, which [`plan_trial`] sets.
     pub trial: Option<TrialDrop>,
 }
 
-/// What differs when the relay is that of `run --url`.
+/// The details that are needed to drop a trial, the relay of `run --url`.
 pub struct TrialDrop {
     /// The database's URL without its password, for the commands that a fix names.
     url: String,
-    /// The trial only printed, so no consumer is waiting for the events that it has not read.
+    /// Whether the trial only printed its events, so that no consumer is waiting for those that it has not read.
     only_prints: bool,
 }
 
 pub struct DropPlan {
     session: SqlSession,
-    /// Set if only the relay's role may manage slots.
+    /// A second SQL session as the relay's role, if only that role may manage slots.
     slots: Option<SqlSession>,
     options: DropOptions,
+    /// Why the drop must not proceed without `--force`.
     refusal: Option<Failure>,
     pub steps: Vec<DropStep>,
     pub warnings: Vec<String>,
@@ -49,6 +53,7 @@ impl DropPlan {
     /// Fails if the slot is in use or events would be lost, unless the drop is forced.
     pub fn check(&self) -> Result<(), Failure> {
         let Some(failure) = self.refusal.clone() else { return Ok(()) };
+        // The refusal's fix is worded so that the forced command completes it.
         let fix = failure.known_fix().unwrap_or_default();
         let fix = format!("{fix} `{}`", self.options.typed(&["--force"]));
         Err(failure.fix(fix))
@@ -73,49 +78,60 @@ async fn plan_on(
 ) -> Result<DropPlan, Failure> {
     let settings = Settings::of(config)?;
     let source = &config.source;
-    let named = options.slot.as_deref();
-    let set = named.or(source.sharding.set.as_deref());
-    let members = match named {
+    let requested_slot = options.slot.as_deref();
+    let set = requested_slot.or(source.sharding.set.as_deref());
+    let members = match requested_slot {
         Some(set) => Members::read(&session, set).await?,
         None => shards::verify_count(&session, source).await?,
     };
-    let mut all = leaving(&session, source, named, &members).await?;
+    let mut relays = leaving(&session, source, requested_slot, &members).await?;
     if options.trial.is_some() {
-        all.iter_mut().for_each(Leaving::keep_what_no_trial_created);
+        for relay in &mut relays {
+            relay.keep_what_no_trial_created();
+        }
     }
-    let mut refusal = None;
-    // Another relay may have another role, and `run --url` grants nothing.
+
+    // The steps mention the privileges that the relay's role keeps. That role is known only for the configured relay, and
+    // `run --url`, which has no file, grants nothing.
     let is_configured_relay = set == source.sharding.set.as_deref() && config.file.is_some();
     let role = is_configured_relay.then_some(settings.user.as_str());
-    let steps = teardown::steps(&session, set, &all, role).await?;
-    let slots = match steps.iter().any(|it| matches!(it, DropStep::DropSlot(..))) {
+    let steps = teardown::steps(&session, set, &relays, role).await?;
+    let slot_session = match steps.iter().any(|it| matches!(it, DropStep::DropSlot(..))) {
         true => connection::for_slots(&session, &settings, "pgoutbox drop").await?,
         false => None,
     };
-    // Pending and replaced shards owe nothing.
-    let owes = |it: &&Leaving| {
-        all.len() == 1 || it.has_marker && it.membership().is_none_or(|it| !it.is_pending)
-    };
-    for leaving in all.iter().filter(owes).filter(|_| !options.force) {
+
+    let mut refusal = None;
+    for relay in &relays {
+        // A shard has no events to deliver if it still waits for a reshard, or was replaced and has no stored state.
+        let is_active =
+            relay.has_marker && relay.membership().is_none_or(|shard| !shard.is_pending);
+        let may_have_events = relays.len() == 1 || is_active;
+        if options.force || !may_have_events {
+            continue;
+        }
+
         let found = if options.trial.as_ref().is_some_and(|trial| trial.only_prints) {
-            leaving.refusal_while_running(&session).await
+            relay.refusal_while_running(&session).await
         } else {
-            leaving.refusal(&session, slots.as_ref().unwrap_or(&session)).await
+            relay.refusal(&session, slot_session.as_ref().unwrap_or(&session)).await
         };
-        refusal = refusal.or(found.map_err(|failure| options.explained(failure))?);
+        let found = found.map_err(|failure| options.explained(failure))?;
+        refusal = refusal.or(found);
     }
-    let mut warnings = stale_keys(&session, set, &all).await;
+
+    let mut warnings = stale_keys(&session, set, &relays).await;
     if options.force {
-        warnings.extend(running_pollers(&session, &all).await);
+        warnings.extend(running_pollers(&session, &relays).await);
     }
-    Ok(DropPlan { session, slots, options, refusal, steps, warnings })
+    Ok(DropPlan { session, slots: slot_session, options, refusal, steps, warnings })
 }
 
 /// Warns of the polling relays that a forced drop leaves running. Unlike a slot's reader, they have no connection to terminate.
-async fn running_pollers(session: &SqlSession, all: &[Leaving]) -> Vec<String> {
+async fn running_pollers(session: &SqlSession, relays: &[Leaving]) -> Vec<String> {
     let mut warnings = Vec::new();
-    for leaving in all {
-        if let Ok(Some(process)) = leaving.polling_process(session).await {
+    for relay in relays {
+        if let Ok(Some(process)) = relay.polling_process(session).await {
             warnings.push(format!(
                 "the relay is still running as {process}, and halts without its state; stop it, and do not restart it with `--init`"
             ));
@@ -124,14 +140,21 @@ async fn running_pollers(session: &SqlSession, all: &[Leaving]) -> Vec<String> {
     warnings
 }
 
-/// The keys that a resend leaves on an old event. State that is unreadable, or predates resends, does not prevent the drop.
-async fn stale_keys(session: &SqlSession, set: Option<&str>, all: &[Leaving]) -> Vec<String> {
-    let Some(set) = set.filter(|_| all.iter().any(|it| it.has_marker)) else { return Vec::new() };
+/// Warns of the keys that a stopped or unfinished resend leaves on an old event. State that is unreadable, or predates
+/// resends, is ignored so that it does not prevent the drop.
+async fn stale_keys(session: &SqlSession, set: Option<&str>, relays: &[Leaving]) -> Vec<String> {
+    let Some(set) = set else { return Vec::new() };
+    let has_stored_state = relays.iter().any(|relay| relay.has_marker);
+    if !has_stored_state {
+        return Vec::new();
+    }
+
     let entries = incomplete::read(session, set).await.unwrap_or_default();
     let mut warnings = Vec::from_iter(
-        entries.iter().map(|it| format!("{} may end with an old event", it.describe())),
+        entries.iter().map(|entry| format!("{} may end with an old event", entry.describe())),
     );
-    for slot in all.iter().filter_map(|it| it.name.as_deref()) {
+    for slot in relays.iter().filter_map(|it| it.name.as_deref()) {
+        // A resend matters if it is in the middle of some keys. `--only` never promises that a key ends on its newest event.
         if let Ok(Some(job)) = resend_job::read(session, slot).await
             && job.is_open()
             && !job.only
@@ -143,48 +166,61 @@ async fn stale_keys(session: &SqlSession, set: Option<&str>, all: &[Leaving]) ->
     warnings
 }
 
-/// The relay, or every shard that its set has, had or is about to have.
+/// Finds the relay to drop, or every shard that its set has, had before a reshard, or will have after one.
+///
+/// `requested_slot` is the value of `--slot`, and `members` has the stored shards of the set. Fails if `--slot` names a
+/// single shard.
 async fn leaving(
     session: &SqlSession,
     source: &PostgresConfig,
-    named: Option<&str>,
+    requested_slot: Option<&str>,
     members: &Members,
 ) -> Result<Vec<Leaving>, Failure> {
-    let is_configured = named.is_none() || named == source.sharding.set.as_deref();
-    let configured = Some(source.sharding.own.of).filter(|_| is_configured && members.0.is_empty());
-    let replaced = members.replaced().map(|it| it.of);
-    let counts = [members.count(), members.pending_count(), replaced, configured];
+    let is_configured =
+        requested_slot.is_none() || requested_slot == source.sharding.set.as_deref();
+
+    // During a reshard, the set exists with several shard counts. The configured count matters only if nothing is stored.
+    let has_stored_shards = !members.0.is_empty();
+    let configured_count = (is_configured && !has_stored_shards).then_some(source.sharding.own.of);
+    let replaced_count = members.replaced().map(|replaced| replaced.of);
+    let counts = [members.count(), members.pending_count(), replaced_count, configured_count];
     let counts: BTreeSet<u32> = counts.into_iter().flatten().collect();
-    let Some(set) = named.or(source.sharding.set.as_deref()).filter(|_| counts.last() > Some(&1))
-    else {
+    let is_sharded = counts.iter().any(|count| *count > 1);
+
+    let sharded_set =
+        if is_sharded { requested_slot.or(source.sharding.set.as_deref()) } else { None };
+    let Some(set) = sharded_set else {
         let source = if is_configured { source.for_shard(Shard::WHOLE) } else { source.clone() };
-        let relay = Leaving::find(session, &source, named).await?;
-        let Some(own) = relay.membership().filter(|it| it.of > 1) else { return Ok(vec![relay]) };
+        let relay = Leaving::find(session, &source, requested_slot).await?;
+        let Some(membership) = relay.membership().filter(|it| it.of > 1) else {
+            return Ok(vec![relay]);
+        };
         let message =
-            format!("this is one of {} shards, which can only be dropped together", own.of);
-        let drop = DROP.with(["--slot", &own.set]);
+            format!("this is one of {} shards, which can only be dropped together", membership.of);
+        let drop = DROP.with(["--slot", &membership.set]);
         return Err(Failure::fixable(message).fix(format!("to drop all of them: `{drop}`")));
     };
-    let mut all = Vec::new();
+
+    let mut relays = Vec::new();
     for shard in counts.into_iter().flat_map(Shard::all) {
         let name = shard.name_in(set);
-        let mut own = source.for_shard(shard);
+        let mut shard_source = source.for_shard(shard);
         let has_state = members.get(shard).is_some();
+        // A shard of another set is described by its stored state. Without that, its objects are assumed to have its name.
         if !is_configured && has_state {
-            own = source.clone();
+            shard_source = source.clone();
         } else if !is_configured {
-            own.slot = Some(name.clone());
-            own.publication = name.clone();
+            shard_source.slot = Some(name.clone());
+            shard_source.publication = name.clone();
         }
-        // A polling relay merely shares its name with a slot.
-        let owns_slot =
-            shard.of > 1 || members.replaced().is_some_and(|it| it.of == 1 && it.has_slots);
-        all.push(
-            Leaving::find(session, &own, Some(&*name).filter(|_| owns_slot || !is_configured))
-                .await?,
-        );
+
+        // Requesting a slot by name claims it. An unsharded relay that polled owns none, even if a slot has its name.
+        let owns_slot = shard.of > 1
+            || members.replaced().is_some_and(|replaced| replaced.of == 1 && replaced.has_slots);
+        let slot = (owns_slot || !is_configured).then_some(name.as_str());
+        relays.push(Leaving::find(session, &shard_source, slot).await?);
     }
-    Ok(all)
+    Ok(relays)
 }
 
 /// Drops the objects if the plan passes [`DropPlan::check`].
@@ -196,7 +232,7 @@ pub async fn apply(plan: &DropPlan) -> Result<(), Failure> {
 }
 
 impl DropOptions {
-    /// A lack of privileges has one fix that always works.
+    /// If `failure` is a lack of privileges, sets its fix to connecting as a more privileged role, which always works.
     fn explained(&self, failure: Failure) -> Failure {
         if !failure.is(SqlState::INSUFFICIENT_PRIVILEGE) {
             return failure;
@@ -210,19 +246,19 @@ impl DropOptions {
         })
     }
 
-    /// This command with `more`.
-    fn typed(&self, more: &[&str]) -> String {
+    /// Returns the command line that repeats this `drop` with `extra_args`, for a fix.
+    fn typed(&self, extra_args: &[&str]) -> String {
         let mut words = Vec::from_iter(self.slot.iter().flat_map(|slot| ["--slot", slot.as_str()]));
         if self.url.is_some() {
             words.extend(["--url", "ADMIN"]);
         }
         if let Some(trial) = &self.trial {
             words.push("--trial");
-            if !more.contains(&"--url") {
+            if !extra_args.contains(&"--url") {
                 words.extend(["--url", &trial.url]);
             }
         }
-        words.extend(more);
+        words.extend(extra_args);
         DROP.with(words)
     }
 }

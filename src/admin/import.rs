@@ -1,10 +1,11 @@
-//! A configuration of ours from that of a Debezium connector with its EventRouter.
+//! Implements `pgoutbox import`, which converts the configuration of a Debezium connector and its outbox EventRouter into a
+//! pgoutbox configuration.
 //!
-//! What is written gives the same records as far as that is possible, and a comment says where it does
-//! not. Nothing secret goes over: a password becomes `${env:…}`.
+//! The result produces the same records where possible, and has a comment wherever it does not. No secret is copied: a
+//! password becomes `${env:…}`.
 //!
-//! Options that are read are named where that happens. All others are in [`needless`], each with the
-//! reason why nothing of it is needed; whatever is left then is unknown, and said to be.
+//! Each submodule reads the Debezium options that it converts. [`needless`] lists the options that need no equivalent, each
+//! with the reason. Any remaining option is reported as unknown.
 
 pub mod yaml;
 mod difference;
@@ -48,43 +49,55 @@ use source::Slot;
 use summary::Summary;
 use yaml::Mapping;
 
+/// The indentation of a top-level YAML comment.
+const NO_INDENT: usize = 0;
+
+/// The longest relay name that fits into the 63 bytes of PostgreSQL's `application_name`, after the prefix `pgoutbox:`.
+const MAX_NAME_CHARS: usize = 54;
+
 /// The result of an import.
 #[derive(Debug)]
 pub(crate) struct Imported {
-    /// The configuration.
+    /// The text of the generated configuration file.
     pub(crate) yaml: String,
-    /// For standard error.
+    /// The differences and assumptions to tell the user about, on standard error.
     pub(crate) summary: Summary,
 }
 
-/// The configuration for the connector in the request's input.
+/// Converts the Debezium connector in the request's input.
 pub(crate) fn debezium(request: &ImportRequest<'_>) -> Result<Imported, ConfigError> {
     let connector = request.connector()?;
     let yaml = configuration(&connector).map_err(|error| error.in_file(request.input.file))?;
     let mut summary = connector.summary();
+    // The summary also lists the environment variables that the user must set.
     summary.require_variables(&yaml);
     Ok(Imported { yaml, summary })
 }
 
+/// Renders the whole configuration file, with its comments.
 fn configuration(connector: &DebeziumConnector) -> Result<String, ConfigError> {
     let router = EventRouter::of(connector)?;
     let tables = tables::tables(connector, &router)?;
+    // The import fails if Debezium masks a column of the events, because pgoutbox would send it unchanged.
     masks::refuse(connector, &router, &tables)?;
+    // The choice of the slot depends on whether Debezium must keep capturing other tables.
     let slot = Slot::of(connector, &tables.others);
+
     let (is_kafka, sink) = match connector.get("sink.type") {
         None => (true, kafka::sink(connector)?),
         Some(kind) if kind.value == "kafka" => (true, kafka::sink(connector)?),
         Some(kind) if kind.value == "rabbitmq" => (false, rabbitmq::sink(connector)?),
         Some(kind) => {
-            let must = format!(
+            let problem = format!(
                 "is `{}`, but the import converts only `kafka` and `rabbitmq`: import with `--set sink.type=`, and replace the sink; \
                  pgoutbox also has `nats` and `http`",
                 kind.value
             );
-            return Err(kind.invalid(&must));
+            return Err(kind.invalid(&problem));
         }
     };
     let route = route::route(connector, &router, is_kafka)?;
+
     let mut file = Mapping::default();
     if let Some(name) = name(connector) {
         file.set("name", name);
@@ -92,37 +105,39 @@ fn configuration(connector: &DebeziumConnector) -> Result<String, ConfigError> {
     let postgres = source::postgres(connector, &router, &tables, &slot)?;
     file.set("source", Mapping::of("postgres", postgres));
     file.set("sinks", Mapping::of("events", sink));
-    // Without `routes`, everything goes where EventRouter sends it by default.
+    // A route without settings is omitted, because the default route matches EventRouter's. Its notes become comments.
     let mut notes = String::new();
     if route.fields.is_empty() {
-        notes.extend(route.notes.iter().map(|note| yaml::comment(0, note)));
+        notes.extend(route.notes.iter().map(|note| yaml::comment(NO_INDENT, note)));
     } else {
         file.noted(route.notes, "routes", vec![route.fields.into()]);
     }
-    let head = format!("{HEAD}\n\n{}", slot.explained());
-    Ok([yaml::comment(0, &head), yaml::render(&file), notes, foot(connector, &router)].concat())
+
+    let header = format!("{HEAD}\n\n{}", slot.explained());
+    Ok([yaml::comment(NO_INDENT, &header), yaml::render(&file), notes, foot(connector, &router)]
+        .concat())
 }
 
 const HEAD: &str =
     "Imported from a Debezium connector. See docs/debezium.md for migration and rollback.";
 
-/// The options without a counterpart.
+/// Renders the closing comment, which lists the options that have no pgoutbox equivalent.
 fn foot(connector: &DebeziumConnector, router: &EventRouter<'_>) -> String {
     let reasons = needless::explained(connector, router);
     if reasons.is_empty() {
         return String::new();
     }
-    let lines: String = reasons.iter().map(|reason| yaml::comment(0, reason)).collect();
+    let lines: String = reasons.iter().map(|reason| yaml::comment(NO_INDENT, reason)).collect();
     format!("\n# Options with no pgoutbox equivalent:\n{lines}")
 }
 
-/// Ours must be plain, and fit into `application_name`.
+/// Derives a valid relay name from the connector's name, or else from its topic prefix.
 fn name(connector: &DebeziumConnector) -> Option<String> {
     let prefix = || connector.first(&["topic.prefix", "database.server.name"]);
-    // A variable is of no use here.
     let mut names = [connector.get("name"), prefix()].into_iter().flatten();
+    // The name must be literal. Variables are replaced by their defaults, and a name with any other variable is skipped.
     let name = names.find_map(|name| reference::defaults(&name.value))?;
     let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.');
     let plain = name.chars().map(|c| if is_plain(c) { c } else { '-' });
-    Some(plain.take(54).collect())
+    Some(plain.take(MAX_NAME_CHARS).collect())
 }

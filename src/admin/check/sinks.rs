@@ -1,9 +1,8 @@
-//! What `run` finds out only by its events, and `check` beforehand: whether RabbitMQ has anything
-//! bound where events go, and would keep them; whether Kafka's brokers can be reached, and its topics
-//! take every event, and keep it; whether registries have the schemas; whether routes part what belongs together.
+//! Checks the routes, schema registries and sinks for `pgoutbox check`, to find problems that `run` would meet only when it
+//! sends an event.
 //!
-//! Where events go is known from the routes as far as they say it literally, and else from the rows that
-//! the outbox tables hold now.
+//! Each sink is *probed*, that is, started and stopped again. Kafka and RabbitMQ also get checks of their destinations.
+//! Those are the destinations that the routes name literally, and the ones that a sample of the outbox rows would go to.
 
 use super::surveyed::Surveyed;
 use super::{kafka, rabbitmq};
@@ -16,27 +15,29 @@ use crate::routing::{Destination, RouteIndex};
 use crate::sink::TrialDetails;
 use crate::sink::start::{FixedDestinations, Trial, try_sinks};
 
-/// What a backend has read from its outbox tables. It may omit what the routes do not depend on.
+/// The sample that a backend has read from its outbox tables. It may omit the parts that the routes do not need.
 #[derive(Default)]
 pub(in crate::admin) struct RowSample {
-    /// So that a fix names only columns that exist.
+    /// The columns of each table, so that a fix names only columns that exist.
     pub shapes: Vec<Shape>,
+    /// The destinations of the sampled rows, each with the route that selects it.
     pub destinations: Vec<(RouteIndex, Destination)>,
-    /// Why the destinations are unknown.
+    /// The failure that kept `destinations` from being read.
     pub failure: Option<Failure>,
-    /// Whole rows, for the routes' schemas.
+    /// Complete recent rows, to validate against the routes' schemas. It is `None` if none were read.
     pub recent: Option<Result<Vec<OutboxEvent>, Failure>>,
 }
 
-/// Starts every sink and stops it again, and checks the routes and every broker. Fails only where the configuration cannot
-/// be compiled.
+/// Probes every sink, and checks the routes and every broker. Fails only if the configuration cannot be used.
 pub(super) async fn ask(config: &Config, sample: RowSample) -> Result<Vec<Finding>, Failure> {
-    let trials = try_sinks(config).await?;
+    let probes = try_sinks(config).await?;
     let mut findings = super::of_routes(config, &sample.shapes);
     for schema in config.routes.iter().filter_map(|route| route.schema.as_ref()) {
         findings.push(of_schema(schema).await);
     }
     findings.extend(super::schemas::check(config, sample.recent).await);
+
+    // Both lists hold `(sink index, destination)`. A destination is optional if all its routes have `unroutable: drop`.
     let mut required = Vec::new();
     let mut optional = Vec::new();
     for (index, destination) in sample.destinations {
@@ -45,8 +46,8 @@ pub(super) async fn ask(config: &Config, sample: RowSample) -> Result<Vec<Findin
         list.push((route.sink, destination));
     }
     optional.retain(|it| !required.contains(it));
-    let rows = [required, optional.clone()].concat();
-    // A table or a grant that is missing has its own line.
+    let sampled = [required, optional.clone()].concat();
+    // A fixable failure, such as a missing table or privilege, is already reported by the checks of the source.
     if let Some(failure) = sample.failure.filter(|it| it.class() != Class::Fixable) {
         findings.push(Finding::not_checked(
             "routes",
@@ -54,30 +55,39 @@ pub(super) async fn ask(config: &Config, sample: RowSample) -> Result<Vec<Findin
             &failure,
         ));
     }
+
     for (index, (name, sink)) in config.sinks.iter().enumerate() {
-        let known = trials.iter().find(|trial| trial.sink == *name);
-        let known = known.and_then(|trial| trial.outcome.as_ref().ok());
-        let [of_rows, optional] = [&rows, &optional].map(|all| {
-            all.iter().filter(|(sink, _)| *sink == index).map(|(_, it)| it.clone()).collect()
-        });
+        let probe_result = probes.iter().find(|probe| probe.sink == *name);
+        let probe_result = probe_result.and_then(|probe| probe.outcome.as_ref().ok());
+        let of_rows = destinations_of_sink(&sampled, index);
+        let optional = destinations_of_sink(&optional, index);
         let subject = format!("sink `{name}`");
-        findings.extend(known.iter().flat_map(|it| of_details(&subject, &it.details)));
-        let surveyed = Surveyed { config, index, subject, of_rows, optional };
+        if let Some(result) = probe_result {
+            findings.extend(of_details(&subject, &result.details));
+        }
+
+        let checked_sink = Surveyed { config, index, subject, of_rows, optional };
         match sink {
             SinkConfig::RabbitMq(broker) => {
-                findings.extend(rabbitmq::ask(&surveyed, broker, known).await);
+                findings.extend(rabbitmq::ask(&checked_sink, broker, probe_result).await);
             }
             SinkConfig::Kafka(broker) => {
-                findings.extend(kafka::ask(&surveyed, broker, known.is_some()).await?);
+                findings.extend(kafka::ask(&checked_sink, broker, probe_result.is_some()).await?);
             }
-            // Their trials have found everything.
+            // The other sinks have no checks beyond their probe.
             _ => {}
         }
     }
-    Ok(trials.into_iter().map(of_trial).chain(findings).collect())
+    Ok(probes.into_iter().map(of_trial).chain(findings).collect())
 }
 
-/// Whether a registry has a route's schema, and which one.
+/// Selects the destinations of one sink from a list of `(sink index, destination)` pairs.
+fn destinations_of_sink(all: &[(usize, Destination)], sink_index: usize) -> Vec<Destination> {
+    let of_sink = all.iter().filter(|(index, _)| *index == sink_index);
+    of_sink.map(|(_, destination)| destination.clone()).collect()
+}
+
+/// Looks up a route's schema in its registry, and reports its version and ID.
 async fn of_schema(config: &SchemaConfig) -> Finding {
     let subject = format!("schema registry `{}`", config.registry.address);
     let schema = match registry::find(config).await {
@@ -95,20 +105,25 @@ async fn of_schema(config: &SchemaConfig) -> Finding {
     Finding::ok(subject, message).fix(format!("to pin it: `version: {}`", schema.version))
 }
 
+/// Reports the missing broker objects, warnings and notes of a successful probe.
 fn of_details(subject: &str, details: &TrialDetails) -> Vec<Finding> {
-    let missing = details
-        .missing
+    let missing = details.missing.iter().map(|object| {
+        Finding::ok(subject, format!("{object} does not exist yet: `run` creates it"))
+    });
+    let with_fix = |finding: Finding, failure: &Failure| match failure.known_fix() {
+        Some(fix) => finding.fix(fix),
+        None => finding,
+    };
+    let warnings = details
+        .warnings
         .iter()
-        .map(|it| Finding::ok(subject, format!("{it} does not exist yet: `run` creates it")));
-    let warnings = details.warnings.iter().map(|it| {
-        it.known_fix().into_iter().fold(Finding::warning(subject, it.to_string()), Finding::fix)
-    });
-    let notes = details.notes.iter().map(|it| {
-        it.known_fix().into_iter().fold(Finding::ok(subject, it.to_string()), Finding::fix)
-    });
+        .map(|warning| with_fix(Finding::warning(subject, warning.to_string()), warning));
+    let notes =
+        details.notes.iter().map(|note| with_fix(Finding::ok(subject, note.to_string()), note));
     missing.chain(warnings).chain(notes).collect()
 }
 
+/// Reports whether the sink could connect, and lists the destinations that its routes name literally.
 fn of_trial(Trial { sink, outcome }: Trial) -> Finding {
     let subject = format!("sink `{sink}`");
     match outcome {

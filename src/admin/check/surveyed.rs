@@ -1,14 +1,16 @@
-//! The input of the checks for one broker.
+//! Defines the input that `pgoutbox check` passes to its Kafka and RabbitMQ checks.
 
 use crate::config::Config;
 use crate::routing::Destination;
 
-/// A broker sink, and where the rows of the outbox tables would go in it.
+/// A sink to check, with the destinations in it that a sample of the outbox rows would go to.
 pub(super) struct Surveyed<'a> {
     pub(super) config: &'a Config,
+    /// The sink's position in `config.sinks`.
     pub(super) index: usize,
+    /// How findings name the sink, such as "sink `events`".
     pub(super) subject: String,
     pub(super) of_rows: Vec<Destination>,
-    /// Those of them that only routes with `unroutable: drop` lead to.
+    /// The sampled destinations that need no queue, because only routes with `unroutable: drop` lead to them.
     pub(super) optional: Vec<Destination>,
 }

@@ -1,25 +1,30 @@
-//! The outbox tables that frameworks create. `docs/frameworks.md` describes each.
+//! Lists the outbox tables of application frameworks, so that `run --url` and `init --example` can recognize one and write
+//! its configuration. `docs/frameworks.md` describes each.
 
 use crate::outbox::Role;
 
-/// How a framework's table becomes events. Names are compared without case and underscores.
+/// How to recognize a framework's table, and how its rows become events. The names that identify the table are in lower case
+/// and without underscores, which is how they are compared.
 #[derive(Debug)]
 pub struct Framework {
     pub name: &'static str,
-    /// Set if the framework has other tables with the same columns.
+    /// The name that the table must have. It is set only if the framework has other tables with the same columns.
     pub(super) table: Option<&'static str>,
-    /// Columns that identify it, beside those of `roles`.
+    /// The columns that the table must have, besides those in `roles`.
     pub(super) signature: &'static [&'static str],
+    /// The name of the column for each role.
     pub(super) roles: &'static [(Role, &'static str)],
-    /// A member of a JSON column that is the message key and the ordering key.
+    /// The path to a member of a JSON column that serves as the message key and the ordering key.
     pub(super) key: Option<&'static str>,
+    /// The template for the topic, if the rows name their destination.
     pub(super) topic: Option<&'static str>,
-    /// Other route settings; a dot separates the keys of a nested one.
+    /// Further route settings, as `(name, value)`. A dot separates the keys of a nested setting.
     pub route: &'static [(&'static str, &'static str)],
-    /// What its own dispatcher does.
+    /// A warning for the user, mainly on how to keep the framework from sending the events as well.
     pub caveat: &'static str,
 }
 
+/// The values for the fields that an entry of [`FRAMEWORKS`] omits.
 const NONE: Framework = Framework {
     name: "",
     table: None,

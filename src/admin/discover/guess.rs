@@ -1,4 +1,4 @@
-//! Guesses from a table's column names how its rows become events.
+//! Guesses from a table's column names how its rows become events, for `run --url` and `init --example`.
 //!
 //! A guess is only ever written out as explicit settings, so it cannot change what a configuration file means. It
 //! includes neither a status column nor retention.
@@ -7,13 +7,14 @@ use super::frameworks::{FRAMEWORKS, Framework};
 use crate::outbox::Role;
 use crate::postgres::setup::discovery::FoundOutbox;
 
-/// The names of a column that holds the destination, the likeliest first.
+/// The usual names of a column that holds the destination: normalized, separated by spaces, and the likeliest first.
 const TOPICS: &str = "topic topicname kafkatopic destination";
 
 #[derive(Debug)]
 pub struct Guess {
+    /// The application framework that created the table, if it is recognized.
     pub framework: Option<&'static Framework>,
-    /// Each role that has a column; always the ID and the payload.
+    /// The column name for each role that has one. The ID and the payload are always present.
     pub roles: Vec<(Role, String)>,
     /// A template for the topic or exchange.
     pub topic: String,
@@ -22,36 +23,40 @@ pub struct Guess {
 }
 
 impl Guess {
-    /// `None` if no column looks like an ID, or none like a payload.
+    /// Guesses the mapping of `table`. Returns `None` if no column looks like an ID, or none like a payload.
     pub fn of(table: &FoundOutbox) -> Option<Self> {
         let framework = FRAMEWORKS.iter().find(|it| is_table_of(it, table));
         let column = |role: Role| {
-            let known = framework.and_then(|it| it.roles.iter().find(|(it, _)| *it == role));
-            let found = match known {
+            let framework_roles = framework.map(|framework| framework.roles).unwrap_or_default();
+            let found = match framework_roles.iter().find(|(known_role, _)| *known_role == role) {
                 Some((_, name)) => first(table, name),
                 None => exact(table, role).or_else(|| first(table, names(role))),
             };
             Some((role, found?.to_owned()))
         };
         let roles: Vec<_> = Role::ALL.into_iter().filter_map(column).collect();
-        let has = |role: Role| roles.iter().any(|(it, _)| *it == role);
-        if !has(Role::Id) || !has(Role::Payload) {
+        let has_role = |role: Role| roles.iter().any(|(mapped, _)| *mapped == role);
+        if !has_role(Role::Id) || !has_role(Role::Payload) {
             return None;
         }
+
         let topic = match (framework.and_then(|it| it.topic), first(table, TOPICS)) {
             (Some(topic), _) => topic.to_owned(),
             (None, Some(column)) => format!("${{{column}}}"),
-            _ if has(Role::AggregateType) => "outbox.event.${aggregate_type}".to_owned(),
+            _ if has_role(Role::AggregateType) => "outbox.event.${aggregate_type}".to_owned(),
             _ => {
-                let legal = |c: char| if c.is_ascii_alphanumeric() { c } else { '_' };
-                format!("outbox.event.{}", table.name.table.chars().map(legal).collect::<String>())
+                let sanitize = |c: char| if c.is_ascii_alphanumeric() { c } else { '_' };
+                format!(
+                    "outbox.event.{}",
+                    table.name.table.chars().map(sanitize).collect::<String>()
+                )
             }
         };
         Some(Self { framework, roles, topic, key: framework.and_then(|it| it.key) })
     }
 
     pub fn column(&self, role: Role) -> Option<&str> {
-        self.roles.iter().find(|(it, _)| *it == role).map(|(_, column)| column.as_str())
+        self.roles.iter().find(|(mapped, _)| *mapped == role).map(|(_, column)| column.as_str())
     }
 }
 
@@ -60,24 +65,30 @@ pub fn has_default_columns(table: &FoundOutbox, roles: &[Role]) -> bool {
     roles.iter().all(|role| exact(table, *role).is_some())
 }
 
-/// The tables that may be outboxes, from the likeliest class that has any.
+/// Keeps the tables that are most likely outboxes. These are the first of the following groups that is not empty:
+///
+/// 1. The tables that have the standard columns under their default names.
+/// 2. The [mappable](is_mappable) tables. If there are any, the configuration's default table is kept too.
+/// 3. The tables with "outbox" in their name.
 pub(super) fn likeliest(tables: Vec<FoundOutbox>) -> Vec<FoundOutbox> {
     let has_standard = tables.iter().any(|it| has_default_columns(it, &super::STANDARD));
     let has_mappable = tables.iter().any(is_mappable);
-    let is_likeliest = |it: &FoundOutbox| match (has_standard, has_mappable) {
-        (true, _) => has_default_columns(it, &super::STANDARD),
-        (_, true) => is_mappable(it) || it.is_usual(),
-        _ => is_named_outbox(it),
+    let is_likeliest = |table: &FoundOutbox| match (has_standard, has_mappable) {
+        (true, _) => has_default_columns(table, &super::STANDARD),
+        (_, true) => is_mappable(table) || table.is_usual(),
+        _ => is_named_outbox(table),
     };
     tables.into_iter().filter(is_likeliest).collect()
 }
 
-/// Every table that [`likeliest`] can choose has one of these columns, unless it is named like an outbox.
+/// Returns the column names by which the catalog is searched for candidates. Every table that [`likeliest_outboxes`] can
+/// choose has one of them, or has "outbox" in its name.
 pub(super) fn telling_columns() -> Vec<&'static str> {
     let of_frameworks = FRAMEWORKS.iter().filter_map(|it| it.signature.first().copied());
     of_frameworks.chain(["aggregateid"]).collect()
 }
 
+/// Whether a mapping can be guessed, and the table's name, its columns or a framework identify it as an outbox.
 fn is_mappable(table: &FoundOutbox) -> bool {
     let has_role = |role: &Role| first(table, &folded(role.name())).is_some();
     let is_outbox = is_named_outbox(table) || super::STANDARD.iter().all(has_role);
@@ -89,12 +100,13 @@ fn is_named_outbox(table: &FoundOutbox) -> bool {
 }
 
 fn is_table_of(framework: &Framework, table: &FoundOutbox) -> bool {
-    let mut columns = framework.signature.iter().chain(framework.roles.iter().map(|(_, it)| it));
+    let role_columns = framework.roles.iter().map(|(_, column)| column);
+    let mut columns = framework.signature.iter().chain(role_columns);
     framework.table.is_none_or(|name| name == folded(&table.name.table))
         && columns.all(|name| first(table, name).is_some())
 }
 
-/// The likeliest first.
+/// Returns the usual names of the column for `role`: normalized, separated by spaces, and the likeliest first.
 const fn names(role: Role) -> &'static str {
     match role {
         Role::Id => "id eventid messageid uuid",
@@ -107,17 +119,18 @@ const fn names(role: Role) -> &'static str {
     }
 }
 
-/// The column that has the role without configuration.
+/// Returns the column that has `role` without any configuration, because it has exactly a default name.
 fn exact(table: &FoundOutbox, role: Role) -> Option<&str> {
     role.default_columns().into_iter().find(|name| table.columns.iter().any(|it| it == name))
 }
 
-/// The column with the first of `names` that the table has.
+/// Tries the normalized, space-separated `names` in order, and returns the first column of `table` that matches one.
 fn first<'a>(table: &'a FoundOutbox, names: &str) -> Option<&'a str> {
     let column = |name: &str| table.columns.iter().find(|it| folded(it) == name);
     names.split(' ').find_map(column).map(String::as_str)
 }
 
+/// Removes underscores and case, so that `event_type` and `EventType` compare equal.
 fn folded(name: &str) -> String {
     name.replace('_', "").to_ascii_lowercase()
 }

@@ -1,4 +1,4 @@
-//! `pgoutbox drop --trial`: removes what `run --url` created, without a configuration file.
+//! Implements `pgoutbox drop --trial`, which removes what `run --url` created, without a configuration file.
 //!
 //! A trial and a production relay can both be called `pgoutbox`, and the command may be pasted long
 //! after the trial. So this form removes only state that is known to be a trial's.
@@ -14,8 +14,8 @@ use crate::postgres::store::{NamedRelay, Stored};
 use crate::primitives::failure::Failure;
 use crate::primitives::shell;
 
-/// Plans the removal of the trial's relay `slot`. Without a name, it removes only the publication
-/// that a trial with a temporary slot created.
+/// Plans the removal of the trial whose slot is named `slot`. If that is `None`, the trial used a temporary slot, and only
+/// the publication that it created is removed.
 pub async fn plan_trial(
     url: &Secret,
     slot: Option<String>,
@@ -27,6 +27,7 @@ pub async fn plan_trial(
     let mut trial = TrialDrop { url: settings.url(), only_prints: false };
 
     let Some(name) = slot else {
+        // Describe the relay without a slot name, and plan only the step for its publication.
         let mut slotless_trial = Leaving::find(&session, &config.source, None).await?;
         slotless_trial.keep_what_no_trial_created();
         let steps = Vec::from_iter(slotless_trial.publication(&session).await?);
@@ -40,6 +41,7 @@ pub async fn plan_trial(
             warnings: vec![],
         });
     };
+
     match NamedRelay::find(&session, &name).await? {
         NamedRelay::Found { deployment, .. } if deployment.kind == DeploymentKind::Trial => {
             trial.only_prints = deployment.is_printing_trial();
@@ -50,36 +52,41 @@ pub async fn plan_trial(
         NamedRelay::Unreadable(failure) => {
             return Err(failure.fix("connect as the role that ran the trial, or as a superuser"));
         }
-        // A trial that failed early may have created the publication and the schema, but no state.
-        // With the name in the configuration, the teardown also finds the default publication.
+        // There is neither state nor a slot in this database. A trial that failed early may still have created the
+        // publication and the schema. Making `name` the configured relay lets the plan find the default publication.
         NamedRelay::Absent
-            if slot::describe(&session, &name).await?.is_none_or(|it| !it.is_here) =>
+            if slot::describe(&session, &name)
+                .await?
+                .is_none_or(|found_slot| !found_slot.is_here) =>
         {
             config.source.sharding.set = Some(name.clone());
             config.source = config.source.for_shard(Shard::WHOLE);
         }
-        // The teardown refuses a slot that has no state.
+        // A slot without state may belong to another client, so the planning below fails.
         NamedRelay::Absent => {}
     }
+
     let options = DropOptions { url: None, slot: Some(name), force, trial: Some(trial) };
     super::plan_on(session, &config, options).await
 }
 
-/// A configuration with nothing but the database's URL.
+/// Builds a configuration that sets nothing but the database's URL.
 fn default_config(url: &Secret) -> Result<Config<PostgresConfig>, Failure> {
     let text = "source: {postgres: {url: '${env:URL}'}}";
     let environment = |name: &str| (name == "URL").then(|| url.expose().to_owned());
-    let config = Config::parse(text, None, &environment)?;
+    let file = None;
+    let config = Config::parse(text, file, &environment)?;
     config.postgres().ok_or_else(|| Failure::configuration("`--url` needs PostgreSQL"))
 }
 
-fn not_a_trial(name: &str, stored: &Stored, owner: &Deployment, url: &str) -> Failure {
+/// Builds the failure for a relay that is not recorded as a trial. Its fix shows how to drop it with a configuration file.
+fn not_a_trial(name: &str, stored: &Stored, deployment: &Deployment, url: &str) -> Failure {
     let message = format!(
         "nothing was dropped, because it is not known to be a trial: {}",
-        describe_relay(name, owner)
+        describe_relay(name, deployment)
     );
     let mut fix = "to remove it, name its configuration file: `pgoutbox drop -c FILE`".to_owned();
-    if owner.kind == DeploymentKind::Unknown {
+    if deployment.kind == DeploymentKind::Unknown {
         let mut example = vec!["pgoutbox", "init", "--example", "--url", url, "--slot", name];
         if stored.source() == Source::Tables {
             example.push("--poll");

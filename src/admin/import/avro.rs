@@ -1,4 +1,8 @@
-//! The route's `avro`, from Confluent's or Apicurio's AvroConverter.
+//! Converts the options of Confluent's or Apicurio's AvroConverter into a route's `avro` settings, for `pgoutbox import`.
+//!
+//! Debezium has one converter for each *part* of a record, the key and the value. pgoutbox has a subject for each part, but
+//! one registry and one *framing*, which is the way a record carries its schema ID. Differences and assumptions are
+//! recorded in the connector, for the import's summary.
 
 use super::connector::{DebeziumConnector, Setting};
 use super::converter::{Encoding, encoding};
@@ -7,21 +11,26 @@ use super::event_router::EventRouter;
 use super::reference;
 use super::yaml::{Mapping, Node, render};
 
-/// `None` unless the key or the value is Avro.
+/// Returns the route's `avro` settings, or `None` if neither the key nor the value uses Avro.
 pub(super) fn avro(
     connector: &DebeziumConnector,
     router: &EventRouter<'_>,
     is_kafka: bool,
 ) -> Option<Mapping> {
-    let converters = ["key", "value"].into_iter().skip(usize::from(!is_kafka)).filter_map(|part| {
+    // Only Kafka records have a key.
+    let parts: &[&'static str] = if is_kafka { &["key", "value"] } else { &["value"] };
+    let converters = parts.iter().copied().filter_map(|part| {
         let Encoding::Avro(option) = encoding(connector, part) else { return None };
         Some(AvroConverter { connector, part, option, is_kafka })
     });
     let converters: Vec<_> = converters.collect();
+
+    // If both parts use Avro, the value's registry and framing apply to both.
     let mut avro = converters.last()?.shared_settings();
-    if converters.iter().any(|it| render(&it.shared_settings()) != render(&avro)) {
+    if converters.iter().any(|converter| render(&converter.shared_settings()) != render(&avro)) {
         connector.differs(DifferenceKind::Partitioning, "The key uses the value's registry and framing, which can move keys to other partitions.".to_owned());
     }
+
     for converter in &converters {
         avro.set(converter.part, converter.subject(router));
         if converter.part == "value" && router.is_true("table.expand.json.payload") {
@@ -38,15 +47,18 @@ pub(super) fn avro(
     Some(avro)
 }
 
+/// The converter of one part of the record.
 struct AvroConverter<'a> {
     connector: &'a DebeziumConnector,
+    /// Either `key` or `value`.
     part: &'static str,
+    /// The option that names the converter's class, such as `value.converter`. It is the prefix of the converter's options.
     option: String,
     is_kafka: bool,
 }
 
 impl AvroConverter<'_> {
-    /// Debezium Server also takes a converter's options for all parts at once.
+    /// Returns the converter's option `name`, or else `format.NAME`, which Debezium Server applies to all parts.
     fn get(&self, name: &str) -> Option<&Setting> {
         self.connector.first(&[&format!("{}.{name}", self.option), &format!("format.{name}")])
     }
@@ -55,12 +67,16 @@ impl AvroConverter<'_> {
         self.get(&format!("apicurio.registry.{name}"))
     }
 
+    /// Returns the settings that the key and the value must share: the registry, and for Apicurio the group and the framing.
     fn shared_settings(&self) -> Mapping {
         let class = self.connector.get(&self.option).map_or("", |it| &it.value);
-        if self.apicurio("url").is_none() && !class.contains("apicurio") {
+        let is_confluent = self.apicurio("url").is_none() && !class.contains("apicurio");
+        if is_confluent {
+            // The option is a list of URLs, of which the first is used.
             let url = self.get("schema.registry.url").and_then(|it| it.items().next());
             return Mapping::of("registry", self.registry(url.unwrap_or("${SCHEMA_REGISTRY_URL}")));
         }
+
         let url = self.apicurio("url").map_or("${SCHEMA_REGISTRY_URL}", |it| &it.value);
         let is_v3 = url.contains("/apis/registry/v3");
         if !is_v3 && !url.contains("/apis/registry/v2") {
@@ -69,32 +85,36 @@ impl AvroConverter<'_> {
                     .to_owned(),
             );
         }
-        let base = url
-            .split_once("/apis/")
-            .map(|it| it.0)
-            .or((!url.contains('$')).then(|| url.trim_end_matches('/').trim_end_matches("/api")));
-        let mut settings = Mapping::of(
-            "registry",
-            self.registry(
-                &base.map_or_else(|| url.to_owned(), |it| format!("{it}/apis/registry/v2")),
-            ),
-        );
+
+        // pgoutbox uses version 2 of Apicurio's API. A URL whose path may be inside a variable is left unchanged.
+        let base_url = match url.split_once("/apis/") {
+            Some((base, _)) => Some(base),
+            None if url.contains('$') => None,
+            None => Some(url.trim_end_matches('/').trim_end_matches("/api")),
+        };
+        let api_url =
+            base_url.map_or_else(|| url.to_owned(), |base| format!("{base}/apis/registry/v2"));
+        let mut settings = Mapping::of("registry", self.registry(&api_url));
         if let Some(group) = self.apicurio("artifact.group-id") {
+            // The named environment variable replaces a value with a reference that pgoutbox cannot resolve.
             settings.set("group", reference::plain(&group.value, "SCHEMA_GROUP").text);
         }
+
+        // By default, Apicurio 2 sends the global ID in headers, and Apicurio 3 a 4-byte content ID before the data.
         let has_headers = self.apicurio("headers.enabled").map_or(!is_v3, Setting::is_true);
-        let is_short = self.apicurio("as-confluent").is_some_and(Setting::is_true)
+        let has_4_byte_id = self.apicurio("as-confluent").is_some_and(Setting::is_true)
             || self.apicurio("id-handler").map_or(is_v3, |it| it.value.contains("4Byte"));
         settings.set(
             "framing",
-            match (has_headers && self.is_kafka, is_short) {
+            match (has_headers && self.is_kafka, has_4_byte_id) {
                 (true, _) => "apicurio_headers",
                 (false, true) => "confluent",
                 (false, false) => "apicurio",
             },
         );
-        let by_content = self.apicurio("use-id").map_or(is_v3, |it| it.value == "contentId");
-        settings.set("id_type", if by_content { "content" } else { "global" });
+        let uses_content_id = self.apicurio("use-id").map_or(is_v3, |it| it.value == "contentId");
+        settings.set("id_type", if uses_content_id { "content" } else { "global" });
+
         if self.apicurio("avro.encoding").is_some_and(|it| it.value.eq_ignore_ascii_case("json")) {
             self.connector.differs(
                 DifferenceKind::Encoding,
@@ -107,30 +127,33 @@ impl AvroConverter<'_> {
         settings
     }
 
-    /// The endpoint, with variables in place of its credentials.
+    /// Returns the `registry` setting: the URL alone, or a mapping with environment variables in place of the credentials.
     fn registry(&self, url: &str) -> Node {
-        let without_login = url
-            .split_once("://")
-            .and_then(|(scheme, rest)| Some(format!("{scheme}://{}", rest.rsplit_once('@')?.1)));
+        let without_login = url.split_once("://").and_then(|(scheme, rest)| {
+            let (_login, address) = rest.rsplit_once('@')?;
+            Some(format!("{scheme}://{address}"))
+        });
         let mut url =
             reference::plain(without_login.as_deref().unwrap_or(url), "SCHEMA_REGISTRY_URL").text;
         if !url.starts_with("http") && !url.starts_with("${") {
             url.insert_str(0, "http://");
         }
-        let has = |word: &str| {
+
+        let has_option_with = |word: &str| {
             self.connector
                 .below(&format!("{}.", self.option))
                 .iter()
                 .any(|(name, _)| name.contains(word))
         };
-        if has("ssl.") || has("client.secret") {
+        if has_option_with("ssl.") || has_option_with("client.secret") {
             self.connector.assume("The schema registry's TLS and OAuth settings were not imported: set them in `avro.registry`.".to_owned());
         }
+
         let mut endpoint = Mapping::of("url", url.as_str());
-        if without_login.is_some() || has("auth.user") {
+        if without_login.is_some() || has_option_with("auth.user") {
             endpoint.set("username", "${env:SCHEMA_REGISTRY_USERNAME}");
             endpoint.set("password", "${env:SCHEMA_REGISTRY_PASSWORD}");
-        } else if has("bearer.auth.token") {
+        } else if has_option_with("bearer.auth.token") {
             endpoint.set("bearer_token", "${env:SCHEMA_REGISTRY_TOKEN}");
         } else {
             return url.into();
@@ -138,14 +161,17 @@ impl AvroConverter<'_> {
         endpoint.into()
     }
 
+    /// Returns the settings for this part, which select the subject and the version of its schema.
     fn subject(&self, router: &EventRouter<'_>) -> Mapping {
         let mut subject = Mapping::default();
         let variable = format!("AVRO_{}_SUBJECT", self.part.to_uppercase());
         let strategy = self
             .apicurio("artifact-resolver-strategy")
             .or(self.get(&format!("{}.subject.name.strategy", self.part)));
-        let is_by_topic = strategy.is_none_or(|it| {
-            [".TopicIdStrategy", ".TopicNameStrategy"].iter().any(|name| it.value.ends_with(name))
+        let is_by_topic = strategy.is_none_or(|strategy| {
+            [".TopicIdStrategy", ".TopicNameStrategy"]
+                .iter()
+                .any(|name| strategy.value.ends_with(name))
         });
         if let Some(artifact) = self.apicurio("artifact.artifact-id") {
             subject.set("subject", reference::plain(&artifact.value, &variable).text);
@@ -153,9 +179,11 @@ impl AvroConverter<'_> {
             self.connector.assume_encoding(format!("Assumed that every {} has the subject in `{variable}`. Write one route per subject otherwise.", self.part));
             subject.set("subject", format!("${{env:{variable}}}"));
         } else if self.part == "key" || !router.makes_struct() {
-            // A column has one schema, which Apicurio's converter registers only for the first topic that it meets.
+            // A key or a plain payload column has the same schema in every topic, but Apicurio's converter registers it only
+            // for the first one. With `shared`, a topic without a subject uses the schema of the others.
             subject.set("shared", "true");
         }
+
         if self.get("use.schema.id").is_some() {
             self.connector.differs(DifferenceKind::Encoding, format!("`use.schema.id` was not imported: set `avro.{}.version` to the version with that ID.", self.part));
         }
