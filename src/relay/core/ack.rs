@@ -2,11 +2,13 @@
 //!
 //! A source can only be told "everything up to here is safe", and brokers acknowledge out of order.
 //! So events are numbered in commit order, and a position is confirmed once every event before it is
-//! settled. Positions are those of commits and of idle keepalives only, never one inside a transaction
-//! (guarantee 1). An event that a write to the database has settled is confirmed only once that write
-//! is durable (guarantee 3). Either the source shows that by passing the write, or the store reports it.
+//! settled. Positions are those of commits and of idle keepalives only, never one inside a transaction (guarantee 1).
 //!
-//! Pure: no clock, no I/O. The tests below hold it against a slow and obvious model.
+//! An event that was settled by a write to the store is confirmed only once that write is durable (guarantee 3).
+//! The write's *barrier* is the position that must be durable for this. The barrier is met when the source's stream
+//! passes it, or when the store reports it as durable.
+//!
+//! Intake registers events and positions here, and parking settles the events. The module has no clock and no I/O.
 
 mod book;
 
@@ -15,25 +17,26 @@ use std::collections::VecDeque;
 use self::book::Book;
 use crate::outbox::Position;
 
-/// More positions than these are thinned out: while one event waits for long, others come without end.
+/// Beyond this many pending positions, every second one is dropped. This bounds the memory while one event is stuck.
 const POSITIONS: usize = 64 * 1024;
 
-/// The positions of one session that wait for the events before them.
+/// Tracks which events of one session are settled, and derives the position that may be confirmed.
 #[derive(Debug)]
 pub struct Marks {
     book: Book,
+    /// The positions that cannot be confirmed yet, oldest first.
     waiting: VecDeque<Mark>,
-    /// Nothing past the event with this number is confirmed before the position is durable.
+    /// Each entry is an event number and a barrier. Nothing past that event is confirmed until the barrier is durable.
     writes: Vec<(u64, Position)>,
     /// Every write up to here is known to be durable. This can be far ahead of `received`.
     durable: Position,
-    /// How far the source has come.
+    /// The latest position that the source has sent.
     received: Position,
     in_transaction: bool,
     confirmed: Position,
 }
 
-/// `position` may be confirmed once every event numbered below `before` is settled.
+/// `position` may be confirmed once every event numbered below `next_event` is settled.
 #[derive(Clone, Copy, Debug)]
 struct Mark {
     before: u64,
@@ -41,7 +44,7 @@ struct Mark {
 }
 
 impl Marks {
-    /// Everything up to `confirmed` is settled.
+    /// Starts tracking a stream in which everything up to `confirmed` is settled.
     pub fn new(confirmed: Position) -> Self {
         Self {
             book: Book::default(),
@@ -54,60 +57,68 @@ impl Marks {
         }
     }
 
-    /// The events that follow belong to one transaction, until [`Marks::commit`].
+    /// Opens a transaction, to which all events belong until [`Self::commit`].
     pub fn begin(&mut self) {
         self.in_transaction = true;
     }
 
-    /// Numbers the next event.
+    /// Registers the next event as unsettled, and returns its number.
     pub fn event(&mut self) -> u64 {
         self.book.add()
     }
 
-    /// The event with this number needs nothing more.
+    /// Records that the event with this number is settled.
     pub fn settle(&mut self, event: u64) {
         self.book.settle(event);
     }
 
-    /// Confirms nothing past the event with this number until `position` is [durable](Marks::on_durable). The event, or an
+    /// Confirms nothing past the event with this number until `barrier` is [durable](Self::on_durable). The event, or an
     /// earlier one of its key, depends on a write that a standby may lack until then.
     ///
-    /// The confirmed position itself may be before the write. If it had to be past it, it would never move while events
-    /// are parked without a pause: each is written after its own commit.
-    pub fn depends(&mut self, event: u64, position: Position) {
-        // One that begins earlier and lasts longer makes the other needless.
-        self.writes.retain(|(first, end)| *first < event || *end > position);
-        if !self.writes.iter().any(|(first, end)| *first <= event && *end >= position) {
-            self.writes.push((event, position));
+    /// The confirmed position need not reach the barrier itself. Each event is parked after its own commit, so such a
+    /// rule would freeze the position for as long as events keep being parked.
+    pub fn depends(&mut self, event: u64, barrier: Position) {
+        // An entry is redundant if another one has the same or an earlier event, and the same or a later barrier.
+        self.writes.retain(|(known_event, known_barrier)| {
+            *known_event < event || *known_barrier > barrier
+        });
+        let is_redundant = self
+            .writes
+            .iter()
+            .any(|(known_event, known_barrier)| *known_event <= event && *known_barrier >= barrier);
+        if !is_redundant {
+            self.writes.push((event, barrier));
         }
     }
 
-    /// The same for events that are still to come.
-    pub fn depends_from_here(&mut self, position: Position) {
-        self.depends(self.book.next(), position);
+    /// Confirms no event that is registered from now on until `barrier` is durable.
+    pub fn depends_from_here(&mut self, barrier: Position) {
+        self.depends(self.book.next(), barrier);
     }
 
-    /// The open transaction is whole and ends before `position`.
+    /// Closes the open transaction, which ends before `position`.
     pub fn commit(&mut self, position: Position) {
         self.in_transaction = false;
         self.progress(position);
     }
 
-    /// Nothing was published up to `position` but the events numbered so far. Ignored within a
-    /// transaction.
+    /// Records that every event up to `position` has been registered. A call within a transaction is ignored.
     pub fn progress(&mut self, position: Position) {
         if !self.in_transaction {
             self.received = self.received.max(position);
             // A walsender sends nothing that the standbys in `synchronized_standby_slots` lack.
             self.on_durable(position);
+
+            let next_event = self.book.next();
+            match self.waiting.back_mut() {
+                // If no event lies between two positions, only the later one is needed.
+                Some(last) if last.before == next_event => {
+                    last.position = last.position.max(position)
+                }
+                _ => self.waiting.push_back(Mark { before: next_event, position }),
+            }
         }
-        let before = self.book.next();
-        match self.waiting.back_mut() {
-            _ if self.in_transaction => {}
-            // The later of two positions with the same events before them is the one that counts.
-            Some(last) if last.before == before => last.position = last.position.max(position),
-            _ => self.waiting.push_back(Mark { before, position }),
-        }
+
         if self.waiting.len() > POSITIONS {
             let mut is_kept = false;
             self.waiting.retain(|_| {
@@ -122,29 +133,34 @@ impl Marks {
         self.durable = self.durable.max(position);
     }
 
-    /// Whether only a write that is not known to be durable keeps [`Marks::advance`] from confirming more.
+    /// Whether the oldest pending position has all its events settled. After [`Self::advance`], this means that only an
+    /// unmet barrier keeps it from being confirmed.
     pub fn awaits_barrier(&self) -> bool {
         self.waiting
             .front()
-            .is_some_and(|mark| mark.before <= self.oldest().unwrap_or(self.book.next()))
+            .is_some_and(|pending| pending.before <= self.oldest().unwrap_or(self.book.next()))
     }
 
     /// Moves the confirmed position as far as it may go.
     pub fn advance(&mut self) {
-        let first = self.oldest().unwrap_or(self.book.next());
-        while let Some(mark) = self.waiting.front().filter(|mark| mark.before <= first) {
-            let is_early =
-                |(event, end): &(u64, Position)| *event < mark.before && *end > self.durable;
-            if self.writes.iter().any(is_early) {
+        let first_unsettled = self.oldest().unwrap_or(self.book.next());
+        while let Some(pending) = self.waiting.front()
+            && pending.before <= first_unsettled
+        {
+            let has_unmet_barrier = self
+                .writes
+                .iter()
+                .any(|(event, barrier)| *event < pending.before && *barrier > self.durable);
+            if has_unmet_barrier {
                 break;
             }
-            self.confirmed = self.confirmed.max(mark.position);
+            self.confirmed = self.confirmed.max(pending.position);
             self.waiting.pop_front();
         }
-        self.writes.retain(|(_, end)| *end > self.durable);
+        self.writes.retain(|(_, barrier)| *barrier > self.durable);
     }
 
-    /// Everything before this is settled. Never goes back.
+    /// The position before which everything is settled. It never decreases.
     pub fn confirmed(&self) -> Position {
         self.confirmed
     }
@@ -164,7 +180,7 @@ impl Marks {
         self.book.oldest()
     }
 
-    /// Events from the oldest unsettled one on, settled or not: a restart would read so many again.
+    /// Counts the oldest unsettled event and all later events, settled or not. A restart would read these again.
     pub fn again(&self) -> u64 {
         self.oldest().map_or(0, |oldest| self.book.next() - oldest)
     }
@@ -182,100 +198,108 @@ mod tests {
 
     #[test]
     fn nothing_inside_a_transaction_is_confirmed() {
-        let mut marks = Marks::new(at(1));
-        marks.begin();
-        let event = marks.event();
-        marks.settle(event);
-        marks.progress(at(5));
-        marks.advance();
-        assert_eq!(marks.confirmed(), at(1));
-        marks.commit(at(10));
-        marks.advance();
-        assert_eq!(marks.confirmed(), at(10));
+        let mut acks = Marks::new(at(1));
+        acks.begin();
+        let event = acks.event();
+        acks.settle(event);
+        acks.progress(at(5));
+        acks.advance();
+        assert_eq!(acks.confirmed(), at(1));
+        acks.commit(at(10));
+        acks.advance();
+        assert_eq!(acks.confirmed(), at(10));
     }
 
     #[test]
     fn a_commit_waits_for_the_slowest_delivery() {
-        let mut marks = Marks::new(at(1));
-        marks.begin();
-        let events = [(); 3].map(|()| marks.event());
-        marks.commit(at(10));
-        for (event, confirmed, again) in [(2, 1, 3), (1, 1, 3), (0, 10, 0)] {
-            marks.settle(events[event]);
-            marks.advance();
-            assert_eq!((marks.confirmed(), marks.again()), (at(confirmed), again), "{event}");
+        let mut acks = Marks::new(at(1));
+        acks.begin();
+        let events = [(); 3].map(|()| acks.event());
+        acks.commit(at(10));
+        for (event, confirmed, redeliveries) in [(2, 1, 3), (1, 1, 3), (0, 10, 0)] {
+            acks.settle(events[event]);
+            acks.advance();
+            assert_eq!((acks.confirmed(), acks.again()), (at(confirmed), redeliveries), "{event}");
         }
     }
 
     #[test]
     fn what_a_write_has_settled_is_confirmed_only_from_that_write_on() {
-        let mut marks = Marks::new(at(1));
+        let mut acks = Marks::new(at(1));
         for end in [10, 20, 30] {
-            marks.begin();
-            marks.event();
-            marks.commit(at(end));
+            acks.begin();
+            acks.event();
+            acks.commit(at(end));
         }
-        // The second was parked, when the server had got to 35.
-        (0..3).for_each(|event| marks.settle(event));
-        marks.depends(1, at(35));
-        marks.advance();
-        assert_eq!(marks.confirmed(), at(10));
-        marks.progress(at(34));
-        marks.advance();
-        assert_eq!(marks.confirmed(), at(10));
-        marks.progress(at(35));
-        marks.advance();
-        assert_eq!(marks.confirmed(), at(35));
-        marks.depends_from_here(at(50));
-        marks.progress(at(40));
-        marks.advance();
-        assert_eq!(marks.confirmed(), at(40));
+        // Event 1 was parked by a write whose barrier is 35, so only the commit of event 0 may be confirmed until then.
+        (0..3).for_each(|event| acks.settle(event));
+        acks.depends(1, at(35));
+        acks.advance();
+        assert_eq!(acks.confirmed(), at(10));
+        acks.progress(at(34));
+        acks.advance();
+        assert_eq!(acks.confirmed(), at(10));
+        acks.progress(at(35));
+        acks.advance();
+        assert_eq!(acks.confirmed(), at(35));
+
+        // A barrier for future events does not hold back a position that precedes them.
+        acks.depends_from_here(at(50));
+        acks.progress(at(40));
+        acks.advance();
+        assert_eq!(acks.confirmed(), at(40));
     }
 
     #[test]
     fn events_that_are_parked_without_a_pause_do_not_hold_the_position() {
-        let mut marks = Marks::new(at(1));
+        let mut acks = Marks::new(at(1));
         for event in 0..100 {
-            marks.begin();
-            marks.event();
-            marks.commit(at(10 * event + 10));
-            // Each is written some time after its commit.
+            acks.begin();
+            acks.event();
+            acks.commit(at(10 * event + 10));
+            // Each event is parked five commits after its own, with a barrier just past the latest commit.
             if let Some(parked) = event.checked_sub(5) {
-                marks.depends(parked, at(10 * event + 15));
-                marks.settle(parked);
+                acks.depends(parked, at(10 * event + 15));
+                acks.settle(parked);
             }
-            marks.advance();
+            acks.advance();
         }
-        assert_eq!(marks.confirmed(), at(940));
+        // Event 94 was parked last, and its barrier is unmet. Event 93 committed at 940.
+        assert_eq!(acks.confirmed(), at(940));
     }
 
     #[test]
     fn one_event_that_waits_for_long_does_not_fill_the_memory() {
-        let mut marks = Marks::new(at(1));
+        let mut acks = Marks::new(at(1));
         let end = 1_000_000;
         for event in 0..end {
-            marks.begin();
-            marks.event();
-            marks.commit(at(event + 2));
+            acks.begin();
+            acks.event();
+            acks.commit(at(event + 2));
             if event > 0 {
-                marks.settle(event);
+                acks.settle(event);
             }
         }
-        marks.advance();
-        assert_eq!((marks.confirmed(), marks.again()), (at(1), end));
-        assert!(marks.waiting.len() <= POSITIONS);
-        marks.settle(0);
-        marks.advance();
-        assert!(marks.confirmed() >= at(end - 64));
+        acks.advance();
+        assert_eq!((acks.confirmed(), acks.again()), (at(1), end));
+        assert!(acks.waiting.len() <= POSITIONS);
+
+        // The result is approximate, because some positions were dropped.
+        acks.settle(0);
+        acks.advance();
+        assert!(acks.confirmed() >= at(end - 64));
     }
 
     /// One step of a generated history.
     #[derive(Clone, Debug)]
     enum Step {
+        /// The source sends a transaction with this many events.
         Transaction(usize),
+        /// The source sends an idle position.
         Progress,
+        /// The event with this number, modulo the number of events, is delivered.
         Settle(usize),
-        /// The same, by a write that ends so far after the last position.
+        /// An event, chosen as for `Settle`, is parked with a barrier that lies this far after the last position.
         Write(usize, u64),
         /// The store reports that writes are durable up to this far after the last position.
         Durable(u64),
@@ -294,58 +318,65 @@ mod tests {
     }
 
     proptest! {
-        /// The obvious model: everything that ever happened, looked through from the start each time.
+        /// The model keeps the whole history, and recomputes the confirmed position from it after each step.
         #[test]
         fn generated_histories_agree_with_the_model(steps in steps()) {
-            let mut marks = Marks::new(at(1));
+            let mut acks = Marks::new(at(1));
+            // Each event has `None` while it is unsettled, and then its barrier, which is 0 if it was delivered.
             let mut settled = Vec::<Option<u64>>::new();
-            let (mut positions, mut end, mut confirmed) = (Vec::<(usize, u64)>::new(), 1, 1);
+            // Each entry has the number of events before a position, and that position.
+            let mut positions = Vec::<(usize, u64)>::new();
+            let mut end = 1;
+            let mut confirmed = 1;
             let mut durable = 1;
             for step in steps {
                 match step {
                     Step::Transaction(events) => {
-                        marks.begin();
+                        acks.begin();
                         for _ in 0..events {
-                            prop_assert_eq!(marks.event(), settled.len() as u64);
+                            prop_assert_eq!(acks.event(), settled.len() as u64);
                             settled.push(None);
                         }
                         end += 10;
-                        marks.commit(at(end));
+                        acks.commit(at(end));
                         positions.push((settled.len(), end));
                     }
                     Step::Progress => {
                         end += 1;
-                        marks.progress(at(end));
+                        acks.progress(at(end));
                         positions.push((settled.len(), end));
                     }
                     Step::Settle(which) if !settled.is_empty() => {
                         let which = which % settled.len();
                         settled[which].get_or_insert(0);
-                        marks.settle(which as u64);
+                        acks.settle(which as u64);
                     }
                     Step::Write(which, after) if !settled.is_empty() => {
                         let which = which % settled.len();
                         if settled[which].is_none() {
                             settled[which] = Some(end + after);
-                            marks.depends(which as u64, at(end + after));
-                            marks.settle(which as u64);
+                            acks.depends(which as u64, at(end + after));
+                            acks.settle(which as u64);
                         }
                     }
                     Step::Durable(after) => {
                         durable = durable.max(end + after);
-                        marks.on_durable(at(end + after));
+                        acks.on_durable(at(end + after));
                     }
                     Step::Settle(_) | Step::Write(..) => {}
                 }
-                marks.advance();
-                let is_safe = |(before, _): &&(usize, u64)| {
-                    settled[..*before].iter().all(|it| it.is_some_and(|write| write <= end.max(durable)))
+                acks.advance();
+
+                let is_durably_settled =
+                    |event: &Option<u64>| event.is_some_and(|barrier| barrier <= end.max(durable));
+                let is_safe = |(events_before, _): &&(usize, u64)| {
+                    settled[..*events_before].iter().all(is_durably_settled)
                 };
                 let safe = positions.iter().filter(is_safe).map(|(_, position)| *position).max();
                 confirmed = confirmed.max(safe.unwrap_or(1));
-                prop_assert_eq!(marks.confirmed(), at(confirmed));
+                prop_assert_eq!(acks.confirmed(), at(confirmed));
                 let oldest = settled.iter().position(Option::is_none).map(|it| it as u64);
-                prop_assert_eq!(marks.oldest(), oldest);
+                prop_assert_eq!(acks.oldest(), oldest);
             }
         }
     }

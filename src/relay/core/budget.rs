@@ -1,4 +1,7 @@
 //! A token bucket that limits the rate of retries, however many keys fail.
+//!
+//! Each retry takes one token. Instead of counting tokens, the bucket stores the time at which it will be full again.
+//! Taking a token moves that time one interval into the future.
 
 use std::time::Duration;
 
@@ -8,7 +11,9 @@ use tokio::time::Instant;
 pub(super) struct RetryBudget {
     /// The time in which one token is refilled.
     interval: Duration,
+    /// How many tokens a full bucket holds. It must be at least 1.
     burst: u32,
+    /// When the bucket will be full again. `None` or a time in the past means that it is full.
     full_at: Option<Instant>,
 }
 
@@ -18,21 +23,25 @@ impl RetryBudget {
     }
 
     pub(super) fn has_token(&self, now: Instant) -> bool {
-        self.full_at <= Some(now + self.interval * (self.burst - 1))
+        // A token is left as long as at most `burst - 1` are missing.
+        let max_refill_time = self.interval * (self.burst - 1);
+        self.full_at.is_none_or(|full_at| full_at <= now + max_refill_time)
     }
 
-    /// Returns whether there was a token.
+    /// Takes a token if there is one, and returns whether it did.
     pub(super) fn take(&mut self, now: Instant) -> bool {
         let has_token = self.has_token(now);
         if has_token {
-            self.full_at = Some(self.full_at.map_or(now, |it| it.max(now)) + self.interval);
+            let refill_starts_at = self.full_at.unwrap_or(now).max(now);
+            self.full_at = Some(refill_starts_at + self.interval);
         }
         has_token
     }
 
-    /// Successes add tokens, so that the budget grows with the traffic.
+    /// Adds tokens, or a fraction of one. Callers do this for each success, so that the budget grows with the traffic.
     pub(super) fn refill(&mut self, tokens: f64) {
-        self.full_at = self.full_at.and_then(|it| it.checked_sub(self.interval.mul_f64(tokens)));
+        self.full_at =
+            self.full_at.and_then(|full_at| full_at.checked_sub(self.interval.mul_f64(tokens)));
     }
 }
 
@@ -44,10 +53,19 @@ mod tests {
     fn time_and_successes_refill_it_up_to_the_burst() {
         let mut budget = RetryBudget::new(Duration::from_secs(1), 5);
         let start = Instant::now();
+        // Takes every token that is available `seconds` after the start, and returns their number.
         let drain = |budget: &mut RetryBudget, seconds| {
-            (0..100).filter(|_| budget.take(start + Duration::from_secs(seconds))).count()
+            let mut taken = 0;
+            for _ in 0..100 {
+                if budget.take(start + Duration::from_secs(seconds)) {
+                    taken += 1;
+                }
+            }
+            taken
         };
         assert_eq!([0, 2, 60].map(|seconds| drain(&mut budget, seconds)), [5, 2, 5]);
+
+        // Eight successes of a quarter token each add two tokens, although no time passes.
         (0..8).for_each(|_| budget.refill(0.25));
         assert_eq!(drain(&mut budget, 60), 2);
     }

@@ -1,4 +1,4 @@
-//! The lower parts of the core, bundled for intake, parking and resend, which all use them.
+//! Bundles the state of a session that intake, parking and resend all use. They pass it around as `cx`.
 
 use super::ack::Marks;
 use super::interface::Now;
@@ -14,19 +14,26 @@ use crate::primitives::sabotage::{self, Fault};
 pub(super) struct Context<'a> {
     /// The time of the current step.
     pub(super) now: Now,
+    /// From this time on, another instance may own the stream. `None` means that ownership does not expire.
     pub(super) owned_until: Option<Now>,
+    /// The routes, sinks and memory budgets, which outlive the session.
     pub(super) pipeline: &'a mut Pipeline,
+    /// Tracks which events are settled, and so which position may be confirmed.
     pub(super) marks: Marks,
+    /// Collects receipts until the store has them.
     pub(super) receipts: Recorder,
+    /// The state of an operator's resend, including the new events that wait for it.
     pub(super) resending: Resending,
+    /// Says whether the session is running or draining, and whether its source is still connected.
     pub(super) shutdown: Shutdown,
 }
 
 impl<'a> Context<'a> {
+    /// Starts a session in which everything up to `start` is settled. Receipts are kept only if `stores_receipts` is set.
     pub(super) fn new(
         pipeline: &'a mut Pipeline,
         start: Position,
-        takes_receipts: bool,
+        stores_receipts: bool,
         now: Now,
     ) -> Self {
         Self {
@@ -34,20 +41,24 @@ impl<'a> Context<'a> {
             owned_until: None,
             pipeline,
             marks: Marks::new(start),
-            receipts: Recorder::new(takes_receipts, start, now.instant),
+            receipts: Recorder::new(stores_receipts, start, now.instant),
             resending: Resending::default(),
             shutdown: Shutdown::default(),
         }
     }
 
-    /// Whether events may be handed to a sink. They could otherwise follow the newer events of a successor.
+    /// Whether events may be handed to a sink, which requires that this instance is connected to the stream and owns it.
+    /// An event that was sent later could arrive after newer events from the instance that took over.
     pub(super) fn may_send(&self) -> bool {
-        let has_expired = self.owned_until.is_some_and(|it| self.now.has_reached(it));
-        self.shutdown.is_connected() && (!has_expired || sabotage::active(Fault::SendWithoutLease))
+        let ownership_expired =
+            self.owned_until.is_some_and(|deadline| self.now.has_reached(deadline));
+        self.shutdown.is_connected()
+            && (!ownership_expired || sabotage::active(Fault::SendWithoutLease))
     }
 
     /// Queues an event for its sink.
-    pub(super) fn send(&mut self, event: Unsettled) {
-        self.pipeline.dispatch.sink_mut(event.event.sink).push(event, self.now.instant);
+    pub(super) fn send(&mut self, unsettled: Unsettled) {
+        let dispatcher = self.pipeline.dispatch.sink_mut(unsettled.event.sink);
+        dispatcher.push(unsettled, self.now.instant);
     }
 }

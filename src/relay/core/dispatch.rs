@@ -1,4 +1,8 @@
-//! All sinks of a relay, each with the events that are queued for it or in flight.
+//! Owns all sinks of a relay, each with the events that are queued for it or in flight.
+//!
+//! Every sink is wrapped in a [`SinkDispatcher`], which decides when its events are sent. The sinks are added once, at
+//! startup, and outlive a session. The core then calls [`Dispatch::flush`] to send queued events, and
+//! [`Dispatch::collect_reports`] to learn their outcomes.
 
 mod batching;
 mod blocked;
@@ -34,9 +38,11 @@ use crate::sink::{Mailbox, Recoveries, Sink};
 
 #[derive(Debug)]
 pub struct Dispatch {
+    /// The dispatchers, indexed by [`SinkIndex`].
     sinks: Vec<Outgoing>,
-    /// Events per second and sink.
+    /// The most events per second that each sink is handed, or `None` for no limit.
     max_rate: Option<usize>,
+    /// Receives the traffic statistics for the web UI.
     journal: Journal,
     jitter: SmallRng,
 }
@@ -47,6 +53,7 @@ impl Dispatch {
         Self { sinks: Vec::new(), max_rate, journal, jitter: SmallRng::seed_from_u64(seed) }
     }
 
+    /// Adds a sink that reports through `mailbox`. Sinks must be added in the order of the configuration.
     pub fn add_sink(
         &mut self,
         name: String,
@@ -55,53 +62,72 @@ impl Dispatch {
         metrics: SinkMetrics,
         now: Instant,
     ) {
-        // A configuration has no more sinks than a byte can number.
+        // The configuration limits the number of sinks, so the index fits into a byte.
         let index = SinkIndex(u8::try_from(self.sinks.len()).unwrap_or(u8::MAX));
         let rate = self.max_rate.map(|rate| Rate::new(rate, now));
-        let board = Board::new(self.journal.clone(), now);
-        self.sinks.push(Outgoing::new(index, name, sink, mailbox, metrics, rate, board));
+        let traffic_statistics = Board::new(self.journal.clone(), now);
+        self.sinks.push(Outgoing::new(
+            index,
+            name,
+            sink,
+            mailbox,
+            metrics,
+            rate,
+            traffic_statistics,
+        ));
     }
 
     /// Enables [adaptive batching](batching) for the sink that was added last.
     pub fn batch_adaptively(&mut self, max_delay: Duration) {
-        self.sinks.last_mut().into_iter().for_each(|it| it.batch_adaptively(max_delay));
+        if let Some(dispatcher) = self.sinks.last_mut() {
+            dispatcher.batch_adaptively(max_delay);
+        }
     }
 
-    /// Records spans for the sink that was added last. `system` is its `messaging.system`.
+    /// Enables OpenTelemetry spans for the sink that was added last. `system` is their `messaging.system` attribute.
     pub fn record_spans(&mut self, queue: SpanQueue, system: &'static str, routes: &[RouteConfig]) {
         if let Some(sink) = self.sinks.last_mut() {
-            let templates =
-                routes.iter().map(|it| it.target.template_with_id().map(Into::into)).collect();
+            // A span also gets the template of its destination, if that has a placeholder for a key or an ID.
+            let templates = routes
+                .iter()
+                .map(|route| route.target.template_with_id().map(Into::into))
+                .collect();
             sink.spans = Some(SinkSpans { queue, system, templates });
         }
     }
 
     pub fn into_sinks(self) -> impl Iterator<Item = Sink> {
-        self.sinks.into_iter().map(|outgoing| outgoing.sink)
+        self.sinks.into_iter().map(|dispatcher| dispatcher.sink)
     }
 
+    /// The status of each sink while no session is running.
     pub fn statuses(&self) -> Vec<SinkStatus> {
         self.sinks().map(Outgoing::idle_status).collect()
     }
 
-    /// Applies changed partition counts. Only between a drained session and one that starts at the stored position.
+    /// Applies changed partition counts. This moves keys to other lanes, so it may be called only after a session has
+    /// drained, and the next one must start at the stored position.
     pub fn take_new_lanes(&mut self) {
-        self.sinks_mut().for_each(|outgoing| outgoing.sink.take_new_lanes());
+        self.sinks_mut().for_each(|dispatcher| dispatcher.sink.take_new_lanes());
     }
 
+    /// Whether a topic's partition count has changed, and [`Self::apply_new_lanes`] has not applied that yet.
     pub(super) fn has_new_lanes(&self) -> bool {
-        self.sinks().any(|outgoing| outgoing.sink.has_new_lanes())
+        self.sinks().any(|dispatcher| dispatcher.sink.has_new_lanes())
     }
 
+    /// Tells the sinks that a restart would redeliver only the events that were read within the last `age`.
     pub(super) fn set_unconfirmed_age(&mut self, age: Duration) {
-        for outgoing in self.sinks_mut() {
-            outgoing.sink.set_unconfirmed_age(age);
+        for dispatcher in self.sinks_mut() {
+            dispatcher.sink.set_unconfirmed_age(age);
         }
     }
 
-    /// Forgets the events of the previous session.
+    /// Forgets the events of the previous session, and tells the sinks how often `recover` has repeated each table's rows.
     pub(super) fn begin_session(&mut self, recoveries: &Recoveries) {
-        self.sinks_mut().for_each(|it| it.sink.set_recoveries(recoveries));
+        for dispatcher in self.sinks_mut() {
+            dispatcher.sink.set_recoveries(recoveries);
+        }
         self.sinks_mut().for_each(Outgoing::begin_session);
     }
 
@@ -124,18 +150,19 @@ impl Dispatch {
     }
 
     pub(super) fn name(&self, sink: SinkIndex) -> Option<String> {
-        self.sinks.get(usize::from(sink.0)).map(|outgoing| outgoing.name.clone())
+        self.sinks.get(usize::from(sink.0)).map(|dispatcher| dispatcher.name.clone())
     }
 
     pub(super) fn is_any_reachable(&self) -> bool {
-        self.sinks().any(|outgoing| !outgoing.is_away())
+        self.sinks().any(|dispatcher| !dispatcher.is_away())
     }
 
+    /// How many events are queued for any sink or in flight.
     pub(super) fn unsettled(&self) -> usize {
         self.sinks().map(Outgoing::unsettled).sum()
     }
 
-    /// Empties the mailboxes, and adds to `outcomes` what concerns other parts.
+    /// Handles the reports in all mailboxes, and adds the settled and rejected events to `outcomes`, for parking.
     pub(super) fn collect_reports(
         &mut self,
         router: &Router,
@@ -143,21 +170,22 @@ impl Dispatch {
         receipts: &mut Recorder,
         now: Now,
     ) {
-        for outgoing in &mut self.sinks {
-            outgoing.take_reports(router, outcomes, receipts, now, &mut self.jitter);
+        for dispatcher in &mut self.sinks {
+            dispatcher.take_reports(router, outcomes, receipts, now, &mut self.jitter);
         }
     }
 
-    /// Hands the sinks all that they may take. Returns when a backoff, batching or the rate limit next releases an event.
+    /// Hands each sink the events that it may send now. Returns the next time at which a backoff, adaptive batching or
+    /// the rate limit releases an event, if any of them delays one.
     pub(super) fn flush(&mut self, load: Load, now: Instant) -> Option<Instant> {
-        self.sinks_mut().for_each(|outgoing| outgoing.dispatch(load, now));
+        self.sinks_mut().for_each(|dispatcher| dispatcher.dispatch(load, now));
         self.sinks().filter_map(Outgoing::next_due).min()
     }
 
-    /// Updates the per-destination figures of the web UI, which are counted only while it is open.
+    /// Updates the per-destination statistics of the web UI, which are collected only while somebody has it open.
     pub(super) fn publish_traffic(&mut self, now: Instant) {
         if self.journal.is_watched() {
-            let traffic = self.sinks_mut().flat_map(|outgoing| outgoing.traffic(now)).collect();
+            let traffic = self.sinks_mut().flat_map(|dispatcher| dispatcher.traffic(now)).collect();
             self.journal.show_traffic(traffic);
         } else {
             self.sinks_mut().for_each(Outgoing::is_unwatched);

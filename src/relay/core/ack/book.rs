@@ -1,4 +1,6 @@
-//! Which events are settled: a bit for each, from the first that is not.
+//! Records which events are settled, with one bit per event, for the [`AckTracker`](super::AckTracker).
+//!
+//! The words before the oldest unsettled event are dropped, so memory is needed only from that event on.
 
 use std::collections::VecDeque;
 
@@ -8,14 +10,14 @@ const BITS: u64 = u64::BITS as u64;
 #[derive(Debug, Default)]
 pub(super) struct Book {
     next: u64,
-    /// The number of the first bit.
+    /// The number of the event that the lowest bit of the first word stands for.
     first: u64,
-    /// A bit that is set stands for a settled event. No word at the front has all bits set.
+    /// A bit that is set stands for a settled event. The first word never has all its bits set.
     words: VecDeque<u64>,
 }
 
 impl Book {
-    /// Takes in one more event, and gives its number.
+    /// Adds an unsettled event, and returns its number.
     pub(super) fn add(&mut self) -> u64 {
         let number = self.next;
         self.next += 1;
@@ -30,18 +32,23 @@ impl Book {
         self.next
     }
 
+    /// Records an event as settled. Does nothing if it already is, or if its number has not been assigned.
     pub(super) fn settle(&mut self, number: u64) {
+        if number >= self.next {
+            return;
+        }
         let Some(bit) = number.checked_sub(self.first) else { return };
         let word = usize::try_from(bit / BITS).ok().and_then(|index| self.words.get_mut(index));
-        let Some(word) = word.filter(|_| number < self.next) else { return };
+        let Some(word) = word else { return };
         *word |= 1 << (bit % BITS);
+
         while self.words.front() == Some(&u64::MAX) {
             self.words.pop_front();
             self.first += BITS;
         }
     }
 
-    /// The first event that is not settled.
+    /// The number of the oldest unsettled event, or `None` if all are settled.
     pub(super) fn oldest(&self) -> Option<u64> {
         let oldest = self.first + u64::from(self.words.front()?.trailing_ones());
         (oldest < self.next).then_some(oldest)

@@ -1,11 +1,14 @@
 //! Adaptive batching: decides when each partition's events go to the client (docs/internals/tuning.md).
 //!
 //! librdkafka sends one request per partition, and a request costs the broker far more than the events in it. This module
-//! alone depends on that, and can go once the client combines partitions (librdkafka issue 1700).
+//! alone depends on that, and can be removed once librdkafka combines several partitions in one request.
 //!
-//! Partitions share a budget of requests, and the one that has waited longest goes first. Within the budget nothing waits,
-//! and beyond it no partition waits past its deadline. On a full connection, a partition also waits for its previous request:
-//! the client serves its queue in no fair order.
+//! Partitions share a *budget*, which is a rate of requests, and the one that has waited longest goes first. The budget is
+//! measured in time: *credit* accrues as time passes, and each request costs a fixed interval. While there is credit, no
+//! partition waits. Without credit, a partition is *delayed*, but never past its deadline. If the connections already have
+//! the most requests in flight, a partition also waits for its previous request, because librdkafka's queue is not fair.
+//!
+//! The sink's dispatcher keeps the events themselves, and sends those whose partition is not delayed.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -15,18 +18,19 @@ use tokio::time::Instant;
 
 use crate::sink::{DeliveryId, Lane, MAX_IN_FLIGHT};
 
-/// The budget is one request in this time, with one producer.
+/// The credit that one request costs if there is a single producer. It allows 800 requests per second.
 const PER_REQUEST: Duration = Duration::from_micros(1250);
-/// Unused budget is kept for this long.
+/// The most unused credit that can accrue.
 const BURST: Duration = Duration::from_millis(20);
-/// Waiting partitions are released with the source's next events, or after this time.
+/// Delayed partitions are checked again when new events arrive, or at the latest after this time.
 const TICK: Duration = Duration::from_millis(10);
-/// An older request is stuck, and does not count as in flight.
+/// A request that is unanswered this long after its batch's deadline is stuck, and no longer counts as in flight.
 const STUCK: Duration = Duration::from_millis(250);
 
-/// What the rest of the relay knows about the load.
+/// How the relay is keeping up with its source, which determines whether events may be delayed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Load {
+    /// Events arrive soon after their commit, so latency matters.
     Live,
     /// The events are already late, so only throughput and cost matter.
     Backlog,
@@ -38,50 +42,56 @@ pub enum Load {
 #[derive(Clone, Copy, Debug)]
 struct PartitionBatch {
     lane: Lane,
+    /// The request counts as answered once this delivery is settled.
     first: DeliveryId,
+    /// The batch is released at this time even without credit.
     deadline: Instant,
 }
 
 #[derive(Debug)]
 pub struct Batching {
+    /// The longest time for which a partition may be delayed.
     max_delay: Duration,
-    /// The most requests in flight, and the budget, for all producers.
+    /// How many requests all producers together can have in flight.
     pipeline: usize,
+    /// The credit that one request costs with the current number of producers.
     per_request: Duration,
-    /// The waiting partitions by deadline.
+    /// The batches of the delayed partitions, earliest deadline first.
     queue: VecDeque<PartitionBatch>,
+    /// The lanes that have a batch in `queue`.
     held: HashSet<Lane>,
     in_flight: Vec<PartitionBatch>,
-    /// The budget is spent up to this time.
+    /// The credit is the time that has passed since this instant. `None` means full credit.
     spent_until: Option<Instant>,
     /// Events or acknowledgements have arrived since the last release.
     has_changed: bool,
+    /// When to check the delayed partitions again, or `None` if there are none.
     due: Option<Instant>,
 }
 
 impl Batching {
     pub fn new(max_delay: Duration) -> Self {
-        let (queue, held, in_flight) = Default::default();
         Self {
             max_delay,
             pipeline: MAX_IN_FLIGHT,
             per_request: PER_REQUEST,
-            queue,
-            held,
-            in_flight,
+            queue: VecDeque::new(),
+            held: HashSet::default(),
+            in_flight: Vec::new(),
             spent_until: None,
             has_changed: false,
             due: None,
         }
     }
 
-    /// Each further producer adds only a quarter of the budget, because it does not make requests cheaper for the broker.
+    /// Adapts the limits to the number of producers. Each producer after the first raises the request rate by only a
+    /// quarter of the base rate, because it does not make requests cheaper for the broker.
     pub fn scale(&mut self, producers: usize) {
         self.pipeline = MAX_IN_FLIGHT * producers;
         self.per_request = PER_REQUEST.div_f64(0.75 + 0.25 * producers as f64);
     }
 
-    /// Records an event for `lane`.
+    /// Records an event for `lane`, which is delayed from now until it is released.
     pub fn push(&mut self, lane: Lane, id: DeliveryId, now: Instant) {
         self.has_changed = true;
         if self.held.insert(lane) {
@@ -95,9 +105,13 @@ impl Batching {
 
     /// Forgets the requests that are no longer in flight.
     pub fn settle(&mut self, is_unsettled: impl Fn(DeliveryId) -> bool, now: Instant) {
-        let before = self.in_flight.len();
-        self.in_flight.retain(|it| now < it.deadline + STUCK && is_unsettled(it.first));
-        self.has_changed |= before >= self.pipeline && self.in_flight.len() < before;
+        let count_before = self.in_flight.len();
+        self.in_flight.retain(|batch| now < batch.deadline + STUCK && is_unsettled(batch.first));
+
+        let were_connections_full = count_before >= self.pipeline;
+        if were_connections_full && self.in_flight.len() < count_before {
+            self.has_changed = true;
+        }
     }
 
     pub fn holds(&self, lane: Lane) -> bool {
@@ -114,43 +128,49 @@ impl Batching {
         if self.queue.is_empty() {
             return true;
         }
-        let is_tick =
-            std::mem::take(&mut self.has_changed) || self.due.is_none_or(|due| due <= now);
-        if !is_tick && load != Load::Urgent {
+        let has_changed = std::mem::take(&mut self.has_changed);
+        let is_check_due = has_changed || self.due.is_none_or(|due| due <= now);
+        if !is_check_due && load != Load::Urgent {
             return false;
         }
-        let waiting = self.queue.len();
+
+        let delayed_before = self.queue.len();
+        let has_released_recently = self.spent_until.is_some_and(|at| now < at + self.max_delay);
+        let is_before_deadline = self.queue.front().is_some_and(|batch| now < batch.deadline);
         match load {
             Load::Live => self.release_within_budget(now),
-            Load::Backlog
-                if self.spent_until.is_some_and(|at| now < at + self.max_delay)
-                    && self.queue.front().is_some_and(|it| now < it.deadline) => {}
+            // A backlog is sent in the largest batches: all partitions together, once per `max_delay`.
+            Load::Backlog if has_released_recently && is_before_deadline => {}
             Load::Backlog | Load::Urgent => {
                 self.spent_until = Some(now);
                 self.queue.clear();
                 self.held.clear();
             }
         }
-        self.due = self.queue.front().map(|it| (now + TICK).min(it.deadline));
-        self.queue.len() < waiting
+        self.due = self.queue.front().map(|batch| (now + TICK).min(batch.deadline));
+        self.queue.len() < delayed_before
     }
 
-    /// The budget never goes into debt.
+    /// Releases the partitions for which there is credit, and those that have reached their deadline. The latter can use
+    /// up the credit, but never make it negative.
     fn release_within_budget(&mut self, now: Instant) {
         let mut credit =
             self.spent_until.map_or(BURST, |at| now.saturating_duration_since(at).min(BURST));
-        let Self { queue, held, in_flight, pipeline, per_request, .. } = self;
-        queue.retain(|batch| {
-            let is_busy =
-                || in_flight.len() >= *pipeline && in_flight.iter().any(|it| it.lane == batch.lane);
-            // A deadline that is this close would need a wakeup of its own.
-            let waits = batch.deadline > now + TICK / 2 && (credit < *per_request || is_busy());
-            if !waits {
-                credit = credit.saturating_sub(*per_request);
-                held.remove(&batch.lane);
-                in_flight.push(*batch);
+        self.queue.retain(|batch| {
+            let awaits_previous_request = || {
+                self.in_flight.len() >= self.pipeline
+                    && self.in_flight.iter().any(|request| request.lane == batch.lane)
+            };
+            // A batch that is close to its deadline is released early, which saves a wakeup just for that batch.
+            let can_wait = batch.deadline > now + TICK / 2;
+            let stays_delayed =
+                can_wait && (credit < self.per_request || awaits_previous_request());
+            if !stays_delayed {
+                credit = credit.saturating_sub(self.per_request);
+                self.held.remove(&batch.lane);
+                self.in_flight.push(*batch);
             }
-            waits
+            stays_delayed
         });
         self.spent_until = now.checked_sub(credit);
     }
@@ -162,7 +182,8 @@ mod tests {
 
     use super::*;
 
-    /// Every `every_ms` for a second, each partition gets an event. Returns the requests, and the longest wait in ms.
+    /// Gives each partition an event every `every_ms` for a second, and then runs for another second without events.
+    /// The broker answers immediately. Returns the number of requests, and the longest wait of an event in milliseconds.
     fn run(partitions: u64, every_ms: u64, max_delay_ms: u64, load: Load) -> (usize, u64) {
         let mut batching = Batching::new(Duration::from_millis(max_delay_ms));
         let start = Instant::now();
@@ -172,16 +193,18 @@ mod tests {
         for ms in 0..2000 {
             let now = start + Duration::from_millis(ms);
             let has_events = ms < 1000 && ms % every_ms == 0;
-            for lane in (0..partitions).map(Lane).filter(|_| has_events) {
-                batching.push(lane, DeliveryId(ms), now);
-                waiting.entry(lane).or_insert(ms);
+            if has_events {
+                for lane in (0..partitions).map(Lane) {
+                    batching.push(lane, DeliveryId(ms), now);
+                    waiting.entry(lane).or_insert(ms);
+                }
             }
             batching.settle(|_| false, now);
             if (has_events || batching.next_due().is_some_and(|due| due <= now))
                 && batching.release(load, now)
             {
                 for (_, since) in waiting.extract_if(|lane, _| !batching.holds(*lane)) {
-                    requests = requests + 1;
+                    requests += 1;
                     longest = longest.max(ms - since);
                 }
             }
@@ -192,12 +215,14 @@ mod tests {
 
     #[test]
     fn nothing_waits_within_the_budget() {
+        // Each event gets its own request: 3 partitions have 100 events each, and then 60 partitions have 10 each.
         assert_eq!(run(3, 10, 40, Load::Live), (300, 0));
         assert_eq!(run(60, 100, 40, Load::Backlog), (600, 0));
     }
 
     #[test]
     fn partitions_take_turns_beyond_the_budget() {
+        // 20 partitions get 4,000 events in a second. The budget may be exceeded by the initial credit and a last round.
         let budget = usize::try_from(1_000_000 / PER_REQUEST.as_micros()).unwrap();
         let (requests, longest) = run(20, 5, 500, Load::Live);
         assert!((budget..budget + 40).contains(&requests), "{requests}");
@@ -208,6 +233,7 @@ mod tests {
     fn on_a_full_connection_a_partition_waits_for_its_previous_request() {
         let mut batching = Batching::new(Duration::from_millis(40));
         let now = Instant::now();
+        // These requests fill the connection. Lane 3 may send twice, because the connection is not full at that point.
         for (id, lane) in (0..).zip([0, 1, 2, 3, 3, 4, 5].map(Lane)) {
             batching.push(lane, DeliveryId(id), now);
             assert!(batching.release(Load::Live, now));
@@ -216,6 +242,7 @@ mod tests {
         batching.push(Lane(1), DeliveryId(8), now);
         assert!(!batching.release(Load::Live, now));
 
+        // Lane 1 is released when its request is answered, and lane 0 only at its deadline.
         batching.settle(|id| id != DeliveryId(1), now);
         batching.release(Load::Live, now);
         assert!(batching.holds(Lane(0)) && !batching.holds(Lane(1)));
@@ -235,6 +262,8 @@ mod tests {
             }
             batching.in_flight.len()
         };
+        // With 100 partitions, the credit is the limit: it covers 16 requests, and five producers double that.
+        // With 2 partitions, the limit is 5 requests in flight per producer.
         assert_eq!(
             [released(1, 100), released(5, 100), released(1, 2), released(4, 2)],
             [16, 32, 5, 20]
@@ -244,8 +273,10 @@ mod tests {
     #[test]
     fn the_deadline_and_urgency_override_the_budget() {
         for (load, max_delay) in [(Load::Live, 0), (Load::Live, 33), (Load::Backlog, 33)] {
-            assert!((max_delay / 2..=max_delay).contains(&run(1000, 5, max_delay, load).1));
+            let (_, longest_wait) = run(1000, 5, max_delay, load);
+            assert!((max_delay / 2..=max_delay).contains(&longest_wait));
         }
-        assert_eq!(run(1000, 5, 40, Load::Urgent).1, 0);
+        let (_, longest_wait) = run(1000, 5, 40, Load::Urgent);
+        assert_eq!(longest_wait, 0);
     }
 }

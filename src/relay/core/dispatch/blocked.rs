@@ -1,7 +1,8 @@
-//! What one sink reports as blocked: destinations, or itself as a whole.
+//! Remembers which destinations a sink has reported as blocked, and whether it has reported itself as blocked.
 //!
-//! Only this remembers, compares and logs it: a sink reports it as often as it likes. What a broker gives back
-//! event by event is not here: it is among the [obstacles](crate::relay::core::queues).
+//! A sink may repeat such a report as often as it likes, because this module limits how often it is logged. The sink's
+//! dispatcher uses the list to find the events that must wait, and for the status. Failures of individual events are
+//! tracked in [`queues`](crate::relay::core::queues) instead.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,15 +14,16 @@ use crate::primitives::failure::{Class, Failure};
 use crate::primitives::log_limit::LogLimit;
 use crate::relay::report::state::{BlockedDestination, State};
 
-/// More blocked destinations than these are not listed in the status.
+/// The status lists at most this many blocked destinations per sink.
 const LISTED: usize = 100;
 /// While the same cause is reported again and again, it is logged this often.
 const LOG_EVERY: Duration = Duration::from_secs(60);
 
-/// The blocked destinations of one sink; `None` is the whole sink.
+/// The blocked destinations of one sink.
 #[derive(Debug)]
 pub struct Blocked {
     sink: String,
+    /// The key is the destination's name, or `None` for the whole sink.
     destinations: BTreeMap<Option<String>, Block>,
 }
 
@@ -36,17 +38,19 @@ impl Blocked {
         Self { sink, destinations: BTreeMap::new() }
     }
 
-    /// The destination is blocked. Replaces an earlier failure of the same one.
+    /// Records that a destination, or with `None` the whole sink, is blocked. This replaces its earlier failure.
     pub fn add(&mut self, destination: Option<String>, failure: Failure, now: Instant) {
         let name = destination.clone().unwrap_or_default();
         let block = self
             .destinations
             .entry(destination)
             .or_insert_with(|| Block { failure: failure.clone(), lines: LogLimit::new(LOG_EVERY) });
+
         if !is_same_cause(&block.failure, &failure) {
             block.lines = LogLimit::new(LOG_EVERY);
         }
-        if block.lines.admit(now).is_some() {
+        let may_log = block.lines.admit(now).is_some();
+        if may_log {
             let sink = &self.sink;
             let fix = failure.known_fix().unwrap_or("");
             warn!(sink, destination = name, %failure, fix, "blocked");
@@ -54,7 +58,7 @@ impl Blocked {
         block.failure = failure;
     }
 
-    /// The destination is free again.
+    /// Records that a destination, or with `None` the whole sink, is no longer blocked.
     pub fn remove(&mut self, destination: &Option<String>) {
         if self.destinations.remove(destination).is_some() {
             let name = destination.as_deref().unwrap_or("");
@@ -62,16 +66,16 @@ impl Blocked {
         }
     }
 
-    /// Why the sink as a whole takes nothing.
+    /// Why the whole sink is blocked, if it is.
     pub fn whole(&self) -> Option<&Failure> {
         self.destinations.get(&None).map(|block| &block.failure)
     }
 
-    /// Why this destination takes nothing, if only it does.
+    /// Why this destination is blocked, if it is. A failure of the whole sink is not considered.
     pub fn failure(&self, destination: &str) -> Option<&Failure> {
-        // The map's key has no borrowed form, and only few destinations are ever in it.
-        let of = |(name, _): &(&Option<String>, &Block)| name.as_deref() == Some(destination);
-        self.destinations.iter().find(of).map(|(_, block)| &block.failure)
+        // A lookup by key would have to allocate a `String`, and the map is small, so it is searched linearly.
+        let has_name = |(name, _): &(&Option<String>, &Block)| name.as_deref() == Some(destination);
+        self.destinations.iter().find(has_name).map(|(_, block)| &block.failure)
     }
 
     /// Why the whole sink is blocked, or else why one of its destinations is unavailable.
@@ -79,12 +83,14 @@ impl Blocked {
         self.unavailable().next().map(|(_, failure)| failure)
     }
 
-    /// The whole sink comes first.
+    /// Lists the whole sink (as `None`) if it is blocked, and then the destinations that are unavailable. It omits those
+    /// whose broker works but rejects their events.
     pub fn unavailable(&self) -> impl Iterator<Item = (Option<&String>, &Failure)> {
         let all = self.destinations.iter().map(|(name, block)| (name.as_ref(), &block.failure));
         all.filter(|(name, failure)| name.is_none() || failure.is_unavailability())
     }
 
+    /// Whether any individual destination is blocked.
     pub fn has_destinations(&self) -> bool {
         self.destinations.keys().any(Option::is_some)
     }
@@ -94,7 +100,7 @@ impl Blocked {
         self.whole().or_else(|| self.failure(destination)).map(Failure::to_string)
     }
 
-    /// The relay's state if the whole sink takes nothing.
+    /// The relay's state if the whole sink is blocked, and otherwise `None`.
     pub fn state(&self) -> Option<State> {
         let failure = self.whole()?;
         let reason = format!("sink `{}`: {failure}", self.sink);
@@ -105,7 +111,7 @@ impl Blocked {
         })
     }
 
-    /// The destinations for the status.
+    /// Lists the blocked destinations for the status.
     pub fn list(&self) -> Vec<BlockedDestination> {
         let listed = self.destinations.iter().take(LISTED).map(|(destination, block)| {
             BlockedDestination::new(destination.clone(), &block.failure)
@@ -114,7 +120,8 @@ impl Blocked {
     }
 }
 
-/// Texts differ in details (an event, a port), so they only count if there is no code.
+/// Whether two failures have the same class and error code. Messages differ in details such as an event ID or a port,
+/// so they are compared only if neither failure has a code.
 fn is_same_cause(one: &Failure, other: &Failure) -> bool {
     let is_same = match (one.peer_code(), other.peer_code()) {
         (None, None) => one.to_string() == other.to_string(),
@@ -127,7 +134,6 @@ fn is_same_cause(one: &Failure, other: &Failure) -> bool {
 mod tests {
     use super::*;
 
-    /// The sink has reported it.
     fn add(blocked: &mut Blocked, destination: Option<&str>, failure: Failure) {
         blocked.add(destination.map(str::to_owned), failure, Instant::now());
     }

@@ -1,8 +1,16 @@
 //! The circuit breakers of one sink: for itself, its destinations and its partitions.
 //!
-//! Only a key's first failure is evidence against its destination, and only a destination's first failure is evidence against
-//! the sink. An open breaker's queued events are [evicted](crate::relay::core::parking). Whatever finds a free request slot
-//! before that is a probe, and one success closes the breaker.
+//! The sink's dispatcher reports every outcome here. A breaker exists only from a failure until the next success:
+//!
+//! ```text
+//! (none) ── failure ──▶ Closed ── `failure_threshold` reached and `opens_at` passed ──▶ Open
+//!    ▲                    │                                                              │
+//!    └───── success ──────┴──────────────────────────────────────────────────────────────┘
+//! ```
+//!
+//! Only a key's first failure counts against its destination, and only a destination's first failure counts against the
+//! sink, so one bad key or destination cannot stop the others. [Parking](crate::relay::core::parking) takes the queued
+//! events of an open breaker away. An event that is sent before that happens tests whether the destination has recovered.
 
 use std::collections::{BTreeMap, HashSet};
 use std::hash::BuildHasher as _;
@@ -17,32 +25,46 @@ use crate::primitives::sabotage::{self, Fault};
 use crate::routing::RoutedEvent;
 use crate::sink::Lane;
 
-/// A breaker opens after this many failures, if nothing succeeds for [`OPEN_AFTER`]. A rate limiter fails many at once.
+/// A breaker opens after this many failures, if nothing succeeds for [`OPEN_AFTER`]. The count alone is not enough,
+/// because a healthy receiver with a rate limit fails many requests at once.
 const THRESHOLD: usize = 3;
 const OPEN_AFTER: Duration = Duration::from_secs(3);
-/// A longer `Retry-After` opens the breaker at once. A shorter one is backpressure.
+/// A `Retry-After` that is longer than this opens the breaker at once. A shorter one is only backpressure.
 const LONG_PAUSE: Duration = Duration::from_secs(10);
-/// A busy sink is not stalled between a new failure and its next acknowledgement.
+/// A failing sink counts as stalled only after this long without an acknowledgement. A busy sink would otherwise count
+/// as stalled between each failure and its next acknowledgement.
 const QUIET: Duration = Duration::from_secs(1);
-/// Retries are closer together than this, so a later failure is a new one.
+/// A failure that has not recurred for this long is forgotten. Every backoff between retries is shorter than this.
 const FORGET_AFTER: Duration = Duration::from_secs(300);
-/// Routing can produce any number of both.
+/// Limits the number of destination breakers, because routing can produce any number of destinations.
 const MAX_DESTINATIONS: usize = 4096;
+/// Limits the size of each generation of failed keys.
 const MAX_KEYS: usize = 100_000;
 
 #[derive(Debug, Default)]
 pub struct Breakers {
     name: String,
     threshold: usize,
-    /// Each exists from a failure until the next success.
+    /// The breaker of the whole sink.
     sink: Option<Breaker>,
+    /// The breakers of the destinations, by name.
     destinations: BTreeMap<String, Breaker>,
-    /// The sink opens these. Each has its topic, and the time of the last report.
-    partitions: BTreeMap<Lane, (String, Failure, Instant)>,
-    /// The keys whose last attempt failed, in two generations.
-    failed_keys: [HashSet<u64, FixedState>; 2],
+    /// The partitions that the sink has reported as hanging. Their breakers are open from the start.
+    partitions: BTreeMap<Lane, PartitionBreaker>,
+    /// The keys whose last attempt failed are kept in two generations, so that old ones can be dropped together.
+    recent_failed_keys: HashSet<u64, FixedState>,
+    older_failed_keys: HashSet<u64, FixedState>,
+    /// When the recent generation of failed keys was started.
     rotated_at: Option<Instant>,
+    /// When the sink last acknowledged an event.
     acknowledged_at: Option<Instant>,
+}
+
+#[derive(Debug)]
+struct PartitionBreaker {
+    topic: String,
+    failure: Failure,
+    last_reported_at: Instant,
 }
 
 #[derive(Debug)]
@@ -61,7 +83,8 @@ enum BreakerState {
 }
 
 impl Breakers {
-    /// With a lower `concurrency`, the threshold would take several timeouts to reach.
+    /// `concurrency` is the sink's limit on requests in flight, if it has one. A low limit reduces the failure threshold
+    /// to 2, because reaching the usual one would take several timeouts in a row.
     pub(super) fn new(name: String, concurrency: Option<usize>) -> Self {
         Self {
             name,
@@ -70,7 +93,7 @@ impl Breakers {
         }
     }
 
-    /// Records an unavailability. Returns whether it is the key's first.
+    /// Records that an event failed because its destination is unavailable. Returns whether it is its key's first failure.
     pub(super) fn on_failure(
         &mut self,
         event: &RoutedEvent,
@@ -79,19 +102,25 @@ impl Breakers {
     ) -> bool {
         let is_first = !self.has_failed(event);
         let name = event.destination.name();
-        self.failed_keys[0].insert(key(event));
+        self.recent_failed_keys.insert(key(event));
         if is_first {
             if !self.destinations.contains_key(&*name) {
                 self.on_unavailable(&name, failure, now);
-                self.sink.iter_mut().for_each(|it| it.count(failure, 1, now));
+                if let Some(sink_breaker) = &mut self.sink {
+                    sink_breaker.count(failure, 1, now);
+                }
             }
-            let weight = if failure.retry_after() > Some(LONG_PAUSE) { THRESHOLD } else { 1 };
-            self.destinations
-                .get_mut(&*name)
-                .into_iter()
-                .for_each(|it| it.count(failure, weight, now));
+            let has_long_retry_after =
+                failure.retry_after().is_some_and(|delay| delay > LONG_PAUSE);
+            let weight = if has_long_retry_after { THRESHOLD } else { 1 };
+            if let Some(breaker) = self.destinations.get_mut(&*name) {
+                breaker.count(failure, weight, now);
+            }
         }
-        self.destinations.get_mut(&*name).into_iter().for_each(|it| it.failed_at = now);
+
+        if let Some(breaker) = self.destinations.get_mut(&*name) {
+            breaker.failed_at = now;
+        }
         is_first
     }
 
@@ -102,19 +131,29 @@ impl Breakers {
             return;
         }
         if self.destinations.len() >= MAX_DESTINATIONS {
-            let mut room = 0..MAX_DESTINATIONS / 2;
-            self.destinations.retain(|_, it| it.is_open() && room.next().is_some());
+            // Keep only open breakers, and at most half of the limit.
+            let mut kept = 0;
+            self.destinations.retain(|_, breaker| {
+                let keep = breaker.is_open() && kept < MAX_DESTINATIONS / 2;
+                if keep {
+                    kept += 1;
+                }
+                keep
+            });
         }
-        let mut breaker = Breaker::new(failure, now + OPEN_AFTER, now);
-        // A timeout has already taken that long.
-        if failure.kind() == FailureKind::TimedOut {
-            breaker =
-                Breaker::new(failure, self.acknowledged_at.map_or(now, |it| it + OPEN_AFTER), now);
-        }
+
+        let opens_at = if failure.kind() == FailureKind::TimedOut {
+            // The request has already waited for its timeout, so `OPEN_AFTER` counts from the last acknowledgement.
+            self.acknowledged_at.map_or(now, |at| at + OPEN_AFTER)
+        } else {
+            now + OPEN_AFTER
+        };
+        let breaker = Breaker::new(failure, opens_at, now);
         self.sink.get_or_insert_with(|| Breaker { failure: failure.clone(), ..breaker });
         self.destinations.insert(name.to_owned(), breaker);
     }
 
+    /// Opens the breaker of a partition that the sink reports as hanging.
     pub(super) fn open_partition(
         &mut self,
         lane: Lane,
@@ -122,10 +161,11 @@ impl Breakers {
         failure: Failure,
         now: Instant,
     ) {
-        self.partitions.insert(lane, (topic, failure, now));
+        self.partitions.insert(lane, PartitionBreaker { topic, failure, last_reported_at: now });
     }
 
-    /// Returns the destination whose breaker this closes, or an empty name for the sink's.
+    /// Records an acknowledgement, which removes the breakers of the sink and of the event's partition and destination.
+    /// If one of them was open, returns the name of its destination, or an empty name for the whole sink.
     pub(super) fn on_success(
         &mut self,
         event: &RoutedEvent,
@@ -133,17 +173,23 @@ impl Breakers {
         now: Instant,
     ) -> Option<String> {
         self.acknowledged_at = Some(now);
-        let sink = self.sink.take().filter(Breaker::is_open).map(|_| String::new());
-        let partition = self.partitions.remove(&lane).map(|(topic, ..)| topic);
-        let closed = sink.or(partition).or(self.on_response(event))?;
+        let was_sink_open = self.sink.take().is_some_and(|breaker| breaker.is_open());
+        let closed_topic = self.partitions.remove(&lane).map(|breaker| breaker.topic);
+        let closed_destination = self.on_response(event);
+
+        let closed =
+            if was_sink_open { String::new() } else { closed_topic.or(closed_destination)? };
         info!(sink = self.name, destination = closed, "circuit breaker closed");
         Some(closed)
     }
 
-    /// The destination has accepted or rejected an event, so it is available. Returns its name if its breaker was open.
+    /// Records that the destination has accepted or rejected an event, and so is available. Removes its breaker, and
+    /// returns its name if that was open.
     pub(super) fn on_response(&mut self, event: &RoutedEvent) -> Option<String> {
-        for keys in self.failed_keys.iter_mut().filter(|it| !it.is_empty()) {
-            keys.remove(&key(event));
+        for keys in [&mut self.recent_failed_keys, &mut self.older_failed_keys] {
+            if !keys.is_empty() {
+                keys.remove(&key(event));
+            }
         }
         if self.destinations.is_empty() {
             return None;
@@ -152,20 +198,27 @@ impl Breakers {
         breaker.is_open().then_some(name)
     }
 
-    /// Opens the breakers that are due, and forgets old failures. Returns the names whose `Retry-After` has ended.
+    /// Opens the breakers that are due, and forgets old failures. Returns the names of the destinations whose
+    /// `Retry-After` has ended, with an empty name for the whole sink.
     pub fn advance(&mut self, now: Instant) -> Vec<String> {
-        let age = now - *self.rotated_at.get_or_insert(now);
-        if age >= FORGET_AFTER || self.failed_keys[0].len() >= MAX_KEYS {
-            let recent = Some(std::mem::take(&mut self.failed_keys[0]));
-            self.failed_keys[1] = recent.filter(|_| age < 2 * FORGET_AFTER).unwrap_or_default();
+        let generation_age = now - *self.rotated_at.get_or_insert(now);
+        if generation_age >= FORGET_AFTER || self.recent_failed_keys.len() >= MAX_KEYS {
+            let recent = std::mem::take(&mut self.recent_failed_keys);
+            // After a long time without a call, even the recent generation has expired.
+            self.older_failed_keys =
+                if generation_age < 2 * FORGET_AFTER { recent } else { HashSet::default() };
             self.rotated_at = Some(now);
         }
-        self.destinations
-            .retain(|_, it| now < it.paused_until.unwrap_or(it.failed_at) + FORGET_AFTER);
-        self.partitions.retain(|_, (.., at)| now < *at + FORGET_AFTER);
+        self.destinations.retain(|_, breaker| {
+            now < breaker.paused_until.unwrap_or(breaker.failed_at) + FORGET_AFTER
+        });
+        self.partitions.retain(|_, breaker| now < breaker.last_reported_at + FORGET_AFTER);
+
         let mut resumed = Vec::new();
-        let destinations = self.destinations.iter_mut().map(|(name, it)| (name.as_str(), it));
-        for (destination, breaker) in destinations.chain(self.sink.as_mut().map(|it| ("", it))) {
+        let destinations =
+            self.destinations.iter_mut().map(|(name, breaker)| (name.as_str(), breaker));
+        let whole_sink = self.sink.as_mut().map(|breaker| ("", breaker));
+        for (destination, breaker) in destinations.chain(whole_sink) {
             if let BreakerState::Closed { failures, opens_at } = breaker.state
                 && failures >= self.threshold
                 && now >= opens_at
@@ -184,8 +237,10 @@ impl Breakers {
         resumed
     }
 
+    /// Whether the last attempt for this event's key has failed.
     pub fn has_failed(&self, event: &RoutedEvent) -> bool {
-        self.failed_keys.iter().any(|it| !it.is_empty() && it.contains(&key(event)))
+        let generations = [&self.recent_failed_keys, &self.older_failed_keys];
+        generations.iter().any(|keys| !keys.is_empty() && keys.contains(&key(event)))
     }
 
     /// Whether nothing was acknowledged since a destination began to fail. An earlier acknowledgement proves nothing,
@@ -194,37 +249,47 @@ impl Breakers {
         self.sink.is_some() && self.acknowledged_at.is_none_or(|at| now >= at + QUIET)
     }
 
+    /// Whether the destination or one of its partitions has a breaker, even one that is still closed.
     pub(super) fn is_failing(&self, destination: &str) -> bool {
         self.destinations.contains_key(destination)
-            || self.partitions.values().any(|(topic, ..)| topic == destination)
+            || self.partitions.values().any(|breaker| breaker.topic == destination)
     }
 
     pub fn acknowledged_at(&self) -> Option<Instant> {
         self.acknowledged_at
     }
 
-    /// The sink's last acknowledgement, unless the event's breaker is open.
+    /// When the sink last acknowledged anything. Returns `None` if the breaker of the sink or the event's destination is open.
     pub fn healthy_at(&self, event: &RoutedEvent) -> Option<Instant> {
-        self.acknowledged_at.filter(|_| self.why_open(event, None).is_none())
+        let acknowledged_at = self.acknowledged_at?;
+        if self.why_open(event, None).is_some() {
+            return None;
+        }
+        Some(acknowledged_at)
     }
 
     pub fn is_any_open(&self) -> bool {
         self.open().next().is_some()
     }
 
-    /// `None` names the sink.
+    /// Lists the destination and the failure of each open breaker. The destination is `None` for the whole sink.
     pub(super) fn open(&self) -> impl Iterator<Item = (Option<&String>, &Failure)> {
-        let destinations = self.destinations.iter().map(|(name, it)| (Some(name), it));
-        let all = self.sink.iter().map(|it| (None, it)).chain(destinations);
-        let partitions = self.partitions.values().map(|(topic, failure, _)| (Some(topic), failure));
-        all.filter(|(_, it)| it.is_open()).map(|(name, it)| (name, &it.failure)).chain(partitions)
+        let whole_sink = self.sink.iter().map(|breaker| (None, breaker));
+        let destinations = self.destinations.iter().map(|(name, breaker)| (Some(name), breaker));
+        let open = whole_sink.chain(destinations).filter(|(_, breaker)| breaker.is_open());
+        let partitions =
+            self.partitions.values().map(|breaker| (Some(&breaker.topic), &breaker.failure));
+        open.map(|(name, breaker)| (name, &breaker.failure)).chain(partitions)
     }
 
+    /// The failure of the first open breaker among those of the event's destination, the sink and, if given, the `lane`.
     pub fn why_open(&self, event: &RoutedEvent, lane: Option<Lane>) -> Option<&Failure> {
-        let mut breakers =
-            self.destinations.get(&*event.destination.name()).into_iter().chain(&self.sink);
-        let of_partition = || Some(&self.partitions.get(&lane?)?.1);
-        breakers.find(|it| it.is_open()).map(|it| &it.failure).or_else(of_partition)
+        let destination_breaker = self.destinations.get(&*event.destination.name());
+        let mut breakers = destination_breaker.into_iter().chain(&self.sink);
+        if let Some(open) = breakers.find(|breaker| breaker.is_open()) {
+            return Some(&open.failure);
+        }
+        self.partitions.get(&lane?).map(|breaker| &breaker.failure)
     }
 }
 
@@ -238,12 +303,18 @@ impl Breaker {
         self.state == BreakerState::Open
     }
 
+    /// Adds `weight` failures to the count, and applies the failure's `Retry-After`.
     fn count(&mut self, failure: &Failure, weight: usize, now: Instant) {
         self.failure = failure.clone();
-        self.paused_until = self.paused_until.max(failure.retry_after().map(|it| now + it));
+        if let Some(delay) = failure.retry_after() {
+            let until = now + delay;
+            self.paused_until = Some(self.paused_until.unwrap_or(until).max(until));
+        }
+
         let BreakerState::Closed { failures, opens_at } = &mut self.state else { return };
         match failure.retry_after() {
             Some(pause) if pause > LONG_PAUSE => *opens_at = now,
+            // Nothing can succeed during a short `Retry-After`, so that time does not count towards opening.
             Some(pause) if *failures == 0 => *opens_at += pause,
             _ => {}
         }
@@ -251,6 +322,7 @@ impl Breaker {
     }
 }
 
+/// The hash of the event's ordering key, or of its ID if it has no key.
 fn key(event: &RoutedEvent) -> u64 {
     event.ordering_key.unwrap_or_else(|| FixedState::default().hash_one(&event.id))
 }

@@ -1,6 +1,8 @@
-//! An adaptive limit on requests: additive increase, multiplicative decrease.
+//! Adapts a limit on requests to the receiver's capacity, by additive increase and multiplicative decrease.
 //!
-//! One request at a time is still too much for a nearby rate limiter, so at its floor the limit spaces requests instead.
+//! [`slots`](super::slots) keeps one limit per sink and one per destination. An overload halves the number of requests in
+//! flight, down to a floor. With a short round trip, even one request at a time can exceed the receiver's rate limit. At
+//! the floor, further overloads therefore add *spacing*, a minimum time between the starts of two requests.
 
 use std::time::Duration;
 
@@ -8,41 +10,47 @@ use tokio::time::Instant;
 
 use crate::primitives::failure::{Failure, FailureKind};
 
-/// This many successes add one request in flight.
+/// The limit is counted in *steps*. Each success adds one step, and this many steps allow one more request in flight.
 const STEPS: usize = 4;
-/// Four successes undo one failure, so a rate limiter rejects a fifth of the requests, and fewer random failures than that
-/// add no spacing.
+/// An overload at the floor multiplies the spacing by this factor.
 const SLOWDOWN: f64 = 1.1;
+/// A success multiplies the spacing by this factor, so about four successes undo one failure. The rate therefore settles
+/// where a rate limiter rejects a fifth of the requests, and rarer random failures build up no spacing.
 const SPEEDUP: f64 = 0.975;
-/// Added to the spacing while it is scaled, so that it can leave and reach zero.
+/// This is added to the spacing before it is multiplied, and subtracted afterwards. Multiplication alone could neither
+/// raise a spacing of zero nor bring one back to zero.
 const OFFSET: Duration = Duration::from_millis(5);
-/// From here, full speed returns within 8 s.
+/// Caps the spacing, so that successes bring it back to zero within 8 s.
 const MAX_SPACING: Duration = Duration::from_millis(200);
 
 #[derive(Debug)]
 pub(super) struct AdaptiveLimit {
-    /// In steps.
+    /// The current limit on requests in flight, which stays between the floor and the ceiling.
     current: usize,
     floor: usize,
     ceiling: usize,
     spacing: Duration,
+    /// The earliest start of the next request that the spacing allows.
     next_start: Option<Instant>,
+    /// The end of the receiver's `Retry-After`.
     paused_until: Option<Instant>,
 }
 
 impl AdaptiveLimit {
+    /// Creates a limit that varies between `floor` and `ceiling` requests in flight, and starts at `ceiling`.
     pub(super) fn new(floor: usize, ceiling: usize) -> Self {
-        let [floor, ceiling] = [floor.min(ceiling), ceiling].map(|it| it.saturating_mul(STEPS));
+        let ceiling_steps = ceiling.saturating_mul(STEPS);
         Self {
-            current: ceiling,
-            floor,
-            ceiling,
+            current: ceiling_steps,
+            floor: floor.min(ceiling).saturating_mul(STEPS),
+            ceiling: ceiling_steps,
             spacing: Duration::ZERO,
             next_start: None,
             paused_until: None,
         }
     }
 
+    /// How many requests may be in flight.
     pub(super) fn concurrency(&self) -> usize {
         self.current / STEPS
     }
@@ -51,9 +59,10 @@ impl AdaptiveLimit {
         self.current < self.ceiling || !self.spacing.is_zero()
     }
 
-    /// When the next request may start, if not now.
+    /// When the next request may start, or `None` if it may start now.
     pub(super) fn delayed_until(&self, now: Instant) -> Option<Instant> {
-        self.next_start.max(self.paused_until).filter(|it| *it > now)
+        let earliest_start = self.next_start.unwrap_or(now).max(self.paused_until.unwrap_or(now));
+        (earliest_start > now).then_some(earliest_start)
     }
 
     pub(super) fn on_start(&mut self, now: Instant) {
@@ -68,17 +77,22 @@ impl AdaptiveLimit {
         }
     }
 
+    /// Halves the limit. If that is already at its floor, any failure but a timeout increases the spacing.
     pub(super) fn on_overload(&mut self, failure: &Failure, now: Instant) {
         if self.current == self.floor && failure.kind() != FailureKind::TimedOut {
             self.scale_spacing(SLOWDOWN);
-            // A rejected request has used none of the receiver's quota.
+            // A rejected request has used none of the receiver's quota, so the next one waits only a quarter as long.
             self.next_start = Some(now + self.spacing / 4);
         }
         self.current = self.floor.max(self.current / 2);
     }
 
+    /// Delays all requests until the failure's `Retry-After` ends, if it has one. An existing delay is never shortened.
     pub(super) fn pause(&mut self, failure: &Failure, now: Instant) {
-        self.paused_until = self.paused_until.max(failure.retry_after().map(|it| now + it));
+        if let Some(delay) = failure.retry_after() {
+            let until = now + delay;
+            self.paused_until = Some(self.paused_until.unwrap_or(until).max(until));
+        }
     }
 
     pub(super) fn reset(&mut self) {
@@ -95,7 +109,8 @@ impl AdaptiveLimit {
 mod tests {
     use super::*;
 
-    /// The requests and seconds for 1,000 events, with a round trip of 1 ms. `accepts` takes the time in milliseconds.
+    /// Delivers 1,000 events with a round trip of 1 ms, and returns how many requests and whole seconds that took.
+    /// `accepts` gets the time of a request in milliseconds, and says whether the receiver accepts it.
     fn deliver(mut accepts: impl FnMut(u64) -> bool) -> (u64, u64) {
         let mut limit = AdaptiveLimit::new(1, 32);
         let start = Instant::now();
@@ -105,7 +120,10 @@ mod tests {
         while delivered < 1000 {
             millis += 1;
             let now = start + Duration::from_millis(millis);
-            for _ in 0..limit.delayed_until(now).map_or(limit.concurrency(), |_| 0) {
+            if limit.delayed_until(now).is_some() {
+                continue;
+            }
+            for _ in 0..limit.concurrency() {
                 limit.on_start(now);
                 requests += 1;
                 if accepts(millis) {
@@ -121,11 +139,16 @@ mod tests {
 
     #[test]
     fn it_finds_the_rate_of_a_limiter() {
+        // The receiver accepts one request per 50 ms on average, so the optimum is 1,000 requests in 50 s.
         for burst in [1, 20] {
             let mut accepted: Vec<u64> = Vec::new();
             let (requests, seconds) = deliver(|now| {
                 accepted.retain(|at| now < at + 50 * burst);
-                ((accepted.len() as u64) < burst).then(|| accepted.push(now)).is_some()
+                let has_quota = (accepted.len() as u64) < burst;
+                if has_quota {
+                    accepted.push(now);
+                }
+                has_quota
             });
             assert!(requests < 1400 && seconds < 70, "{burst}: {requests} in {seconds} s");
         }
@@ -134,6 +157,8 @@ mod tests {
     #[test]
     fn occasional_failures_add_no_spacing() {
         let mut requests = 0..;
-        assert_eq!(deliver(|_| requests.next().unwrap() % 10 > 0).1, 0);
+        let all_but_every_tenth = |_| requests.next().unwrap() % 10 > 0;
+        let (_, seconds) = deliver(all_but_every_tenth);
+        assert_eq!(seconds, 0);
     }
 }
