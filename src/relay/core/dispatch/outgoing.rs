@@ -1,4 +1,15 @@
-//! One sink as the relay sees it: the events on their way to it, and what it reports.
+//! Queues the events of one sink, and decides when each is handed to the sink's client.
+//!
+//! ```text
+//! push ─▶ lane (`order`) ─▶ adaptive batching (Kafka) or request slots (HTTP, NATS) ─▶ rate limit ─▶ sink
+//! ```
+//!
+//! An event that is queued here or in flight is a *delivery*. Within a lane, deliveries are sent in the order in which they
+//! were pushed. Parking takes unsent events back when they must wait, and later pushes them again as *retries*. A *probe*
+//! is an event that is sent to test whether a failing key or destination has recovered. An event is *in doubt* if it was
+//! transmitted and has no outcome, so that the broker may or may not have it.
+//!
+//! [`reports`] handles the sink's answers, and [`status`] describes the sink to operators.
 
 mod reports;
 mod status;
@@ -28,10 +39,10 @@ use crate::relay::report::board::Board;
 use crate::routing::{Destination, RouteIndex, RoutedEvent, SinkIndex};
 use crate::sink::{DeliveryId, Lane, Lanes, Mailbox, Pace, Report, Sink};
 
-/// A queue that stays full may refuse a thousand aggregates at once.
+/// Limits how often rejections are logged, because a full broker queue can reject a thousand keys at once.
 const REFUSALS_EVERY: Duration = Duration::from_secs(1);
 
-/// A sink and what the relay keeps for it. It outlives a session of the source.
+/// A sink with its queued events, limits and circuit breakers. It outlives a session.
 #[derive(Debug)]
 pub struct Outgoing {
     pub index: SinkIndex,
@@ -40,30 +51,31 @@ pub struct Outgoing {
     pub metrics: SinkMetrics,
     mailbox: Mailbox,
     reports: Vec<Report>,
+    /// All deliveries, in their lanes.
     order: Order<Unsettled>,
-    /// The sink took less than it was given, and has not reported since that it has room.
+    /// The sink had no room for an event, and has not reported since that it has room again.
     is_full: bool,
-    /// `max_rate`.
+    /// Enforces the setting `max_rate`, if it is set.
     rate: Option<Rate>,
-    /// The rate holds something back.
+    /// The rate limiter is delaying an event.
     is_limited: bool,
     batching: Option<Batching>,
     blocked: Blocked,
     pub breakers: Breakers,
-    /// For a sink with one request per event. It has the deliveries that `order` has released.
+    /// Schedules the deliveries that `order` has released. It is `None` unless the sink makes one request per event.
     slots: Option<RequestSlots>,
-    /// For repeated retries within a lane.
+    /// Limits how often events that keep failing are retried within their lane.
     budget: RetryBudget,
-    /// Since when its events have filled most of the window.
+    /// Since when this sink's events have filled most of the window, if they do.
     saturated_since: Option<Instant>,
     /// Events that this process has transmitted without learning the outcome.
     pub(in crate::relay::core) doubts: Doubts,
-    /// The deliveries that the next reset does not leave in doubt.
+    /// The deliveries that the sink has reported as never reaching the broker. They are not in doubt when it resets.
     withdrawn: HashSet<DeliveryId>,
-    /// Its events were taken since it was away, and it still is.
+    /// [`Self::evict_all`] has been called since the sink became unreachable, and it still is unreachable.
     is_emptied: bool,
-    /// Lines about events that were refused and are sent again.
     refusals: LogLimit,
+    /// Records OpenTelemetry spans, if they are enabled.
     pub(super) spans: Option<SinkSpans>,
     board: Board,
 }
@@ -75,8 +87,8 @@ impl Outgoing {
         sink: Sink,
         mailbox: Mailbox,
         metrics: SinkMetrics,
-        rate: Option<Rate>,
-        board: Board,
+        rate_limiter: Option<Rate>,
+        traffic_statistics: Board,
     ) -> Self {
         Self {
             order: Order::new(sink.lanes()),
@@ -94,55 +106,63 @@ impl Outgoing {
             mailbox,
             reports: Vec::new(),
             is_full: false,
-            rate,
+            rate: rate_limiter,
             is_limited: false,
             batching: None,
             spans: None,
             is_emptied: false,
             refusals: LogLimit::new(REFUSALS_EVERY),
-            board,
+            board: traffic_statistics,
         }
     }
 
-    /// A rate limit already batches, and would starve the last lanes if events were grouped by lane.
+    /// Enables adaptive batching, unless the sink has a rate limit. A rate limit already sends events in bursts, and
+    /// would starve the last lanes if events were grouped by lane.
     pub fn batch_adaptively(&mut self, max_delay: Duration) {
         self.batching = self.rate.is_none().then(|| Batching::new(max_delay));
     }
 
-    /// A new session: no event of an earlier one is sent any more, and reports about them are ignored.
+    /// Forgets the events of the previous session, so that they are not sent and reports about them are ignored.
     pub fn begin_session(&mut self) {
         self.doubt_in_flight();
         self.order.clear();
         self.prune_slots();
     }
 
-    /// Takes the next event.
-    pub fn push(&mut self, event: Unsettled, now: Instant) {
-        let (lane, is_open) = self.sink.lane(&event.event);
-        self.metrics.resent.inc_by(event.was_rejected().into());
-        let id = self.order.push(event, lane, is_open, now);
-        self.batching.iter_mut().for_each(|it| it.push(lane, id, now));
+    /// Queues an event at the end of its lane.
+    pub fn push(&mut self, unsettled: Unsettled, now: Instant) {
+        let (lane, is_open) = self.sink.lane(&unsettled.event);
+        if unsettled.was_rejected() {
+            self.metrics.resent.inc();
+        }
+        let id = self.order.push(unsettled, lane, is_open, now);
+        if let Some(batching) = &mut self.batching {
+            batching.push(lane, id, now);
+        }
     }
 
-    /// Takes out what is not with the sink and has to wait: what `waits` says it of, and what is for a destination that
-    /// takes nothing; the latter with the reason.
+    /// Removes and returns the unsent events that have to wait. Those that `must_wait` selects come without a failure.
+    /// The others are for a blocked destination, and come with its failure.
     pub fn take_waiting(
         &mut self,
-        waits: impl Fn(&Unsettled) -> bool,
+        must_wait: impl Fn(&Unsettled) -> bool,
         now: Instant,
     ) -> Vec<(Unsettled, Option<Failure>)> {
         let Self { order, blocked, .. } = self;
-        let is_stuck = |event: &Unsettled, is_closed| {
-            let destination = event.event.destination.name();
-            is_closed && blocked.failure(&destination).is_some()
+        let is_blocked = |unsettled: &Unsettled, is_lane_closed| {
+            let destination = unsettled.event.destination.name();
+            is_lane_closed && blocked.failure(&destination).is_some()
         };
-        let taken =
-            order.take_if(now, |event, is_closed| waits(event) || is_stuck(event, is_closed));
-        let with_reason = |event: Unsettled| {
-            let reason =
-                blocked.failure(&event.event.destination.name()).filter(|_| !waits(&event));
-            let reason = reason.cloned();
-            (event, reason)
+        let taken = order.take_if(now, |unsettled, is_lane_closed| {
+            must_wait(unsettled) || is_blocked(unsettled, is_lane_closed)
+        });
+
+        let with_reason = |unsettled: Unsettled| {
+            let reason = match blocked.failure(&unsettled.event.destination.name()) {
+                Some(failure) if !must_wait(&unsettled) => Some(failure.clone()),
+                _ => None,
+            };
+            (unsettled, reason)
         };
         let taken: Vec<_> = taken.into_iter().map(with_reason).collect();
         if !taken.is_empty() {
@@ -151,7 +171,8 @@ impl Outgoing {
         taken
     }
 
-    /// The same for everything, since the sink as a whole takes nothing, for the reason that is given.
+    /// If the sink is unreachable, removes all unsent events and returns them with the sink's failure. The client is
+    /// told to withdraw the events in flight, which a later call then returns.
     pub fn take_all(&mut self, now: Instant) -> Option<(Vec<Unsettled>, Failure)> {
         let failure = self.blocked.whole()?.clone();
         self.sink.give_back();
@@ -161,7 +182,7 @@ impl Outgoing {
         Some((events, failure))
     }
 
-    /// Takes out the unsent events of open breakers, each with the reason.
+    /// Removes and returns the unsent events whose circuit breaker is open, each with its failure, unless `stays` selects them.
     pub fn evict(
         &mut self,
         mut stays: impl FnMut(&Unsettled) -> bool,
@@ -171,31 +192,44 @@ impl Outgoing {
         if !self.is_full {
             self.fill_slots(now);
         }
+
         let mut reasons = Vec::new();
-        let events = self.order.take_if(now, |it, _| {
-            let reason = self.breakers.why_open(&it.event, Some(self.sink.lane(&it.event).0));
-            reason.filter(|_| !stays(it)).map(|reason| reasons.push(reason.clone())).is_some()
+        let events = self.order.take_if(now, |unsettled, _| {
+            let (lane, _) = self.sink.lane(&unsettled.event);
+            let Some(reason) = self.breakers.why_open(&unsettled.event, Some(lane)) else {
+                return false;
+            };
+            if stays(unsettled) {
+                return false;
+            }
+            reasons.push(reason.clone());
+            true
         });
         self.prune_slots();
         events.into_iter().zip(reasons).collect()
     }
 
-    /// `None` unless the sink makes one request per event.
+    /// How many parallel requests the destination is known to accept. It is `None` unless the sink makes one request per event.
     pub fn concurrency(&self, destination: &Destination) -> Option<usize> {
         self.slots.as_ref().map(|it| it.concurrency(destination))
     }
 
+    /// Removes the deliveries that have left `order` from the queues of the request slots.
     fn prune_slots(&mut self) {
-        self.slots.iter_mut().for_each(|it| it.retain(|id| self.order.get(*id).is_some()));
+        if let Some(slots) = &mut self.slots {
+            slots.retain(|id| self.order.get(*id).is_some());
+        }
     }
 
-    /// An operator has fixed something.
+    /// Ends the sink's backoffs and resets its adaptive limits, because an operator has requested a retry.
     pub fn end_backoffs(&mut self) {
         self.sink.hurry();
-        self.slots.iter_mut().for_each(RequestSlots::reset_limits);
+        if let Some(slots) = &mut self.slots {
+            slots.reset_limits();
+        }
     }
 
-    /// Withdraws retries from the client of an unreachable broker. They stay queued here.
+    /// If the sink is unreachable and has a retry in flight, withdraws all events from its client. They stay queued here.
     pub fn withdraw_retries(&mut self) {
         if self.is_away() && self.order.is_any_out(|event| event.origin.retry().is_some()) {
             self.sink.give_back();
@@ -209,9 +243,10 @@ impl Outgoing {
         now: Instant,
     ) -> Vec<Unsettled> {
         let mut cancelled = Vec::new();
-        // From the last, so that none of them moves up in its lane.
+        let is_acknowledged = false;
+        // The newest is removed first, so that no removal releases another cancelled event in the same lane.
         for id in self.order.find(is_cancelled).into_iter().rev() {
-            let Some(delivery) = self.order.settle(id, false, now) else { continue };
+            let Some(delivery) = self.order.settle(id, is_acknowledged, now) else { continue };
             if delivery.is_in_flight() {
                 self.doubts.add(&delivery.event);
             }
@@ -221,38 +256,39 @@ impl Outgoing {
         cancelled
     }
 
-    /// Whether an event is on its way to this destination.
+    /// Whether an event is in flight to this destination.
     pub fn has_out(&self, destination: &Destination) -> bool {
-        self.order.is_any_out(|event| event.event.destination == *destination)
+        self.order.is_any_out(|unsettled| unsettled.event.destination == *destination)
     }
 
-    /// Whether it has events that nothing is known to stop. One that was refused before is no sign of that.
+    /// Whether the sink has a new or resent event whose destination is not blocked. Retries and probes do not count,
+    /// because they are likely to fail again.
     pub fn is_moving(&self) -> bool {
-        let may_go = |event: &Unsettled| {
-            let destination = event.event.destination.name();
-            matches!(event.origin, Origin::Live { .. } | Origin::Resent { .. })
+        let is_deliverable = |unsettled: &Unsettled| {
+            let destination = unsettled.event.destination.name();
+            matches!(unsettled.origin, Origin::Live { .. } | Origin::Resent { .. })
                 && self.blocked.reason(&destination).is_none()
         };
-        self.order.events().any(may_go)
+        self.order.events().any(is_deliverable)
     }
 
     /// Whether all its events are for open breakers, so that no acknowledgement is expected.
     pub fn has_only_probes(&self) -> bool {
-        self.events().all(|it| self.breakers.why_open(it, None).is_some())
+        let lane = None; // The breakers of single partitions are ignored.
+        self.events().all(|event| self.breakers.why_open(event, lane).is_some())
     }
 
-    /// Whether a destination of the sink takes nothing.
     pub fn has_blocked(&self) -> bool {
         self.blocked.has_destinations()
     }
 
-    /// Whether its events were taken since it was away, and it still is. Those that were on their way come back only
-    /// now, and would hold the position up.
+    /// Whether [`Self::evict_all`] has been called during the sink's current outage. It must then be called again,
+    /// because the events that were in flight return to their lanes later, and would hold back the confirmed position.
     pub fn is_emptied(&self) -> bool {
         self.is_emptied
     }
 
-    /// Whether the sink as a whole takes nothing.
+    /// Whether the sink has reported itself as blocked for all destinations.
     pub fn is_away(&self) -> bool {
         self.blocked.whole().is_some()
     }
@@ -269,18 +305,24 @@ impl Outgoing {
 
     /// Whether the broker is unreachable, or a circuit breaker is open for the sink or this destination.
     pub fn is_down_for(&self, destination: &str) -> bool {
+        // The breaker of the whole sink has no destination name.
         let mut open_breakers = self.breakers.open();
         self.is_away() || open_breakers.any(|(name, _)| name.is_none_or(|name| name == destination))
     }
 
-    /// What the sink itself reports as unavailable.
+    /// The failure with which the sink has reported itself, or else one of its destinations, as unavailable.
     pub fn unavailability(&self) -> Option<&Failure> {
         self.blocked.unavailability()
     }
 
-    /// The part of the event's destination that can fail on its own, if there are such parts.
+    /// The lane of the event's Kafka partition, which can fail on its own. It is `None` for other sinks.
     pub fn partition(&mut self, event: &RoutedEvent) -> Option<Lane> {
-        (self.sink.lanes() == Lanes::SlowStart).then(|| self.sink.lane(event).0)
+        // Only Kafka, whose lanes are partitions, uses slow start.
+        if self.sink.lanes() != Lanes::SlowStart {
+            return None;
+        }
+        let (lane, _) = self.sink.lane(event);
+        Some(lane)
     }
 
     /// The events that are queued for the sink or in flight.
@@ -288,62 +330,72 @@ impl Outgoing {
         self.order.events().map(|it| &it.event)
     }
 
+    /// Lists where each delivery came from, such as the source, the store or a resend.
     pub fn origins(&self) -> impl Iterator<Item = Origin> {
         self.order.events().map(|it| it.origin)
     }
 
-    /// Outstanding probes of the lookahead.
+    /// How many probes of the lookahead are queued or in flight.
     pub fn probes(&self) -> usize {
         self.origins().filter(|it| *it == Origin::Probe).count()
     }
 
-    /// Whether it has a dead letter that is not stored.
+    /// Whether a dead letter that exists only in memory is queued or in flight.
     pub fn has_letters(&self) -> bool {
-        self.order
-            .events()
-            .any(|it| it.event.route == RouteIndex::DEAD_LETTER && it.origin.number().is_some())
+        self.order.events().any(|unsettled| {
+            let is_from_source = unsettled.origin.number().is_some();
+            unsettled.event.route == RouteIndex::DEAD_LETTER && is_from_source
+        })
     }
 
-    /// When something that came back, or that batching or the rate holds back, may be handed over.
+    /// The earliest time at which a delayed event may be sent, or `None` if no event waits for a timer.
     pub fn next_due(&self) -> Option<Instant> {
-        let limited = self.rate.as_ref().filter(|_| self.is_limited).map(Rate::due);
-        self.order
-            .next_due()
-            .into_iter()
-            .chain(limited)
-            .chain(self.slots.as_ref().filter(|_| !self.is_full).and_then(RequestSlots::next_due))
-            .chain(self.batching.as_ref().and_then(Batching::next_due))
-            .min()
+        let backoff_due = self.order.next_due();
+        let rate_due = if self.is_limited { self.rate.as_ref().map(Rate::due) } else { None };
+        let slot_due =
+            if self.is_full { None } else { self.slots.as_ref().and_then(RequestSlots::next_due) };
+        let batch_due = self.batching.as_ref().and_then(Batching::next_due);
+        [backoff_due, rate_due, slot_due, batch_due].into_iter().flatten().min()
     }
 
     pub fn unsettled(&self) -> usize {
         self.order.unsettled()
     }
 
-    /// Hands over all that may be, as far as the sink has room.
+    /// Hands the sink every event that may be sent now, as far as it has room.
     pub fn dispatch(&mut self, load: Load, now: Instant) {
         self.order.wake(now);
+        // Report how many rejections were left out of the log.
         if let Some(events) = self.refusals.rest(now) {
             warn!(sink = self.name, events, "more events were rejected and will be retried");
         }
-        self.is_limited &= self.is_full;
-        // A sink that looks for a rejected event gets one at a time anyway.
+        if !self.is_full {
+            // `enqueue` sets this again if the rate limit still delays an event.
+            self.is_limited = false;
+        }
+
+        // While the sink sends events one by one to find out which is rejected, there is nothing to batch.
         let load = if self.order.pace() == Pace::SlowStart { load } else { Load::Urgent };
-        let is_due = self.batching.as_mut().is_none_or(|it| {
-            it.settle(|id| self.order.get(id).is_some(), now);
-            it.release(load, now)
-        });
+        let is_due = match &mut self.batching {
+            Some(batching) => {
+                batching.settle(|id| self.order.get(id).is_some(), now);
+                batching.release(load, now)
+            }
+            None => true,
+        };
         if !is_due || self.is_full {
             return;
         }
+
         self.fill_slots(now);
         // The client sends as soon as it has anything, so a partition's events must reach it in one burst.
         if let Some(batching) = &self.batching {
             self.order.group_ready(|lane| batching.holds(lane));
         }
+
         let mut has_sent = false;
         while let Some((id, lane, _)) = self.order.next()
-            && !self.batching.as_ref().is_some_and(|it| it.holds(lane))
+            && !self.batching.as_ref().is_some_and(|batching| batching.holds(lane))
             && self.enqueue(id, now)
         {
             has_sent = true;
@@ -358,11 +410,14 @@ impl Outgoing {
     fn fill_slots(&mut self, now: Instant) {
         let Some(mut slots) = self.slots.take() else { return };
         while let Some((id, _, Unsettled { event, origin, .. })) = self.order.next() {
+            let lane = None; // A sink with request slots has no partition breakers.
+            let is_retry = origin.retry().is_some();
             let is_probe = self.breakers.has_failed(event)
-                || origin.retry().is_some() && self.breakers.why_open(event, None).is_some();
+                || (is_retry && self.breakers.why_open(event, lane).is_some());
             slots.push(id, &event.destination, is_probe);
             self.order.pop_ready();
         }
+
         let mut has_sent = false;
         while slots.start(now, |id| self.enqueue(id, now)) {
             has_sent = true;
@@ -373,16 +428,22 @@ impl Outgoing {
         self.slots = Some(slots);
     }
 
-    /// Returns whether the rate limit allowed the delivery, and the sink took it.
+    /// Offers one delivery to the sink. Returns whether the rate limit allowed that, and the sink had room.
     fn enqueue(&mut self, id: DeliveryId, now: Instant) -> bool {
         self.is_limited = self.rate.as_mut().is_some_and(|rate| !rate.take(now));
-        let Some(delivery) = self.order.get(id).filter(|_| !self.is_limited) else { return false };
+        if self.is_limited {
+            return false;
+        }
+        let Some(delivery) = self.order.get(id) else { return false };
+
         self.is_full = !self.sink.enqueue(id, delivery.lane, &delivery.event.event);
         if self.is_full {
-            self.rate.iter_mut().for_each(Rate::give_back);
-        } else {
-            self.order.mark_sent(id);
+            if let Some(rate_limiter) = &mut self.rate {
+                rate_limiter.give_back();
+            }
+            return false;
         }
-        !self.is_full
+        self.order.mark_sent(id);
+        true
     }
 }

@@ -1,17 +1,18 @@
-//! How many events a second a sink is handed if `max_rate` limits it.
+//! Enforces `max_rate`, the limit on the events per second that a sink is handed.
 //!
-//! A bucket of tokens. It is small, so that waiting events go out evenly. The relay waits until it is half
-//! full, so that it wakes some forty times a second, and not for each event.
+//! This is a token bucket, from which the sink's dispatcher takes one token per event. The bucket is small, so that events
+//! are sent evenly. Once it is empty, the relay waits until it is half full, so that it wakes about 40 times a second
+//! rather than for each event.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// What a full bucket lasts for at the limit.
+/// A full bucket holds the tokens of this many seconds.
 const BURST: f64 = 0.05;
 
-/// What a token may lack by rounding: at a moment of whole nanoseconds it is not quite there, and asking
-/// again at once would spin.
+/// A token counts as complete if it lacks at most this fraction. The wakeup time is rounded to nanoseconds, so the token
+/// can be very slightly short by then, and the caller would spin.
 const ROUNDING: f64 = 1e-6;
 
 #[derive(Clone, Debug)]
@@ -22,31 +23,31 @@ pub struct Rate {
 }
 
 impl Rate {
-    /// At most so many events a second, from `now` on.
+    /// Creates a bucket that starts with one token.
     pub fn new(per_second: usize, now: Instant) -> Self {
         #[expect(clippy::cast_precision_loss, reason = "no relay is as fast as 2^52 a second")]
         let per_second = per_second as f64;
         Self { per_second, tokens: 1.0, at: now }
     }
 
-    /// Whether one more may go now; if so, it is counted.
+    /// Takes the token for one event if there is one, and returns whether it did.
     pub fn take(&mut self, now: Instant) -> bool {
         let gained = now.saturating_duration_since(self.at).as_secs_f64() * self.per_second;
         self.tokens = (self.tokens + gained).min(self.size());
         self.at = self.at.max(now);
-        let has_one = self.tokens >= 1.0 - ROUNDING;
-        if has_one {
+        let has_token = self.tokens >= 1.0 - ROUNDING;
+        if has_token {
             self.tokens -= 1.0;
         }
-        has_one
+        has_token
     }
 
-    /// What was taken last did not go.
+    /// Puts back the token of an event that could not be sent after all.
     pub fn give_back(&mut self) {
         self.tokens += 1.0;
     }
 
-    /// When to ask again.
+    /// When the bucket will be half full and have at least one token, so that the caller should try again.
     pub fn due(&self) -> Instant {
         let missing = (self.size() / 2.0).max(1.0) - self.tokens;
         self.at + Duration::from_secs_f64(missing.max(0.0) / self.per_second)
@@ -63,7 +64,8 @@ mod tests {
 
     use super::*;
 
-    /// How many go in so many milliseconds, if one asks whenever it is due.
+    /// Counts the events that are allowed within `millis` if the caller wakes at each due time. Panics if a due time is
+    /// not in the future, which would make the caller spin.
     fn count(per_second: usize, millis: u64) -> usize {
         let begun = Instant::now();
         let end = begun + Duration::from_millis(millis);
@@ -86,6 +88,7 @@ mod tests {
         fn a_limited_sink_gets_its_rate_and_no_more(per_second in 1_usize..100_000) {
             let seconds = 10;
             let count = count(per_second, seconds * 1000);
+            // The count may exceed the rate by a full bucket and the initial token, and must reach 95% of it.
             let most = per_second * 10 + (per_second / 20).max(1) + 1;
             prop_assert!(count <= most, "{count} in {seconds} s at {per_second} a second");
             prop_assert!(count * 100 >= per_second * 10 * 95, "{count} at {per_second} a second");
@@ -104,7 +107,11 @@ mod tests {
         let begun = Instant::now();
         let mut rate = Rate::new(1000, begun);
         let later = begun + Duration::from_secs(3600);
-        let burst = std::iter::from_fn(|| rate.take(later).then_some(())).count();
+        let mut burst = 0;
+        while rate.take(later) {
+            burst += 1;
+        }
+        // The capacity is 0.05 s at 1,000 events per second.
         assert_eq!(burst, 50);
     }
 

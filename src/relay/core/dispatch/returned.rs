@@ -1,4 +1,7 @@
-//! The backoff of a returned delivery, which stays in its lane until its failure counts as persistent.
+//! The retry policy for a *returned* event, which the broker did not accept but may accept soon, as after a nack.
+//!
+//! The sink's dispatcher retries such an event in its lane, with a short backoff. Once the failure counts as *persistent*,
+//! the event leaves the lane, and parking holds it and the later events of its key.
 
 use std::time::Duration;
 
@@ -9,26 +12,30 @@ use crate::primitives::failure::{Class, Failure, FailureKind};
 use crate::relay::core::budget::RetryBudget;
 use crate::sink::NO_ROUTE;
 
-/// The only attempt that is logged. A queue that is full for less time needs no operator.
+/// A warning is logged only when this attempt fails. A problem that ends sooner, such as a briefly full queue, needs no operator.
 pub const LOGGED_ATTEMPT: u16 = 3;
+/// After this many failed attempts, any failure counts as persistent.
 const MAX_ATTEMPTS: u16 = 10;
-/// Without a token, a key that fails again leaves its lane.
+/// Each sink may repeat retries at a rate of one per 100 ms, in bursts of up to 100. When this budget is used up, an event
+/// that fails again, and may itself be the cause, leaves its lane early.
 pub(super) const BUDGET: RetryBudget = RetryBudget::new(Duration::from_millis(100), 100);
 const BACKOFF: Pauses =
     Pauses { first: Duration::from_millis(100), longest: Duration::from_secs(2) };
 
-/// The delay after this many failed attempts, which is at least one.
+/// The delay before the next retry. `attempts` counts the failed attempts so far, and must be at least 1.
 pub fn backoff(attempts: u16, jitter: &mut impl Rng) -> Duration {
     BACKOFF.jittered(u32::from(attempts) - 1, jitter)
 }
 
-/// Whether the event should leave its lane and block its key. A timeout has already taken seconds.
+/// Whether the event should leave its lane and block its key. A rejection is persistent at once, and so is a timeout,
+/// because that single attempt has already taken seconds.
 pub fn is_persistent(failure: &Failure, attempts: u16) -> bool {
     matches!(failure.kind(), FailureKind::Rejected | FailureKind::TimedOut)
         || attempts >= MAX_ATTEMPTS
 }
 
-/// Whether no queue is bound for the message, and the sink will not declare one.
+/// Whether RabbitMQ has no queue bound for the message, and the sink will not declare one. If the sink were about to
+/// declare one, the failure's class would be `Transient`.
 pub fn is_unroutable(failure: &Failure) -> bool {
     failure.class() == Class::Fixable && failure.peer_code() == Some(NO_ROUTE)
 }
@@ -37,10 +44,11 @@ pub fn is_unroutable(failure: &Failure) -> bool {
 mod tests {
     use super::*;
 
-    /// Case A04 allows 30 s, of which the broker and the status need some.
+    /// The status must show a persistent failure within 30 s, and the broker and the status update need part of that time.
     #[test]
     fn a_persistent_failure_is_known_within_fifteen_seconds() {
-        let total: Duration = (1..MAX_ATTEMPTS).map(|it| backoff(it, &mut rand::rng())).sum();
+        let total: Duration =
+            (1..MAX_ATTEMPTS).map(|attempts| backoff(attempts, &mut rand::rng())).sum();
         assert!(total < Duration::from_secs(15), "{total:?}");
         assert!(backoff(1, &mut rand::rng()) < Duration::from_millis(100));
     }

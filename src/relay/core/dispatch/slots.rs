@@ -1,7 +1,14 @@
 //! Shares a sink's request slots among its destinations, each within an [adaptive limit](super::limit).
 //!
-//! The destination with the fewest requests in flight goes first. *Probes* are retries of failing keys; they have their own
-//! queue and half of each limit, so that they never crowd out first attempts.
+//! A *slot* is the capacity for one request in flight. The dispatcher of an HTTP or NATS sink queues each delivery here,
+//! asks which one to start next, and reports how its request ended. The destination with the fewest requests in flight
+//! goes first.
+//!
+//! - A *probe* is a retry for a failing key. Probes have their own queue and half of each destination's limit, so that they
+//!   never crowd out first attempts.
+//! - A request is *risky* if it is a probe, or is for a failing destination. Such requests get half of the sink's limit.
+//! - A destination is *unproven* until it has answered a request. If URL paths contain IDs, almost every event has a new,
+//!   unproven destination, so only the limit of the whole sink can adapt to an overload.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
@@ -15,35 +22,58 @@ use crate::primitives::sabotage::{self, Fault};
 use crate::routing::Destination;
 use crate::sink::DeliveryId;
 
-/// After this many destinations have begun to fail with no success in between, none counts as healthy.
+/// After this many destinations have begun to fail with no success in between, the whole sink counts as overloaded.
 const ALL_FAILING: usize = 8;
-/// If paths contain IDs, only the sink's limit can adapt. A new path that succeeds on a retry suggests one rate limit for all
-/// of them, so this many further failures count against the sink.
+/// A destination that gets in line for a probe waits behind at most this many others.
+const MAX_TURNS_BEFORE_PROBE: usize = 8;
+/// Each successful probe makes this many repeated failures count against its destination's limit.
+const COUNTED_REPEATS_PER_PROBE: usize = 2;
+/// A successful probe suggests that the earlier failure came from a rate limit. Up to this many further failures that would
+/// otherwise be ignored then count against a limit.
 const SHARED_FAILURES: usize = 8;
+/// If a sink has a single slot, a risky request that fails after this long or longer makes other risky requests wait.
 const SLOW_REQUEST: Duration = Duration::from_secs(1);
+/// Overloads are reported as throttling once they have recurred for this long.
+const MIN_THROTTLING_DURATION: Duration = Duration::from_secs(1);
+/// Overloads that are less than this far apart belong to one period.
 const RECENT: Duration = Duration::from_secs(10);
 /// Beyond this many idle destinations, their limits are forgotten.
 const MAX_IDLE: usize = 4096;
 
 #[derive(Debug)]
 pub(super) struct RequestSlots {
+    /// The configured number of slots.
     concurrency: usize,
+    /// The adaptive limit of the whole sink.
     limit: AdaptiveLimit,
     destinations: HashMap<Destination, DestinationSlots, FixedState>,
-    /// The destinations with queued deliveries.
+    /// The destinations with queued deliveries, in round-robin order.
     turns: VecDeque<Destination>,
     in_flight: HashMap<DeliveryId, SlotRequest, FixedState>,
-    /// Requests in flight that are probes, or for a failing destination.
     doubtful: usize,
-    /// Destinations that have begun to fail since the last success.
+    /// How many destinations have begun to fail since the last success.
     failing: usize,
     /// How many more failures of unproven destinations count against the sink's limit.
     shared_failures: usize,
-    /// Until then, the only slot is reserved for healthy events.
+    /// Until this time, the slot of a sink that has only one is not given to risky requests.
     reserved_until: Option<Instant>,
-    /// The last overload, and since when they have recurred.
-    overload: Option<(Failure, Instant, Instant)>,
+    overload: Option<OverloadPeriod>,
     next_due: Option<Instant>,
+}
+
+/// The latest series of overloads, which the status reports as throttling.
+#[derive(Debug)]
+struct OverloadPeriod {
+    first_at: Instant,
+    last_at: Instant,
+    last_failure: Failure,
+}
+
+/// Selects one of a destination's two queues.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum AttemptKind {
+    First,
+    Probe,
 }
 
 #[derive(Debug)]
@@ -51,13 +81,14 @@ struct DestinationSlots {
     limit: AdaptiveLimit,
     first_attempts: SlotQueue,
     probes: SlotQueue,
-    /// The two queues take turns.
+    /// Whether the latest request was a probe, so that the two queues can alternate.
     was_probe: bool,
+    /// Whether the destination has been overloaded since it last answered.
     is_failing: bool,
-    /// How many more repeated failures count against its limit. Retries that succeed show a rate limit, which could
-    /// otherwise reject only retries and go unnoticed.
+    /// How many more failures of already failing keys count against `limit`. Such failures are normally ignored, but a
+    /// rate limit that happens to reject only retries would then go unnoticed.
     counted_repeats: usize,
-    /// The start of the latest request that succeeded.
+    /// The start of the latest request that was answered, or `None` if the destination is unproven.
     worked_at: Option<Instant>,
 }
 
@@ -78,18 +109,23 @@ struct SlotRequest {
 /// What the end of a request says about the load on its destination.
 #[derive(Clone, Copy)]
 pub(super) enum LoadSignal<'a> {
+    /// The destination has accepted or rejected the event. Either counts as a success for the limits.
     Answered,
+    /// The destination seems overloaded, and this is the first failure of the event's key.
     Overloaded(&'a Failure),
-    /// The same for a key that had already failed.
+    /// The destination seems overloaded, but the key had already failed, so it may be the cause itself.
     Repeated(&'a Failure),
+    /// The outcome says nothing about the load, as when the connection was lost.
     Nothing,
 }
 
 impl RequestSlots {
     pub(super) fn new(concurrency: usize) -> Self {
+        // Even an overloaded sink keeps a quarter of its slots, and at least two if it has that many.
+        let floor = (concurrency / 4).max(2);
         Self {
             concurrency,
-            limit: AdaptiveLimit::new((concurrency / 4).max(2), concurrency),
+            limit: AdaptiveLimit::new(floor, concurrency),
             destinations: HashMap::default(),
             turns: VecDeque::new(),
             in_flight: HashMap::default(),
@@ -102,46 +138,59 @@ impl RequestSlots {
         }
     }
 
+    /// Queues a delivery until it gets a slot.
     pub(super) fn push(&mut self, id: DeliveryId, destination: &Destination, is_probe: bool) {
         if self.destinations.len() >= MAX_IDLE + self.turns.len() + self.in_flight.len() {
-            let mut room = 0..MAX_IDLE / 2;
-            self.destinations.retain(|_, it| {
-                it.has_queued()
-                    || it.in_flight() > 0
-                    || it.limit.is_reduced() && room.next().is_some()
+            // Forget the idle destinations, except for a bounded number whose limit is reduced.
+            let mut kept_idle = 0;
+            self.destinations.retain(|_, slots| {
+                if slots.has_queued() || slots.in_flight() > 0 {
+                    return true;
+                }
+                let keep = slots.limit.is_reduced() && kept_idle < MAX_IDLE / 2;
+                if keep {
+                    kept_idle += 1;
+                }
+                keep
             });
         }
+
         let slots = self
             .destinations
             .entry(destination.clone())
             .or_insert_with(|| DestinationSlots::new(self.concurrency));
-        // If paths contain IDs, a retry would otherwise wait for the whole backlog.
+        // A probe skips most of the line. If paths contain IDs, it would otherwise wait for the whole backlog.
         if !slots.has_queued() {
-            let turn = if is_probe { self.turns.len().min(ALL_FAILING) } else { self.turns.len() };
+            let turn = if is_probe {
+                self.turns.len().min(MAX_TURNS_BEFORE_PROBE)
+            } else {
+                self.turns.len()
+            };
             self.turns.insert(turn, destination.clone());
         }
         slots.queue(is_probe).queued.push_back(id);
     }
 
-    /// How many requests the destination is known to take in parallel.
+    /// How many parallel requests the destination is known to accept. While a limit is reduced, the answer is only one
+    /// more than are in flight now.
     pub(super) fn concurrency(&self, destination: &Destination) -> usize {
         let is_reduced = self.limit.is_reduced()
             || self.destinations.get(destination).is_some_and(|it| it.limit.is_reduced());
         if is_reduced { self.in_flight.len() + 1 } else { self.concurrency }
     }
 
-    /// Drops the queued deliveries that have left the sink.
+    /// Keeps only the queued deliveries for which `exists` returns true.
     pub(super) fn retain(&mut self, exists: impl Fn(&DeliveryId) -> bool) {
         self.turns.retain(|name| {
-            self.destinations.get_mut(name).is_some_and(|it| {
-                it.first_attempts.queued.retain(&exists);
-                it.probes.queued.retain(&exists);
-                it.has_queued()
+            self.destinations.get_mut(name).is_some_and(|slots| {
+                slots.first_attempts.queued.retain(&exists);
+                slots.probes.queued.retain(&exists);
+                slots.has_queued()
             })
         });
     }
 
-    /// The requests in flight will get no outcome, and all deliveries are queued again.
+    /// Empties the queues and frees all slots, after the sink has dropped its requests. The caller pushes the deliveries again.
     pub(super) fn clear(&mut self, now: Instant) {
         self.retain(|_| false);
         for id in Vec::from_iter(self.in_flight.keys().copied()) {
@@ -154,84 +203,105 @@ impl RequestSlots {
         self.destinations.values_mut().for_each(|it| it.limit.reset());
     }
 
-    /// When a delivery that is only paced or paused may start.
+    /// When the next delivery may start that waits for a limit's delay, such as a `Retry-After`, rather than for a free slot.
     pub(super) fn next_due(&self) -> Option<Instant> {
         self.next_due
     }
 
-    /// Offers the next delivery to `send`. Returns whether there was one, and that took it.
+    /// Offers the next delivery to `send`, and gives it a slot if `send` returns true. Returns whether a request was started.
     pub(super) fn start(&mut self, now: Instant, send: impl FnOnce(DeliveryId) -> bool) -> bool {
-        let Some((turn, is_probe)) = self.choose(now) else { return false };
-        let Some(slots) = self.turns.get(turn).and_then(|it| self.destinations.get_mut(it)) else {
+        let Some((turn, kind)) = self.choose(now) else { return false };
+        let is_probe = kind == AttemptKind::Probe;
+        let Some(slots) =
+            self.turns.get(turn).and_then(|destination| self.destinations.get_mut(destination))
+        else {
             return false;
         };
         let queue = slots.queue(is_probe);
-        let Some(id) = queue.queued.front().copied().filter(|id| send(*id)) else { return false };
+        let Some(id) = queue.queued.front().copied() else { return false };
+        if !send(id) {
+            return false;
+        }
+
         let Some(destination) = self.turns.remove(turn) else { return false };
         queue.queued.pop_front();
         queue.in_flight += 1;
         slots.was_probe = is_probe;
         slots.limit.on_start(now);
         self.limit.on_start(now);
-        self.turns.extend(slots.has_queued().then(|| destination.clone()));
-        let is_doubtful = is_probe || slots.is_failing;
-        self.doubtful += usize::from(is_doubtful);
-        self.in_flight
-            .insert(id, SlotRequest { destination, is_probe, is_doubtful, started_at: now });
+        if slots.has_queued() {
+            self.turns.push_back(destination.clone());
+        }
+
+        let is_risky = is_probe || slots.is_failing;
+        if is_risky {
+            self.doubtful += 1;
+        }
+        self.in_flight.insert(
+            id,
+            SlotRequest { destination, is_probe, is_doubtful: is_risky, started_at: now },
+        );
         true
     }
 
-    /// An index into `turns`, and whether to send a probe.
-    fn choose(&mut self, now: Instant) -> Option<(usize, bool)> {
+    /// Chooses the next request, and updates `next_due`. Returns the index of its destination in `turns`, and its queue.
+    fn choose(&mut self, now: Instant) -> Option<(usize, AttemptKind)> {
         let limit = self.limit.concurrency();
         let free = limit.saturating_sub(self.in_flight.len());
-        self.next_due = self.limit.delayed_until(now).filter(|_| !self.turns.is_empty());
+        self.next_due = if self.turns.is_empty() { None } else { self.limit.delayed_until(now) };
         if free == 0 || self.next_due.is_some() {
             return None;
         }
-        // A slow destination must not take the slot that an idle one needs for its next event.
-        let is_last = free == 1
+
+        // The last of three or more slots goes only to a destination with nothing in flight, so that a slow destination
+        // cannot delay the next event of an idle one.
+        let reserves_last_slot = free == 1
             && limit > 2
             && self.destinations.len() > 1
             && !sabotage::active(Fault::FixedConcurrency);
-        let admits_doubtful =
-            self.doubtful < (limit / 2).max(1) && self.reserved_until <= Some(now);
+        let admits_risky = self.doubtful < (limit / 2).max(1)
+            && self.reserved_until.is_none_or(|until| until <= now);
+
         let mut best = None;
-        for (turn, slots) in self
-            .turns
-            .iter()
-            .enumerate()
-            .filter_map(|(turn, it)| Some((turn, self.destinations.get(it)?)))
-        {
+        let mut fewest_in_flight = usize::MAX;
+        for (turn, destination) in self.turns.iter().enumerate() {
+            let Some(slots) = self.destinations.get(destination) else { continue };
+            let Some(kind) = slots.next(admits_risky) else { continue };
             let in_flight = slots.in_flight();
-            let Some(is_probe) = slots.next(admits_doubtful).filter(|_| !is_last || in_flight == 0)
-            else {
+            if reserves_last_slot && in_flight > 0 {
                 continue;
-            };
+            }
             if let Some(until) = slots.limit.delayed_until(now) {
-                self.next_due = Some(self.next_due.map_or(until, |it| it.min(until)));
+                self.next_due = Some(self.next_due.map_or(until, |due| due.min(until)));
             } else if in_flight == 0 {
-                return Some((turn, is_probe));
-            } else if best.is_none_or(|(fewest, _)| in_flight < fewest) {
-                best = Some((in_flight, (turn, is_probe)));
+                return Some((turn, kind));
+            } else if in_flight < fewest_in_flight {
+                fewest_in_flight = in_flight;
+                best = Some((turn, kind));
             }
         }
-        best.map(|(_, choice)| choice)
+        best
     }
 
+    /// Frees the slot of a request that has ended, and adapts the limits to its outcome.
     pub(super) fn finish(&mut self, id: DeliveryId, signal: LoadSignal<'_>, now: Instant) {
         let Some(request) = self.in_flight.remove(&id) else { return };
         let Some(slots) = self.destinations.get_mut(&request.destination) else { return };
         slots.queue(request.is_probe).in_flight -= 1;
-        self.doubtful -= usize::from(request.is_doubtful);
-        let took = now - request.started_at;
+        if request.is_doubtful {
+            self.doubtful -= 1;
+        }
+
+        // After a slow, risky request has wasted the only slot, healthy events get the slot for just as long.
+        let elapsed = now - request.started_at;
         if self.concurrency == 1
             && request.is_doubtful
-            && took >= SLOW_REQUEST
+            && elapsed >= SLOW_REQUEST
             && !matches!(signal, LoadSignal::Answered)
         {
-            self.reserved_until = Some(now + took);
+            self.reserved_until = Some(now + elapsed);
         }
+
         let failure = match signal {
             LoadSignal::Overloaded(failure) | LoadSignal::Repeated(failure)
                 if !sabotage::active(Fault::FixedConcurrency) =>
@@ -243,21 +313,28 @@ impl RequestSlots {
                     self.shared_failures = SHARED_FAILURES;
                 }
                 if request.is_probe {
-                    slots.counted_repeats = SHARED_FAILURES.min(slots.counted_repeats + 2);
+                    slots.counted_repeats =
+                        SHARED_FAILURES.min(slots.counted_repeats + COUNTED_REPEATS_PER_PROBE);
                 }
                 slots.is_failing = false;
                 self.failing = 0;
-                slots.worked_at = slots.worked_at.max(Some(request.started_at));
+                if slots.worked_at.is_none_or(|at| at < request.started_at) {
+                    slots.worked_at = Some(request.started_at);
+                }
                 slots.limit.on_success();
-                return self.limit.on_success();
+                self.limit.on_success();
+                return;
             }
             _ => return,
         };
-        let is_shared = self.shared_failures > 0 && slots.worked_at.is_none();
-        if is_shared {
+
+        // The request has failed. Unproven destinations may share one rate limit, to which only the sink's limit can adapt.
+        let counts_against_sink = self.shared_failures > 0 && slots.worked_at.is_none();
+        if counts_against_sink {
             self.shared_failures -= 1;
             self.limit.on_overload(failure, now);
         }
+        // A repeated failure can only slow down a destination that is already limited to one request at a time.
         if let LoadSignal::Repeated(_) = signal {
             if slots.counted_repeats > 0 && slots.limit.concurrency() == 1 {
                 slots.counted_repeats -= 1;
@@ -265,44 +342,57 @@ impl RequestSlots {
             }
             return;
         }
-        // If a much later request has succeeded, only this key hangs.
-        if failure.kind() == FailureKind::TimedOut && slots.worked_at > Some(now - took / 2) {
+
+        // If a request that started in the second half of this one's wait has succeeded, only this key hangs.
+        let has_later_success = slots.worked_at.is_some_and(|at| at > now - elapsed / 2);
+        if failure.kind() == FailureKind::TimedOut && has_later_success {
             return;
         }
-        if !slots.limit.is_reduced() {
+        let is_newly_failing = !slots.limit.is_reduced();
+        if is_newly_failing {
             self.failing += 1;
             if self.failing >= ALL_FAILING {
                 self.limit.pause(failure, now);
-            }
-            if self.failing >= ALL_FAILING && !is_shared {
-                self.limit.on_overload(failure, now);
+                // The same failure must not lower the sink's limit twice.
+                if !counts_against_sink {
+                    self.limit.on_overload(failure, now);
+                }
             }
         }
+
         slots.is_failing = true;
         slots.limit.pause(failure, now);
         slots.limit.on_overload(failure, now);
-        let since = self.overload.take().filter(|it| now < it.1 + RECENT).map_or(now, |it| it.2);
-        self.overload = Some((failure.clone(), now, since));
+        let first_at = match &self.overload {
+            Some(period) if now < period.last_at + RECENT => period.first_at,
+            _ => now,
+        };
+        self.overload =
+            Some(OverloadPeriod { first_at, last_at: now, last_failure: failure.clone() });
     }
 
     /// The failure that keeps lowering a limit while deliveries are queued.
     pub(super) fn throttling(&self, now: Instant) -> Option<&Failure> {
-        let (failure, last, since) = self.overload.as_ref().filter(|_| !self.turns.is_empty())?;
-        (now < *last + RECENT && *last >= *since + Duration::from_secs(1)).then_some(failure)
+        if self.turns.is_empty() {
+            return None;
+        }
+        let period = self.overload.as_ref()?;
+        let is_ongoing = now < period.last_at + RECENT;
+        let has_recurred = period.last_at >= period.first_at + MIN_THROTTLING_DURATION;
+        (is_ongoing && has_recurred).then_some(&period.last_failure)
     }
 }
 
 impl DestinationSlots {
     fn new(concurrency: usize) -> Self {
-        let (first_attempts, probes, was_probe, is_failing, worked_at) = Default::default();
         Self {
             limit: AdaptiveLimit::new(1, concurrency),
-            first_attempts,
-            probes,
-            was_probe,
+            first_attempts: SlotQueue::default(),
+            probes: SlotQueue::default(),
+            was_probe: false,
             counted_repeats: 0,
-            is_failing,
-            worked_at,
+            is_failing: false,
+            worked_at: None,
         }
     }
 
@@ -318,15 +408,19 @@ impl DestinationSlots {
         self.first_attempts.in_flight + self.probes.in_flight
     }
 
-    /// Whether its next request is a probe, if it may start one.
-    fn next(&self, admits_doubtful: bool) -> Option<bool> {
+    /// The queue from which the destination's next request comes, or `None` if it may not start one.
+    fn next(&self, admits_risky: bool) -> Option<AttemptKind> {
         let limit = self.limit.concurrency();
         let is_ready =
             |queue: &SlotQueue, limit| !queue.queued.is_empty() && queue.in_flight < limit;
-        let has_first =
-            is_ready(&self.first_attempts, limit) && (admits_doubtful || !self.is_failing);
-        let has_probe = is_ready(&self.probes, limit.div_ceil(2)) && admits_doubtful;
-        (has_first || has_probe).then_some(has_probe && !(has_first && self.was_probe))
+        let has_first = is_ready(&self.first_attempts, limit) && (admits_risky || !self.is_failing);
+        let has_probe = is_ready(&self.probes, limit.div_ceil(2)) && admits_risky;
+        match (has_first, has_probe) {
+            (true, true) if self.was_probe => Some(AttemptKind::First),
+            (_, true) => Some(AttemptKind::Probe),
+            (true, false) => Some(AttemptKind::First),
+            (false, false) => None,
+        }
     }
 }
 

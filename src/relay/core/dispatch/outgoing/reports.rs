@@ -1,4 +1,13 @@
-//! What a sink's reports mean for its events.
+//! Applies the reports in a sink's mailbox to its *deliveries*, which are the events that are queued or in flight.
+//!
+//! | Report | What happens to the delivery |
+//! |---|---|
+//! | Acknowledged, appended | It is settled |
+//! | Returned, such as a nack | It is retried in its lane after a backoff, and counts as rejected if it keeps failing |
+//! | Rejected | It leaves the sink, and parking decides what becomes of it |
+//! | Reset | The client has lost or dropped everything in flight, so it is sent again |
+//!
+//! The results are collected in [`Outcomes`], which the core passes on to parking.
 
 use rand::rngs::SmallRng;
 use tokio::time::Instant;
@@ -18,29 +27,34 @@ use crate::relay::core::unsettled::{Origin, Unsettled};
 use crate::routing::{Destination, RoutedEvent, Router, SinkIndex};
 use crate::sink::{DeliveryId, Lane, Outcome, Pace, RecordOffset, Report};
 
+/// Four successful deliveries earn one more retry within a lane.
+const RETRY_TOKENS_PER_SUCCESS: f64 = 0.25;
+
 /// What the reports of a sink mean for the rest of the relay.
 #[derive(Debug, Default)]
 pub struct Outcomes {
     /// Events that need no further delivery.
     pub settled: Vec<(Origin, Place)>,
-    /// Destinations that have taken something, if anybody wants to know.
+    /// The destination of each settled event, which parking uses to reset its count of consecutive rejections.
     pub took: Vec<(SinkIndex, Destination)>,
+    /// The caller sets this to have `accepting_destinations` filled.
     pub counts_refusals: bool,
-    /// The settled events with their ordering keys, while a resend needs them.
+    /// The origin, ordering key, sink and destination of each settled event, which a resend needs.
     pub acks: Vec<(Origin, Option<u64>, SinkIndex, Destination)>,
+    /// The caller sets this to have `acks` filled.
     pub lists_acks: bool,
     /// How many events were dropped under `unroutable: drop`.
     pub unroutable: u64,
-    /// Events that the broker does not take, each with how often it was tried.
+    /// The events that the broker rejected, each with its failure and its number of attempts.
     pub refused: Vec<(Unsettled, Failure, u32)>,
-    /// Later events of a refused one may be back.
+    /// Events have gone back into their lanes. Parking must check whether any of them follows a rejected event of its key.
     pub has_returns: bool,
-    /// Destinations that are free again; an empty name is the whole sink.
+    /// The names of the destinations that accept events again. An empty name stands for the whole sink.
     pub freed: Vec<(SinkIndex, String)>,
 }
 
 impl Outgoing {
-    /// Acts on what the sink has reported, and adds to `outcomes` what is for others to do.
+    /// Handles every report in the mailbox, and adds the results to `outcomes`.
     pub(in crate::relay::core) fn take_reports(
         &mut self,
         router: &Router,
@@ -53,17 +67,22 @@ impl Outgoing {
         self.mailbox.take(&mut reports);
         let mut has_late_outcome = false;
         for report in reports.drain(..) {
-            let is_repeat = match &report {
+            let key_failed_before = match &report {
                 Report::Outcome(id, outcome) => self.record_attempt(*id, outcome, now.instant),
                 _ => false,
             };
-            if let Report::Outcome(id, _) = &report {
-                has_late_outcome |= self.slots.is_some()
-                    && self.order.get(*id).is_some_and(|it| !it.is_in_flight());
+            // An outcome is late if a reset has already queued its delivery for a request slot again.
+            if let Report::Outcome(id, _) = &report
+                && self.slots.is_some()
+                && self.order.get(*id).is_some_and(|delivery| !delivery.is_in_flight())
+            {
+                has_late_outcome = true;
             }
+
             match report {
                 Report::Outcome(id, Outcome::Acknowledged) => {
-                    self.acknowledged(id, None, outcomes, receipts, now);
+                    let record = None; // This broker reports no partition or offset.
+                    self.acknowledged(id, record, outcomes, receipts, now);
                 }
                 Report::Outcome(id, Outcome::Appended(record)) => {
                     self.acknowledged(id, Some(record), outcomes, receipts, now);
@@ -85,14 +104,15 @@ impl Outgoing {
                 }
                 Report::Outcome(id, Outcome::Returned(failure)) => {
                     self.metrics.failed(failure.peer_code().unwrap_or("returned"));
-                    self.returned(id, failure, is_repeat, outcomes, now, jitter);
+                    self.returned(id, failure, key_failed_before, outcomes, now, jitter);
                 }
                 Report::Reset(pace) => self.reset(pace, outcomes, now),
                 Report::Withdrawn(ids) => self.withdrawn.extend(ids),
                 Report::Room => self.is_full = false,
                 Report::Relane(lane) => self.relane(lane, now.instant),
                 Report::Blocked { destination, failure } => {
-                    if let Some(name) = destination.as_ref().filter(|_| failure.is_unavailability())
+                    if let Some(name) = &destination
+                        && failure.is_unavailability()
                     {
                         self.breakers.on_unavailable(name, &failure, now.instant);
                     }
@@ -103,12 +123,16 @@ impl Outgoing {
                 }
                 Report::Unblocked { destination } => {
                     self.blocked.remove(&destination);
-                    self.is_emptied &= destination.is_some();
+                    let is_whole_sink = destination.is_none();
+                    if is_whole_sink {
+                        self.is_emptied = false;
+                    }
                     outcomes.freed.push((self.index, destination.unwrap_or_default()));
                 }
             }
         }
-        // An outcome after a reset settles a delivery that is queued again.
+
+        // A delivery that a late outcome has settled must not keep waiting for a slot.
         if has_late_outcome {
             self.prune_slots();
         }
@@ -118,25 +142,30 @@ impl Outgoing {
     /// Frees the request's slot, and tells the limits and breakers about a failure. Returns whether its key had failed before.
     fn record_attempt(&mut self, id: DeliveryId, outcome: &Outcome, now: Instant) -> bool {
         let mut signal = LoadSignal::Answered;
-        let mut is_repeat = false;
+        let mut key_failed_before = false;
         if let Outcome::Returned(failure) | Outcome::Rejected(failure) = outcome {
-            signal = match self.order.get(id).map(|it| &it.event.event) {
+            signal = match self.order.get(id).map(|delivery| &delivery.event.event) {
                 // A lost connection says nothing about the key or the load.
                 Some(event) if failure.scope() == FailureScope::Sink => {
                     self.breakers.on_unavailable(&event.destination.name(), failure, now);
                     LoadSignal::Nothing
                 }
                 Some(event) if failure.is_unavailability() => {
-                    is_repeat = !self.breakers.on_failure(event, failure, now);
+                    let is_first_failure = self.breakers.on_failure(event, failure, now);
+                    key_failed_before = !is_first_failure;
+                    // Throttling and timeouts indicate overload. Other errors do so only once the breaker of the destination or the
+                    // sink has opened.
+                    let lane = None;
                     let is_overload = failure.kind() != FailureKind::Unavailable
-                        || self.breakers.why_open(event, None).is_some();
-                    match (is_overload, is_repeat) {
+                        || self.breakers.why_open(event, lane).is_some();
+                    match (is_overload, key_failed_before) {
                         (true, false) => LoadSignal::Overloaded(failure),
                         (true, true) => LoadSignal::Repeated(failure),
                         (false, _) => LoadSignal::Nothing,
                     }
                 }
-                // A sink can reject an invalid event without asking its destination.
+                // A rejection shows that the destination answers, unless the event is invalid. The sink may have rejected
+                // such an event itself, without sending it.
                 Some(event) if !failure.is_of_event() => {
                     self.breakers.on_response(event);
                     LoadSignal::Answered
@@ -144,8 +173,10 @@ impl Outgoing {
                 _ => LoadSignal::Nothing,
             };
         }
-        self.slots.iter_mut().for_each(|it| it.finish(id, signal, now));
-        is_repeat
+        if let Some(slots) = &mut self.slots {
+            slots.finish(id, signal, now);
+        }
+        key_failed_before
     }
 
     /// Whether a returned event should block its key now, instead of being retried in its lane.
@@ -153,36 +184,55 @@ impl Outgoing {
         &mut self,
         id: DeliveryId,
         failure: &Failure,
-        is_repeat: bool,
+        key_failed_before: bool,
         now: Instant,
     ) -> bool {
         let Some(Delivery { event, returns, .. }) = self.order.get(id) else { return false };
         let attempts = returns.saturating_add(1);
-        // The key's own backoff has scheduled this retry.
-        let is_scheduled = is_repeat && attempts == 1 && event.origin.retry().is_some();
-        let delays_live_event = event.origin.ticket().is_some()
-            && attempts > 1
-            && self
-                .order
-                .events()
-                .any(|it| it.origin.number().is_some() && it.queue() == event.queue());
-        returned::is_persistent(failure, attempts)
-            || delays_live_event
-            || failure.scope() == FailureScope::Unknown
-                && (is_scheduled || attempts > 1 && !self.budget.take(now))
+
+        // A resent event that keeps failing must not delay a new event of the same key.
+        let is_resent = event.origin.ticket().is_some();
+        let is_new_event_of_key = |other: &Unsettled| {
+            let is_from_source = other.origin.number().is_some();
+            is_from_source && other.queue() == event.queue()
+        };
+        let delays_new_event =
+            is_resent && attempts > 1 && self.order.events().any(is_new_event_of_key);
+        if returned::is_persistent(failure, attempts) || delays_new_event {
+            return true;
+        }
+
+        // The remaining limits are for failures that may be the fault of either the event or its destination.
+        if failure.scope() != FailureScope::Unknown {
+            return false;
+        }
+        // Parking already retries this key with a backoff, so the lane does not add retries of its own.
+        let is_parking_retry = key_failed_before && attempts == 1 && event.origin.retry().is_some();
+        if is_parking_retry {
+            return true;
+        }
+        // The first retry in the lane is free, and each further one needs a token.
+        attempts > 1 && !self.budget.take(now)
     }
 
+    /// Whether the delivery's route has `unroutable: drop`.
     fn drops_unroutable(&self, id: DeliveryId, router: &Router) -> bool {
-        self.order.get(id).is_some_and(|it| router.drops_unroutable(it.event.event.route))
+        self.order
+            .get(id)
+            .is_some_and(|delivery| router.drops_unroutable(delivery.event.event.route))
     }
 
-    /// The broker has accepted the event. `None` if it was settled before.
+    /// Settles a delivery as a success, and returns its event. Returns `None` if it was settled before.
     fn settle(&mut self, id: DeliveryId, outcomes: &mut Outcomes, now: Now) -> Option<Unsettled> {
-        let Delivery { event: settled, lane, .. } = self.order.settle(id, true, now.instant)?;
+        let is_acknowledged = true;
+        let Delivery { event: settled, lane, .. } =
+            self.order.settle(id, is_acknowledged, now.instant)?;
         let Unsettled { origin, place, ref event, .. } = settled;
-        let closed = self.breakers.on_success(event, lane, now.instant);
-        outcomes.freed.extend(closed.map(|name| (self.index, name)));
-        self.budget.refill(0.25);
+        if let Some(recovered) = self.breakers.on_success(event, lane, now.instant) {
+            outcomes.freed.push((self.index, recovered));
+        }
+        self.budget.refill(RETRY_TOKENS_PER_SUCCESS);
+
         outcomes.settled.push((origin, place));
         if outcomes.lists_acks {
             outcomes.acks.push((origin, event.ordering_key, self.index, event.destination.clone()));
@@ -193,6 +243,7 @@ impl Outgoing {
         Some(settled)
     }
 
+    /// Settles a delivery, and records its receipt and metrics. `record` is its partition and offset, if the broker gave them.
     fn acknowledged(
         &mut self,
         id: DeliveryId,
@@ -205,13 +256,16 @@ impl Outgoing {
         let created = event.event.created_at_micros().map(Timestamp::from_micros);
         receipts.acknowledged(&event, created, &self.name, self.sink.cluster(), record, now.wall);
         self.metrics.delivered.inc();
-        // How long it took at first says nothing now.
+        // A resent event was committed long ago, so the time since its commit is not a latency.
         if !matches!(origin, Origin::Resent { .. }) {
             self.observe_latency(&event, created, now);
-            self.spans.iter().for_each(|it| it.record(&event, Ok(record), now.wall));
+            if let Some(spans) = &self.spans {
+                spans.record(&event, Ok(record), now.wall);
+            }
         }
     }
 
+    /// Records the time from the event's commit, and from its `created` time if it has one, to its acknowledgement.
     fn observe_latency(&mut self, event: &RoutedEvent, created: Option<Timestamp>, now: Now) {
         let acknowledged = now.wall;
         let metrics = &self.metrics;
@@ -230,23 +284,31 @@ impl Outgoing {
         }
     }
 
-    /// The broker does not take the event, and another try at once would change nothing.
+    /// Removes a delivery that an immediate retry would not help, and passes it on to parking.
     fn refused(&mut self, id: DeliveryId, failure: Failure, outcomes: &mut Outcomes, now: Now) {
-        if let Some(Delivery { event, returns, .. }) = self.order.settle(id, false, now.instant) {
+        let is_acknowledged = false;
+        if let Some(Delivery { event, returns, .. }) =
+            self.order.settle(id, is_acknowledged, now.instant)
+        {
             self.board.failed(&event.event.destination, &failure);
-            // Retries of a parked event would add spans to its trace without limit.
-            if matches!(event.origin, Origin::Live { .. }) && !event.was_rejected() {
-                self.spans.iter().for_each(|it| it.record(&event.event, Err(&failure), now.wall));
+            // Only the first rejection gets a span. Retries of a parked event would add spans to its trace without limit.
+            if matches!(event.origin, Origin::Live { .. })
+                && !event.was_rejected()
+                && let Some(spans) = &self.spans
+            {
+                spans.record(&event.event, Err(&failure), now.wall);
             }
-            outcomes.refused.push((event, failure, u32::from(returns) + 1));
+            let attempts = u32::from(returns) + 1;
+            outcomes.refused.push((event, failure, attempts));
         }
     }
 
+    /// Requeues a returned delivery with a backoff, or treats it as rejected if it must leave its lane.
     fn returned(
         &mut self,
         id: DeliveryId,
         failure: Failure,
-        is_repeat: bool,
+        key_failed_before: bool,
         outcomes: &mut Outcomes,
         now: Now,
         jitter: &mut SmallRng,
@@ -256,21 +318,23 @@ impl Outgoing {
         if failure.is_in_doubt() {
             self.doubts.add(event);
         }
-        let event = event.event.id.clone();
-        let returns = returns.saturating_add(1);
+
+        let event_id = event.event.id.clone();
+        let attempts = returns.saturating_add(1);
         if sabotage::IS_POSSIBLE && self.sabotage_returned(id, &failure, outcomes, now) {
             return;
         }
-        if self.must_leave_lane(id, &failure, is_repeat, now.instant) {
+        if self.must_leave_lane(id, &failure, key_failed_before, now.instant) {
             return self.refused(id, failure, outcomes, now);
         }
-        let pause = returned::backoff(returns, jitter);
-        if returns == returned::LOGGED_ATTEMPT
+
+        let pause = returned::backoff(attempts, jitter);
+        if attempts == returned::LOGGED_ATTEMPT
             && let Some(suppressed) = self.refusals.admit(now.instant)
         {
-            let event = String::from_utf8_lossy(&event);
+            let event = String::from_utf8_lossy(&event_id);
             warn!(
-                sink = self.name, %event, attempt = returns, ?pause, %failure,
+                sink = self.name, %event, attempt = attempts, ?pause, %failure,
                 fix = failure.known_fix().unwrap_or(""), suppressed, "event rejected; retrying with backoff"
             );
         }
@@ -280,7 +344,7 @@ impl Outgoing {
         }
     }
 
-    /// Commits the faults that concern a delivery which came back. Whether one was committed.
+    /// Mishandles a returned delivery on purpose, if a test has enabled such a bug. Returns whether it did.
     fn sabotage_returned(
         &mut self,
         id: DeliveryId,
@@ -288,16 +352,17 @@ impl Outgoing {
         outcomes: &mut Outcomes,
         now: Now,
     ) -> bool {
-        let ignored = match failure.class() {
+        let ignore_failure = match failure.class() {
             Class::Transient => Fault::AcceptNack,
             _ => Fault::IgnoreReturn,
         };
-        if sabotage::active(ignored) {
+        if sabotage::active(ignore_failure) {
             self.settle(id, outcomes, now);
             return true;
         }
+        let is_acknowledged = false;
         if sabotage::active(Fault::ResendLate)
-            && let Some(delivery) = self.order.settle(id, false, now.instant)
+            && let Some(delivery) = self.order.settle(id, is_acknowledged, now.instant)
         {
             self.push(delivery.event, now.instant);
             return true;
@@ -305,29 +370,44 @@ impl Outgoing {
         false
     }
 
+    /// Requeues everything that was in flight. `pace` says how many events per lane the sink accepts from now on.
     fn reset(&mut self, pace: Pace, outcomes: &mut Outcomes, now: Now) {
         if sabotage::active(Fault::SkipResend) {
-            self.order.out().into_iter().for_each(|id| drop(self.settle(id, outcomes, now)));
+            for id in self.order.out() {
+                self.settle(id, outcomes, now);
+            }
         }
         outcomes.has_returns = true;
         self.doubt_in_flight();
-        self.slots.iter_mut().for_each(|it| it.clear(now.instant));
-        let again = self.order.reset(pace, now.instant);
+        if let Some(slots) = &mut self.slots {
+            slots.clear(now.instant);
+        }
+        let requeued = self.order.reset(pace, now.instant);
         self.is_full = false;
-        self.batching.iter_mut().for_each(|it| it.scale(self.sink.connections()));
-        self.metrics.resent.inc_by(again);
-        if again > 0 {
-            info!(sink = self.name, again, ?pace, "retrying unacknowledged events");
+        if let Some(batching) = &mut self.batching {
+            batching.scale(self.sink.connections());
+        }
+
+        self.metrics.resent.inc_by(requeued);
+        if requeued > 0 {
+            info!(sink = self.name, again = requeued, ?pace, "retrying unacknowledged events");
         }
     }
 
-    /// The deliveries in flight will get no outcome.
+    /// Records that the deliveries in flight will get no outcome, so that the broker may or may not have them. Those that
+    /// the sink has withdrawn are excepted, because they never reached the broker.
     pub(super) fn doubt_in_flight(&mut self) {
         let withdrawn = std::mem::take(&mut self.withdrawn);
-        let lost = self.order.out().into_iter().filter(|id| !withdrawn.contains(id));
-        lost.filter_map(|id| self.order.get(id)).for_each(|it| self.doubts.add(&it.event));
+        for id in self.order.out() {
+            if !withdrawn.contains(&id)
+                && let Some(delivery) = self.order.get(id)
+            {
+                self.doubts.add(&delivery.event);
+            }
+        }
     }
 
+    /// Asks the sink again for the lane of each unsent event in `lane`, for example once a topic's partitions are known.
     fn relane(&mut self, lane: Lane, now: Instant) {
         let sink = &mut self.sink;
         self.order.relane(lane, now, |event| sink.lane(&event.event));

@@ -1,4 +1,4 @@
-//! What the status says about one sink.
+//! Describes one sink for the relay's status and the web UI. Nothing here affects delivery.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,34 +12,51 @@ use crate::relay::report::journal::Traffic;
 use crate::relay::report::state::{BlockedDestination, HoldsBack, SinkStatus, State};
 use crate::sink::Report;
 
-/// Nothing is wrong, but it may take long.
+/// The reason that is shown for an event that may only be waiting for the rate limit.
 const LIMITED: &str = "in flight, or throttled by the `max_rate` rate limit";
-/// A sink that keeps the window full for this long is named as slow.
+/// A sink that keeps the window full for this long is reported as slow.
 const SLOW_AFTER: Duration = Duration::from_secs(10);
 const MAX_LISTED: usize = 100;
 
 impl Outgoing {
+    /// Records whether the sink is *saturated*, which means that its events fill most of the window.
     pub fn set_saturated(&mut self, is_saturated: bool, now: Instant) {
-        self.saturated_since = is_saturated.then(|| self.saturated_since.unwrap_or(now));
+        if is_saturated {
+            self.saturated_since.get_or_insert(now);
+        } else {
+            self.saturated_since = None;
+        }
     }
 
-    /// Why a sink that works limits the rate of delivery.
+    /// Explains why a working sink slows delivery down, if it does: its broker enforces a quota, its receiver is
+    /// overloaded, or it acknowledges too slowly.
     pub fn throttling(&self, now: Instant) -> Option<String> {
-        let by_broker = self.sink.throttling().filter(|_| self.unsettled() > 0 && !self.is_away());
-        if by_broker.is_some()
-            || self.breakers.acknowledged_at().is_none_or(|at| now >= at + SLOW_AFTER)
+        if let Some(broker_quota) = self.sink.throttling()
+            && self.unsettled() > 0
+            && !self.is_away()
         {
-            return by_broker;
+            return Some(broker_quota);
         }
-        let overload = self.slots.as_ref().and_then(|it| it.throttling(now));
+
+        // A sink without a recent acknowledgement is idle or failing, rather than slow.
+        let is_delivering = self.breakers.acknowledged_at().is_some_and(|at| now < at + SLOW_AFTER);
+        if !is_delivering {
+            return None;
+        }
+        if let Some(slots) = &self.slots
+            && let Some(overload) = slots.throttling(now)
+        {
+            return Some(overload.to_string());
+        }
+
         let is_slow =
             !self.is_limited && self.saturated_since.is_some_and(|at| now >= at + SLOW_AFTER);
-        let slow = || is_slow.then(|| "its unacknowledged events fill the window".to_owned());
-        overload.map(ToString::to_string).or_else(slow)
+        is_slow.then(|| "its unacknowledged events fill the window".to_owned())
     }
 
-    /// Those that failures have opened, and those that the sink itself reports.
+    /// Lists the destinations whose circuit breaker is open, and those that the sink itself reports as unavailable.
     pub fn open_breakers(&self) -> Vec<BlockedDestination> {
+        // The map removes duplicate destinations.
         let open: BTreeMap<_, _> =
             self.breakers.open().chain(self.blocked.unavailable()).take(MAX_LISTED).collect();
         open.into_iter()
@@ -47,7 +64,7 @@ impl Outgoing {
             .collect()
     }
 
-    /// The relay's state if the sink as a whole takes nothing.
+    /// The relay's state, which is blocked or halted, if the whole sink accepts no events. Otherwise returns `None`.
     pub fn state(&self) -> Option<State> {
         self.blocked.state()
     }
@@ -64,7 +81,8 @@ impl Outgoing {
         }
     }
 
-    /// The status between sessions, while the sink's reports wait in the mailbox.
+    /// The status while no session is running. Nothing empties the mailbox then, so its reports about blocked
+    /// destinations are applied to the result here, without consuming them.
     pub fn idle_status(&self) -> SinkStatus {
         let mut status = self.status();
         self.mailbox.peek(|report| {
@@ -79,17 +97,18 @@ impl Outgoing {
         status
     }
 
-    /// What goes to its destinations, for those who look at the page.
+    /// The traffic statistics of each destination, for the web UI.
     pub fn traffic(&mut self, now: Instant) -> Vec<Traffic> {
         self.board.traffic(&self.name, self.order.events().map(|it| &it.event), now)
     }
 
-    /// Nobody looks at the page.
+    /// Stops collecting traffic statistics, because nobody has the web UI open.
     pub fn is_unwatched(&mut self) {
         self.board.rest();
     }
 
-    /// What is known of the event with this number, if the sink has it.
+    /// Describes the event with this sequence `number`, and why it waits. Callers use it for the oldest unsettled event,
+    /// which holds back the confirmed position. Returns `None` unless the event is queued for this sink or in flight.
     pub fn holds_back(&self, number: u64) -> Option<HoldsBack> {
         let Unsettled { event, .. } =
             self.order.events().find(|event| event.origin.number() == Some(number))?;

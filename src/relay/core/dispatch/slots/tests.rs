@@ -1,20 +1,33 @@
+//! Tests how an HTTP sink's request slots are shared among its destinations, which are URL paths.
+//!
+//! A *slot* is the capacity for one request in flight, and `RequestSlots::new` takes their number. A *probe* is a retry for
+//! a key that has failed.
+
 use std::ops::Range;
 
 use super::*;
 
+// The values of the `is_probe` argument.
+const FIRST_ATTEMPT: bool = false;
+const PROBE: bool = true;
+
+/// Queues one delivery to `path` for each of the `ids`.
 fn push(slots: &mut RequestSlots, ids: Range<u64>, path: &str, is_probe: bool) {
     ids.for_each(|id| slots.push(DeliveryId(id), &Destination::Topic(path.into()), is_probe));
 }
 
+/// Starts every request that gets a slot, and returns their IDs in order.
 fn start_all(slots: &mut RequestSlots, now: Instant) -> Vec<u64> {
     let mut started = Vec::new();
-    while slots.start(now, |id| {
+    let mut send = |id: DeliveryId| {
         started.push(id.0);
         true
-    }) {}
+    };
+    while slots.start(now, &mut send) {}
     started
 }
 
+/// Starts every request that gets a slot, and fails each one as an overload.
 fn fail_all(slots: &mut RequestSlots, failure: &Failure, now: Instant) {
     for id in start_all(slots, now) {
         slots.finish(DeliveryId(id), LoadSignal::Overloaded(failure), now);
@@ -25,10 +38,10 @@ fn fail_all(slots: &mut RequestSlots, failure: &Failure, now: Instant) {
 fn destinations_take_turns_and_leave_the_last_slot_to_an_idle_one() {
     let mut slots = RequestSlots::new(5);
     let now = Instant::now();
-    push(&mut slots, 0..10, "/a", false);
-    push(&mut slots, 10..20, "/b", false);
+    push(&mut slots, 0..10, "/a", FIRST_ATTEMPT);
+    push(&mut slots, 10..20, "/b", FIRST_ATTEMPT);
     assert_eq!(start_all(&mut slots, now), [0, 10, 1, 11]);
-    push(&mut slots, 20..30, "/c", false);
+    push(&mut slots, 20..30, "/c", FIRST_ATTEMPT);
     assert_eq!(start_all(&mut slots, now), [20]);
 }
 
@@ -36,10 +49,14 @@ fn destinations_take_turns_and_leave_the_last_slot_to_an_idle_one() {
 fn timeouts_lower_only_the_limit_of_their_destination() {
     let mut slots = RequestSlots::new(32);
     let now = Instant::now();
-    push(&mut slots, 0..100, "/hangs", false);
-    fail_all(&mut slots, &Failure::transient("silent").unconfirmed(), now);
+    push(&mut slots, 0..100, "/hangs", FIRST_ATTEMPT);
+    let timeout = Failure::transient("silent").unconfirmed();
+    fail_all(&mut slots, &timeout, now);
+    // Deliveries 0 to 31 have timed out, which limits their destination to one request.
     assert_eq!(start_all(&mut slots, now), [32]);
-    push(&mut slots, 100..200, "/works", false);
+
+    // Another destination gets all slots but that one and the last, which is reserved for an idle destination.
+    push(&mut slots, 100..200, "/works", FIRST_ATTEMPT);
     assert_eq!(start_all(&mut slots, now).len(), 30);
 }
 
@@ -47,9 +64,9 @@ fn timeouts_lower_only_the_limit_of_their_destination() {
 fn probes_leave_half_of_the_slots_to_first_attempts() {
     let mut slots = RequestSlots::new(4);
     let now = Instant::now();
-    push(&mut slots, 0..10, "/", true);
+    push(&mut slots, 0..10, "/", PROBE);
     assert_eq!(start_all(&mut slots, now), [0, 1]);
-    push(&mut slots, 10..20, "/", false);
+    push(&mut slots, 10..20, "/", FIRST_ATTEMPT);
     assert_eq!(start_all(&mut slots, now), [10, 11]);
 }
 
@@ -59,11 +76,16 @@ fn retry_after_pauses_the_sink_only_if_no_destination_succeeds() {
         let mut slots = RequestSlots::new(32);
         let now = Instant::now();
         let pause = Duration::from_secs(30);
-        (0..20).for_each(|id| push(&mut slots, id..id + 1, &format!("/{}", id % paths), false));
+        for id in 0..20 {
+            push(&mut slots, id..id + 1, &format!("/{}", id % paths), FIRST_ATTEMPT);
+        }
         fail_all(&mut slots, &Failure::transient("busy").with_retry_after(pause), now);
-        push(&mut slots, 20..21, "/0", false);
-        push(&mut slots, 21..22, "/other", false);
-        assert_eq!(start_all(&mut slots, now), Vec::from_iter((!is_paused).then_some(21)));
+
+        // Delivery 20 is for a path that has failed. Delivery 21 is for a new path, so only a paused sink delays it.
+        push(&mut slots, 20..21, "/0", FIRST_ATTEMPT);
+        push(&mut slots, 21..22, "/other", FIRST_ATTEMPT);
+        let expected = if is_paused { Vec::new() } else { vec![21] };
+        assert_eq!(start_all(&mut slots, now), expected);
         assert_eq!(slots.next_due(), Some(now + pause));
         assert_eq!(start_all(&mut slots, now + pause)[0], 20);
     }
@@ -75,7 +97,7 @@ fn paths_with_ids_take_bounded_memory() {
     let mut now = Instant::now();
     for id in 0..3 * MAX_IDLE as u64 {
         now += Duration::from_secs(1);
-        push(&mut slots, id..id + 1, &format!("/{id}"), false);
+        push(&mut slots, id..id + 1, &format!("/{id}"), FIRST_ATTEMPT);
         fail_all(&mut slots, &Failure::transient("busy"), now);
     }
     assert!(slots.destinations.len() <= MAX_IDLE);
@@ -86,7 +108,7 @@ fn a_hanging_probe_takes_the_only_slot_half_of_the_time() {
     let mut slots = RequestSlots::new(1);
     let now = Instant::now();
     let timeout = Duration::from_secs(15);
-    push(&mut slots, 0..2, "/hangs", true);
+    push(&mut slots, 0..2, "/hangs", PROBE);
     assert_eq!(start_all(&mut slots, now), [0]);
     slots.finish(DeliveryId(0), LoadSignal::Nothing, now + timeout);
     assert!(start_all(&mut slots, now + timeout).is_empty());
@@ -96,17 +118,23 @@ fn a_hanging_probe_takes_the_only_slot_half_of_the_time() {
 #[test]
 fn a_rate_limit_is_found_for_one_path_and_for_paths_with_ids() {
     let requests = [1, 1000].map(requests_under_a_rate_limit);
+    // The 1,000 events need fewer than 500 retries.
     assert!(requests.iter().all(|it| *it < 1500), "{requests:?}");
 }
 
+/// Counts the requests that deliver 1,000 events over this many paths, to a receiver that accepts one request per 50 ms.
 fn requests_under_a_rate_limit(paths: u64) -> u32 {
     let mut slots = RequestSlots::new(32);
     let mut now = Instant::now();
     let busy = Failure::transient("busy");
-    (0..1000).for_each(|id| push(&mut slots, id..id + 1, &format!("/{}", id % paths), false));
+    for id in 0..1000 {
+        push(&mut slots, id..id + 1, &format!("/{}", id % paths), FIRST_ATTEMPT);
+    }
+
     let mut attempts = vec![0; 1000];
     let mut accepts_at = now;
-    while !slots.turns.is_empty() {
+    let has_queued_deliveries = |slots: &RequestSlots| !slots.turns.is_empty();
+    while has_queued_deliveries(&slots) {
         now += Duration::from_millis(1);
         for id in start_all(&mut slots, now) {
             attempts[id as usize] += 1;
@@ -116,12 +144,12 @@ fn requests_under_a_rate_limit(paths: u64) -> u32 {
                 continue;
             }
             let signal = if attempts[id as usize] == 1 {
-                LoadSignal::Overloaded
+                LoadSignal::Overloaded(&busy)
             } else {
-                LoadSignal::Repeated
+                LoadSignal::Repeated(&busy)
             };
-            slots.finish(DeliveryId(id), signal(&busy), now);
-            push(&mut slots, id..id + 1, &format!("/{}", id % paths), true);
+            slots.finish(DeliveryId(id), signal, now);
+            push(&mut slots, id..id + 1, &format!("/{}", id % paths), PROBE);
         }
     }
     attempts.iter().sum()
