@@ -1,4 +1,7 @@
-//! Events that a broker may have although it has not acknowledged them. A skip cannot retract those, and says so.
+//! Remembers the events that are *in doubt*: a broker may have them, although it has not acknowledged them.
+//!
+//! Each sink's dispatcher adds the events that it transmitted without learning the outcome. If an operator later skips such
+//! an event, consumers may still receive it, so the reply to `parked skip` says how many skipped events are in doubt.
 
 use std::collections::{HashMap, HashSet};
 use std::hash::BuildHasher as _;
@@ -9,29 +12,32 @@ use foldhash::fast::FixedState;
 use super::unsettled::Unsettled;
 use crate::outbox::{OutboxEvent, Place};
 
-/// Beyond this many events, only their range is kept.
+/// When this many places are stored individually, they are merged into one range.
 const MAX_EXACT: usize = 32 * 1024;
 
-/// A set of bounded size. It can claim an event that was never added, but never loses one.
+/// A set of places with bounded memory. It can have false positives, but no false negatives.
 #[derive(Debug, Default)]
 pub(super) struct Doubts {
     exact: HashSet<Place, FixedState>,
+    /// Every place in this range counts as in doubt, in addition to those in `exact`.
     range: Option<RangeInclusive<Place>>,
-    /// A Bloom filter of table names and event IDs, as a sparse array of words.
+    /// A Bloom filter of table names and event IDs. It maps the index of each nonzero word to its 64 bits.
     ids: HashMap<u16, u64, FixedState>,
 }
 
 impl Doubts {
-    pub(super) fn add(&mut self, event: &Unsettled) {
-        let (word, bit) = filter_bit(&event.event.event, &String::from_utf8_lossy(&event.event.id));
-        *self.ids.entry(word).or_default() |= bit;
-        self.add_place(event.place);
+    pub(super) fn add(&mut self, unsettled: &Unsettled) {
+        let routed = &unsettled.event;
+        let (word_index, mask) = filter_bit(&routed.event, &String::from_utf8_lossy(&routed.id));
+        *self.ids.entry(word_index).or_default() |= mask;
+        self.add_place(unsettled.place);
     }
 
-    /// Adds `place` if the event was added at another: polling and backfills renumber the rows that they read again.
+    /// Adds `place` if an event with this table and ID is already in doubt. Polling and backfills give a row a new place
+    /// each time that they read it.
     pub(super) fn relocate(&mut self, row: &OutboxEvent, id: &str, place: Place) {
-        let (word, bit) = filter_bit(row, id);
-        if self.ids.get(&word).is_some_and(|bits| bits & bit != 0) {
+        let (word_index, mask) = filter_bit(row, id);
+        if self.ids.get(&word_index).is_some_and(|bits| bits & mask != 0) {
             self.add_place(place);
         }
     }
@@ -45,6 +51,7 @@ impl Doubts {
         self.exact.insert(place);
     }
 
+    /// Widens the single range so that it covers `first..=last`.
     pub(super) fn add_range(&mut self, first: Place, last: Place) {
         let (start, end) = self.range.take().map_or((first, last), RangeInclusive::into_inner);
         self.range = Some(start.min(first)..=end.max(last));
@@ -55,8 +62,10 @@ impl Doubts {
     }
 }
 
+/// Locates an event in the Bloom filter. Returns the index of its word, and a mask with its bit in that word.
 fn filter_bit(row: &OutboxEvent, id: &str) -> (u16, u64) {
     let name = (&row.shape.schema, &row.shape.table, id);
+    // Two bytes of the hash select the word, and the third selects the bit.
     let [low, high, bit, ..] =
         foldhash::quality::FixedState::default().hash_one(name).to_le_bytes();
     (u16::from_le_bytes([low, high]), 1 << (bit % 64))

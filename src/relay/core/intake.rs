@@ -1,4 +1,11 @@
-//! Takes the source's changes in order: numbers each event, routes it, and passes it on.
+//! Takes the source's changes in order, and numbers and routes each event.
+//!
+//! The core passes every batch to [`Intake::accept`]. An event then goes to its sink, or to the [`Parker`] if it cannot be
+//! routed or must wait behind an earlier event. A running resend can also hold it back briefly.
+//!
+//! During an outage, a [`Lookahead`] can take over the rest of the session. It only searches the changes for a destination
+//! that accepts events. Changes that it sees, or that arrive after intake has stopped, are *discarded*: no later position is
+//! confirmed, so the next session reads them again.
 
 use std::time::Duration;
 
@@ -20,23 +27,26 @@ use crate::relay::report::journal::SeenOutcome;
 use crate::relay::source::{Batch, Change};
 use crate::routing::{RouteIndex, Routed, RoutedEvent};
 
-/// A transaction that arrives this long after its commit is part of a backlog, which then counts for as long again.
+/// A transaction that arrives this long after its commit shows a backlog. The backlog counts as over when a transaction
+/// arrives in time, or when none has arrived for this long.
 const LATE: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Default)]
 pub(super) struct Intake {
-    /// The open transaction, and the ordinal of its next event.
+    /// The open transaction.
     transaction: Transaction,
+    /// The index of the next event within that transaction.
     ordinal: u32,
-    /// Why the source cannot read any further.
+    /// Why the source cannot read any further, if it has halted.
     halt: Option<Failure>,
     /// Changes were left for the next session, so no later position may be confirmed.
     has_discarded: bool,
-    /// Only a new session can tell whether the next event was skipped.
+    /// Intake has stopped at a backfilled event that an operator may have skipped. Only a new session, which reads the
+    /// store again, can tell whether to send it.
     needs_reopen: bool,
-    /// Once set, it takes all further changes of the session.
+    /// Once a lookahead has started, it takes all further changes of the session.
     lookahead: Option<Lookahead>,
-    /// When a transaction last arrived late.
+    /// When the latest transaction arrived, if it was late by more than [`BACKLOG_THRESHOLD`].
     late_at: Option<Instant>,
     saboteur: Saboteur,
 }
@@ -70,16 +80,16 @@ impl Intake {
         }
     }
 
-    /// Returns whether the lookahead is waiting for memory.
+    /// Runs the lookahead's periodic work, if there is a lookahead. Returns whether it cannot read on for lack of window memory.
     pub(super) fn tick_lookahead(&mut self, cx: &mut Context<'_>, parker: &mut Parker) -> bool {
         let rejected = parker.take_rejected_probes();
-        self.lookahead.as_mut().is_some_and(|lookahead| {
-            lookahead.on_tick(cx, parker, rejected);
-            lookahead.is_starved(cx)
-        })
+        let Some(lookahead) = &mut self.lookahead else { return false };
+        lookahead.on_tick(cx, parker, rejected);
+        lookahead.is_starved(cx)
     }
 
-    /// A draining session reads the open transaction to its end: once confirmed, that is not redelivered.
+    /// Whether more changes should be read. A draining session still reads the open transaction to its end, so that the
+    /// transaction can be confirmed and is not redelivered.
     pub(super) fn wants_changes(&self, cx: &Context<'_>) -> bool {
         if let Some(lookahead) = &self.lookahead {
             return cx.shutdown.is_running() && lookahead.wants_changes();
@@ -90,6 +100,7 @@ impl Intake {
             && (cx.shutdown.is_running() || finishes_transaction)
     }
 
+    /// Handles the changes of a batch in order. If intake stops partway, the rest of the batch is discarded.
     pub(super) fn accept(&mut self, cx: &mut Context<'_>, parker: &mut Parker, batch: Batch) {
         if self.is_looking_ahead() {
             return self.pass_over(cx, parker, batch);
@@ -110,6 +121,8 @@ impl Intake {
                     cx.marks.begin();
                 }
                 Change::Event(event) => self.route(cx, parker, event, &batch.share),
+                // A backfill has read this part of the stream too. An event that it has settled is left out, unless the stream
+                // has sent an earlier event of the same key since. It is then repeated, so that the key ends on its newest event.
                 Change::Overlap { event, is_backfilled } => {
                     let key = cx.pipeline.router.ordering_key(&event);
                     if is_backfilled && !cx.pipeline.repeated.contains(key) {
@@ -161,7 +174,8 @@ impl Intake {
         }
     }
 
-    /// Takes only the positions before the next event.
+    /// Handles a batch that arrives after the session has ended. Only the positions before its first event may be
+    /// confirmed. Later positions merely prove that the store's writes up to there are durable.
     pub(super) fn accept_positions(&mut self, cx: &mut Context<'_>, batch: Batch) {
         for change in batch.changes {
             match change {
@@ -179,12 +193,13 @@ impl Intake {
         }
     }
 
+    /// Routes one event, and sends, holds or drops it. `reservation` is the window memory of its batch.
     fn route(
         &mut self,
         cx: &mut Context<'_>,
         parker: &mut Parker,
         event: OutboxEvent,
-        share: &Share,
+        reservation: &Share,
     ) {
         let pipeline = &mut *cx.pipeline;
         pipeline.metrics.events_received.inc();
@@ -192,11 +207,12 @@ impl Intake {
         self.ordinal += 1;
         match pipeline.router.route(event, &self.transaction) {
             Routed::Deliver(event) if sabotage::IS_POSSIBLE => {
+                // A deliberate bug may replace the event with any number of events.
                 for event in self.saboteur.instead_of(event) {
-                    deliver(cx, parker, event, place, share);
+                    deliver(cx, parker, event, place, reservation);
                 }
             }
-            Routed::Deliver(event) => deliver(cx, parker, event, place, share),
+            Routed::Deliver(event) => deliver(cx, parker, event, place, reservation),
             Routed::Dropped(event, route) => {
                 pipeline.metrics.events_dropped.inc();
                 settle_dropped(cx, &event, Some(route));
@@ -210,8 +226,10 @@ impl Intake {
                 if parker.settle_if_stored(cx, number, place, event.id.as_bytes()) {
                     return;
                 }
-                if event.provisional.is_some() {
-                    // A new schema version can deliver it before a resend of its key ends.
+                let may_match_new_schema = event.provisional.is_some();
+                if may_match_new_schema {
+                    // The event may then be delivered before a resend of its key ends. So the earlier events that the resend holds
+                    // back must go first, and the resend must know about this one.
                     let earlier = cx.resending.release_key(event.ordering_key);
                     parker.release_live(cx, earlier);
                     cx.resending.note_id(
@@ -220,45 +238,52 @@ impl Intake {
                         &self.transaction,
                     );
                 }
-                parker.on_unroutable(cx, event, self.transaction, number, place, share);
+                parker.on_unroutable(cx, event, self.transaction, number, place, reservation);
             }
         }
     }
 }
 
-/// The stream is complete up to `position`.
+/// Records that the source has sent everything up to `position`.
 fn reached(cx: &mut Context<'_>, parker: &mut Parker, position: Position) {
+    // A failure that has kept the relay halted across sessions is over once the stream passes its position.
     cx.pipeline.setback.take_if(|setback| setback.position < position);
     parker.on_position(position);
 }
 
+/// Numbers a routed event and queues it for its sink, unless it is already parked or has to wait.
 fn deliver(
     cx: &mut Context<'_>,
     parker: &mut Parker,
     event: RoutedEvent,
     place: Place,
-    share: &Share,
+    reservation: &Share,
 ) {
     let number = cx.marks.event();
     if parker.settle_if_stored(cx, number, place, &event.id) {
         return;
     }
-    let event = Unsettled::new(event, place, Origin::Live { number }, share.clone());
+    let event = Unsettled::new(event, place, Origin::Live { number }, reservation.clone());
     if parker.blocking_group(&event.event, place).is_some() {
-        // The queue may be released before the resend ends, so the key's earlier events cannot stay with the resend.
+        // The event must wait in parking, which may release it before a resend of its key ends. The earlier events that the
+        // resend holds back therefore move to parking too, or this one could overtake them.
         let mut events = cx.resending.release_key(event.event.ordering_key);
         cx.resending.note(&event.event);
         events.push(event);
         parker.release_live(cx, events);
     } else if let Some(event) = cx.resending.hold_or_note(event) {
+        // No resend has held the event back.
         cx.send(event);
     }
 }
 
+/// Settles an event that the configuration drops. `route` is `None` if no route matches it.
 fn settle_dropped(cx: &mut Context<'_>, event: &OutboxEvent, route: Option<RouteIndex>) {
     let why = if route.is_some() { "by its route" } else { "no route matches it" };
-    cx.receipts.discarded(event, cx.now, || dropped_by(route, None));
-    cx.pipeline.journal.see(event, "", SeenOutcome::Dropped, why);
+    let error_code = None;
+    cx.receipts.discarded(event, cx.now, || dropped_by(route, error_code));
+    let no_destination = "";
+    cx.pipeline.journal.see(event, no_destination, SeenOutcome::Dropped, why);
     let number = cx.marks.event();
     cx.marks.settle(number);
 }

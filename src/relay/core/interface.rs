@@ -1,4 +1,6 @@
-//! What goes into a step of the core, and what comes out.
+//! The interface between the driver and the core.
+//!
+//! The driver calls `Core::step` with one [`Input`] at a time, and then carries out the [`Effects`].
 
 use tokio::time::Instant;
 
@@ -14,46 +16,58 @@ use crate::relay::store::{StoreAnswer, StoreJob};
 pub enum Input<'a> {
     /// A sink's mailbox may have reports.
     SinkReports,
+    /// The store has answered a job, or reports fencing or durable writes.
     Store(StoreAnswer),
+    /// The task that runs a resend has an instruction for the core, such as a page of events to send.
     Resend(ResendOrder),
-    /// Only while `Core::accepts_request`. [`Effects::reply`] answers it, possibly in a later step.
+    /// An operator has made a request about parked events. The driver sends this only while `Core::accepts_request`
+    /// returns true. [`Effects::reply`] answers it, possibly in a later step.
     Request(ParkedRequest),
-    /// Batches that are ready. The core takes them only while `Core::accepts_batch`.
+    /// The source has batches ready. The core takes them only while `Core::accepts_batch` returns true.
     Batches(&'a mut dyn Iterator<Item = Batch>),
+    /// The periodic timer has fired. The value is the source's current health.
     Tick(Health),
     /// [`Effects::wake_at`] has passed.
     Wake,
-    /// Drain and stop. Only while `Core::accepts_stop`.
+    /// The session should drain and stop. The driver sends this only while `Core::accepts_stop` returns true.
     Stop,
     /// The source failed. Events in flight get a grace period.
     SourceEnded(Failure),
-    /// The source must be released immediately.
+    /// The session must end without a grace period, for example because the database is shutting down.
     Disconnect(Failure),
-    /// A batch that arrives after [`End::Stopped`] or [`End::Reopen`]. Only positions before its first event count.
+    /// A batch has arrived after [`SessionEnd::Stopped`] or [`SessionEnd::Reopen`]. Its events are left for the next
+    /// session, but the positions before the first of them can still be confirmed.
     FinalBatch(Batch),
 }
 
-/// A reused buffer. The driver takes the jobs and options after each step.
+/// What the driver must do after a step. The driver reuses one value, and takes out what it acts on after each step.
 #[derive(Debug, Default)]
 pub struct Effects {
-    /// Everything up to here is settled. Never decreases.
+    /// The position to confirm to the source. Everything up to it is settled, and it never decreases.
     pub confirm: Position,
+    /// The jobs to submit to the store, in order.
     pub store_jobs: Vec<StoreJob>,
+    /// The answer to the pending [`Input::Request`], once there is one.
     pub reply: Option<Result<ParkedAnswer, Failure>>,
-    /// An operator may have submitted a resend job.
+    /// The driver must wake the task that runs resends, because an operator may have submitted one.
     pub wake_resender: bool,
+    /// A new snapshot for the relay's status, if this step has taken one.
     pub status: Option<SessionSnapshot>,
     /// When to send [`Input::Wake`].
     pub wake_at: Option<Instant>,
+    /// Why the session is over, or `None` while it continues.
     pub end: Option<End>,
 }
 
 /// Why a session is over.
 #[derive(Debug)]
 pub enum End {
+    /// The session has drained after [`Input::Stop`].
     Stopped,
-    /// The session drained so that lanes or the storage can change.
+    /// The session has drained so that a new one can start, for example because a topic's partition count has changed
+    /// or a backfill starts or ends.
     Reopen,
+    /// The source has failed or was disconnected.
     SourceLost(Failure),
     /// The relay halted under `on_halt: exit`.
     Exit(Failure),

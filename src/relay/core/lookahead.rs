@@ -3,6 +3,8 @@
 //! Nothing that is read here is kept, numbered or confirmed. A few events per destination are sent as *probes*, each the
 //! first outstanding event of its ordering key, so they cannot overtake anything. Any acknowledgement ends the outage and
 //! the session. The next session reads again from the confirmed position, and parks what is still undeliverable.
+//!
+//! Intake starts the lookahead, and passes it each event that it reads from then on.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -22,31 +24,34 @@ use crate::sink::Lane;
 
 /// Reading pauses while this many probes are outstanding.
 const MAX_PROBES: usize = 64;
-/// Probes per destination and [`PROBE_INTERVAL`]. One is not enough, because the event itself may be rejected.
+/// Each target gets this many probes per [`PROBE_INTERVAL`]. One is not enough, because the event itself may be invalid.
 const PROBES_PER_TARGET: u8 = 3;
 const PROBE_INTERVAL: Duration = Duration::from_secs(30);
-/// Rejected probes that are kept for a retry. Below [`MAX_PROBES`], so that the retries do not stop reading.
+/// At most this many rejected probes are kept for a retry. It is below [`MAX_OUTSTANDING_PROBES`], so that retries alone
+/// never pause reading.
 const MAX_RETRIES: usize = 32;
-/// Bounds the memory for ordering keys to about 4 MiB.
+/// Reading stops once this many ordering keys have been seen, which bounds their memory to about 4 MiB.
 const MAX_KEYS: usize = 200_000;
 /// A source that sends nothing for this long, with the window's memory in use, is waiting for that memory.
 const STARVED_AFTER: Duration = Duration::from_secs(2);
 
-/// What can fail on its own.
+/// The unit that is probed, because it can fail on its own: a sink, a destination and, for Kafka, a partition.
 type Target = (SinkIndex, Destination, Option<Lane>);
 
 #[derive(Debug)]
 pub(super) struct Lookahead {
-    /// Keys with an event that was passed over. Without a sink: an event that has no route.
+    /// The sink and ordering key of every event that was read. The sink is `None` for an event without a route.
     keys: HashSet<(Option<SinkIndex>, u64)>,
-    /// Probes since `counted_since`.
+    /// How many probes each target has been sent in the current interval.
     targets: HashMap<Target, u8>,
-    /// One rejected probe per target. Its key allows no other probe, and the target may have no other key.
+    /// At most one rejected probe per target, which is sent again in the next interval. No later event of its key may be a
+    /// probe, so a target with a single key could otherwise never be probed again.
     retries: Vec<(Target, Unsettled)>,
     counted_since: Instant,
-    /// Exact after a tick, and an upper bound otherwise.
+    /// How many probes are queued or in flight. The count is exact after a tick, and an upper bound between ticks.
     probes: usize,
-    /// An event further ahead than the store's capacity could not be reached by parking.
+    /// How many more events may be read. It starts at the store's capacity, because the next session can reach a healthy
+    /// destination only by parking all the events before it.
     events_left: u64,
     read_at: Instant,
 }
@@ -68,17 +73,19 @@ impl Lookahead {
         self.events_left > 0 && self.keys.len() < MAX_KEYS && self.probes < MAX_PROBES
     }
 
+    /// Whether the lookahead wants to read on, but the source seems to be waiting for window memory.
     pub(super) fn is_starved(&self, cx: &Context<'_>) -> bool {
         self.wants_changes()
             && cx.pipeline.is_out_of_memory()
             && cx.now.instant >= self.read_at + STARVED_AFTER
     }
 
-    /// The source cannot read any further.
+    /// Stops reading, because the source has halted. Rejected probes are still retried.
     pub(super) fn finish(&mut self) {
         self.events_left = 0;
     }
 
+    /// Keeps the probes that were `rejected` since the last tick, and retries the kept ones when a new interval starts.
     pub(super) fn on_tick(
         &mut self,
         cx: &mut Context<'_>,
@@ -88,15 +95,19 @@ impl Lookahead {
         self.probes = cx.pipeline.dispatch.sinks().map(Outgoing::probes).sum();
         for probe in rejected {
             let target = target_of(cx, &probe.event);
-            if self.retries.len() < MAX_RETRIES && self.retries.iter().all(|it| it.0 != target) {
+            let has_retry = self.retries.iter().any(|(known_target, _)| *known_target == target);
+            if self.retries.len() < MAX_RETRIES && !has_retry {
                 let destination = probe.event.destination.name();
                 debug!(%destination, "a probe was rejected, and will be retried");
                 self.retries.push((target, probe));
             }
         }
+        // The kept probes occupy window memory, which the source needs in order to read on.
         if self.is_starved(cx) {
             self.retries.clear();
         }
+
+        // Tests can shorten the interval.
         if cx.now.instant >= self.counted_since + PROBE_INTERVAL.min(sabotage::max_wait()) {
             self.targets.clear();
             self.counted_since = cx.now.instant;
@@ -112,39 +123,47 @@ impl Lookahead {
         }
     }
 
+    /// Records the event's key, and sends the event as a probe if that is safe and its target is due for one.
     pub(super) fn on_event(
         &mut self,
         cx: &mut Context<'_>,
         parker: &Parker,
         routed: Routed,
         place: Place,
-        share: &Share,
+        reservation: &Share,
     ) {
         self.events_left = self.events_left.saturating_sub(1);
         self.read_at = cx.now.instant;
         match routed {
             Routed::Deliver(event) => {
-                let is_first =
+                let is_first_of_key =
                     !self.follows_passed_event(&event) && is_unblocked(cx, parker, &event, place);
-                self.keys.extend(event.ordering_key.map(|key| (Some(event.sink), key)));
-                if is_first && self.take_probe(cx, &event) {
-                    cx.send(Unsettled::new(event, place, Origin::Probe, share.clone()));
+                if let Some(key) = event.ordering_key {
+                    self.keys.insert((Some(event.sink), key));
+                }
+                if is_first_of_key && self.take_probe(cx, &event) {
+                    cx.send(Unsettled::new(event, place, Origin::Probe, reservation.clone()));
                 }
             }
             Routed::Undeliverable(event) => {
-                self.keys.extend(unroutable_key(&event).map(|key| (event.sink, key)));
+                if let Some(key) = unroutable_key(&event) {
+                    self.keys.insert((event.sink, key));
+                }
             }
             Routed::Dropped(..) | Routed::Unmatched(_) => {}
         }
     }
 
+    /// Whether an event that was read earlier must precede this one. Such an event has the same sink or no route. It also
+    /// has the same key, or is an unreadable logical message with the same prefix, whose key could be any.
     fn follows_passed_event(&self, event: &RoutedEvent) -> bool {
-        let keys = [event.ordering_key, prefix_key(event)].into_iter().flatten();
-        keys.flat_map(|key| [(None, key), (Some(event.sink), key)])
-            .any(|key| self.keys.contains(&key))
+        let mut keys = [event.ordering_key, prefix_key(event)].into_iter().flatten();
+        keys.any(|key| {
+            self.keys.contains(&(None, key)) || self.keys.contains(&(Some(event.sink), key))
+        })
     }
 
-    /// Counts a probe to the event's destination, if one is due.
+    /// Counts a probe if the sink is reachable and the event's target has one left in this interval. Returns whether it did.
     fn take_probe(&mut self, cx: &mut Context<'_>, event: &RoutedEvent) -> bool {
         if cx.pipeline.dispatch.sink_mut(event.sink).is_away() {
             return false;
@@ -164,7 +183,7 @@ fn target_of(cx: &mut Context<'_>, event: &RoutedEvent) -> Target {
     (event.sink, event.destination.clone(), partition)
 }
 
-/// Whether no event that is parked, or held for a resend, must precede it.
+/// Whether the event can be sent without overtaking one that waits in parking, or that a resend holds back.
 fn is_unblocked(cx: &Context<'_>, parker: &Parker, event: &RoutedEvent, place: Place) -> bool {
     parker.blocking_group(event, place).is_none() && cx.resending.held() == 0
 }

@@ -1,17 +1,25 @@
-//! Decides what one sink may be handed now.
+//! Keeps the events of one sink in order, and decides which of them the sink's dispatcher may send now.
 //!
-//! Events of one [`Lane`] never overtake each other, through refusals and resends. A lane admits one
-//! event at a time until its first ack (a broker that has no state for a producer takes any first
-//! sequence number, so a second event could land while the first is refused), and then as many as
-//! the sink has room for. After a [`Report::Reset`](crate::sink::Report::Reset) everything unsettled
-//! is handed over again, in order. A lane is closed while the sink cannot send there; other lanes go on. What
-//! waits in it, or behind an event that was refused, can be [taken out](Order::take_if).
+//! Each event that is pushed becomes a *delivery* with an ID. It stays here until it is *settled*, which in this module
+//! means that it needs no further attempt, or until parking [takes it out](DeliveryQueue::take_if).
 //!
-//! If a sink gives deliveries back one by one ([`Order::give_back`]), a lane has a fixed limit instead.
-//! With a limit of one, nothing later in the lane is with the sink while an earlier event is on its way
-//! back, and so nothing can overtake it.
+//! ```text
+//! push ─▶ Waiting ── its lane has room ─▶ Ready ── record_sent ─▶ InFlight ── settle ─▶ (removed)
+//!            ▲                              │                        │
+//!            └──────────────────────────────┴── reset, requeue ──────┘
+//! ```
 //!
-//! Pure: the time is an argument.
+//! Events of one [`Lane`] never overtake each other, even through rejections and retries:
+//!
+//! - With *slow start*, which Kafka uses, a lane admits one event at a time until its first acknowledgement, and then any
+//!   number. A broker that has no state for a producer accepts any first sequence number, so a second event could be
+//!   written while the first is rejected.
+//! - If a sink returns failed deliveries [one by one](DeliveryQueue::requeue), its lanes have a fixed limit instead. With a
+//!   limit of one, no later event is in flight when an earlier one fails, so none can overtake it.
+//! - After a [`Report::Reset`](crate::sink::Report::Reset), every unsettled delivery is sent again, in order.
+//!
+//! A lane is *closed* while the sink cannot send there, and *paused* during a backoff. Other lanes continue meanwhile.
+//! The module is pure, and takes the time as an argument.
 
 mod lane;
 
@@ -23,34 +31,35 @@ use tokio::time::Instant;
 use self::lane::LaneState;
 use crate::sink::{DeliveryId, Lane, Lanes, Pace};
 
-/// Places in a row that one delivery may hold up: then it is kept aside.
+/// When `DeliveryQueue::deliveries` spans more IDs than this, its oldest delivery moves to `stragglers`.
 const SPAN: usize = 16 * 1024;
 
 /// The deliveries of one sink that are not settled, each with its event.
 #[derive(Debug)]
 pub struct Order<E> {
-    /// Id of the delivery at the front.
+    /// The ID of the first entry of `deliveries`.
     first: u64,
-    /// By id, without gaps; `None` is settled, and never stands at the front.
+    /// Has one entry for each ID from `first_id` on. A settled delivery leaves `None`, which is dropped at the front.
     deliveries: VecDeque<Option<Delivery<E>>>,
-    /// Those that took so long that the queue behind them would have no end.
+    /// Old deliveries, by ID. They are kept apart so that a stuck one cannot make `deliveries` grow without limit.
     late: BTreeMap<u64, Delivery<E>>,
     unsettled: usize,
     lanes: HashMap<Lane, LaneState, FixedState>,
     /// Lanes that are paused, by the end of their pause.
     pauses: BTreeSet<(Instant, Lane)>,
-    /// May be handed over, in this order.
+    /// The IDs of the deliveries that may be sent, in the order in which to send them.
     ready: VecDeque<u64>,
+    /// Says whether the sink has temporarily restricted every lane to one event at a time.
     pace: Pace,
+    /// How many events of one lane the sink normally accepts at once.
     limits: Lanes,
 }
 
-/// One event on its way to the broker. If the event is sent again later, after it was settled here, that is
-/// another delivery.
+/// One event that is queued or in flight. If the event is pushed again after it was settled here, that is a new delivery.
 #[derive(Debug)]
 pub struct Delivery<E> {
     pub event: E,
-    /// How often it came back alone.
+    /// How often the sink has returned this delivery as failed. A reset does not count.
     pub returns: u16,
     pub lane: Lane,
     stage: Stage,
@@ -64,16 +73,16 @@ impl<E> Delivery<E> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// In its lane's queue.
+    /// The delivery is in its lane's queue.
     Waiting,
-    /// In `ready`.
+    /// Its lane has admitted the delivery, which may now be sent.
     Ready,
-    /// With the sink.
+    /// The sink has taken the delivery.
     Out,
 }
 
 impl<E> Order<E> {
-    pub fn new(limits: Lanes) -> Self {
+    pub fn new(lane_limit: Lanes) -> Self {
         Self {
             first: 0,
             deliveries: VecDeque::new(),
@@ -83,45 +92,48 @@ impl<E> Order<E> {
             pauses: BTreeSet::new(),
             ready: VecDeque::new(),
             pace: Pace::SlowStart,
-            limits,
+            limits: lane_limit,
         }
     }
 
-    /// Forgets everything but the pace. No id is ever given twice, so a late report about a forgotten
-    /// delivery finds none.
+    /// Forgets everything but the pace. IDs are never reused, so a late report about a forgotten delivery has no effect.
     pub fn clear(&mut self) {
         let first = self.first + self.deliveries.len() as u64;
         *self = Self { first, pace: self.pace, ..Self::new(self.limits) };
     }
 
-    /// Takes the next event.
-    pub fn push(&mut self, event: E, lane: Lane, open: bool, now: Instant) -> DeliveryId {
+    /// Queues an event at the end of `lane`, and records whether that lane is open.
+    pub fn push(&mut self, event: E, lane: Lane, is_lane_open: bool, now: Instant) -> DeliveryId {
         let id = self.first + self.deliveries.len() as u64;
         let delivery = Delivery { event, returns: 0, lane, stage: Stage::Waiting };
         self.deliveries.push_back(Some(delivery));
         self.unsettled += 1;
         if self.deliveries.len() > SPAN
-            && let Some(Some(late)) = self.deliveries.pop_front()
+            && let Some(Some(straggler)) = self.deliveries.pop_front()
         {
-            self.late.insert(self.first, late);
+            self.late.insert(self.first, straggler);
             self.first += 1;
             self.trim();
         }
-        self.admit(id, lane, open, now);
+        self.admit(id, lane, is_lane_open, now);
         DeliveryId(id)
     }
 
-    /// The delivery to hand over next, and its lane. [`Order::sent`] says that the sink took it.
+    /// Returns the next ready delivery with its lane and event, without removing it.
     pub fn next(&self) -> Option<(DeliveryId, Lane, &E)> {
         let id = DeliveryId(*self.ready.front()?);
         self.get(id).map(|delivery| (id, delivery.lane, &delivery.event))
     }
 
-    /// Groups what is ready by lane, keeping each lane's order, with the held lanes last.
-    pub fn group_ready(&mut self, is_held: impl Fn(Lane) -> bool) {
+    /// Groups the ready deliveries by lane, keeping each lane's order. The lanes that batching delays go last.
+    pub fn group_ready(&mut self, is_delayed: impl Fn(Lane) -> bool) {
         let mut ready = std::mem::take(&mut self.ready);
-        let key = |id: &u64| self.get(DeliveryId(*id)).map(|it| (is_held(it.lane), it.lane));
-        let mut keyed = Vec::from_iter(ready.drain(..).map(|id| (key(&id), id)));
+        let sort_key = |id: u64| {
+            let lane = self.get(DeliveryId(id))?.lane;
+            Some((is_delayed(lane), lane))
+        };
+        let mut keyed = Vec::from_iter(ready.drain(..).map(|id| (sort_key(id), id)));
+        // The sort is stable, and `false` sorts before `true`.
         keyed.sort_by_key(|(key, _)| *key);
         ready.extend(keyed.iter().map(|(_, id)| id));
         self.ready = ready;
@@ -131,7 +143,7 @@ impl<E> Order<E> {
         self.pace
     }
 
-    /// The sink took what [`Order::next`] gave.
+    /// Records that the sink has taken the delivery that [`Self::peek_ready`] returned.
     #[cfg(any(test, feature = "internals"))]
     pub fn sent(&mut self) {
         if let Some(id) = self.pop_ready() {
@@ -139,7 +151,8 @@ impl<E> Order<E> {
         }
     }
 
-    /// Leaves it to the caller when to send the next delivery. Only for lanes of one event, which are never called back.
+    /// Removes the next delivery from the ready queue, without recording it as sent. The caller may postpone sending it
+    /// only if lanes are limited to one event, because no earlier event of its lane can then fail in the meantime.
     pub fn pop_ready(&mut self) -> Option<DeliveryId> {
         self.ready.pop_front().map(DeliveryId)
     }
@@ -150,8 +163,8 @@ impl<E> Order<E> {
         }
     }
 
-    /// The delivery needs nothing more; `None` if it was settled before. If it was `acknowledged`, its
-    /// lane has been proven to work.
+    /// Removes and returns a delivery, or returns `None` if it was settled before. If it was `acknowledged`, the slow
+    /// start of its lane ends.
     pub fn settle(
         &mut self,
         id: DeliveryId,
@@ -175,8 +188,8 @@ impl<E> Order<E> {
         Some(delivery)
     }
 
-    /// Nothing is with the sink any more: everything unsettled is handed over again, in order, at
-    /// `pace`. Gives how many had been with the sink.
+    /// Puts every delivery back into its lane, because the sink has dropped all that was in flight. They are sent again
+    /// in order, at `pace`. Returns how many were in flight.
     pub fn reset(&mut self, pace: Pace, now: Instant) -> u64 {
         self.pace = pace;
         self.ready.clear();
@@ -185,21 +198,23 @@ impl<E> Order<E> {
             lane.waiting.clear();
             lane.last_ack = None;
         }
-        let mut were_out = 0;
+
+        let mut were_in_flight = 0;
         for id in self.ids() {
             let Some(delivery) = self.get_mut(id) else { continue };
-            were_out += u64::from(delivery.stage == Stage::Out);
+            if delivery.stage == Stage::Out {
+                were_in_flight += 1;
+            }
             delivery.stage = Stage::Waiting;
             let lane = delivery.lane;
             self.lanes.entry(lane).or_default().waiting.push_back(id);
             self.promote(lane, now);
         }
-        were_out
+        were_in_flight
     }
 
-    /// The sink has given this one delivery back: it is handed over again, before what is later in
-    /// its lane, but nothing of the lane before `until`. What else of the lane is with the sink stays
-    /// there. `false` if the delivery was not with the sink.
+    /// Puts a failed delivery back into its lane, ahead of later ones, and pauses the lane until `until`. The lane's
+    /// other deliveries in flight are not affected. Returns false, and does nothing, if the delivery was not in flight.
     pub fn give_back(&mut self, id: DeliveryId, until: Instant) -> bool {
         let Some(delivery) = self.get_mut(id.0).filter(|delivery| delivery.stage == Stage::Out)
         else {
@@ -210,6 +225,7 @@ impl<E> Order<E> {
         let lane = delivery.lane;
         let Some(state) = self.lanes.get_mut(&lane) else { return false };
         state.take_back(id.0);
+
         if state.paused.is_none_or(|paused| paused < until) {
             if let Some(earlier) = state.paused.replace(until) {
                 self.pauses.remove(&(earlier, lane));
@@ -217,12 +233,12 @@ impl<E> Order<E> {
             self.pauses.insert((until, lane));
         }
         if state.admitted > 0 {
-            self.call_back(lane, 0);
+            self.call_back(lane);
         }
         true
     }
 
-    /// When [`Order::wake`] has something to do next.
+    /// When the next pause ends, at which time [`Self::resume_due_lanes`] should be called.
     pub fn next_due(&self) -> Option<Instant> {
         self.pauses.first().map(|(due, _)| *due)
     }
@@ -240,10 +256,15 @@ impl<E> Order<E> {
         }
     }
 
-    /// Takes out what is not with the sink and is `wanted`, in order; the flag says whether its lane is closed.
-    pub fn take_if(&mut self, now: Instant, mut wanted: impl FnMut(&E, bool) -> bool) -> Vec<E> {
+    /// Removes and returns, in order, the unsent events that `is_selected` accepts. Its second argument says whether the
+    /// event's lane is closed.
+    pub fn take_if(
+        &mut self,
+        now: Instant,
+        mut is_selected: impl FnMut(&E, bool) -> bool,
+    ) -> Vec<E> {
         let mut taken = Vec::new();
-        let mut lanes = BTreeSet::new();
+        let mut affected_lanes = BTreeSet::new();
         for id in self.ids() {
             let Some(delivery) = self.get(DeliveryId(id)).filter(|it| it.stage != Stage::Out)
             else {
@@ -252,22 +273,26 @@ impl<E> Order<E> {
             let lane = delivery.lane;
             let stage = delivery.stage;
             let is_closed = self.lanes.get(&lane).is_some_and(|lane| lane.closed);
-            if !wanted(&delivery.event, is_closed) {
+            if !is_selected(&delivery.event, is_closed) {
                 continue;
             }
             taken.extend(self.remove(id).map(|delivery| delivery.event));
-            if let Some(state) = self.lanes.get_mut(&lane).filter(|_| stage == Stage::Ready) {
+            if stage == Stage::Ready
+                && let Some(state) = self.lanes.get_mut(&lane)
+            {
                 state.admitted -= 1;
             }
-            lanes.insert(lane);
+            affected_lanes.insert(lane);
         }
-        if lanes.is_empty() {
+        if affected_lanes.is_empty() {
             return taken;
         }
+
+        // Drop the removed IDs from the ready queue and from their lanes, which may then have room for other deliveries.
         let mut ready = std::mem::take(&mut self.ready);
         ready.retain(|id| self.get(DeliveryId(*id)).is_some());
         self.ready = ready;
-        for lane in lanes {
+        for lane in affected_lanes {
             let Some(state) = self.lanes.get_mut(&lane) else { continue };
             let mut waiting = std::mem::take(&mut state.waiting);
             waiting.retain(|id| self.get(DeliveryId(*id)).is_some());
@@ -279,16 +304,21 @@ impl<E> Order<E> {
         taken
     }
 
-    /// Asks `place` again for the lane of each event that waits in `lane`, and whether that is open.
+    /// Moves each unsent event of `lane` to the lane that `assign_lane` returns for it, along with whether that is open.
     /// An event that moves to another lane goes ahead of the later events that wait there.
-    pub fn relane(&mut self, lane: Lane, now: Instant, mut place: impl FnMut(&E) -> (Lane, bool)) {
-        self.call_back(lane, 0);
+    pub fn relane(
+        &mut self,
+        lane: Lane,
+        now: Instant,
+        mut assign_lane: impl FnMut(&E) -> (Lane, bool),
+    ) {
+        self.call_back(lane);
         let Some(state) = self.lanes.get_mut(&lane) else { return };
         let mut targets = BTreeSet::new();
         let mut merged_lanes = Vec::new();
         for id in std::mem::take(&mut state.waiting) {
             let Some(delivery) = self.get_mut(id) else { continue };
-            let (target, open) = place(&delivery.event);
+            let (target, open) = assign_lane(&delivery.event);
             delivery.lane = target;
             let is_new_target = target != lane && targets.insert(target);
             if is_new_target && self.lanes.get(&target).is_some_and(|it| !it.is_empty()) {
@@ -297,8 +327,9 @@ impl<E> Order<E> {
             self.admit(id, target, open, now);
         }
 
+        // These lanes already had deliveries. Sorting by ID restores the order in which all of them were pushed.
         for merged in merged_lanes {
-            self.call_back(merged, 0);
+            self.call_back(merged);
             if let Some(state) = self.lanes.get_mut(&merged) {
                 state.waiting.make_contiguous().sort_unstable();
             }
@@ -306,31 +337,34 @@ impl<E> Order<E> {
         }
     }
 
-    /// The deliveries whose events are `wanted`, in order, whether or not they are with the sink.
+    /// The IDs of the deliveries whose events are `wanted`, in order, whether or not they are in flight.
     pub fn find(&self, mut wanted: impl FnMut(&E) -> bool) -> Vec<DeliveryId> {
-        let is_wanted = |id: &DeliveryId| self.get(*id).is_some_and(|it| wanted(&it.event));
+        let is_wanted =
+            |id: &DeliveryId| self.get(*id).is_some_and(|delivery| wanted(&delivery.event));
         self.ids().into_iter().map(DeliveryId).filter(is_wanted).collect()
     }
 
-    /// Deliveries that are with the sink.
     pub fn out(&self) -> Vec<DeliveryId> {
-        let is_out = |id: &DeliveryId| self.get(*id).is_some_and(|it| it.stage == Stage::Out);
-        self.ids().into_iter().map(DeliveryId).filter(is_out).collect()
+        let is_in_flight =
+            |id: &DeliveryId| self.get(*id).is_some_and(|delivery| delivery.stage == Stage::Out);
+        self.ids().into_iter().map(DeliveryId).filter(is_in_flight).collect()
     }
 
-    /// Whether an event like this is with the sink.
-    pub fn is_any_out(&self, is_it: impl Fn(&E) -> bool) -> bool {
+    /// Whether an event that satisfies `predicate` is in flight.
+    pub fn is_any_out(&self, predicate: impl Fn(&E) -> bool) -> bool {
         let deliveries = self.late.values().chain(self.deliveries.iter().flatten());
-        deliveries.filter(|it| it.stage == Stage::Out).any(|it| is_it(&it.event))
+        deliveries
+            .filter(|delivery| delivery.stage == Stage::Out)
+            .any(|delivery| predicate(&delivery.event))
     }
 
-    /// Events that are with the sink or wait, in order.
+    /// The events that are queued or in flight, in order.
     pub fn events(&self) -> impl Iterator<Item = &E> {
         let deliveries = self.late.values().chain(self.deliveries.iter().flatten());
         deliveries.map(|delivery| &delivery.event)
     }
 
-    /// Deliveries that are with the sink or wait.
+    /// How many deliveries are queued or in flight.
     pub fn unsettled(&self) -> usize {
         self.unsettled
     }
@@ -367,23 +401,23 @@ impl<E> Order<E> {
         }
     }
 
-    /// Of all that is unsettled, in order.
+    /// The IDs of all deliveries, in ascending order.
     fn ids(&self) -> Vec<u64> {
         let deliveries = (self.first..).zip(&self.deliveries);
-        let here = deliveries.filter_map(|(id, delivery)| delivery.as_ref().map(|_| id));
-        self.late.keys().copied().chain(here).collect()
+        let recent_ids = deliveries.filter_map(|(id, delivery)| delivery.as_ref().map(|_| id));
+        self.late.keys().copied().chain(recent_ids).collect()
     }
 
     /// Puts `id` last in `lane`, and makes it ready if there is room.
-    fn admit(&mut self, id: u64, lane: Lane, open: bool, now: Instant) {
+    fn admit(&mut self, id: u64, lane: Lane, is_lane_open: bool, now: Instant) {
         let state = self.lanes.entry(lane).or_default();
-        state.closed = !open;
+        state.closed = !is_lane_open;
         state.waiting.push_back(id);
         self.promote(lane, now);
     }
 
-    /// Makes ready what waits in `lane`, as far as there is room. If there are as many lanes as ordering
-    /// keys, an empty one is forgotten, with the time of its last ack.
+    /// Makes the waiting deliveries of `lane` ready, as far as it has room. An empty lane with a fixed limit is forgotten,
+    /// because such a sink has a lane for every ordering key.
     fn promote(&mut self, lane: Lane, now: Instant) {
         let Some(state) = self.lanes.get_mut(&lane) else { return };
         while state.has_room(self.pace, self.limits, now)
@@ -403,16 +437,14 @@ impl<E> Order<E> {
         }
     }
 
-    /// Puts what is ready in `lane` from `first` on, but not with the sink yet, back into the lane's
-    /// queue.
-    fn call_back(&mut self, lane: Lane, first: u64) {
-        let is_here = |id: &u64| {
-            *id >= first && self.get(DeliveryId(*id)).is_some_and(|delivery| delivery.lane == lane)
-        };
-        let (back, ready): (VecDeque<u64>, _) = self.ready.iter().copied().partition(is_here);
+    /// Makes the ready deliveries of `lane` wait again. Those in flight are not affected.
+    fn call_back(&mut self, lane: Lane) {
+        let is_in_lane =
+            |id: &u64| self.get(DeliveryId(*id)).is_some_and(|delivery| delivery.lane == lane);
+        let (demoted, ready): (VecDeque<u64>, _) = self.ready.iter().copied().partition(is_in_lane);
         self.ready = ready;
-        // The last one first, so that each goes to the front of the queue.
-        for id in back.into_iter().rev() {
+        // In reverse order, each is inserted at the front of the lane's queue.
+        for id in demoted.into_iter().rev() {
             if let Some(delivery) = self.get_mut(id)
                 && delivery.stage == Stage::Ready
             {
@@ -425,8 +457,9 @@ impl<E> Order<E> {
     }
 }
 
-fn index(first: u64, id: u64) -> Option<usize> {
-    usize::try_from(id.checked_sub(first)?).ok()
+/// The index of `id` in a queue that starts at `first_id`, or `None` if the ID is older.
+fn index(first_id: u64, id: u64) -> Option<usize> {
+    usize::try_from(id.checked_sub(first_id)?).ok()
 }
 
 #[cfg(test)]

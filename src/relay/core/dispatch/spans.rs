@@ -1,4 +1,7 @@
-//! Records a span for each sampled event that a sink has answered.
+//! Records an OpenTelemetry span when a sink acknowledges or rejects an event.
+//!
+//! The span lasts from the event's commit to the sink's answer, and continues the trace in the event's `traceparent`
+//! header. An event without a valid header gets no span. The sink's dispatcher calls this module.
 
 use std::sync::Arc;
 
@@ -10,20 +13,26 @@ use crate::sink::RecordOffset;
 
 #[derive(Debug)]
 pub(super) struct SinkSpans {
+    /// Passes the sampled spans to the exporter.
     pub(super) queue: SpanQueue,
+    /// The value of the `messaging.system` attribute, such as `kafka`.
     pub(super) system: &'static str,
-    /// By route.
+    /// The destination template of each route, by route index. It is `None` unless it has a placeholder for a key or an ID.
     pub(super) templates: Vec<Option<Arc<str>>>,
 }
 
 impl SinkSpans {
+    /// Records the span of one event. A successful `outcome` has the record's partition and offset, if the broker gave them.
     pub(super) fn record(
         &self,
         event: &RoutedEvent,
         outcome: Result<Option<RecordOffset>, &Failure>,
         now: Timestamp,
     ) {
-        let header = |wanted| event.headers.iter().find(|(name, _)| *name == wanted)?.1;
+        let header = |wanted| {
+            let (_, value) = event.headers.iter().find(|(name, _)| *name == wanted)?;
+            value
+        };
         let Some(parent) = header("traceparent").and_then(|it| TraceParent::parse(it)) else {
             return;
         };
@@ -31,6 +40,8 @@ impl SinkSpans {
             Destination::Topic(topic) => (topic, None),
             Destination::Exchange { exchange, routing_key } => (exchange, Some(routing_key)),
         };
+
+        // The queue builds the span only if the trace is sampled.
         self.queue.offer(parent, || SendSpan {
             parent,
             trace_state: header("tracestate").map(|it| String::from_utf8_lossy(it).into_owned()),
@@ -41,8 +52,10 @@ impl SinkSpans {
             template: self.templates.get(usize::from(event.route.0)).cloned().flatten(),
             routing_key: routing_key.filter(|it| !it.is_empty()).cloned(),
             event_id: String::from_utf8_lossy(&event.id).into_owned(),
-            record: outcome.ok().flatten().map(|it| (it.partition, it.offset)),
-            error: outcome.err().map(|it| it.peer_code().unwrap_or("rejected").to_owned()),
+            record: outcome.ok().flatten().map(|record| (record.partition, record.offset)),
+            error: outcome
+                .err()
+                .map(|failure| failure.peer_code().unwrap_or("rejected").to_owned()),
         });
     }
 }

@@ -1,4 +1,8 @@
-//! One lane: what waits in it, and how much of it may be with the sink.
+//! The queue of one lane, and the limit on its events in flight.
+//!
+//! A delivery first *waits* in its lane. The parent module *admits* it when the lane has room, and it may then be sent.
+//! With *slow start*, which Kafka uses, a lane admits one delivery at a time until it has a recent acknowledgement. A broker
+//! that does not know the producer accepts any sequence number, so a second event could otherwise overtake the first.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -13,37 +17,41 @@ pub(super) const COLD_AFTER: Duration = Duration::from_secs(30 * 60);
 
 #[derive(Debug, Default)]
 pub(super) struct LaneState {
-    /// Deliveries that are ready or out.
+    /// How many deliveries are ready to be sent or in flight.
     pub(super) admitted: usize,
-    /// In rising order.
+    /// The IDs of the deliveries that are not admitted yet, in ascending order.
     pub(super) waiting: VecDeque<u64>,
     pub(super) last_ack: Option<Instant>,
     /// The sink cannot send here at the moment.
     pub(super) closed: bool,
-    /// Nothing may be handed over before then: something came back.
+    /// The end of the backoff after a failed delivery. The parent module clears it once that time has passed.
     pub(super) paused: Option<Instant>,
 }
 
 impl LaneState {
-    pub(super) fn has_room(&self, pace: Pace, limits: Lanes, now: Instant) -> bool {
-        let is_warm = || self.last_ack.is_some_and(|ack| now.duration_since(ack) < COLD_AFTER);
-        let limit = match (pace, limits) {
+    /// Whether one more delivery may be admitted. `lane_limit` is the sink's permanent rule, which applies at the normal
+    /// pace, `Pace::SlowStart`. A sink overrides it with `Pace::OneByOne` to find out which event the broker rejects.
+    pub(super) fn has_room(&self, pace: Pace, lane_limit: Lanes, now: Instant) -> bool {
+        let has_recent_ack =
+            || self.last_ack.is_some_and(|ack| now.duration_since(ack) < COLD_AFTER);
+        let limit = match (pace, lane_limit) {
             _ if self.closed || self.paused.is_some() => 0,
             (Pace::OneByOne, _) => 1,
             (Pace::SlowStart, Lanes::Fixed(limit)) => limit,
-            (Pace::SlowStart, Lanes::SlowStart) if !is_warm() => 1,
+            (Pace::SlowStart, Lanes::SlowStart) if !has_recent_ack() => 1,
             (Pace::SlowStart, Lanes::SlowStart | Lanes::Unlimited) => usize::MAX,
         };
         self.admitted < limit
     }
 
-    /// `id`, which had been admitted, waits again, before what is later.
+    /// Makes an admitted delivery wait again, ahead of those with higher IDs.
     pub(super) fn take_back(&mut self, id: u64) {
         self.admitted -= 1;
-        let place = self.waiting.partition_point(|waiting| *waiting < id);
-        self.waiting.insert(place, id);
+        let index = self.waiting.partition_point(|waiting| *waiting < id);
+        self.waiting.insert(index, id);
     }
 
+    /// Whether the lane has neither deliveries nor a backoff.
     pub(super) fn is_empty(&self) -> bool {
         self.admitted == 0 && self.waiting.is_empty() && self.paused.is_none()
     }
