@@ -1,4 +1,9 @@
-//! The keys of which the stream has sent an event after a backfill. Their backfilled events must follow it again.
+//! Remembers the keys whose backfilled events must be sent a second time.
+//!
+//! After a backfill, the stream resumes with an *overlap*, a part that the backfill has read too. Intake suppresses the events
+//! in it that the backfill has already settled. But if the overlap has an event that the backfill missed, that event arrives
+//! after newer ones of its key. The key is then *repeated*: its later events are no longer suppressed, so that consumers
+//! receive its newest event last.
 
 use std::collections::HashSet;
 
@@ -7,23 +12,30 @@ use foldhash::fast::FixedState;
 use crate::primitives::sabotage::{self, Fault};
 use crate::relay::store::SessionStart;
 
-/// About 2 MiB. Beyond this, every key counts as repeated.
+/// Limits the set to about 2 MiB. Once it is full, every key counts as repeated, which only causes duplicates.
 const MAX_KEYS: usize = 200_000;
 
+/// The hashes of the repeated ordering keys. An event without a key (`None`) has no order, and is never repeated.
 #[derive(Debug, Default)]
 pub(super) struct RepeatedKeys(HashSet<u64, FixedState>);
 
 impl RepeatedKeys {
+    /// Empties the set unless the session continues the same overlap, and adds the keys that the store reports as repeated.
     pub(super) fn begin_session(&mut self, start: &SessionStart) {
         if !start.continues_overlap {
             *self = Self::default();
         }
-        start.repeated_keys.iter().for_each(|key| self.insert(Some(*key)));
+        for key in &start.repeated_keys {
+            self.insert(Some(*key));
+        }
     }
 
     pub(super) fn insert(&mut self, key: Option<u64>) {
-        if self.0.len() < MAX_KEYS && !sabotage::active(Fault::SuppressPerEvent) {
-            self.0.extend(key);
+        if self.0.len() < MAX_KEYS
+            && !sabotage::active(Fault::SuppressPerEvent)
+            && let Some(key) = key
+        {
+            self.0.insert(key);
         }
     }
 

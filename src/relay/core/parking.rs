@@ -1,9 +1,23 @@
 //! Moves events between the sinks, the waiting [queues](super::queues) and the store.
 //!
-//! This file decides which events must wait and when they are stored. [`rejection`] applies the routes' policies,
-//! [`retry`] sends waiting events again, [`requests`] serves operators, [`outage`] suspends parking up to the [`wal_budget`], and [`recall`]
-//! takes events back from the sinks. [`schema_wait`] defers the policies until the schemas are refreshed, and [`resends`] tells a resend which
-//! keys to wait for.
+//! The core calls the [`Parker`] with the sinks' outcomes and the store's answers, and for a periodic *sweep*. The parker
+//! ensures that no event overtakes a waiting event of its key. This file decides which events wait and when they are stored.
+//!
+//! - A *live* event comes straight from the source. Its `number` is its sequence number in the session.
+//! - A *group* is the blocked keys that wait for one destination for the same reason.
+//! - To *recall* or *evict* an event is to take it back from its sink before it is sent.
+//! - The *replay* is the start of a session, during which the source redelivers events that are already stored.
+//! - A *copy* is a stored row of an event that also stays in memory, such as one that halts the relay.
+//!
+//! | Module | Responsibility |
+//! |---|---|
+//! | [`rejection`] | Applies the routes' policies to rejected events |
+//! | [`retry`] | Sends waiting events again |
+//! | [`requests`] | Serves operators |
+//! | [`outage`], [`wal_budget`] | Suspend parking during a total outage, until the WAL budget is exceeded |
+//! | [`recall`] | Takes events back from the sinks |
+//! | [`schema_wait`] | Defers the policies until the schemas are refreshed |
+//! | [`resends`] | Decides which blocked keys a resend waits for |
 
 mod convert;
 mod schema_wait;
@@ -23,6 +37,7 @@ use tracing::warn;
 
 pub(super) use self::convert::{prefix_key, unroutable_key};
 use self::outage::OutageState;
+use self::rejection::FailureOrigin;
 use self::requests::PendingRequest;
 use super::context::Context;
 use super::dispatch::{Outcomes, Outgoing};
@@ -40,36 +55,41 @@ use crate::relay::report::journal::SeenOutcome;
 use crate::relay::store::{ParkReceipt, StoreAnswer, StoreJob};
 use crate::routing::{RoutedEvent, SinkIndex};
 
+/// Limits the warnings about waiting events that changed routes now drop.
 const DROP_LOG_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(super) struct Parker {
     queues: Queues,
-    /// The content of a ready store has been moved into `queues`.
+    /// Says whether there is a usable store. The content of `Storage::Ready` is empty, because it was moved into `queues`.
     storage: Storage,
-    /// Store jobs of the current step.
+    /// The store jobs that the current step has created.
     jobs: Vec<StoreJob>,
-    /// Stored events that were permanently rejected. The next removal marks them as dead.
+    /// Stored events that were permanently rejected. The next removal job turns them into dead letters.
     dead: Vec<(Place, Refusal)>,
+    /// The operator's request that is being served, or a refresh that the parker has requested itself.
     request: Option<PendingRequest>,
-    /// The store may have queues for new dead letters that the core lacks.
+    /// The store must be read again, because it has given new dead letters their own queues, which `queues` lacks.
     must_reconcile: bool,
-    /// Stored events that an earlier session may have transmitted, or that were delivered during their skip.
+    /// Stored events that a broker may already have, so that skipping them may come too late. An earlier session may have
+    /// transmitted them, or they were delivered while the skip was running.
     stored_doubts: Doubts,
     /// Something has changed that may allow a retry.
     may_retry: bool,
     /// An operator may have skipped events in this session.
     has_skipped: bool,
-    /// See [`SessionStart`](crate::relay::store::SessionStart).
+    /// The schema and name of each table whose parked events are not retried in this session, because unread rows may precede them.
     deferred_tables: HashSet<(String, String)>,
     outage: OutageState,
     drop_log: LogLimit,
     /// The start of the session.
     pub(super) opened_at: Instant,
+    /// When the events that wait for a schema refresh were last retried.
     schemas_retried_at: Instant,
 }
 
 impl Parker {
+    /// Creates the parker of a session that reads from `start`, and blocks the keys that have stored events.
     pub(super) fn new(
         cx: &mut Context<'_>,
         start: Position,
@@ -78,6 +98,7 @@ impl Parker {
     ) -> Self {
         let (limits, content) = match &mut storage {
             Storage::Ready(content) => (cx.pipeline.limits.parked, std::mem::take(content)),
+            // Without a store, the limits are zero and there is no content.
             Storage::Ephemeral(_) | Storage::Unavailable(_) => Default::default(),
         };
         let window = &cx.pipeline.limits;
@@ -98,7 +119,7 @@ impl Parker {
             opened_at: cx.now.instant,
             schemas_retried_at: cx.now.instant,
         };
-        parker.reconcile(cx, content, &HashSet::new(), &[]);
+        parker.reconcile_without_skips(cx, content);
         parker
     }
 
@@ -118,7 +139,7 @@ impl Parker {
         into.append(&mut self.jobs);
     }
 
-    /// All events in memory: waiting here, waiting for a resend, or with a sink.
+    /// Counts all events in memory: those held here, those that a resend holds back, and those queued for a sink or in flight.
     pub(super) fn unsettled(&self, cx: &Context<'_>) -> usize {
         self.queues.held_count() + cx.resending.held() + cx.pipeline.dispatch.unsettled()
     }
@@ -152,6 +173,7 @@ impl Parker {
             && queues.halted_state().is_none()
     }
 
+    /// Whether the store has a job running, delivered rows to remove, or held events to take. A stop waits for all of these.
     pub(super) fn has_pending_writes(&self, cx: &Context<'_>) -> bool {
         let queues = &self.queues;
         self.has_store()
@@ -160,15 +182,17 @@ impl Parker {
                 || queues.has_unwritten(self.outage_allowance(cx), cx.now.instant))
     }
 
+    /// Samples how fast parked events are being delivered, for the status.
     pub(super) fn observe_catch_up(&mut self, now: Instant) {
         self.queues.observe_catch_up(now);
     }
 
+    /// Records that the source has sent everything up to `position`, which may end the replay.
     pub(super) fn on_position(&mut self, position: Position) {
         self.queues.replay.on_position(position);
     }
 
-    /// Settles a live event if the store already has it.
+    /// Settles a live event if the store already has it, and returns whether it did.
     pub(super) fn settle_if_stored(
         &mut self,
         cx: &mut Context<'_>,
@@ -183,7 +207,7 @@ impl Parker {
         true
     }
 
-    /// The group in which a new event must wait, because its key or its destination is blocked.
+    /// The group in which a new event must wait because its key or its destination is blocked, or `None` if it may be sent.
     pub(super) fn blocking_group(&self, event: &RoutedEvent, place: Place) -> Option<GroupId> {
         if self.queues.is_empty() {
             return None;
@@ -195,21 +219,31 @@ impl Parker {
     /// The group of the earlier events that must precede this one.
     fn group_of_key(&self, event: &RoutedEvent, place: Place) -> Option<GroupId> {
         let id = QueueId::new(Some(event.sink), event.ordering_key, place);
-        let of_predecessor = || self.queues.predecessor(id, id, convert::prefix_key(event), place);
-        self.queues.group_of(id).or_else(of_predecessor)
+        // An event also waits for earlier ones that have no route, and for unreadable logical messages with its prefix.
+        self.queues.group_of(id).or_else(|| {
+            let ignored_queue = id;
+            self.queues.predecessor(ignored_queue, id, convert::prefix_key(event), place)
+        })
     }
 
     /// Holds a live or held event in `group`, or sends it if there is none.
     fn hold_or_send(&mut self, cx: &mut Context<'_>, event: Unsettled, group: Option<GroupId>) {
-        let Some((group, number)) = group.zip(event.origin.number()) else { return cx.send(event) };
+        let (Some(group), Some(number)) = (group, event.origin.number()) else {
+            cx.send(event);
+            return;
+        };
+
         let id = event.queue();
         let RoutedEvent { event: row, destination, .. } = &event.event;
-        cx.pipeline.journal.see(row, &destination.name(), SeenOutcome::Waits, "");
+        let no_reason = "";
+        cx.pipeline.journal.see(row, &destination.name(), SeenOutcome::Waits, no_reason);
         self.queues.on_recalled(event.origin, event.place);
-        self.queues.hold_behind(id, convert::held(cx, event, number, None, Fate::Parked), group);
+        let own_rejection = None;
+        let held = convert::held(cx, event, number, own_rejection, Fate::Parked);
+        self.queues.hold_behind(id, held, group);
     }
 
-    /// Sends or queues live events that a resend has held back.
+    /// Takes live events that a resend no longer holds back. Each is sent, or held if its key or destination is blocked.
     pub(super) fn release_live(&mut self, cx: &mut Context<'_>, events: Vec<Unsettled>) {
         for event in events {
             let group = self.blocking_group(&event.event, event.place);
@@ -217,14 +251,17 @@ impl Parker {
         }
     }
 
-    /// The event needs no further delivery.
+    /// Records that an event was delivered or discarded.
     fn settle(&mut self, cx: &mut Context<'_>, origin: Origin, place: Place) {
         match origin {
             Origin::Live { number } | Origin::Held { number, .. } => self.settle_number(cx, number),
+            // The source is not waiting for a stored event. A test can crash the process here, before the row is removed.
             Origin::Stored { .. } => sabotage::die_at(Fault::DieWhileDraining),
             Origin::Resent(_) | Origin::Probe => {}
         }
-        self.may_retry |= origin.retry().is_some();
+        if origin.retry().is_some() {
+            self.may_retry = true;
+        }
         self.queues.on_settled(origin, place);
     }
 
@@ -234,17 +271,24 @@ impl Parker {
         self.queues.schedule_copy_removal(number);
     }
 
+    /// Drains the sinks' outcomes: settles the delivered events, and holds the rejected ones and those behind them.
     pub(super) fn on_outcomes(&mut self, cx: &mut Context<'_>, outcomes: &mut Outcomes) {
-        let Outcomes { settled, took, refused, freed, has_returns, acks, .. } = outcomes;
-        acks.drain(..).for_each(|(origin, key, sink, destination)| {
+        for (origin, key, sink, destination) in outcomes.acks.drain(..) {
             resent::on_ack(cx, origin, key, sink, &destination);
-        });
-        settled.drain(..).for_each(|(origin, place)| self.settle(cx, origin, place));
-        took.drain(..).for_each(|destination| self.queues.groups.clear_rejections(&destination));
-        freed.drain(..).for_each(|(sink, name)| self.retry_destination(cx, sink, &name));
-        let must_recall = std::mem::take(has_returns) || !refused.is_empty();
-        for (event, failure, attempts) in refused.drain(..) {
-            self.on_rejected(cx, event, failure, Some(attempts));
+        }
+        for (origin, place) in outcomes.settled.drain(..) {
+            self.settle(cx, origin, place);
+        }
+        for destination in outcomes.took.drain(..) {
+            self.queues.groups.clear_rejections(&destination);
+        }
+        for (sink, name) in outcomes.freed.drain(..) {
+            self.retry_destination(cx, sink, &name);
+        }
+
+        let must_recall = std::mem::take(&mut outcomes.has_returns) || !outcomes.refused.is_empty();
+        for (event, failure, attempts) in outcomes.refused.drain(..) {
+            self.on_rejected(cx, event, failure, FailureOrigin::OwnAttempts(attempts));
         }
         if must_recall {
             self.recall_blocked(cx);
@@ -252,11 +296,11 @@ impl Parker {
         }
     }
 
-    /// An empty `name` is the whole sink.
+    /// Ends the backoff of the groups that wait for the destination `name`, or for any destination of the sink if `name` is empty.
     fn retry_destination(&mut self, cx: &Context<'_>, sink: SinkIndex, name: &str) {
         self.may_retry = true;
-        self.queues.groups.retry_now(cx.now.instant, |it| {
-            it.sink == Some(sink) && (name.is_empty() || it.destination == name)
+        self.queues.groups.retry_now(cx.now.instant, |cause| {
+            cause.sink == Some(sink) && (name.is_empty() || cause.destination == name)
         });
     }
 
@@ -293,17 +337,22 @@ impl Parker {
         self.advance_request(cx);
     }
 
+    /// Settles the events that the store has written, behind the write's barrier, and starts the next write.
     fn on_parked(&mut self, cx: &mut Context<'_>, receipt: &ParkReceipt) {
         let (settled, bytes) = self.queues.on_written(&receipt.missing, cx.now.instant);
         cx.pipeline.pressure.on_parked(ParkedTotals { events: settled.len() as u64, bytes });
-        if let Some((first, barrier)) = settled.iter().min().zip(receipt.barrier) {
+        if let Some(first) = settled.iter().min()
+            && let Some(barrier) = receipt.barrier
+        {
             cx.marks.depends(*first, barrier);
         }
-        settled.into_iter().for_each(|number| cx.marks.settle(number));
+        for number in settled {
+            cx.marks.settle(number);
+        }
         self.write_held(cx, self.flush_mode(cx));
     }
 
-    /// The periodic work: recalls blocked events, stores those that have waited long enough, and schedules retries.
+    /// Does the periodic work: recalls blocked events, stores those that have waited long enough, and schedules retries.
     pub(super) fn sweep(&mut self, cx: &mut Context<'_>) {
         self.apply_schema_updates(cx);
         self.update_breakers(cx);
@@ -313,57 +362,66 @@ impl Parker {
         }
         self.track_outage(cx);
         self.evict_from_unreachable_sinks(cx);
+
         self.write_held(cx, self.flush_mode(cx));
         if cx.shutdown.is_connected() {
             self.remove_delivered();
         }
         self.refresh_if_stale(cx);
         self.advance_request(cx);
+
         self.queues.groups.remove_unused();
-        self.may_retry |=
-            self.queues.delivered().len() > 0 || self.queues.has_due_retry(cx.now.instant);
+        if self.queues.delivered().len() > 0 || self.queues.has_due_retry(cx.now.instant) {
+            self.may_retry = true;
+        }
     }
 
-    /// Which waiting events to store now.
+    /// Decides which held events to store now.
     fn flush_mode(&self, cx: &Context<'_>) -> Flush {
+        // The source reads nothing more until its events are settled, and those of an unreachable sink are being evicted.
+        let is_source_waiting = self.outage.is_source_exhausted
+            && cx.pipeline.dispatch.sinks().any(Outgoing::is_emptied);
         if cx.shutdown.is_stopping() {
             Flush::ForStop
         } else if self.has_request() {
             Flush::ForRequest
-        } else if self.is_half_full(cx)
-            || self.outage.is_source_exhausted
-                && cx.pipeline.dispatch.sinks().any(Outgoing::is_emptied)
-        {
+        } else if self.is_half_full(cx) || is_source_waiting {
             Flush::All
         } else {
             Flush::Overdue
         }
     }
 
+    /// Creates a store job that parks the held events which `flush` selects.
     fn write_held(&mut self, cx: &mut Context<'_>, flush: Flush) {
         if !self.may_write() {
             return;
         }
-        let allowance = self.outage_allowance(cx);
-        let events = self.queues.begin_write(flush, allowance, cx.now.instant);
+        let allowance_bytes = self.outage_allowance(cx);
+        let events = self.queues.begin_write(flush, allowance_bytes, cx.now.instant);
         if !events.is_empty() {
             let events = events
                 .into_iter()
-                .map(|(queue, event, fate)| convert::parked(cx, queue, event, fate));
+                .map(|(queue, event, state)| convert::parked(cx, queue, event, state));
             self.jobs.push(StoreJob::Park(events.collect()));
         }
     }
 
+    /// Creates a store job that deletes the rows of delivered events, and records the new dead letters.
     fn remove_delivered(&mut self) {
         if self.may_write()
             && let Some(places) = self.queues.begin_removal()
         {
-            self.must_reconcile |= self.dead.iter().any(|(_, it)| it.letter.is_some());
+            // A dead letter that is still to be sent to a dead-letter destination gets its own queue in the store.
+            if self.dead.iter().any(|(_, rejection)| rejection.letter.is_some()) {
+                self.must_reconcile = true;
+            }
             self.jobs.push(StoreJob::Remove(places, std::mem::take(&mut self.dead)));
         }
     }
 
-    /// The answer to a request is compared with the queues, so no write may be submitted in between.
+    /// Whether a job may change the store now. The store answers a request with its content, which is then compared with
+    /// the queues, so nothing may be written between the request and its answer.
     fn may_write(&self) -> bool {
         self.has_store() && !self.request.as_ref().is_some_and(PendingRequest::is_submitted)
     }

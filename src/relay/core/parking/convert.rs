@@ -1,4 +1,9 @@
-//! Conversions between the forms of a waiting event: with a sink, held in memory, and stored.
+//! Converts between the forms of an event that parking handles, and builds the records of its failures.
+//!
+//! An event is [`Unsettled`] while it is queued for a sink or in flight, a [`HeldEvent`] while it waits in memory, and a
+//! [`ParkedEvent`] in the store. Its `number` is its sequence number in the session. A *cause* describes one failure, and a
+//! *rejection record* sums up all failed attempts of one event. An event is *in doubt* if a broker may have it without having
+//! acknowledged it, which an operator who skips it needs to know.
 
 use std::time::Duration;
 
@@ -14,40 +19,44 @@ use crate::relay::parked::{Fate, ParkedEvent, ParkedUnit, PendingLetter, Refusal
 use crate::relay::store::StoreContent;
 use crate::routing::{DeadLetterCause, RoutedEvent, Undeliverable, ordering_hash};
 
-/// An event that leaves its sink in order to wait in memory.
+/// Converts an event that leaves its sink to wait in memory. `rejection` is `None` if it only waits behind another event.
 pub(super) fn held(
     cx: &Context<'_>,
     event: Unsettled,
     number: u64,
-    refusal: Option<Refusal>,
-    fate: Fate,
+    rejection: Option<Refusal>,
+    state: Fate,
 ) -> HeldEvent {
-    let Unsettled { place, event, share, refusal: earlier, .. } = event;
-    let refusal = refusal.or(earlier.filter(|it| it.letter.is_some()).map(|it| *it));
-    let age = refusal.as_ref().map(|it| age(cx, it.first_at)).unwrap_or_default();
+    let Unsettled { place, event, share: reservation, refusal: earlier, .. } = event;
+    // A dead letter keeps its earlier record, because only that identifies it as a dead letter.
+    let dead_letter_record = earlier.filter(|record| record.letter.is_some()).map(|boxed| *boxed);
+    let rejection = rejection.or(dead_letter_record);
+    // The wait counts from the first failure, so that retries do not postpone parking.
+    let age = rejection.as_ref().map(|record| age(cx, record.first_at)).unwrap_or_default();
     HeldEvent {
         since: cx.now.instant.checked_sub(age).unwrap_or(cx.now.instant),
         id: String::from_utf8_lossy(&event.id).into_owned(),
         destination: event.destination.name().into_owned(),
-        refusal,
-        fate,
-        ..held_row(cx, event.event, event.transaction, number, place, &share)
+        refusal: rejection,
+        fate: state,
+        ..held_row(cx, event.event, event.transaction, number, place, &reservation)
     }
 }
 
-/// Copies the row if the budget allows, so that it does not pin the buffer that it was read with.
+/// Wraps a row as a held event, whose ID and destination the caller must fill in. The row is copied if the memory for
+/// held events allows, so that it does not pin the whole buffer that it was read into.
 pub(super) fn held_row(
     cx: &Context<'_>,
     row: OutboxEvent,
     transaction: Transaction,
     number: u64,
     place: Place,
-    share: &Share,
+    reservation: &Share,
 ) -> HeldEvent {
     let is_partial = row.tuple.values().any(|value| matches!(value, Value::Omitted(_)));
-    let (event, share) = match cx.pipeline.held_window.try_take(row.tuple.size()) {
-        Some(own) => (row.copied(), own),
-        None => (row, share.clone()),
+    let (event, reservation) = match cx.pipeline.held_window.try_take(row.tuple.size()) {
+        Some(own_reservation) => (row.copied(), own_reservation),
+        None => (row, reservation.clone()),
     };
     HeldEvent {
         number,
@@ -60,15 +69,16 @@ pub(super) fn held_row(
         fate: Fate::Parked,
         is_partial,
         since: cx.now.instant,
-        share,
+        share: reservation,
     }
 }
 
+/// Converts a held event of `queue` for the store, where it will have this `state`.
 pub(super) fn parked(
     cx: &mut Context<'_>,
     queue: QueueId,
     event: &HeldEvent,
-    fate: Fate,
+    state: Fate,
 ) -> ParkedEvent {
     relocate_doubt(cx, event);
     ParkedEvent {
@@ -78,57 +88,76 @@ pub(super) fn parked(
         id: event.id.clone(),
         sink: queue.sink.and_then(|sink| cx.pipeline.dispatch.name(sink)),
         destination: event.destination.clone(),
-        // The key of a dead letter has continued, and must not wait for it after a restart either.
-        key: match fate {
+        // A dead letter that waits to be sent has a queue of its own, and is stored without its key. That key has
+        // continued, and must not wait for the dead letter after a restart either.
+        key: match state {
             Fate::Parked if queue.is_keyless(event.place) => None,
             _ => cx.pipeline.router.key_parts(&event.event, &event.transaction),
         },
         refusal: event.refusal.clone(),
-        fate,
+        fate: state,
     }
 }
 
-/// The store names skipped events by place, so a doubt about an earlier read of the row must follow it there.
+/// If an earlier read of this row is in doubt, records its current place as in doubt too. A row can get a new place when
+/// it is read again, and the store identifies skipped events by place.
 pub(super) fn relocate_doubt(cx: &mut Context<'_>, held: &HeldEvent) {
     for sink in cx.pipeline.dispatch.sinks_mut() {
         sink.doubts.relocate(&held.event, &held.id, held.place);
     }
 }
 
-/// The stored events that a broker may have, for a session from `start`. The store does not record that, so it is assumed
-/// of all from the first queue that waits for its destination rather than for an invalid event.
+/// Estimates which stored events are in doubt when a session begins at `start`, because the store does not record that.
+///
+/// A queue that starts with an invalid event has a definite outcome. Every stored event from the oldest other queue on is
+/// assumed to be in doubt.
 pub(super) fn doubts(content: &StoreContent, start: Position) -> Doubts {
-    let is_invalid =
-        |unit: &&ParkedUnit| unit.refusal.as_ref().is_some_and(|it| it.failure.is_of_event());
-    let mut doubts = Doubts::default();
-    if let Some(first) = content.units.iter().filter(|it| !is_invalid(it)).map(|it| it.first).min()
-    {
-        let kept = content.kept.iter().map(|(place, _)| *place);
-        doubts.add_range(first, kept.fold(start.next_row(), Place::max));
+    let starts_with_invalid_event = |queue: &ParkedUnit| {
+        queue.refusal.as_ref().is_some_and(|rejection| rejection.failure.is_of_event())
+    };
+    let other_queues = content.units.iter().filter(|queue| !starts_with_invalid_event(queue));
+
+    let mut in_doubt = Doubts::default();
+    if let Some(first) = other_queues.map(|queue| queue.first).min() {
+        // Each stored event either precedes `start`, or is listed as one that the source may redeliver.
+        let redeliverable = content.kept.iter().map(|(place, _)| *place);
+        let last = redeliverable.fold(start.next_row(), Place::max);
+        in_doubt.add_range(first, last);
     }
-    doubts
+    in_doubt
 }
 
-pub(super) fn stored_queue(cx: &Context<'_>, unit: ParkedUnit) -> StoredQueue {
-    let ParkedUnit { sink, schema, table, key, first, refusal, destination, id, events } = unit;
-    // The store was rerouted before the session, so it names only configured sinks.
-    let sink =
-        cx.pipeline.dispatch.sinks().find(|it| Some(&it.name) == sink.as_ref()).map(|it| it.index);
+/// Converts the store's summary of one key's parked events into the form that the queues use.
+pub(super) fn stored_queue(cx: &Context<'_>, summary: ParkedUnit) -> StoredQueue {
+    let ParkedUnit { sink, schema, table, key, first, refusal: rejection, destination, id, events } =
+        summary;
+    // The store applied the current routes to its events before the session, so it names only configured sinks.
+    let sink = cx
+        .pipeline
+        .dispatch
+        .sinks()
+        .find(|dispatcher| Some(&dispatcher.name) == sink.as_ref())
+        .map(|dispatcher| dispatcher.index);
     let key = key.map(|parts| ordering_hash(&schema, &table, &parts));
-    let age = refusal.as_ref().map(|it| age(cx, it.first_at));
-    let (failure, since) =
-        refusal.map_or_else(|| (behind(), cx.now.wall), |it| (it.failure, it.first_at));
+    let age = rejection.as_ref().map(|it| age(cx, it.first_at));
+    let (failure, since) = match rejection {
+        Some(rejection) => (rejection.failure, rejection.first_at),
+        None => (behind(), cx.now.wall),
+    };
     let cause = Cause { sink, destination, failure, event: id, since, age };
     StoredQueue { id: QueueId::new(sink, key, first), first, events: events as u32, cause }
 }
 
-/// The key of unreadable logical messages with this event's prefix. Their real key may be any.
+/// The key under which unreadable logical messages with this event's prefix wait, or `None` if the event is a table row.
+/// The real key of such a message is unknown, so every later message with its prefix must wait for it.
 pub(in crate::relay::core) fn prefix_key(event: &RoutedEvent) -> Option<u64> {
     let shape = &event.event.shape;
+    // A logical message has no schema, and has its prefix in place of a table name.
     shape.schema.is_empty().then(|| ordering_hash("", &shape.table, &[]))
 }
 
-/// The key whose later events wait for an unroutable one.
+/// The key whose later events must wait for an event that cannot be routed. For an unreadable logical message, this is
+/// the key of its whole prefix.
 pub(in crate::relay::core) fn unroutable_key(event: &Undeliverable) -> Option<u64> {
     let shape = &event.event.shape;
     if event.is_unread {
@@ -138,6 +167,7 @@ pub(in crate::relay::core) fn unroutable_key(event: &Undeliverable) -> Option<u6
     }
 }
 
+/// Describes a failure that has just happened to this event.
 pub(super) fn cause(cx: &Context<'_>, event: &RoutedEvent, failure: Failure) -> Cause {
     Cause {
         sink: Some(event.sink),
@@ -153,7 +183,7 @@ pub(super) fn age(cx: &Context<'_>, first_failure: Timestamp) -> Duration {
     Duration::try_from_secs_f64(cx.now.wall.seconds_since(first_failure)).unwrap_or_default()
 }
 
-/// Adds a new rejection to the `earlier` ones of the same event.
+/// Builds an event's rejection record from its `earlier` one and `attempts` further failures. It counts at least one attempt.
 pub(super) fn refusal(earlier: Option<&Refusal>, cause: &Cause, attempts: u32) -> Refusal {
     Refusal {
         failure: cause.failure.clone(),
@@ -164,7 +194,7 @@ pub(super) fn refusal(earlier: Option<&Refusal>, cause: &Cause, attempts: u32) -
     }
 }
 
-/// Marks an event as a dead letter that has not been attempted yet.
+/// Builds the rejection record that identifies an event as a dead letter which has not been attempted yet.
 pub(super) fn new_letter(
     cx: &Context<'_>,
     letter: &RoutedEvent,

@@ -1,9 +1,9 @@
-//! Recognizes an outage, in which no destination accepts events.
+//! Recognizes a total outage, in which no destination accepts events, and suspends parking while it lasts.
 //!
 //! Parking lets other events pass a failing destination. In an outage none could, so the events stay in the source
-//! instead of being copied to the database, until there is [WAL pressure](crate::relay::core::pressure).
-//! [`lookahead`](crate::relay::core::lookahead) finds a healthy destination whose
-//! first event is behind the full window.
+//! instead of being copied to the database, until the [WAL budget](crate::relay::core::pressure) is exceeded.
+//! Meanwhile the [`lookahead`](crate::relay::core::lookahead) reads past the full window, and sends a few events as
+//! *probes* to find a healthy destination.
 
 use std::time::Duration;
 
@@ -15,18 +15,19 @@ use crate::relay::core::context::Context;
 use crate::relay::core::dispatch::Outgoing;
 use crate::relay::core::unsettled::Unsettled;
 
-/// Destinations recover moments apart. For this long after an outage, the later ones' events are not parked either.
+/// Parking stays suspended for this long after an outage, because the other destinations usually recover moments later.
 const RECOVERY: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
 pub(super) struct OutageState {
-    /// As of the last sweep.
+    /// Whether there was an outage at the last call of [`Parker::track_outage`].
     is_active: bool,
     recovers_until: Option<Instant>,
+    /// No later event can be read until the held ones are stored, so they are parked despite the outage.
     is_starved: bool,
     /// The source reads nothing more until all its events are settled.
     pub(super) is_source_exhausted: bool,
-    /// Probes that failed because of their destination, until the lookahead takes them.
+    /// The probes that failed because of their destination. They stay here until the lookahead takes them for a retry.
     pub(super) rejected_probes: Vec<Unsettled>,
 }
 
@@ -35,25 +36,27 @@ impl Parker {
         cx.pipeline.dispatch.sinks().all(|sink| self.why_unavailable(cx, sink).is_some())
     }
 
-    /// Why a sink accepts nothing. One that is reachable and has no failing destination is presumed to work.
+    /// Why a sink accepts no events, or `None` if it may. A sink that is neither unreachable nor stalled is presumed to work.
     pub(in crate::relay::core) fn why_unavailable<'a>(
         &'a self,
         cx: &'a Context<'_>,
         sink: &'a Outgoing,
     ) -> Option<&'a Failure> {
         if !sink.is_away() && !sink.breakers.is_stalled(cx.now.instant) {
+            // A sink that could not connect at startup may not have reported its state yet.
             return cx.pipeline.startup_failure.as_ref();
         }
         let mut failures = self.queues.groups.failing(sink.index).map(|cause| &cause.failure);
         sink.unavailability().or_else(|| failures.find(|it| it.is_unavailability()))
     }
 
-    /// Dead letters are parked even during an outage, so the window will have room without a lookahead.
+    /// Whether any dead letters are in memory. They are parked even during an outage, so the window will then have room
+    /// without a lookahead.
     pub(in crate::relay::core) fn will_park_letters(&self, cx: &Context<'_>) -> bool {
         self.queues.holds_letters() || cx.pipeline.dispatch.sinks().any(Outgoing::has_letters)
     }
 
-    /// Whether no later event can be read until the waiting ones are stored.
+    /// Records whether reading has to wait until the held events are stored.
     pub(in crate::relay::core) fn set_starved(&mut self, is_starved: bool) {
         self.outage.is_starved = is_starved;
     }
@@ -66,16 +69,19 @@ impl Parker {
         std::mem::take(&mut self.outage.rejected_probes)
     }
 
-    /// Retries every destination as soon as an outage ends.
+    /// Records whether there is an outage, and retries every destination as soon as one ends.
     pub(super) fn track_outage(&mut self, cx: &Context<'_>) {
         let is_outage = self.is_outage(cx);
-        if std::mem::replace(&mut self.outage.is_active, is_outage) && !is_outage {
+        let was_outage = self.outage.is_active;
+        self.outage.is_active = is_outage;
+        if was_outage && !is_outage {
             self.outage.recovers_until = Some(cx.now.instant + RECOVERY);
             self.queues.groups.retry_now(cx.now.instant, |_| true);
         }
     }
 
-    /// How many bytes may be stored for unavailable destinations. A skip applies to stored events.
+    /// How many bytes of events may be parked for unavailable destinations, with `u64::MAX` for no limit. An operator's
+    /// skip request lifts the limit, because it selects its events in the store.
     pub(super) fn outage_allowance(&self, cx: &Context<'_>) -> u64 {
         let is_recovering = self.outage.recovers_until.is_some_and(|until| cx.now.instant < until);
         let is_suspended = (self.outage.is_active || is_recovering || self.is_outage(cx))

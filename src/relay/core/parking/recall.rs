@@ -1,6 +1,12 @@
 //! Takes unsent events back from the sinks, so that they neither overtake a failed event nor fill the window.
+//!
+//! An event is *recalled* if its key or destination is blocked, and *evicted* if its sink is unreachable or its circuit
+//! breaker is open. Either way, it then waits in memory or in the store. The parker does this after rejections, and
+//! periodically. A *probe* is an event that stays queued to test whether a failing destination has recovered. There is *WAL
+//! pressure* when waiting events must be parked because the slot's lag exceeds its budget.
 
 use super::Parker;
+use super::rejection::FailureOrigin;
 use crate::primitives::failure::Failure;
 use crate::relay::core::context::Context;
 use crate::relay::core::queues::MAX_PROBES;
@@ -13,16 +19,18 @@ impl Parker {
         for index in cx.pipeline.dispatch.indexes() {
             let sink = cx.pipeline.dispatch.sink_mut(index);
             let queues = &self.queues;
-            let reporter = &cx.resending.reporter;
-            if queues.is_empty() && !sink.has_blocked() && reporter.in_flight() == 0 {
+            let resend = &cx.resending.reporter;
+            if queues.is_empty() && !sink.has_blocked() && resend.in_flight() == 0 {
                 continue;
             }
-            let must_wait = |it: &Unsettled| {
-                queues.must_recall(it.queue(), it.origin, it.place)
-                    || it
-                        .origin
-                        .ticket()
-                        .is_some_and(|ticket| reporter.must_withhold(ticket, it.event.ordering_key))
+
+            let must_wait = |unsettled: &Unsettled| {
+                if queues.must_recall(unsettled.queue(), unsettled.origin, unsettled.place) {
+                    return true;
+                }
+                // A resent event is also recalled if the resend has paused its key, or no longer wants the event.
+                let Origin::Resent(ticket) = unsettled.origin else { return false };
+                resend.must_withhold(ticket, unsettled.event.ordering_key)
             };
             for (event, reason) in sink.take_waiting(must_wait, cx.now.instant) {
                 self.on_recalled(cx, event, reason);
@@ -30,10 +38,11 @@ impl Parker {
         }
     }
 
-    /// Without a `reason` of its own, the event only follows one that waits.
+    /// Makes a recalled event wait. `reason` is the failure of its destination, or `None` if the event only has to wait
+    /// behind an earlier one of its key.
     fn on_recalled(&mut self, cx: &mut Context<'_>, event: Unsettled, reason: Option<Failure>) {
         if let Some(failure) = reason {
-            return self.on_rejected(cx, event, failure, None);
+            return self.on_rejected(cx, event, failure, FailureOrigin::BlockedDestination);
         }
         match event.origin {
             Origin::Live { .. } | Origin::Held { .. } => {
@@ -42,76 +51,96 @@ impl Parker {
             }
             Origin::Stored { .. } => self.queues.on_recalled(event.origin, event.place),
             Origin::Resent(ticket) => resent::on_blocked(cx, self, ticket, &event),
+            // The next session reads a probe of the lookahead again, so it can be dropped.
             Origin::Probe => {}
         }
     }
 
-    /// While another sink accepts events, those of an unreachable one must not fill the window or delay the session's end.
-    /// Under WAL pressure, they must not hold back the position.
+    /// Evicts the events of unreachable sinks once they threaten to fill the window, stall the source or delay a stop.
+    /// During a total outage, that would help no other sink, so it is done only under WAL pressure.
     pub(super) fn evict_from_unreachable_sinks(&mut self, cx: &mut Context<'_>) {
-        let releases_wal = cx.pipeline.pressure.evicts();
-        if !self.has_store() || self.queues.store.is_full() || self.is_outage(cx) && !releases_wal {
+        let has_wal_pressure = cx.pipeline.pressure.evicts();
+        let can_park = self.has_store() && !self.queues.store.is_full();
+        if !can_park || (self.is_outage(cx) && !has_wal_pressure) {
             return;
         }
-        let is_urgent = cx.shutdown.is_stopping()
-            || cx.shutdown.is_running()
-                && (releases_wal || self.outage.is_source_exhausted || self.is_half_full(cx));
+
+        let holds_up_source =
+            has_wal_pressure || self.outage.is_source_exhausted || self.is_half_full(cx);
+        let is_urgent = cx.shutdown.is_stopping() || (cx.shutdown.is_running() && holds_up_source);
         for index in cx.pipeline.dispatch.indexes() {
             let sink = cx.pipeline.dispatch.sink_mut(index);
             if (is_urgent || sink.is_emptied())
                 && let Some((events, failure)) = sink.take_all(cx.now.instant)
             {
                 for event in events {
-                    self.on_rejected(cx, event, failure.clone(), None);
+                    self.on_rejected(cx, event, failure.clone(), FailureOrigin::BlockedDestination);
                 }
             }
         }
     }
 
+    /// Opens the circuit breakers that are due, and retries the destinations whose `Retry-After` has ended. A sink that
+    /// crowds the window also withdraws the events of its hanging partitions, so that they can be parked.
     pub(super) fn update_breakers(&mut self, cx: &mut Context<'_>) {
         let is_full = self.is_window_full(cx);
-        let is_tight = self.is_half_full(cx);
+        let is_half_full = self.is_half_full(cx);
         let total = self.unsettled(cx);
-        let releases_wal = cx.pipeline.pressure.evicts();
+        let has_wal_pressure = cx.pipeline.pressure.evicts();
         for index in cx.pipeline.dispatch.indexes() {
             let sink = cx.pipeline.dispatch.sink_mut(index);
-            if (releases_wal || is_full && sink.unsettled() > total / 4)
-                && self.has_store()
-                && !self.queues.store.is_full()
-            {
+            let crowds_window = is_full && sink.unsettled() > total / 4;
+            let can_park = self.has_store() && !self.queues.store.is_full();
+            if (has_wal_pressure || crowds_window) && can_park {
                 sink.sink.withdraw_stalled();
             }
-            sink.set_saturated(is_tight && sink.unsettled() > total / 2, cx.now.instant);
+
+            // The status reports a sink as slow if it stays saturated.
+            let is_saturated = is_half_full && sink.unsettled() > total / 2;
+            sink.set_saturated(is_saturated, cx.now.instant);
+
             for name in sink.breakers.advance(cx.now.instant) {
                 self.retry_destination(cx, index, &name);
             }
         }
     }
 
-    /// An open breaker gives up the window. A few retries stay queued as its probes, unless they hold back the position.
+    /// Evicts the unsent events of open breakers, to free the window. A few retries stay queued as probes.
     pub(super) fn evict_from_open_breakers(&mut self, cx: &mut Context<'_>) {
         for index in cx.pipeline.dispatch.indexes() {
             if !cx.may_send() || !cx.pipeline.dispatch.sink_mut(index).breakers.is_any_open() {
                 continue;
             }
-            let keeps_held = self.is_outage(cx) && !cx.pipeline.pressure.evicts();
+
+            // A held event keeps the position from advancing, which is harmless only in a total outage without WAL pressure.
+            let held_may_probe = self.is_outage(cx) && !cx.pipeline.pressure.evicts();
             let may_probe = cx.shutdown.is_running() && !self.has_request();
-            let mut probes = 0..MAX_PROBES.min(cx.pipeline.limits.window_events / 4).max(1);
+            // Probes may take a quarter of the window, and one is always allowed.
+            let mut probes_left = MAX_PROBES.min(cx.pipeline.limits.window_events / 4).max(1);
             let stays = |event: &Unsettled| {
-                may_probe
-                    && match event.origin {
-                        Origin::Probe => true,
-                        Origin::Stored { .. } => probes.next().is_some(),
-                        Origin::Held { .. } => keeps_held && probes.next().is_some(),
-                        Origin::Live { .. } | Origin::Resent(_) => false,
-                    }
+                if !may_probe {
+                    return false;
+                }
+                let is_candidate = match event.origin {
+                    // The lookahead limits its own probes.
+                    Origin::Probe => return true,
+                    Origin::Stored { .. } => true,
+                    Origin::Held { .. } => held_may_probe,
+                    Origin::Live { .. } | Origin::Resent(_) => false,
+                };
+                if !is_candidate || probes_left == 0 {
+                    return false;
+                }
+                probes_left -= 1;
+                true
             };
+
             let evicted = cx.pipeline.dispatch.sink_mut(index).evict(stays, cx.now.instant);
             if evicted.is_empty() {
                 continue;
             }
             for (event, failure) in evicted {
-                self.on_rejected(cx, event, failure, Some(0));
+                self.on_rejected(cx, event, failure, FailureOrigin::OpenBreaker);
             }
             self.recall_blocked(cx);
         }

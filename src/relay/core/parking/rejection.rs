@@ -1,4 +1,16 @@
 //! Applies a route's `refused` policy to an event that a sink rejected or that cannot be routed.
+//!
+//! The parker calls this for every failed event, and [`Parker::apply_policy`] chooses one of four results:
+//!
+//! | Result | The event | Later events of its key |
+//! |---|---|---|
+//! | `Parked` | Is held, then stored, and retried | Wait |
+//! | `Halted` | Stays in memory, where it holds back the confirmed position | Wait |
+//! | `Dead` | Goes to the dead-letter destination, or else is stored as dead | Continue |
+//! | `None` | Is discarded | Continue |
+//!
+//! A *cause* describes one failure, and a *rejection record* sums up all failed attempts of one event. An event has a sequence
+//! `number` if the confirmed position waits for it: if it is *live*, that is, straight from the source, or held in memory.
 
 use std::time::Duration;
 
@@ -21,86 +33,132 @@ use crate::relay::report::journal::SeenOutcome;
 use crate::relay::store::StoreJob;
 use crate::routing::{DeadLetterCause, RouteIndex, UNMATCHED, Undeliverable};
 
+/// How an event came to have a failure.
+#[derive(Clone, Copy)]
+pub(super) enum FailureOrigin {
+    /// The broker has rejected this very event, this many times. The number is at least 1.
+    OwnAttempts(u32),
+    /// The event was taken back unsent, because its destination or its whole sink is blocked.
+    BlockedDestination,
+    /// The event was taken back unsent, because a circuit breaker is open.
+    OpenBreaker,
+}
+
+impl FailureOrigin {
+    /// How many attempts to add to the event's rejection record.
+    fn counted_attempts(self) -> u32 {
+        match self {
+            Self::OwnAttempts(attempts) => attempts,
+            Self::BlockedDestination => 1,
+            Self::OpenBreaker => 0,
+        }
+    }
+}
+
 impl Parker {
-    /// `attempts` is how often the broker rejected this very event; `None` if its destination or sink is blocked, and 0 if
-    /// a circuit breaker has withdrawn it.
+    /// Holds, dead-letters or discards an event that has left its sink with a failure.
     pub(super) fn on_rejected(
         &mut self,
         cx: &mut Context<'_>,
-        event: Unsettled,
+        unsettled: Unsettled,
         failure: Failure,
-        attempts: Option<u32>,
+        failure_origin: FailureOrigin,
     ) {
-        if event.origin == Origin::Probe {
-            return self.outage.rejected_probes.extend((!failure.is_of_event()).then_some(event));
+        if unsettled.origin == Origin::Probe {
+            // The lookahead retries its probes, unless the event itself is invalid.
+            if !failure.is_of_event() {
+                self.outage.rejected_probes.push(unsettled);
+            }
+            return;
         }
-        if let Origin::Resent(ticket) = event.origin {
-            return resent::on_failure(cx, ticket, &event, failure);
+        if let Origin::Resent(ticket) = unsettled.origin {
+            return resent::on_failure(cx, ticket, &unsettled, failure);
         }
-        let mut cause = convert::cause(cx, &event.event, failure);
+
+        let mut cause = convert::cause(cx, &unsettled.event, failure);
         cx.pipeline.journal.see(
-            &event.event.event,
+            &unsettled.event.event,
             &cause.destination,
             SeenOutcome::Refused,
             &cause.failure.to_string(),
         );
-        let number = event.origin.number();
+        let number = unsettled.origin.number();
         if let Some(number) = number {
-            self.queues.on_recalled(event.origin, event.place);
-            // An operator skipped the event while it was in flight.
-            if self.settle_if_stored(cx, number, event.place, &event.event.id) {
+            self.queues.on_recalled(unsettled.origin, unsettled.place);
+            // The store already has the event if an operator skipped it while it was in flight.
+            if self.settle_if_stored(cx, number, unsettled.place, &unsettled.event.id) {
                 return;
             }
         }
-        let mut refusal = convert::refusal(event.refusal.as_deref(), &cause, attempts.unwrap_or(1));
-        let has_failed = attempts > Some(0)
-            || cx.pipeline.dispatch.sink_mut(event.event.sink).breakers.has_failed(&event.event);
-        cause.age = has_failed.then(|| convert::age(cx, refusal.first_at));
-        let route = Some(event.event.route);
-        let is_of_event = cause.failure.is_of_event();
-        let fate =
-            self.decide(cx, &event.event.event, route, &cause, is_of_event, refusal.attempts);
-        if fate == Some(Fate::Dead) {
+
+        let mut rejection = convert::refusal(
+            unsettled.refusal.as_deref(),
+            &cause,
+            failure_origin.counted_attempts(),
+        );
+        // Only a key that has failed itself gets its own backoff, which grows with the age of its first failure.
+        let was_attempted = matches!(failure_origin, FailureOrigin::OwnAttempts(_));
+        let breakers = &cx.pipeline.dispatch.sink_mut(unsettled.event.sink).breakers;
+        let has_key_failed = was_attempted || breakers.has_failed(&unsettled.event);
+        cause.age = has_key_failed.then(|| convert::age(cx, rejection.first_at));
+
+        let route = Some(unsettled.event.route);
+        let is_event_invalid = cause.failure.is_of_event();
+        let state = self.decide(
+            cx,
+            &unsettled.event.event,
+            route,
+            &cause,
+            is_event_invalid,
+            rejection.attempts,
+        );
+        if state == Some(Fate::Dead) {
             warn!(event = cause.event, reason = %cause.failure, "event permanently rejected; dead-lettering it");
-            let cause = DeadLetterCause::new(&cause.failure, refusal.attempts);
-            if let Some(letter) = cx.pipeline.router.dead_letter(&event.event, &cause) {
-                let refusal = convert::new_letter(cx, &letter, cause);
-                return self.send_letter(cx, Unsettled { event: letter, ..event }, refusal);
+            let cause = DeadLetterCause::new(&cause.failure, rejection.attempts);
+            if let Some(letter) = cx.pipeline.router.dead_letter(&unsettled.event, &cause) {
+                let rejection = convert::new_letter(cx, &letter, cause);
+                return self.send_letter(cx, Unsettled { event: letter, ..unsettled }, rejection);
             }
-            refusal.letter = None;
+            // No dead-letter destination can take the event, so it is stored as dead.
+            rejection.letter = None;
         }
-        record_if_dead(cx, &event.event.event, fate, &cause);
-        if let Origin::Stored { retry } = event.origin {
-            return self.reject_stored(cx, retry, event.place, fate, cause, refusal);
+        record_if_dead(cx, &unsettled.event.event, state, &cause);
+
+        if let Origin::Stored { retry } = unsettled.origin {
+            return self.reject_stored(cx, retry, unsettled.place, state, cause, rejection);
         }
         let Some(number) = number else { return };
-        let Some(fate) = fate else { return self.settle_number(cx, number) };
-        let sink = event.event.sink;
-        let destination = event.event.destination.clone();
-        let queue = event.queue();
+        let Some(state) = state else { return self.settle_number(cx, number) };
+
+        let sink = unsettled.event.sink;
+        let destination = unsettled.event.destination.clone();
+        let queue = unsettled.queue();
         // An event that may be at fault itself says nothing about its destination.
-        let blames_destination = attempts > Some(0)
+        let blames_destination = was_attempted
             && matches!(cause.failure.scope(), FailureScope::Destination | FailureScope::Sink);
-        self.hold(cx, queue, convert::held(cx, event, number, Some(refusal), fate), cause);
+        self.hold(cx, queue, convert::held(cx, unsettled, number, Some(rejection), state), cause);
+        // Several rejections in a row block the destination. This one counts only if no event in flight could still succeed.
         if blames_destination && !cx.pipeline.dispatch.sink_mut(sink).has_out(&destination) {
             self.queues.count_rejection(queue, destination);
         }
     }
 
-    /// A stored event first moves to a queue of its own, so that no restart sends it after the later events of its key.
-    fn send_letter(&mut self, cx: &mut Context<'_>, letter: Unsettled, refusal: Refusal) {
+    /// Sends an event to its dead-letter destination. A stored event is not sent yet: the store first moves it to a queue
+    /// of its own, so that no restart can send the original after the later events of its key.
+    fn send_letter(&mut self, cx: &mut Context<'_>, letter: Unsettled, rejection: Refusal) {
         if let Some(number) = letter.origin.number() {
             self.queues.mark_copy_outdated(number);
             return cx.send(
-                Unsettled { origin: Origin::Live { number }, ..letter }.with_refusal(Some(refusal)),
+                Unsettled { origin: Origin::Live { number }, ..letter }
+                    .with_refusal(Some(rejection)),
             );
         }
-        self.dead.push((letter.place, refusal));
+        self.dead.push((letter.place, rejection));
         self.queues.on_settled(letter.origin, letter.place);
         self.may_retry = true;
     }
 
-    /// A live event cannot be routed.
+    /// Applies the policy to a live event that cannot be routed.
     pub(in crate::relay::core) fn on_unroutable(
         &mut self,
         cx: &mut Context<'_>,
@@ -108,13 +166,15 @@ impl Parker {
         transaction: Transaction,
         number: u64,
         place: Place,
-        share: &Share,
+        reservation: &Share,
     ) {
-        let held = convert::held_row(cx, event.event.clone(), transaction, number, place, share);
+        let held =
+            convert::held_row(cx, event.event.clone(), transaction, number, place, reservation);
         self.on_held_unroutable(cx, event, held);
     }
 
-    /// `held` has the event's time of arrival and its earlier refusal.
+    /// Applies the policy to an event in memory that cannot be routed, unless it must first wait for a schema refresh.
+    /// `held` is the same event, with its time of arrival and any earlier rejection record.
     pub(super) fn on_held_unroutable(
         &mut self,
         cx: &mut Context<'_>,
@@ -125,10 +185,17 @@ impl Parker {
         let held =
             HeldEvent { id: event.id.clone(), destination: event.destination.clone(), ..held };
         if let Some(cause) = schema_wait::cause(cx, &event, held.since, held.refusal.as_ref()) {
-            let refusal = convert::refusal(held.refusal.as_ref(), &cause, 0);
-            let refusal = Some(Refusal { attempts: 0, letter: None, ..refusal });
-            return self.hold(cx, queue, HeldEvent { refusal, fate: Fate::Parked, ..held }, cause);
+            // The wait does not count as an attempt.
+            let rejection = convert::refusal(held.refusal.as_ref(), &cause, 0);
+            let rejection = Some(Refusal { attempts: 0, letter: None, ..rejection });
+            return self.hold(
+                cx,
+                queue,
+                HeldEvent { refusal: rejection, fate: Fate::Parked, ..held },
+                cause,
+            );
         }
+
         let cause = count_unroutable(cx, &event);
         let Undeliverable { event: row, route, destination, .. } = event;
         cx.pipeline.journal.see(
@@ -137,14 +204,22 @@ impl Parker {
             SeenOutcome::Refused,
             &cause.failure.to_string(),
         );
-        let fate = self.decide(cx, &row, route, &cause, true, 1);
-        record_if_dead(cx, &row, fate, &cause);
-        let Some(fate) = fate else { return self.settle_number(cx, held.number) };
-        let refusal = Some(convert::refusal(None, &cause, 1));
-        self.hold(cx, queue, HeldEvent { refusal, fate, since: cx.now.instant, ..held }, cause);
+        let is_event_invalid = true;
+        let attempts = 1;
+        let state = self.decide(cx, &row, route, &cause, is_event_invalid, attempts);
+        record_if_dead(cx, &row, state, &cause);
+        let Some(state) = state else { return self.settle_number(cx, held.number) };
+        let earlier = None;
+        let rejection = Some(convert::refusal(earlier, &cause, attempts));
+        self.hold(
+            cx,
+            queue,
+            HeldEvent { refusal: rejection, fate: state, since: cx.now.instant, ..held },
+            cause,
+        );
     }
 
-    /// A stored event cannot be routed.
+    /// Applies the policy to a stored event that cannot be routed, unless it must first wait for a schema refresh.
     pub(super) fn on_stored_unroutable(
         &mut self,
         cx: &mut Context<'_>,
@@ -153,32 +228,44 @@ impl Parker {
         place: Place,
         earlier: Option<&Refusal>,
     ) {
-        let failed_at =
-            earlier.and_then(|it| cx.now.instant.checked_sub(convert::age(cx, it.first_at)));
+        // The schemas must have been refreshed since the event's first failure, and within this session.
+        let failed_at = earlier
+            .and_then(|record| cx.now.instant.checked_sub(convert::age(cx, record.first_at)));
         let read_at = failed_at.unwrap_or(self.opened_at).max(self.opened_at);
         if let Some(cause) = schema_wait::cause(cx, event, read_at, earlier) {
             return self.queues.on_stored_rejected(retry, place, cause, cx.now.instant);
         }
+
         let cause = count_unroutable(cx, event);
-        let refusal = Refusal { letter: None, ..convert::refusal(earlier, &cause, 1) };
-        let fate = self.decide(cx, &event.event, event.route, &cause, true, refusal.attempts);
-        record_if_dead(cx, &event.event, fate, &cause);
-        self.reject_stored(cx, retry, place, fate, cause, refusal);
+        let new_attempts = 1;
+        let rejection = Refusal { letter: None, ..convert::refusal(earlier, &cause, new_attempts) };
+        let is_event_invalid = true;
+        let state = self.decide(
+            cx,
+            &event.event,
+            event.route,
+            &cause,
+            is_event_invalid,
+            rejection.attempts,
+        );
+        record_if_dead(cx, &event.event, state, &cause);
+        self.reject_stored(cx, retry, place, state, cause, rejection);
     }
 
-    /// Decides an event's fate and counts it. `None` discards the event, as the configuration or `run --skip` demands.
+    /// Decides the state of a failed event, and updates the metrics. Returns `None` if the event is discarded, as its
+    /// route or `run --skip` demands. The latter applies only if the event itself is at fault (`is_event_invalid`).
     fn decide(
         &self,
         cx: &mut Context<'_>,
         row: &OutboxEvent,
         route: Option<RouteIndex>,
         cause: &Cause,
-        is_skippable: bool,
+        is_event_invalid: bool,
         attempts: u32,
     ) -> Option<Fate> {
         let Cause { event, destination, failure, .. } = cause;
         let metrics = &cx.pipeline.metrics;
-        if is_skippable && cx.pipeline.skip.contains(event) {
+        if is_event_invalid && cx.pipeline.skip.contains(event) {
             warn!(event, destination, reason = %failure, "skipped an undeliverable event named by `--skip`");
             metrics.events_skipped.inc();
             let by = "`run --skip`".to_owned();
@@ -188,8 +275,11 @@ impl Parker {
             });
             return None;
         }
+
         let policy = cx.pipeline.router.refused(route);
-        match (policy, policy.gives_up(failure)) {
+        // A policy drops or dead-letters only poison events.
+        let gives_up = policy.gives_up(failure);
+        match (policy, gives_up) {
             (Refused::Drop, true) => {
                 warn!(event, reason = %failure, "event permanently rejected; dropped as configured by its route");
                 metrics.events_refused.inc();
@@ -198,15 +288,23 @@ impl Parker {
             }
             _ if matches!(self.storage, Storage::Unavailable(_)) => Some(Fate::Halted),
             (Refused::DeadLetter(_), true) => {
-                metrics.events_dead.inc_by((route != Some(RouteIndex::DEAD_LETTER)).into());
+                // An event that the dead-letter destination has rejected was already counted.
+                if route != Some(RouteIndex::DEAD_LETTER) {
+                    metrics.events_dead.inc();
+                }
                 Some(Fate::Dead)
             }
             (Refused::Halt, _) => Some(Fate::Halted),
-            // An outage, or a missing topic or route, is no reason to break the order of a key.
+            // `max_attempts` applies only to invalid events. An outage, or a missing topic or route, is no reason to break the
+            // order of a key.
             _ if failure.is_of_event()
                 && failure.peer_code() != Some(UNMATCHED)
                 && self.has_store()
-                && cx.pipeline.limits.max_attempts.is_some_and(|most| attempts >= most) =>
+                && cx
+                    .pipeline
+                    .limits
+                    .max_attempts
+                    .is_some_and(|max_attempts| attempts >= max_attempts) =>
             {
                 metrics.events_dead.inc();
                 Some(Fate::Dead)
@@ -226,9 +324,9 @@ impl Parker {
                 );
                 cx.marks.settle(event.number);
             }
-            fate => {
-                // A blocked destination is logged once, elsewhere.
-                if fate == Fate::Halted && cause.failure.class() == Class::Poison {
+            state => {
+                // Only poison events are logged individually. A blocked destination is logged once, when it begins to fail.
+                if state == Fate::Halted && cause.failure.class() == Class::Poison {
                     let Cause { destination, failure: reason, event, .. } = &cause;
                     let fix = reason.known_fix().unwrap_or("");
                     error!(event, destination, %reason, fix, "halted by an event that cannot be delivered");
@@ -238,32 +336,34 @@ impl Parker {
         }
     }
 
+    /// Carries out the policy's result for a stored event. A `state` of `None` discards it.
     fn reject_stored(
         &mut self,
         cx: &Context<'_>,
         retry: RetryId,
         place: Place,
-        fate: Option<Fate>,
+        state: Option<Fate>,
         cause: Cause,
-        refusal: Refusal,
+        rejection: Refusal,
     ) {
-        match fate {
+        match state {
             None => self.queues.on_settled(Origin::Stored { retry }, place),
             Some(Fate::Dead) => {
-                self.dead.push((place, refusal));
+                self.dead.push((place, rejection));
                 self.queues.on_settled(Origin::Stored { retry }, place);
             }
             Some(_) => {
-                self.jobs.push(StoreJob::Refuse(place, refusal));
+                self.jobs.push(StoreJob::Refuse(place, rejection));
                 self.queues.on_stored_rejected(retry, place, cause, cx.now.instant);
             }
         }
     }
 }
 
-/// A dead letter that goes to the store has a receipt too, because an operator may delete its row.
-fn record_if_dead(cx: &mut Context<'_>, row: &OutboxEvent, fate: Option<Fate>, cause: &Cause) {
-    if fate == Some(Fate::Dead) {
+/// Records a receipt if the event is being stored as dead. Its stored row is no lasting proof of the outcome, because an
+/// operator may delete it.
+fn record_if_dead(cx: &mut Context<'_>, row: &OutboxEvent, state: Option<Fate>, cause: &Cause) {
+    if state == Some(Fate::Dead) {
         let reason = cause.failure.peer_code().map(str::to_owned);
         cx.receipts
             .discarded(row, cx.now, || Disposition::new(FinalOutcome::DeadLettered, None, reason));
@@ -272,14 +372,14 @@ fn record_if_dead(cx: &mut Context<'_>, row: &OutboxEvent, fate: Option<Fate>, c
 
 /// Counts a routing failure and returns it as a cause.
 fn count_unroutable(cx: &mut Context<'_>, event: &Undeliverable) -> Cause {
-    let Undeliverable { id, reason, word, sink, destination, .. } = event;
+    let Undeliverable { id, reason, word: error_code, sink, destination, .. } = event;
     match sink {
-        Some(sink) => cx.pipeline.dispatch.sink_mut(*sink).metrics.failed(word),
-        None => cx.pipeline.metrics.failed_unrouted(word),
+        Some(sink) => cx.pipeline.dispatch.sink_mut(*sink).metrics.failed(error_code),
+        None => cx.pipeline.metrics.failed_unrouted(error_code),
     }
     let failure = match reason.peer_code() {
         Some(_) => reason.clone(),
-        None => reason.clone().code(*word),
+        None => reason.clone().code(*error_code),
     };
     Cause {
         sink: *sink,
@@ -287,7 +387,7 @@ fn count_unroutable(cx: &mut Context<'_>, event: &Undeliverable) -> Cause {
         failure,
         event: id.clone(),
         since: cx.now.wall,
-        // Only a reload or a new schema version can change the outcome.
+        // This age selects the longest backoff, because only a reload or a new schema version can change the outcome.
         age: Some(Duration::MAX),
     }
 }

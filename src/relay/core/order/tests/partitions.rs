@@ -1,5 +1,7 @@
-//! Generated histories of a topic whose number of partitions changes, and of a relay that loses its
-//! source and its process at any moment.
+//! Checks that no partition receives a key's events out of order when a topic's partition count changes.
+//!
+//! In the generated histories, the relay can lose its producer, its source or its process at any moment. Events are
+//! numbered in commit order, and a position is the number of the first event that is not confirmed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,32 +9,32 @@ use super::*;
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// An event of this key.
+    /// The application commits an event with this key.
     Write(u64),
-    /// The next one in the lane of some event that is with the broker.
+    /// The value selects an event in flight, and the broker acknowledges the oldest event in flight of that lane.
     Acknowledge(usize),
-    /// The server hears what is confirmed.
+    /// The relay confirms its settled position to PostgreSQL.
     Confirm,
-    /// The topic has so many partitions from now on.
+    /// The topic has this many partitions from now on.
     Resize(u64),
-    /// What was handed over is gone; so many of it had been written all the same.
+    /// The events in flight get no acknowledgement, although the broker has written this many of them.
     Fail(usize, Ending),
 }
 
 #[derive(Clone, Copy, Debug)]
 enum Ending {
-    /// A new producer.
+    /// The sink replaces its producer, and the session continues.
     Reset,
-    /// The source is lost, and the same process goes on from where it was.
+    /// The same process resumes from its settled position, with the old partition count.
     Lost,
-    /// The relay has noticed how many partitions there are, and begins a new session.
+    /// The relay confirms its position, and starts a new session with the current partition count.
     Renewed,
-    /// Another process begins where the server says, with what the topic has.
+    /// A new process starts from the slot's position, with the current partition count.
     Killed,
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let ending = prop_oneof![
+    let interruption = prop_oneof![
         Just(Ending::Reset),
         Just(Ending::Lost),
         Just(Ending::Renewed),
@@ -43,22 +45,24 @@ fn step() -> impl Strategy<Value = Step> {
         8 => any::<usize>().prop_map(Step::Acknowledge),
         1 => Just(Step::Confirm),
         1 => (1u64..6).prop_map(Step::Resize),
-        2 => (0usize..5, ending).prop_map(|(written, ending)| Step::Fail(written, ending)),
+        2 => (0usize..5, interruption).prop_map(|(written, interruption)| Step::Fail(written, interruption)),
     ]
 }
 
+/// A model of the outbox, the slot and the topic, around the delivery queue under test.
 struct World {
     now: Instant,
     /// The key of each event, in commit order.
     events: Vec<u64>,
-    /// Events in the order of each partition's log.
+    /// The log of each partition, which has its events in the order in which the broker wrote them.
     logs: BTreeMap<u64, Vec<u64>>,
     partitions: u64,
-    /// Everything before it is confirmed, as the server knows.
+    /// The position that the relay has last confirmed to PostgreSQL.
     server: u64,
     order: Order<u64>,
-    /// The number of partitions that this session's lanes are made by.
+    /// The partition count by which the current session assigns events to lanes. It can be outdated.
     lanes: u64,
+    /// The delivery ID and the number of each event in flight, oldest first.
     out: Vec<(DeliveryId, u64)>,
     unsettled: BTreeSet<u64>,
 }
@@ -66,8 +70,17 @@ struct World {
 impl World {
     fn new() -> Self {
         let (order, now) = order();
-        let (events, logs, out, unsettled) = Default::default();
-        Self { now, events, logs, partitions: 3, server: 0, order, lanes: 3, out, unsettled }
+        Self {
+            now,
+            events: Vec::new(),
+            logs: BTreeMap::new(),
+            partitions: 3,
+            server: 0,
+            order,
+            lanes: 3,
+            out: Vec::new(),
+            unsettled: BTreeSet::new(),
+        }
     }
 
     fn lane(&self, event: u64) -> u64 {
@@ -76,7 +89,7 @@ impl World {
 
     fn push(&mut self, event: u64) {
         self.unsettled.insert(event);
-        self.order.push(event, Lane(self.lane(event)), true, self.now);
+        self.order.push(event, Lane(self.lane(event)), OPEN, self.now);
     }
 
     fn write(&mut self, event: u64) {
@@ -84,23 +97,24 @@ impl World {
     }
 
     fn acknowledge(&mut self, which: usize) {
-        let lane = self.lane(self.out[which % self.out.len()].1);
+        let (_, selected_event) = self.out[which % self.out.len()];
+        let lane = self.lane(selected_event);
         let first = self.out.iter().position(|(_, event)| self.lane(*event) == lane).unwrap();
         let (id, event) = self.out.remove(first);
         self.write(event);
         self.unsettled.remove(&event);
-        self.order.settle(id, true, self.now);
+        self.order.settle(id, ACKNOWLEDGED, self.now);
     }
 
     fn confirmed(&self) -> u64 {
         self.unsettled.first().copied().unwrap_or(self.events.len() as u64)
     }
 
-    fn fail(&mut self, written: usize, ending: Ending) {
+    fn fail(&mut self, written: usize, interruption: Ending) {
         for (_, event) in std::mem::take(&mut self.out).into_iter().take(written) {
             self.write(event);
         }
-        let start = match ending {
+        let start = match interruption {
             Ending::Reset => {
                 self.order.reset(Pace::SlowStart, self.now);
                 return;
@@ -116,11 +130,16 @@ impl World {
                 self.server
             }
         };
+
+        // A new session reads every event from `start` again.
         self.order.clear();
         self.unsettled.clear();
-        (start..self.events.len() as u64).for_each(|event| self.push(event));
+        for event in start..self.events.len() as u64 {
+            self.push(event);
+        }
     }
 
+    /// Applies one step, and then sends every event that is ready.
     fn take(&mut self, step: Step) {
         match step {
             Step::Write(key) => {
@@ -131,7 +150,7 @@ impl World {
             Step::Acknowledge(_) => {}
             Step::Confirm => self.server = self.confirmed(),
             Step::Resize(partitions) => self.partitions = partitions,
-            Step::Fail(written, ending) => self.fail(written, ending),
+            Step::Fail(written, interruption) => self.fail(written, interruption),
         }
         while let Some((id, _, event)) = self.order.next() {
             self.out.push((id, *event));
@@ -141,26 +160,34 @@ impl World {
 }
 
 proptest! {
-    /// Within each partition the events of a key come for the first time in commit order, and all
-    /// events come somewhere.
+    /// Apart from duplicates, each partition must have a key's events in commit order. Every event must arrive.
     #[test]
     fn a_changed_partition_count_reorders_no_partition(
         steps in prop::collection::vec(step(), 0..300),
     ) {
-        let mut world = World::new();
-        steps.into_iter().for_each(|step| world.take(step));
-        while !world.out.is_empty() {
-            world.take(Step::Acknowledge(0));
+        let mut model = World::new();
+        for step in steps {
+            model.take(step);
         }
-        for (partition, log) in &world.logs {
-            let mut last: BTreeMap<u64, u64> = BTreeMap::new();
+        while !model.out.is_empty() {
+            model.take(Step::Acknowledge(0));
+        }
+
+        for (partition, log) in &model.logs {
+            let mut last_event_of_key: BTreeMap<u64, u64> = BTreeMap::new();
             let mut seen = BTreeSet::new();
-            for event in log.iter().filter(|event| seen.insert(**event)) {
-                let before = last.insert(world.events[*event as usize], *event);
-                prop_assert!(before < Some(*event), "{event} after {before:?} in {partition}");
+            for event in log {
+                let is_duplicate = !seen.insert(*event);
+                if is_duplicate {
+                    continue;
+                }
+                let key = model.events[*event as usize];
+                let before = last_event_of_key.insert(key, *event);
+                let is_in_order = before.is_none_or(|before| before < *event);
+                prop_assert!(is_in_order, "{event} after {before:?} in {partition}");
             }
         }
-        let arrived: BTreeSet<u64> = world.logs.into_values().flatten().collect();
-        prop_assert_eq!(arrived.len(), world.events.len());
+        let arrived: BTreeSet<u64> = model.logs.into_values().flatten().collect();
+        prop_assert_eq!(arrived.len(), model.events.len());
     }
 }
