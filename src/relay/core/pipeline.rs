@@ -1,4 +1,6 @@
-//! The state that outlives a session: routes, sinks and memory budgets.
+//! Holds the state that outlives a session: routes, sinks and memory budgets.
+//!
+//! The supervisor keeps one [`Pipeline`] for the relay, and lends it to the core of each session.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,48 +17,59 @@ use crate::relay::parked::ParkedTotals;
 use crate::relay::report::journal::Journal;
 use crate::routing::Router;
 
-/// Waiting events get this fraction of the window's memory in addition.
+/// In addition to the window, copies of held events may use the window's size divided by this.
 const HELD_DIVISOR: usize = 4;
 
 #[derive(Debug)]
 pub struct Pipeline {
+    /// The sinks, with the events that are queued for them or in flight.
     pub dispatch: Dispatch,
-    /// The core clears it once the stream has passed it.
+    /// A failure at a certain position that keeps the relay halted across sessions. The core clears it once the stream has
+    /// passed that position.
     pub setback: Option<Setback>,
-    /// Why the only sink could not start with its broker. The core clears it once the sink reports its own state.
+    /// Why the relay's only sink could not connect at startup. The core clears it once the sink reports its own state.
     pub startup_failure: Option<Failure>,
+    /// Decides whether events are parked during an outage, to release the WAL.
     pub(super) pressure: WalPressure,
     pub(super) router: Router,
     pub(super) limits: Limits,
     pub(super) metrics: Arc<Metrics>,
+    /// Records recent events and notices for the web UI.
     pub(super) journal: Journal,
-    /// IDs of events to skip if they are undeliverable.
+    /// The event IDs from `run --skip`. These events are discarded if they are undeliverable.
     pub(super) skip: Vec<String>,
-    /// The budget for copies of waiting events, which would otherwise pin the whole buffer that they were read with.
+    /// The memory for copies of held events, which would otherwise pin the whole buffer that they were read into.
     pub(super) held_window: Window,
+    /// The keys whose events are sent again where the stream overlaps a backfill, so that each ends on its newest event.
     pub(super) repeated: RepeatedKeys,
     window: Window,
 }
 
+/// The settings of the configuration that the core needs.
 #[derive(Debug)]
 pub(super) struct Limits {
     pub(super) window_events: usize,
     pub(super) window_bytes: usize,
+    /// The size in bytes above which an event is undeliverable.
     pub(super) max_event_size: usize,
+    /// The most events and bytes that the store may hold.
     pub(super) parked: ParkedTotals,
+    /// After this many attempts, an invalid event becomes a dead letter. With `None`, it is retried forever.
     pub(super) max_attempts: Option<u32>,
+    /// How long a stop waits for the events in flight.
     pub(super) grace_period: Duration,
+    /// Says whether a halted relay exits or keeps running.
     pub(super) on_halt: OnHalt,
 }
 
 impl Pipeline {
-    /// `dispatch` has the sinks of `config`, in the same order.
+    /// Creates the pipeline. `dispatch` must have the sinks of `config`, in the same order.
     pub fn new(
         config: &Config,
         dispatch: Dispatch,
         metrics: Arc<Metrics>,
         journal: Journal,
-        skip: Vec<String>,
+        skip_event_ids: Vec<String>,
     ) -> Self {
         let limits = Limits {
             window_events: config.source.limits().window_events,
@@ -82,20 +95,22 @@ impl Pipeline {
             limits,
             metrics,
             journal,
-            skip,
+            skip: skip_event_ids,
         }
     }
 
-    /// The budget for the source's buffers.
+    /// The window, from which the source reserves the memory for its buffers.
     pub fn window(&self) -> &Window {
         &self.window
     }
 
-    /// Whether the source may be unable to get a buffer. The last eighth of the budget may be smaller than one.
+    /// Whether the source may be unable to reserve another buffer. The window counts as full at seven eighths, because the
+    /// remainder may be too small for a buffer.
     pub(super) fn is_out_of_memory(&self) -> bool {
         self.window.held() >= self.limits.window_bytes - self.limits.window_bytes / 8
     }
 
+    /// Sets the metrics that show whether this instance is reading the source.
     pub(super) fn set_active(&self, is_active: bool) {
         self.metrics.active.set(is_active.into());
         self.metrics.source_connected.set(is_active.into());

@@ -1,4 +1,16 @@
-//! Decides when an outage parks events, so that the source can release its log (`wal_budget`). It outlives a session.
+//! Decides when events are parked during an outage, so that the source can release its log, which is PostgreSQL's WAL.
+//!
+//! Events for an unavailable destination normally stay in the WAL. *Pressure* begins once such an event has waited for a while
+//! and the slot's lag exceeds `wal_budget`. Parking writes to the same database, so its *cost* in bytes has a *cap*, which is
+//! a fraction of the WAL that it releases. The *allowance* is the unused part of that cap.
+//!
+//! ```text
+//! idle ── the oldest event's destination fails ─▶ waiting ── lag exceeds the budget ─▶ under pressure
+//!   ▲                                                │                                      │
+//!   └──────────── the event is settled ──────────────┴────── the destination recovers ──────┘
+//! ```
+//!
+//! The parker updates this state on every tick. It outlives a session.
 
 use std::time::Duration;
 
@@ -12,37 +24,42 @@ use crate::relay::report::state::{BudgetState, BudgetStatus};
 use crate::relay::source::RetainedLog;
 use crate::routing::SinkIndex;
 
-/// Most outages end sooner, even if a backlog has already exceeded the budget.
+/// Pressure begins only after an outage of this length, even if the lag already exceeds the budget. Most outages end sooner.
 const MIN_WAIT: Duration = Duration::from_secs(30);
-/// After a longer time without a session, another relay may have seen the outage end.
+/// The state is discarded after this long without a session, because the outage may have ended under another instance.
 const MAX_SESSION_GAP: Duration = Duration::from_secs(60);
 /// The bytes of a stored row besides its event, including the indexes.
 const ROW_OVERHEAD: u64 = 600;
-/// Parking may cost this fraction of the log. A server that writes mostly events would otherwise fill its disk sooner.
+/// The cap is the released WAL divided by this. Without a cap, parking would fill the disk of a server that writes mostly
+/// events even sooner than the WAL does.
 const CAP_DIVISOR: u64 = 10;
 
 #[derive(Debug, Default)]
 pub(super) struct WalPressure {
     /// The ID of the oldest unsettled event, and since when its destination has been unavailable.
     waiting: Option<(String, Instant)>,
+    /// The current period of pressure, if there is one.
     period: Option<PressurePeriod>,
+    /// When [`Self::observe_oldest`] was last called.
     observed_at: Option<Instant>,
-    /// As of the last tick.
+    /// What the relay's status shows about the budget, as of the last tick.
     pub(super) status: Option<BudgetStatus>,
     /// The bytes that may be parked until the next tick.
     pub(super) allowance: u64,
     /// The allowance covers all events in memory, and the store has room.
     pub(super) fits_cap: bool,
-    /// The end of the log when a lookahead was last abandoned.
+    /// The end of the log when [`Self::try_abandon_lookahead`] last returned true.
     reopened_at: Option<Position>,
 }
 
 #[derive(Debug)]
 struct PressurePeriod {
+    /// The event that started the pressure.
     event: WaitingEvent,
     began: Instant,
-    /// The confirmed position at that time.
+    /// The confirmed position when the pressure began.
     from: Position,
+    /// What has been parked since then.
     parked: ParkedTotals,
 }
 
@@ -56,18 +73,21 @@ pub(super) struct WaitingEvent {
     pub(super) unavailable_for: Option<Duration>,
 }
 
-/// What would have to be parked.
+/// What would have to be parked to release the log, and whether the store can take it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ParkingDemand {
     pub(super) confirmed: Position,
     /// The events in memory, which precede `read_to`.
     pub(super) unsettled: ParkedTotals,
+    /// The position up to which the relay has read the log.
     pub(super) read_to: Position,
     /// What the store can still take.
     pub(super) room: ParkedTotals,
+    /// Why parking cannot release the log, if the relay is halted or the store is unavailable.
     pub(super) obstacle: Option<BudgetState>,
 }
 
+/// Estimates how many bytes parking this event adds to the database.
 pub(super) fn parking_cost(event: &OutboxEvent) -> u64 {
     event.tuple.size() as u64 + ROW_OVERHEAD
 }
@@ -89,21 +109,22 @@ impl WalPressure {
         self.pause();
     }
 
-    /// Nothing is parked until the next [`WalPressure::update`].
+    /// Withdraws the allowance until the next [`Self::update`], without ending the pressure.
     pub(super) fn pause(&mut self) {
         self.status = None;
         self.allowance = 0;
         self.fits_cap = false;
     }
 
-    /// Ends the pressure if its destination has recovered since the given time. A lower lag does not end it: the slot releases
-    /// WAL only after repeated confirmations.
+    /// Ends the pressure if `has_recovered` says so, given the event that started it and the time at which it began. A lower
+    /// lag does not end it, because the slot releases WAL only after repeated confirmations.
     pub(super) fn end_if(&mut self, has_recovered: impl FnOnce(&WaitingEvent, Instant) -> bool) {
-        if self.period.take_if(|it| has_recovered(&it.event, it.began)).is_some() {
+        if self.period.take_if(|period| has_recovered(&period.event, period.began)).is_some() {
             info!("WAL pressure has ended");
         }
     }
 
+    /// Tracks how long the oldest unsettled event has waited for an unavailable destination, and starts the pressure when due.
     pub(super) fn observe_oldest(
         &mut self,
         oldest: Option<WaitingEvent>,
@@ -112,14 +133,23 @@ impl WalPressure {
         now: Instant,
     ) {
         self.observed_at = Some(now);
-        let oldest = oldest.filter(|_| self.period.is_none());
-        self.waiting.take_if(|(id, _)| oldest.as_ref().is_none_or(|it| it.id != *id));
-        let Some(event @ WaitingEvent { unavailable_for: Some(known), .. }) = oldest else {
+        if self.period.is_some() {
+            self.waiting = None;
+            return;
+        }
+
+        // The wait starts over whenever another event becomes the oldest.
+        self.waiting.take_if(|(id, _)| oldest.as_ref().is_none_or(|event| event.id != *id));
+        let Some(event) = oldest else { return };
+        let Some(known_outage) = event.unavailable_for else {
             return;
         };
         let (_, since) = self.waiting.get_or_insert_with(|| (event.id.clone(), now));
+
         let lag = log.end.distance_from(confirmed);
-        let has_waited = known.max(now - *since) >= MIN_WAIT.min(sabotage::max_wait());
+        let outage_duration = known_outage.max(now - *since);
+        // Tests can shorten the wait.
+        let has_waited = outage_duration >= MIN_WAIT.min(sabotage::max_wait());
         if lag > log.budget && has_waited && !sabotage::active(Fault::IgnoreWalBudget) {
             warn!(
                 lag,
@@ -136,11 +166,12 @@ impl WalPressure {
         }
     }
 
-    /// Whether [`WalPressure::update`] needs a demand.
+    /// Whether the state is waiting or under pressure. Only then does [`Self::update`] need a demand.
     pub(super) fn has_outage(&self) -> bool {
         self.waiting.is_some() || self.period.is_some()
     }
 
+    /// Recomputes the allowance and the status. `demand` is `None` if there is no outage.
     pub(super) fn update(&mut self, log: RetainedLog, demand: Option<ParkingDemand>) {
         let status =
             self.status.insert(BudgetStatus { bytes: log.budget, ..BudgetStatus::default() });
@@ -149,16 +180,17 @@ impl WalPressure {
         let Some(ParkingDemand { confirmed, unsettled, read_to, room, obstacle }) = demand else {
             return;
         };
-        let (from, parked) = self
-            .period
-            .as_ref()
-            .map_or((confirmed, ParkedTotals::default()), |it| (it.from, it.parked));
+        let (start_position, parked) = match &self.period {
+            Some(period) => (period.from, period.parked),
+            None => (confirmed, ParkedTotals::default()),
+        };
+
         // An unwritable store needs an allowance too, or the write would not be retried.
         if self.period.is_some() && obstacle != Some(BudgetState::Halted) {
-            self.allowance =
-                (log.end.distance_from(from) / CAP_DIVISOR).saturating_sub(total_cost(parked));
-            self.fits_cap =
-                self.allowance >= total_cost(unsettled) && room.events.min(room.bytes) > 0;
+            let cap = log.end.distance_from(start_position) / CAP_DIVISOR;
+            self.allowance = cap.saturating_sub(total_cost(parked));
+            let store_has_room = room.events > 0 && room.bytes > 0;
+            self.fits_cap = self.allowance >= total_cost(unsettled) && store_has_room;
         }
         status.state = match obstacle {
             _ if self.period.is_none() => BudgetState::Waiting,
@@ -166,24 +198,28 @@ impl WalPressure {
             None if !self.fits_cap => BudgetState::Capped,
             None => BudgetState::Parking,
         };
+
+        // Estimate how much more WAL can be written before the store is full, if events keep their share of the WAL. There is
+        // no estimate if that share exceeds the cap, because parking could then not keep up.
         let read = ParkedTotals {
             events: parked.events + unsettled.events,
             bytes: parked.bytes + unsettled.bytes,
         };
-        let span = read_to.distance_from(from);
-        if obstacle.is_none() && total_cost(read) <= span / CAP_DIVISOR {
-            let lasts = |room: u64, due: u64, read: u64| {
-                (span / read.max(1)).saturating_mul(room.saturating_sub(due))
-            };
-            let headroom = lasts(room.events, unsettled.events, read.events).min(lasts(
-                room.bytes,
-                unsettled.bytes,
-                read.bytes,
-            ));
-            status.parking_headroom = headroom.checked_sub(log.end.distance_from(read_to));
+        let wal_read = read_to.distance_from(start_position);
+        if obstacle.is_none() && total_cost(read) <= wal_read / CAP_DIVISOR {
+            let wal_per_event = wal_read / read.events.max(1);
+            let wal_per_byte = wal_read / read.bytes.max(1);
+            let spare_events = room.events.saturating_sub(unsettled.events);
+            let spare_bytes = room.bytes.saturating_sub(unsettled.bytes);
+            let wal_until_full = wal_per_event
+                .saturating_mul(spare_events)
+                .min(wal_per_byte.saturating_mul(spare_bytes));
+            let wal_unread = log.end.distance_from(read_to);
+            status.parking_headroom = wal_until_full.checked_sub(wal_unread);
         }
     }
 
+    /// Charges a completed write to the allowance.
     pub(super) fn on_parked(&mut self, written: ParkedTotals) {
         self.allowance = self.allowance.saturating_sub(total_cost(written));
         if let Some(PressurePeriod { parked, .. }) = &mut self.period {
@@ -192,7 +228,8 @@ impl WalPressure {
         }
     }
 
-    /// A session that looks ahead cannot confirm. Returns whether to replace it, which repeats the decoding.
+    /// Decides whether to replace a session whose lookahead is running, and records it if so. Such a session cannot confirm
+    /// anything, so it releases no WAL. A new session decodes the WAL again, so this happens at most once per budget of WAL.
     pub(super) fn abandons_lookahead(&mut self, log: RetainedLog) -> bool {
         let is_due = self.fits_cap
             && self.reopened_at.is_none_or(|at| log.end.distance_from(at) >= log.budget);

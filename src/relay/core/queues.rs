@@ -1,7 +1,20 @@
-//! The state machine of each blocked ordering key (docs/internals/design.md has the diagram).
+//! Tracks each *blocked* ordering key, whose events wait because the first of them cannot be delivered yet.
 //!
 //! A key's queue has *stored* events, followed by events that are *held* in memory. No held event is sent until the stored
 //! ones are delivered and removed: a crash would otherwise send an old event after a newer one.
+//!
+//! Keys that wait for one destination for the same reason, their *cause*, form a *group*. A *retry* is one attempt to deliver
+//! a key's held events, or one *page* of its stored events, which is first *loaded* from the store.
+//!
+//! | [`KeyState`] | The key | Its list |
+//! |---|---|---|
+//! | `Waiting` | Waits for a backoff or for its turn | Its group's `waiting` |
+//! | `Due` | Is retried as soon as possible | `due` |
+//! | `Loading`, `Sending`, `Removing` | Has a page that is being read, then sent, then deleted | None |
+//! | `Recalling` | Has had a failure, so the rest of its page is taken back from the sink | None |
+//! | `Stale` | No longer matches the store, which must be read again | `stale` |
+//!
+//! docs/internals/design.md lists every transition.
 //!
 //! This module is pure. [`parking`](super::parking) routes and sends events, and submits the store's jobs.
 
@@ -57,35 +70,45 @@ use crate::routing::Destination;
 #[derive(Debug, Default)]
 pub struct Queues {
     keys: HashMap<QueueId, BlockedKey, FixedState>,
-    /// Never empty. A dead letter waits here for its write, without an entry in `keys`.
+    /// The held events of each queue that has any. A dead letter waits here for its write without an entry in `keys`,
+    /// because it blocks nothing.
     held: HashMap<QueueId, HeldEvents, FixedState>,
     held_count: usize,
-    /// The stored [`copies`] of events in memory, by the number of their event.
+    /// The rows in the store of events that also stay in memory, such as halted ones, by the event's sequence number.
     copies: HashMap<u64, StoredCopy, FixedState>,
-    /// The keys in [`KeyState::Due`] and in [`KeyState::Stale`].
+    /// The keys in [`KeyState::Due`], in the order in which to retry them.
     due: VecDeque<QueueId>,
+    /// The keys in [`KeyState::Stale`].
     stale: Vec<QueueId>,
-    /// A failed request may have changed the store. A page that was loaded since can lack a row although the counts agree.
+    /// An operator's request has failed, and may or may not have changed the store. A page that was loaded since can then
+    /// lack a row even if its key's count matches the store's, so the counts prove nothing until the store is read again.
     pub has_uncertain_change: bool,
+    /// The retries that are running.
     retries: Retries,
+    /// Limits the rate at which failing keys are retried.
     budgets: Budgets,
+    /// Limits the memory of loaded events.
     capacity: LoadCapacity,
-    /// How many pages the recovered groups have loaded in this session.
+    /// How many pages were loaded in this session for groups whose destination has recovered. It orders their turns.
     turns_taken: u64,
     /// The average size in bytes of the events of the latest load, from which the next one is planned.
     recent_event_size: usize,
+    /// The start of the session. It is `None` only in a default value.
     started_at: Option<Instant>,
     pub groups: FailureGroups,
+    /// Tracks how full the store is, and which write is pending.
     pub store: StoreWrites,
+    /// Recognizes the stored events that the source redelivers at the start of a session.
     pub replay: Replay,
+    /// Measures how fast stored events are delivered after a recovery, for the status.
     pub catch_up: CatchUpObserver,
-    /// Their stored events are not retried in this session.
+    /// The keys whose stored events are not retried in this session, because unread rows of their table may precede them.
     pub deferred: HashSet<QueueId, FixedState>,
 }
 
 impl Queues {
-    pub fn new(limits: ParkedTotals, capacity: LoadCapacity, now: Instant) -> Self {
-        let store = StoreWrites { limits, ..StoreWrites::default() };
+    pub fn new(store_limits: ParkedTotals, capacity: LoadCapacity, now: Instant) -> Self {
+        let store = StoreWrites { limits: store_limits, ..StoreWrites::default() };
         Self { store, capacity, started_at: Some(now), ..Self::default() }
     }
 
@@ -103,7 +126,7 @@ impl Queues {
         self.retries.loaded_events
     }
 
-    /// In no particular order.
+    /// All held events, in no particular order.
     pub fn held(&self) -> impl Iterator<Item = &HeldEvent> {
         self.held.values().flat_map(|it| &it.events)
     }
@@ -133,13 +156,15 @@ impl Queues {
         let backoff = self.backoff(&cause, now);
         let group = self.groups.record_failure(cause, now);
         if let Some(key) = self.keys.get(&id).copied() {
-            let is_first = key.stored == 0 && Some(event.place) < self.head(id);
+            let is_first = key.stored == 0
+                && self.head(id).is_some_and(|first_place| event.place < first_place);
             match key.state {
-                // The first event determines what the key waits for.
+                // A key belongs to the group of its first event's failure, so it moves to the new group.
                 KeyState::Waiting if is_first => {
                     self.groups.get_mut(key.group).waiting.retain(|it| *it != id);
                     self.set_state(id, group, KeyState::Waiting, backoff);
                 }
+                // The page that is being sent must not overtake the rejected event.
                 KeyState::Sending(retry) if self.precedes_page(id, event.place) => {
                     self.transition(id, key.group, KeyState::Recalling(retry));
                 }
@@ -153,12 +178,16 @@ impl Queues {
 
     /// Holds a dead letter until it is stored. Its key continues.
     pub fn hold_dead(&mut self, id: QueueId, event: HeldEvent) {
-        self.push_held(QueueId::new(id.sink, None, event.place), event);
+        // Without an ordering key, the event gets a queue of its own.
+        let own_queue = QueueId::new(id.sink, None, event.place);
+        self.push_held(own_queue, event);
     }
 
-    /// Counts a rejection of this key's event against its destination.
+    /// Counts a rejection of this key's event against its destination. Several in a row block the whole destination.
     pub fn count_rejection(&mut self, id: QueueId, destination: Destination) {
-        if let Some((key, sink)) = self.keys.get(&id).zip(id.sink) {
+        if let Some(key) = self.keys.get(&id)
+            && let Some(sink) = id.sink
+        {
             self.groups.count_rejection((sink, destination), key.group);
         }
     }
@@ -168,21 +197,24 @@ impl Queues {
         self.held.entry(id).or_default().insert(event);
     }
 
+    /// Converts a time to the compact form that each key's backoff stores: tenths of a second since the session began.
     fn ticks(&self, now: Instant) -> backoff::Ticks {
         ticks(now - self.started_at.unwrap_or(now))
     }
 
+    /// The backoff of a key that has just failed with this cause.
     fn backoff(&self, cause: &Cause, now: Instant) -> KeyBackoff {
         KeyBackoff::new(cause.age, cause.pauses(), self.ticks(now))
     }
 
-    /// Keeps the key's backoff.
+    /// Sets a key's state and group like [`Self::set_state`], but keeps its backoff.
     fn transition(&mut self, id: QueueId, group: GroupId, state: KeyState) {
         let backoff = self.keys.get(&id).map(|it| it.backoff).unwrap_or_default();
         self.set_state(id, group, state, backoff);
     }
 
-    /// The only place that sets a key's state or group. The key must have left the list of its previous state.
+    /// Sets a key's state, group and backoff, and adds it to the list of that state. A key that is not blocked becomes so.
+    /// Every change of state or group goes through here. The caller must have taken the key off its previous list.
     fn set_state(&mut self, id: QueueId, group: GroupId, state: KeyState, backoff: KeyBackoff) {
         if let Some(key) = self.keys.get_mut(&id) {
             self.groups.get_mut(key.group).keys -= 1;
@@ -190,11 +222,13 @@ impl Queues {
             key.state = state;
             key.backoff = backoff;
         } else {
+            // `Place::MAX` means that the key has no page to load.
             self.keys.insert(
                 id,
                 BlockedKey { state, group, backoff, stored: 0, next_stored: Place::MAX },
             );
         }
+
         let group = self.groups.get_mut(group);
         group.keys += 1;
         match state {
@@ -211,7 +245,9 @@ impl Queues {
             return;
         }
         let ids: HashSet<_> = ids.iter().collect();
-        self.groups.all.values_mut().for_each(|it| it.waiting.retain(|id| !ids.contains(id)));
+        for group in self.groups.all.values_mut() {
+            group.waiting.retain(|id| !ids.contains(id));
+        }
         self.due.retain(|id| !ids.contains(id));
         self.stale.retain(|id| !ids.contains(id));
     }
@@ -226,7 +262,7 @@ impl Queues {
         events
     }
 
-    /// Changes a key's stored events, and keeps their total in step.
+    /// Applies `change` to a key's record of its stored events, and adjusts the total of parked events to match.
     fn update_stored(&mut self, id: QueueId, change: impl FnOnce(&mut BlockedKey)) {
         let Some(key) = self.keys.get_mut(&id) else { return };
         self.store.parked -= u64::from(key.stored);

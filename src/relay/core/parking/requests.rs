@@ -1,7 +1,13 @@
 //! Serves operator requests about parked events, one at a time.
 //!
-//! Events in memory are stored first, so that the request finds them. The store then applies the request, and the
-//! keys that it has changed are reconciled with its content.
+//! A request to refresh, retry or skip has three phases:
+//!
+//! 1. The held events are *flushed* to the store, so that the request finds them.
+//! 2. The request is *submitted*. The store applies it, and answers with a summary of its content.
+//! 3. The queues in memory are *reconciled*, that is, updated to match that content, and the operator gets a reply.
+//!
+//! The parker also requests a refresh itself when its queues may be out of date. A skipped event is *in doubt* if a broker
+//! may have received it anyway, and the reply counts those events.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -31,7 +37,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Debug)]
 pub(super) struct PendingRequest {
     request: ParkedRequest,
-    /// `None` once the request is with the store.
+    /// When to stop waiting for the flush. It is `None` once the request has been submitted.
     flush_deadline: Option<Instant>,
 }
 
@@ -54,6 +60,7 @@ impl Parker {
         self.request.as_ref().is_some_and(|it| matches!(it.request, ParkedRequest::Skip { .. }))
     }
 
+    /// Starts a request, or replies at once if it needs no store job or there is no store.
     pub(in crate::relay::core) fn on_request(
         &mut self,
         cx: &mut Context<'_>,
@@ -69,27 +76,32 @@ impl Parker {
             effects.reply = Some(Ok(ParkedAnswer::default()));
         } else {
             self.request = Some(PendingRequest::new(request, cx.now.instant));
-            self.has_skipped |= self.has_skip_request();
+            if self.has_skip_request() {
+                self.has_skipped = true;
+            }
             self.advance_request(cx);
         }
     }
 
-    /// Counts the selected events in memory.
+    /// Counts the events in memory that `filter` selects. Held events count as `waiting`. The others are with a sink, or
+    /// are settled but have no stored receipt yet.
     fn locate(&self, cx: &Context<'_>, filter: &ParkedFilter) -> ParkedAnswer {
         let with_sinks = cx.pipeline.dispatch.sinks().flat_map(Outgoing::events);
-        let with_sinks =
-            with_sinks.filter(|it| filter.names(&String::from_utf8_lossy(&it.id), &it.event.shape));
+        let with_sinks = with_sinks.filter(|routed| {
+            filter.names(&String::from_utf8_lossy(&routed.id), &routed.event.shape)
+        });
         let includes = |schema: &str, table: &str| filter.includes_table(schema, table);
-        let unrecorded: usize =
+        let awaiting_receipt: usize =
             filter.ids.iter().map(|id| cx.receipts.count_unrecorded(id, includes)).sum();
-        let waiting = self.queues.held().filter(|it| filter.names(&it.id, &it.event.shape));
+        let waiting = self.queues.held().filter(|held| filter.names(&held.id, &held.event.shape));
         ParkedAnswer {
-            events: (with_sinks.count() + unrecorded) as u64,
+            events: (with_sinks.count() + awaiting_receipt) as u64,
             waiting: waiting.count() as u64,
             ..ParkedAnswer::default()
         }
     }
 
+    /// Whether the queues may no longer match the store.
     fn is_stale(&self) -> bool {
         self.must_reconcile || self.queues.needs_reconciliation()
     }
@@ -107,26 +119,32 @@ impl Parker {
         };
         let selects_events = *request != ParkedRequest::Refresh;
         let is_overdue = cx.now.instant >= *deadline;
+
         if self.has_skip_request() {
             cx.pipeline.dispatch.sinks_mut().for_each(Outgoing::withdraw_retries);
         }
         self.recall_blocked(cx);
         self.write_held(cx, Flush::ForRequest);
         self.remove_delivered();
-        // A retry in flight is in neither a queue nor, reliably, the store.
-        let is_busy = self.queues.has_store_job() || selects_events && self.queues.is_retrying();
-        if let Some(pending) = self.request.as_mut().filter(|_| is_overdue || !is_busy) {
+
+        // A retry or skip also waits for retries in flight, whose events are no longer held and may not be stored.
+        let is_busy = self.queues.has_store_job() || (selects_events && self.queues.is_retrying());
+        if (is_overdue || !is_busy)
+            && let Some(pending) = &mut self.request
+        {
             pending.flush_deadline = None;
+            // A skip also applies to the selected events that are still in memory.
             if let ParkedRequest::Skip { filter, .. } = &mut pending.request {
                 let selected =
-                    self.queues.held().filter(|it| filter.names(&it.id, &it.event.shape));
+                    self.queues.held().filter(|held| filter.names(&held.id, &held.event.shape));
                 filter.held = selected.map(event_name).collect();
             }
             self.jobs.push(StoreJob::Ask(pending.request.clone()));
         }
     }
 
-    /// Takes the store's answer, and returns the reply for the operator.
+    /// Takes the store's answer, which has the places that the request affected and the store's content afterwards.
+    /// Returns the reply for the operator, or `None` if no request was pending.
     pub(super) fn complete_request(
         &mut self,
         cx: &mut Context<'_>,
@@ -134,7 +152,10 @@ impl Parker {
     ) -> Option<Result<ParkedAnswer, Failure>> {
         let request = self.request.take()?.request;
         // The request may have committed before it failed.
-        self.queues.has_uncertain_change |= result.is_err() && request != ParkedRequest::Refresh;
+        if result.is_err() && request != ParkedRequest::Refresh {
+            self.queues.has_uncertain_change = true;
+        }
+
         Some(result.map(|(affected, content)| {
             let affected: HashSet<Place> = affected.into_iter().collect();
             match request {
@@ -145,11 +166,11 @@ impl Parker {
                         Some(by.clone()),
                         Some(reason.clone()),
                     );
-                    let held =
-                        self.queues.held().filter(|it| filter.held.contains(&event_name(it)));
-                    held.for_each(|it| {
-                        cx.receipts.discarded(&it.event, cx.now, || skipped.clone());
-                    });
+                    for held in self.queues.held() {
+                        if filter.held.contains(&event_name(held)) {
+                            cx.receipts.discarded(&held.event, cx.now, || skipped.clone());
+                        }
+                    }
                     let answer = self.complete_skip(cx, affected, &filter.held, content);
                     log_skip(cx, answer, &reason, &by);
                     answer
@@ -164,34 +185,39 @@ impl Parker {
         let keys = content.units.len() as u64;
         self.queues.store.set_usage(content.dead_events(), content.totals.bytes);
         if self.is_stale() {
-            self.reconcile(cx, content, &HashSet::new(), &[]);
+            self.reconcile_without_skips(cx, content);
         }
         ParkedAnswer { events, keys, ..ParkedAnswer::default() }
     }
 
+    /// Retries the keys that the store has selected. `first_places` has the place of each key's first stored event.
     fn complete_retry(
         &mut self,
         cx: &mut Context<'_>,
-        firsts: &HashSet<Place>,
+        first_places: &HashSet<Place>,
         content: StoreContent,
     ) -> ParkedAnswer {
-        let units = content.units.iter().filter(|unit| firsts.contains(&unit.first));
-        let keys = firsts.len() as u64;
-        let events = units.map(|unit| unit.events).sum::<u64>().max(keys);
+        let selected_queues =
+            content.units.iter().filter(|queue| first_places.contains(&queue.first));
+        let keys = first_places.len() as u64;
+        // Every selected key has at least one event.
+        let events = selected_queues.map(|queue| queue.events).sum::<u64>().max(keys);
         let answer = ParkedAnswer { events, keys, ..ParkedAnswer::default() };
         info!(?answer, "retrying parked events at an operator's request");
         cx.pipeline.journal.note(
             Tone::Plain,
             format!("an operator retried {}", counted(answer.events, "parked event")),
         );
-        // A sink would otherwise answer from its cache of rejections.
+
+        // A sink would otherwise reject the events from its cache of earlier rejections, without asking the broker.
         cx.pipeline.dispatch.sinks_mut().for_each(Outgoing::end_backoffs);
-        self.reconcile(cx, content, &HashSet::new(), &[]);
-        self.queues.retry_now(firsts, cx.now.instant);
+        self.reconcile_without_skips(cx, content);
+        self.queues.retry_now(first_places, cx.now.instant);
         answer
     }
 
-    /// `stored` are the rows that the store has skipped, and `held` the selected events in memory.
+    /// Applies a skip to the queues, and counts its events. `stored` has the rows that the store has skipped, and `held`
+    /// has the selected events in memory.
     fn complete_skip(
         &mut self,
         cx: &mut Context<'_>,
@@ -201,8 +227,13 @@ impl Parker {
     ) -> ParkedAnswer {
         let unstored = self.reconcile(cx, content, &stored, held);
         let events = (stored.len() + unstored.len()) as u64;
-        let delivered = self.queues.delivered().filter(|place| stored.contains(place));
-        delivered.for_each(|place| self.stored_doubts.add_place(place));
+
+        // A skipped row may have been delivered while the request was running.
+        for place in self.queues.delivered() {
+            if stored.contains(&place) {
+                self.stored_doubts.add_place(place);
+            }
+        }
         let is_in_doubt = |place: &Place| {
             self.stored_doubts.contains(*place)
                 || cx.pipeline.dispatch.sinks().any(|sink| sink.doubts.contains(*place))
@@ -214,13 +245,18 @@ impl Parker {
     /// Takes skipped events from the sinks, which would otherwise send them.
     fn cancel_deliveries(&mut self, cx: &mut Context<'_>, skipped: &HashSet<Place>) {
         for index in cx.pipeline.dispatch.indexes() {
-            // A place can be another event's too. A stored one is loaded again, but a live one must match by its ID.
-            let is_skipped = |it: &Unsettled| {
-                skipped.contains(&it.place)
-                    && match it.origin {
+            // Two events can have the same place. Cancelling the wrong stored event or lookahead probe is harmless, because it
+            // is read again. An event from the source would be lost, so the store must also have its ID.
+            let is_skipped = |unsettled: &Unsettled| {
+                skipped.contains(&unsettled.place)
+                    && match unsettled.origin {
                         Origin::Stored { .. } | Origin::Probe => true,
                         Origin::Resent { .. } => false,
-                        _ => self.queues.replay.barrier_of(it.place, &it.event.id).is_some(),
+                        _ => self
+                            .queues
+                            .replay
+                            .barrier_of(unsettled.place, &unsettled.event.id)
+                            .is_some(),
                     }
             };
             for event in cx.pipeline.dispatch.sink_mut(index).cancel(is_skipped, cx.now.instant) {
@@ -232,9 +268,15 @@ impl Parker {
         }
     }
 
-    /// Applies the store's content, in which the rows `skipped` were just skipped. Settles the held events `skipped_held` too,
-    /// and returns those that the store could not take, for example because an oversized event's row is gone.
-    pub(super) fn reconcile(
+    /// Updates the queues to match the store's content, when no event has just been skipped.
+    pub(super) fn reconcile_without_skips(&mut self, cx: &mut Context<'_>, content: StoreContent) {
+        self.reconcile(cx, content, &HashSet::new(), &[]);
+    }
+
+    /// Updates the queues to match the store's content, after the rows in `skipped` and the held events in `skipped_held`
+    /// were skipped. Settles those held events, and returns the places of the ones that have no row in the store, for
+    /// example because an oversized event's outbox row is gone.
+    fn reconcile(
         &mut self,
         cx: &mut Context<'_>,
         content: StoreContent,
@@ -243,16 +285,22 @@ impl Parker {
     ) -> Vec<Place> {
         self.must_reconcile = false;
         self.queues.store.set_usage(content.dead_events(), content.totals.bytes);
+        // Remember which stored events the source may still redeliver, so that they are not sent or stored twice.
         self.queues.replay.set_stored(content.kept, content.barrier.unwrap_or_default());
         self.cancel_deliveries(cx, skipped);
-        let queue = |unit: ParkedUnit| {
-            let table = (unit.schema.clone(), unit.table.clone());
-            let queue = convert::stored_queue(cx, unit);
-            self.queues.deferred.extend(self.deferred_tables.contains(&table).then_some(queue.id));
+
+        let to_queue = |summary: ParkedUnit| {
+            let table = (summary.schema.clone(), summary.table.clone());
+            let queue = convert::stored_queue(cx, summary);
+            // This session does not retry the events of a deferred table, because unread rows may precede them.
+            if self.deferred_tables.contains(&table) {
+                self.queues.deferred.insert(queue.id);
+            }
             queue
         };
-        let stored = content.units.into_iter().map(queue).collect();
-        let is_skipped = |it: &HeldEvent| skipped_held.contains(&event_name(it));
+        let stored = content.units.into_iter().map(to_queue).collect();
+
+        let is_skipped = |held: &HeldEvent| skipped_held.contains(&event_name(held));
         let mut unstored = Vec::new();
         for event in self.queues.reconcile(stored, is_skipped, cx.now.instant) {
             if !self.settle_if_stored(cx, event.number, event.place, event.id.as_bytes()) {
@@ -267,6 +315,7 @@ impl Parker {
     }
 }
 
+/// Records a skip in the log, the web UI's journal and the metrics. `by` names the operator.
 fn log_skip(
     cx: &Context<'_>,
     ParkedAnswer { events, in_doubt, .. }: ParkedAnswer,

@@ -2,6 +2,9 @@
 //!
 //! A resent event never overtakes the waiting events of its key. If those need an operator, the resend omits the key. After an
 //! outage, however, every active key can have parked events, and the relay delivers them without help.
+//!
+//! A *group* is the blocked keys that wait for one destination for the same reason, which is its *cause*. A *catch-up* is the
+//! delivery of a group's parked events after its destination has recovered, during which its keys take turns.
 
 use std::collections::HashSet;
 
@@ -33,19 +36,20 @@ impl Parker {
     }
 }
 
-/// Whether a key in this group waits for an outage to end, or for its turn afterwards.
+/// Whether the key of `queue` only waits for an outage to end, or for its turn in the catch-up. `is_down` says whether
+/// the destination of a cause accepts no events at all.
 fn is_blocked_by_outage(
     queues: &Queues,
     queue: QueueId,
     group: GroupId,
     is_down: impl Fn(&Cause) -> bool,
 ) -> bool {
-    // This session does not retry the key, whatever becomes of its destination.
+    // A deferred key is not retried in this session even if its destination recovers, because unread rows may precede it.
     if queues.deferred.contains(&queue) {
         return false;
     }
     let Some(cause) = queues.groups.cause(group) else { return false };
-    // Events without a sink need an operator.
+    // An event without a sink has no route, which only an operator can fix.
     if cause.sink.is_none() {
         return false;
     }
@@ -79,9 +83,10 @@ mod tests {
         let during_outage = ParkedKey::failing(Failure::transient("connection refused"), now);
         for ParkedKey { mut queues, queue, group } in [during_outage, ParkedKey::after_outage(now)]
         {
-            assert!(is_blocked_by_outage(&queues, queue, group, |_| false));
+            let is_down = |_: &Cause| false;
+            assert!(is_blocked_by_outage(&queues, queue, group, is_down));
             queues.deferred.insert(queue);
-            assert!(!is_blocked_by_outage(&queues, queue, group, |_| false));
+            assert!(!is_blocked_by_outage(&queues, queue, group, is_down));
         }
     }
 
@@ -89,7 +94,9 @@ mod tests {
     fn a_resend_waits_behind_a_503_only_if_the_destination_is_down() {
         let failure = Failure::transient("503").with_scope(FailureScope::Unknown);
         let ParkedKey { queues, queue, group } = ParkedKey::failing(failure, Instant::now());
-        assert!(is_blocked_by_outage(&queues, queue, group, |_| true));
-        assert!(!is_blocked_by_outage(&queues, queue, group, |_| false));
+        let destination_is_down = |_: &Cause| true;
+        let destination_is_up = |_: &Cause| false;
+        assert!(is_blocked_by_outage(&queues, queue, group, destination_is_down));
+        assert!(!is_blocked_by_outage(&queues, queue, group, destination_is_up));
     }
 }

@@ -1,4 +1,10 @@
 //! Retries waiting events, from memory and from the store, with the current routes.
+//!
+//! The [queues](crate::relay::core::queues) choose which keys to retry, and this module routes and sends their events. A key's
+//! stored events go first, one *page* at a time. Its held events follow once the stored ones are delivered and removed.
+//! Every event of a retry is reported back to the queues as settled, rejected or *recalled*, which means that it was not sent.
+//!
+//! The routes may have changed since an event failed, so it may now be dropped, or belong to another sink's queue.
 
 use tracing::warn;
 
@@ -17,36 +23,42 @@ use crate::routing::{RouteIndex, Routed, Undeliverable};
 impl Parker {
     /// Sends the queues whose backoff has expired, and loads those that are stored.
     pub(in crate::relay::core) fn retry_due(&mut self, cx: &mut Context<'_>) {
-        if !std::mem::take(&mut self.may_retry) || !cx.shutdown.is_running() {
+        let may_retry = std::mem::take(&mut self.may_retry);
+        if !may_retry || !cx.shutdown.is_running() {
             return;
         }
         if self.has_request() || self.queues.is_removal_urgent() {
             self.remove_delivered();
         }
+        // An operator's request waits for the running retries to end, so no new ones start.
         if self.has_request() {
             return;
         }
+
         let batch = self.queues.begin_retries(cx.now.instant);
         if !batch.pages.is_empty() {
             self.jobs.push(StoreJob::Load(batch.pages, batch.page_size));
         }
-        batch.held.into_iter().for_each(|(retry, event)| self.retry_held(cx, retry, event));
+        for (retry, event) in batch.held {
+            self.retry_held(cx, retry, event);
+        }
     }
 
+    /// Sends the events that the store has read.
     pub(super) fn on_loaded(&mut self, cx: &mut Context<'_>, pages: Vec<ParkedPage>) {
         for (queue, retry, event) in self.queues.on_loaded(pages) {
             self.retry_stored(cx, queue, retry, event);
         }
     }
 
-    /// Delivered events have left the store, so the events in memory behind them may follow.
+    /// Handles the store's answer to a removal of delivered rows, and sends the held events that waited behind them.
     pub(super) fn on_removed(
         &mut self,
         cx: &mut Context<'_>,
-        events: usize,
+        deleted_rows: usize,
         barrier: Option<Position>,
     ) {
-        let released = self.queues.on_removed(events);
+        let released = self.queues.on_removed(deleted_rows);
         // Later events of those keys may be confirmed only once the removal would survive a failover.
         if let Some(barrier) = barrier {
             match released.iter().map(|(_, event)| event.number).min() {
@@ -54,39 +66,67 @@ impl Parker {
                 None => cx.marks.depends_from_here(barrier),
             }
         }
-        released.into_iter().for_each(|(retry, event)| self.retry_held(cx, retry, event));
+        for (retry, event) in released {
+            self.retry_held(cx, retry, event);
+        }
     }
 
+    /// Routes a held event again, and sends it, holds it again or drops it.
     pub(super) fn retry_held(&mut self, cx: &mut Context<'_>, retry: RetryId, held: HeldEvent) {
-        let HeldEvent { number, place, event, transaction, refusal, share, id, since, .. } = held;
+        let HeldEvent {
+            number,
+            place,
+            event,
+            transaction,
+            refusal: rejection,
+            share: reservation,
+            id,
+            since,
+            ..
+        } = held;
         let origin = Origin::Held { number, retry };
-        let letter = refusal.as_ref().and_then(Refusal::letter);
-        let (row, route) = match cx.pipeline.router.reroute(event, &transaction, letter) {
-            Routed::Deliver(event) => {
-                let event = Unsettled::new(event, place, origin, share).with_refusal(refusal);
-                let queue = event.queue();
-                let Some(cause) = self.predecessor_cause(queue, &event) else {
-                    // A retry probes a blocked destination, so it waits only for its own key.
-                    return self.hold_or_send(cx, event, self.queues.group_of(queue));
-                };
-                self.queues.on_recalled(origin, place);
-                let held = convert::held(cx, event, number, None, Fate::Parked);
-                return self.queues.hold_rejected(queue, held, cause, cx.now.instant);
-            }
-            Routed::Undeliverable(event) => {
-                self.queues.on_recalled(origin, place);
-                self.queues.mark_copy_outdated(number);
-                let held =
-                    convert::held_row(cx, event.event.clone(), transaction, number, place, &share);
-                return self.on_held_unroutable(cx, event, HeldEvent { since, refusal, ..held });
-            }
-            Routed::Dropped(row, route) => (row, Some(route)),
-            Routed::Unmatched(row) => (row, None),
-        };
-        self.record_drop(cx, &id, &row, route);
+        let dead_letter_cause = rejection.as_ref().and_then(Refusal::letter);
+        let (dropped_row, route) =
+            match cx.pipeline.router.reroute(event, &transaction, dead_letter_cause) {
+                Routed::Deliver(event) => {
+                    let event =
+                        Unsettled::new(event, place, origin, reservation).with_refusal(rejection);
+                    let queue = event.queue();
+                    let Some(cause) = self.predecessor_cause(queue, &event) else {
+                        // A retry tests whether a blocked destination has recovered, so only an earlier event of its key holds it back.
+                        return self.hold_or_send(cx, event, self.queues.group_of(queue));
+                    };
+                    self.queues.on_recalled(origin, place);
+                    let own_rejection = None;
+                    let held = convert::held(cx, event, number, own_rejection, Fate::Parked);
+                    return self.queues.hold_rejected(queue, held, cause, cx.now.instant);
+                }
+                Routed::Undeliverable(event) => {
+                    self.queues.on_recalled(origin, place);
+                    // If the store has a copy of this held event, it does not show the new error.
+                    self.queues.mark_copy_outdated(number);
+                    let held = convert::held_row(
+                        cx,
+                        event.event.clone(),
+                        transaction,
+                        number,
+                        place,
+                        &reservation,
+                    );
+                    return self.on_held_unroutable(
+                        cx,
+                        event,
+                        HeldEvent { since, refusal: rejection, ..held },
+                    );
+                }
+                Routed::Dropped(dropped_row, route) => (dropped_row, Some(route)),
+                Routed::Unmatched(dropped_row) => (dropped_row, None),
+            };
+        self.record_drop(cx, &id, &dropped_row, route);
         self.settle(cx, origin, place);
     }
 
+    /// Routes an event from the store again, and sends it, leaves it stored or drops it.
     fn retry_stored(
         &mut self,
         cx: &mut Context<'_>,
@@ -94,48 +134,52 @@ impl Parker {
         retry: RetryId,
         stored: ParkedEvent,
     ) {
-        let ParkedEvent { place, event, transaction, refusal, id, .. } = stored;
+        let ParkedEvent { place, event, transaction, refusal: rejection, id, .. } = stored;
         let origin = Origin::Stored { retry };
-        // An earlier event of the same page could not be routed.
+        // The event must stay stored if an earlier event of the same page could not be routed.
         if self.queues.must_recall(queue, origin, place) {
             return self.queues.on_recalled(origin, place);
         }
-        let letter = refusal.as_ref().and_then(Refusal::letter);
-        let (row, route) = match cx.pipeline.router.reroute(event, &transaction, letter) {
-            Routed::Deliver(event) => {
-                let event = Unsettled::new(event, place, origin, Share::default());
-                let Some(cause) = self.predecessor_cause(queue, &event) else {
-                    return cx.send(event.with_refusal(refusal));
-                };
-                return self.queues.on_stored_rejected(retry, place, cause, cx.now.instant);
-            }
-            Routed::Undeliverable(event) => {
-                let event = explain_missing_row(event, cx.pipeline.limits.max_event_size);
-                return self.on_stored_unroutable(cx, &event, retry, place, refusal.as_ref());
-            }
-            Routed::Dropped(row, route) => (row, Some(route)),
-            Routed::Unmatched(row) => (row, None),
-        };
-        self.record_drop(cx, &id, &row, route);
+        let dead_letter_cause = rejection.as_ref().and_then(Refusal::letter);
+        let (dropped_row, route) =
+            match cx.pipeline.router.reroute(event, &transaction, dead_letter_cause) {
+                Routed::Deliver(event) => {
+                    // Events from the store take none of the window's bytes, so their reservation is empty.
+                    let event = Unsettled::new(event, place, origin, Share::default());
+                    let Some(cause) = self.predecessor_cause(queue, &event) else {
+                        return cx.send(event.with_refusal(rejection));
+                    };
+                    return self.queues.on_stored_rejected(retry, place, cause, cx.now.instant);
+                }
+                Routed::Undeliverable(event) => {
+                    let event = explain_missing_row(event, cx.pipeline.limits.max_event_size);
+                    return self.on_stored_unroutable(cx, &event, retry, place, rejection.as_ref());
+                }
+                Routed::Dropped(dropped_row, route) => (dropped_row, Some(route)),
+                Routed::Unmatched(dropped_row) => (dropped_row, None),
+            };
+        self.record_drop(cx, &id, &dropped_row, route);
         self.settle(cx, origin, place);
     }
 
-    /// Why an event from the queue `from` must wait for another queue, if it must.
-    fn predecessor_cause(&self, from: QueueId, event: &Unsettled) -> Option<Cause> {
+    /// If a queue other than `current_queue` has an event that must precede this one, returns why that queue is blocked.
+    /// An example is an earlier event of the same key that has no route.
+    fn predecessor_cause(&self, current_queue: QueueId, event: &Unsettled) -> Option<Cause> {
         let prefix = convert::prefix_key(&event.event);
-        let group = self.queues.predecessor(from, event.queue(), prefix, event.place)?;
+        let group = self.queues.predecessor(current_queue, event.queue(), prefix, event.place)?;
         self.queues.groups.cause(group).cloned()
     }
 
-    /// The current routes drop an event that was waiting.
+    /// Records that the current routes drop an event that was waiting. `route` is `None` if no route matches it.
     fn record_drop(
         &mut self,
         cx: &mut Context<'_>,
-        event: &str,
+        event_id: &str,
         row: &OutboxEvent,
         route: Option<RouteIndex>,
     ) {
-        cx.receipts.discarded(row, cx.now, || dropped_by(route, None));
+        let error_code = None;
+        cx.receipts.discarded(row, cx.now, || dropped_by(route, error_code));
         let metrics = &cx.pipeline.metrics;
         let (counter, setting) = match route {
             None => (&metrics.events_unmatched, "`on_unmatched`"),
@@ -143,23 +187,32 @@ impl Parker {
         };
         counter.inc();
         if let Some(suppressed) = self.drop_log.admit(cx.now.instant) {
-            warn!(event, suppressed, "dropped a waiting event, as {setting} now specifies");
+            warn!(
+                event = event_id,
+                suppressed, "dropped a waiting event, as {setting} now specifies"
+            );
         }
     }
 }
 
-/// If a stored event fits the size limit and still lacks a value, the store could not read its outbox row.
+/// Replaces a misleading "too large" error of a stored event.
+///
+/// An oversized event is parked without its large values, which the store reads from the outbox row for a retry. If the
+/// event now fits the size limit and still lacks a value, the real problem is that the store could not read that row.
 fn explain_missing_row(event: Undeliverable, max_event_size: usize) -> Undeliverable {
     let shape = &event.event.shape;
     let tuple = &event.event.tuple;
-    let omitted = tuple.values().map(|value| match value {
+    let omitted_lengths = tuple.values().map(|value| match value {
         Value::Omitted(length) => u64::from(length),
         _ => 0,
     });
-    let size = omitted.sum::<u64>() + tuple.size() as u64;
-    if event.word != "too_large" || shape.schema.is_empty() || size > max_event_size as u64 {
+    let size = omitted_lengths.sum::<u64>() + tuple.size() as u64;
+    let has_too_large_error = event.word == "too_large";
+    let is_logical_message = shape.schema.is_empty();
+    if !has_too_large_error || is_logical_message || size > max_event_size as u64 {
         return event;
     }
+
     let message = format!(
         "its oversized value is stored only in `{}.{}`, where the row is missing, changed or unreadable",
         shape.schema, shape.table

@@ -1,6 +1,9 @@
-//! An event that no loaded schema accepts waits for one refresh, so that no policy judges it by outdated versions.
+//! Makes an event that matches no loaded schema wait until the schemas are refreshed from the registry.
 //!
-//! It blocks its key like a rejected event, but is not reported, counted or stored.
+//! The application may have registered a new version moments ago, so the event must not be dropped or dead-lettered on the
+//! strength of outdated ones. The parker asks [`request_refresh`] before it applies a route's rejection policy.
+//!
+//! The event blocks its key like a rejected one, but is not reported, counted or stored, unless the wait is unusually long.
 
 use std::time::Duration;
 
@@ -14,22 +17,32 @@ use crate::relay::core::queues::{Cause, SCHEMA_REFRESH};
 use crate::relay::parked::Refusal;
 use crate::routing::{SCHEMA_CODES, Undeliverable};
 
-/// A key that is busy when its refresh ends is retried after this time.
+/// Waiting events are also retried at this interval, because a key that is busy with the store misses the end of its refresh.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The cause of the wait, if the event must wait. It was first read at `read_at` or earlier.
+/// Requests a refresh of the event's schemas, unless one has begun since `read_at`, by which time the event had been read.
+/// Returns the cause with which to block its key, or `None` if it need not wait. `earlier` is its previous rejection.
 pub(super) fn cause(
     cx: &Context<'_>,
     event: &Undeliverable,
     read_at: Instant,
     earlier: Option<&Refusal>,
 ) -> Option<Cause> {
-    let must_wait = event.provisional.as_ref()?.request_refresh(read_at);
-    let has_waited = earlier.is_some_and(|it| it.failure.peer_code() == Some(event.word));
-    (must_wait && !has_waited && !sabotage::active(Fault::SkipSchemaRefresh)).then(|| Cause {
+    // The router's verdict is provisional only if newer schemas could change it.
+    let provisional_verdict = event.provisional.as_ref()?;
+    let must_wait = provisional_verdict.request_refresh(read_at);
+    // An event that was rejected with the same error before has already had its refresh.
+    let error_code = event.word;
+    let has_waited =
+        earlier.is_some_and(|rejection| rejection.failure.peer_code() == Some(error_code));
+    if !must_wait || has_waited || sabotage::active(Fault::SkipSchemaRefresh) {
+        return None;
+    }
+
+    Some(Cause {
         sink: event.sink,
         destination: event.destination.clone(),
-        // This class keeps the destination from counting as blocked.
+        // `Poison` blames the event alone, so that its destination does not count as blocked.
         failure: Failure::new(
             Class::Poison,
             format!("{}; waiting for the schema registry", event.reason),
@@ -38,24 +51,31 @@ pub(super) fn cause(
         .fix("no action is needed: the relay decides once the registry answers"),
         event: event.id.clone(),
         since: cx.now.wall,
+        // The event has not failed an attempt, so its key gets no backoff of its own.
         age: None,
     })
 }
 
 impl Parker {
-    /// Retries the events whose wait may have ended, even in a draining session, and the parked events of new versions.
+    /// Retries the events whose wait may have ended, even in a draining session. If a destination has a new schema
+    /// version, the events that its older versions rejected are retried too.
     pub(super) fn apply_schema_updates(&mut self, cx: &mut Context<'_>) {
+        // No retry may start while an operator's request is being served.
         if self.has_request() || !cx.shutdown.is_connected() {
             return;
         }
+
         let updates = cx.pipeline.router.take_schema_updates();
         let now = cx.now.instant;
         if updates.has_new_version() {
             self.queues.retry_groups(|cause| {
-                cause.failure.peer_code().is_some_and(|it| SCHEMA_CODES.contains(&it))
-                    && cause.sink.is_some_and(|sink| updates.extends(sink, &cause.destination))
+                let is_schema_error =
+                    cause.failure.peer_code().is_some_and(|code| SCHEMA_CODES.contains(&code));
+                let has_new_version = |sink| updates.extends(sink, &cause.destination);
+                is_schema_error && cause.sink.is_some_and(has_new_version)
             });
         }
+
         if updates.ends_wait || now >= self.schemas_retried_at + RETRY_INTERVAL {
             self.schemas_retried_at = now;
             for (retry, event) in self.queues.end_schema_waits() {

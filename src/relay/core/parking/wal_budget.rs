@@ -1,4 +1,8 @@
-//! Tells [`pressure`](crate::relay::core::pressure) what waits, and what the store can take.
+//! Gathers the facts from which [`pressure`](crate::relay::core::pressure) decides whether to park events during an outage.
+//!
+//! There is *WAL pressure* when an event for an unavailable destination has made the slot's lag exceed `wal_budget`. On each
+//! tick, this module reports the oldest unsettled event, and the *demand*: what would have to be parked to release the WAL,
+//! and how much room the store has.
 
 use super::{Parker, convert};
 use crate::relay::core::context::Context;
@@ -9,19 +13,22 @@ use crate::relay::report::state::BudgetState;
 use crate::relay::source::RetainedLog;
 
 impl Parker {
+    /// Starts, updates or ends the pressure. `log` is `None` unless the source retains WAL and has a budget for it.
     pub(in crate::relay::core) fn update_pressure(
         &self,
         cx: &mut Context<'_>,
         log: Option<RetainedLog>,
     ) {
+        // The state is moved out for the update, so that `cx` can be borrowed at the same time.
         let mut pressure = std::mem::take(&mut cx.pipeline.pressure);
-        pressure.end_if(|event, began| {
-            let sink = cx.pipeline.dispatch.sinks().find(|it| it.index == event.sink);
-            sink.is_none_or(|it| {
-                it.breakers.acknowledged_at() >= Some(began)
-                    && !self.is_unavailable(cx, it, &event.destination)
-            })
+        pressure.end_if(|event, began_at| {
+            let sink = cx.pipeline.dispatch.sinks().find(|sink| sink.index == event.sink);
+            let Some(sink) = sink else { return true };
+            let has_delivered_since =
+                sink.breakers.acknowledged_at().is_some_and(|at| at >= began_at);
+            has_delivered_since && !self.is_unavailable(cx, sink, &event.destination)
         });
+
         if let Some(log) = log {
             pressure.observe_oldest(
                 self.oldest_event(cx),
@@ -29,7 +36,8 @@ impl Parker {
                 cx.marks.confirmed(),
                 cx.now.instant,
             );
-            pressure.update(log, pressure.has_outage().then(|| self.demand(cx, log)));
+            let demand = pressure.has_outage().then(|| self.demand(cx, log));
+            pressure.update(log, demand);
         } else {
             pressure.pause();
         }
@@ -40,24 +48,27 @@ impl Parker {
         sink.is_failing(destination) || self.why_unavailable(cx, sink).is_some()
     }
 
+    /// Describes the oldest unsettled event. Returns `None` unless it is with a sink, or is held for one.
     fn oldest_event(&self, cx: &Context<'_>) -> Option<WaitingEvent> {
         let number = cx.marks.oldest()?;
         let sinks = || cx.pipeline.dispatch.sinks();
-        let with_sink = sinks()
-            .find_map(|sink| sink.holds_back(number).map(|it| (sink, it.event, it.destination)));
+        let with_sink = sinks().find_map(|sink| {
+            let description = sink.holds_back(number)?;
+            Some((sink, description.event, description.destination))
+        });
         let (sink, id, destination) = with_sink.or_else(|| {
-            let (event, index, _) = self.queues.find_held(number)?;
-            Some((
-                sinks().find(|it| Some(it.index) == index)?,
-                event.id.clone(),
-                event.destination.clone(),
-            ))
+            let (held, sink_index, _reason) = self.queues.find_held(number)?;
+            let sink = sinks().find(|sink| Some(sink.index) == sink_index)?;
+            Some((sink, held.id.clone(), held.destination.clone()))
         })?;
+
+        // The destination has been unavailable since the oldest such failure among the keys that wait for it.
         let unavailable_for = self.is_unavailable(cx, sink, &destination).then(|| {
             let causes = self.queues.groups.failing(sink.index);
-            let causes =
-                causes.filter(|it| it.destination == destination && it.failure.is_unavailability());
-            causes.map(|it| convert::age(cx, it.since)).max().unwrap_or_default()
+            let outages = causes.filter(|cause| {
+                cause.destination == destination && cause.failure.is_unavailability()
+            });
+            outages.map(|cause| convert::age(cx, cause.since)).max().unwrap_or_default()
         });
         Some(WaitingEvent { id, sink: sink.index, destination, unavailable_for })
     }
@@ -67,16 +78,24 @@ impl Parker {
             cx.pipeline.dispatch.sinks().flat_map(Outgoing::events).map(|it| &it.event);
         let events = self.queues.held().map(|it| &it.event).chain(with_sinks);
         let lacks_store = !self.has_store() || self.queues.write_failure().is_some();
-        let halt = self.queues.halted_state().map(|_| BudgetState::Halted);
+        let obstacle = if self.queues.halted_state().is_some() {
+            Some(BudgetState::Halted)
+        } else if lacks_store {
+            Some(BudgetState::StoreUnavailable)
+        } else {
+            None
+        };
+
         ParkingDemand {
             confirmed: cx.marks.confirmed(),
             unsettled: ParkedTotals {
                 events: self.unsettled(cx) as u64,
                 bytes: events.map(|it| it.tuple.size() as u64).sum(),
             },
+            // While the window has room, the relay is assumed to have read all events up to the end of the WAL.
             read_to: if self.is_window_full(cx) { cx.marks.received() } else { log.end },
             room: self.queues.store.room(),
-            obstacle: halt.or(lacks_store.then_some(BudgetState::StoreUnavailable)),
+            obstacle,
         }
     }
 }

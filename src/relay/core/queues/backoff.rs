@@ -1,4 +1,9 @@
-//! The backoff of each key, and the order in which a group's keys are retried.
+//! Computes the backoff of each blocked key, and orders the keys of a group for their retries.
+//!
+//! A *group* is the keys that wait for one destination for the same reason. A key in it has either *failed* itself, or is
+//! *untried*: it has had no failed attempt since its last delivery. A failed key has a *level* from 1 up, and each level
+//! doubles the delay. The [scheduler](super::schedule) pops the keys that it retries, and supplies `due_time`, which looks up
+//! the end of a key's backoff.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -6,36 +11,46 @@ use std::time::Duration;
 use super::QueueId;
 use crate::primitives::backoff::Pauses;
 
-/// How often a backoff doubles, plus one.
+/// The highest level, at which the delay has doubled five times.
 const LEVELS: u8 = 6;
 
 /// Tenths of a second since the session began. An `Instant` per key would take four times the memory.
 pub(super) type Ticks = u32;
 
-/// The default is that of a key that has not failed since its last delivery.
+/// The backoff of one key. The default value is that of an untried key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct KeyBackoff {
-    /// 0 if the key has not failed itself.
+    /// The level is 0 for an untried key.
     level: u8,
+    /// When the backoff ends. It is 0 for a key that was restored from the store, which may be retried at once.
     pub(super) due: Ticks,
 }
 
-/// One list per level. A level has one delay, so each list is in the order in which its keys are due.
+/// The waiting keys of one group. All keys of a level have the same delay, so each list is ordered by due time.
 #[derive(Debug, Default)]
 pub(super) struct WaitingKeys {
     untried: VecDeque<QueueId>,
+    /// The failed keys, with one list per level, starting at level 1.
     failed: [VecDeque<QueueId>; LEVELS as usize],
-    /// Turns alternate between new and old failures, so that neither can starve the other.
+    /// Flips with each choice between new and old keys, so that neither can starve the other.
     prefers_new: bool,
 }
 
 impl KeyBackoff {
-    /// The delay grows with the `age` of the key's first failure, which is stored and so survives a restart.
-    pub(super) fn new(age: Option<Duration>, pauses: Pauses, now: Ticks) -> Self {
-        let doublings =
-            (1..LEVELS).filter(|it| Some(pauses.whole(u32::from(it - 1))) <= age).count();
-        let due = now.saturating_add(ticks(pauses.whole(doublings as u32)));
-        Self { level: age.map_or(0, |_| doublings as u8 + 1), due }
+    /// Starts a backoff at `now`. `age` is the time since the key's first failure, or `None` if it is untried. The delay
+    /// depends on that age because the time of the first failure is stored, and so survives a restart.
+    pub(super) fn new(age: Option<Duration>, policy: Pauses, now: Ticks) -> Self {
+        let delay = |doublings: u8| policy.whole(u32::from(doublings));
+        let Some(age) = age else {
+            return Self { level: 0, due: now.saturating_add(ticks(delay(0))) };
+        };
+
+        // Double the delay until it exceeds the age.
+        let mut doublings = 0;
+        while doublings < LEVELS - 1 && delay(doublings) <= age {
+            doublings += 1;
+        }
+        Self { level: doublings + 1, due: now.saturating_add(ticks(delay(doublings))) }
     }
 
     /// Whether the key has failed on its own in this session, and not only as part of its group.
@@ -59,25 +74,30 @@ impl WaitingKeys {
     }
 
     pub(super) fn retain(&mut self, keeps: impl Fn(&QueueId) -> bool) {
-        self.failed.iter_mut().chain([&mut self.untried]).for_each(|list| list.retain(&keeps));
+        for list in &mut self.failed {
+            list.retain(&keeps);
+        }
+        self.untried.retain(&keeps);
     }
 
+    /// The list in which a key with this backoff belongs.
     pub(super) fn list(&mut self, backoff: KeyBackoff) -> &mut VecDeque<QueueId> {
         let index = usize::from(backoff.level).checked_sub(1);
         index.and_then(|it| self.failed.get_mut(it)).unwrap_or(&mut self.untried)
     }
 
-    /// The next key regardless of its backoff, preferably one that has not failed. A probe alternates between the oldest
-    /// and the newest of those, so that it finds a healthy key behind many failing ones.
+    /// Removes the next key regardless of its backoff, preferably an untried one. `is_probe` says that the group is still
+    /// failing. The choice then alternates between the oldest and the newest untried key, so that a healthy key is found
+    /// even behind many failing ones.
     pub(super) fn pop(
         &mut self,
         is_probe: bool,
-        due: impl Fn(&QueueId) -> Ticks,
+        due_time: impl Fn(&QueueId) -> Ticks,
     ) -> Option<QueueId> {
         if self.untried.is_empty() {
-            return self.pop_due(Ticks::MAX, due);
+            return self.pop_due(Ticks::MAX, due_time);
         }
-        self.prefers_new ^= true;
+        self.prefers_new = !self.prefers_new;
         if is_probe && self.prefers_new {
             self.untried.pop_back()
         } else {
@@ -85,22 +105,29 @@ impl WaitingKeys {
         }
     }
 
-    /// The key whose backoff ends first, among those that have failed.
-    pub(super) fn pop_failed(&mut self, due: impl Fn(&QueueId) -> Ticks) -> Option<QueueId> {
+    /// Removes the failed key whose backoff ends first, even if it has not ended yet.
+    pub(super) fn pop_failed(&mut self, due_time: impl Fn(&QueueId) -> Ticks) -> Option<QueueId> {
         let lists = self.failed.iter_mut().filter(|list| !list.is_empty());
-        lists.min_by_key(|list| list.front().map(&due))?.pop_front()
+        lists.min_by_key(|list| list.front().map(&due_time))?.pop_front()
     }
 
+    /// Removes a key whose backoff has ended. It alternates between the lowest level and the key that is most overdue.
     pub(super) fn pop_due(
         &mut self,
         now: Ticks,
-        due: impl Fn(&QueueId) -> Ticks,
+        due_time: impl Fn(&QueueId) -> Ticks,
     ) -> Option<QueueId> {
         let lists = [&mut self.untried].into_iter().chain(&mut self.failed);
-        let mut ready =
-            lists.filter_map(|it| Some((due(it.front()?), it))).filter(|it| it.0 <= now);
-        let (_, list) = if self.prefers_new { ready.next() } else { ready.min_by_key(|it| it.0) }?;
-        self.prefers_new ^= true;
+        let mut due_lists = lists.filter_map(|list| {
+            let due = due_time(list.front()?);
+            (due <= now).then_some((due, list))
+        });
+        let (_, list) = if self.prefers_new {
+            due_lists.next()?
+        } else {
+            due_lists.min_by_key(|(due, _)| *due)?
+        };
+        self.prefers_new = !self.prefers_new;
         list.pop_front()
     }
 }
@@ -114,26 +141,34 @@ mod tests {
     use super::*;
     use crate::outbox::Place;
 
-    fn backoff(age: u64, now: Ticks) -> KeyBackoff {
-        let pauses = Pauses { first: Duration::from_secs(1), longest: Duration::from_secs(30) };
-        KeyBackoff::new(Some(Duration::from_secs(age)), pauses, now)
+    fn backoff(age_seconds: u64, now: Ticks) -> KeyBackoff {
+        let policy = Pauses { first: Duration::from_secs(1), longest: Duration::from_secs(30) };
+        KeyBackoff::new(Some(Duration::from_secs(age_seconds)), policy, now)
     }
 
     #[test]
     fn the_delay_doubles_with_the_age_of_the_first_failure() {
-        let delays = [0, 1, 3, 7, 15, 31, 9999].map(|age| backoff(age, 0).due / 10);
-        assert_eq!(delays, [1, 2, 4, 8, 16, 30, 30]);
+        let delay_seconds =
+            [0, 1, 3, 7, 15, 31, 9999].map(|age_seconds| backoff(age_seconds, 0).due / 10);
+        assert_eq!(delay_seconds, [1, 2, 4, 8, 16, 30, 30]);
     }
 
     #[test]
     fn a_new_failure_does_not_wait_for_many_overdue_ones() {
-        let of = |key| if key == 999 { backoff(0, 5000) } else { backoff(9999, 0) };
+        // Keys 0 to 998 have failed for a long time, and are due at tick 300. Key 999 first fails at tick 5000, and is due
+        // at tick 5010.
+        let backoff_of = |key| if key == 999 { backoff(0, 5000) } else { backoff(9999, 0) };
         let mut waiting = WaitingKeys::default();
         for key in 0..1000 {
-            waiting.list(of(key)).push_back(QueueId::new(None, Some(key), Place::default()));
+            waiting.list(backoff_of(key)).push_back(QueueId::new(
+                None,
+                Some(key),
+                Place::default(),
+            ));
         }
-        let pop =
-            |now| waiting.pop_due(now, |id| of(id.ordering_key()).due).map(QueueId::ordering_key);
+        let pop = |now| {
+            waiting.pop_due(now, |id| backoff_of(id.ordering_key()).due).map(QueueId::ordering_key)
+        };
         assert_eq!([0, 5000, 5010, 5010].map(pop), [None, Some(0), Some(999), Some(1)]);
     }
 }
