@@ -1,5 +1,8 @@
 //! Limits the memory of *loaded* events: parked events that were read from the store, and are queued for a sink or in flight.
 //!
+//! A *group* is the keys that wait for one destination for the same reason. It has *recovered* once that destination accepts events
+//! again, and a *catch-up* then delivers its parked events. A *page* is consecutive events of one key, and a *load* is one query for pages.
+//!
 //! The [scheduler](super::schedule) asks how large a page may be, and whether a group has room for another. A group stops loading once its
 //! own events take as much of the capacity as is still free. A single group therefore stops at half, and a slow destination cannot keep
 //! one that recovers later from loading its events.
@@ -64,6 +67,7 @@ impl LoadCapacity {
         average_event_size: usize,
         max_events: usize,
     ) -> PagePlan {
+        // This is the room of a group while nothing is loaded.
         let room = self.room(0, 0);
         let event_cost = self.event_cost(average_event_size);
         let room_per_key = room / keys.clamp(1, MAX_SHARING_KEYS);

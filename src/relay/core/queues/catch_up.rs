@@ -2,6 +2,8 @@
 //!
 //! It estimates when the catch-up will end, and notices when the store holds it up. It only serves the
 //! [status](super::report), and never affects delivery.
+//!
+//! During a catch-up, the store alternates between *loads*, which read parked events, and *removals*, which delete delivered ones.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -34,12 +36,13 @@ pub struct CatchUpObserver {
 }
 
 impl CatchUpObserver {
-    /// Any answer shows that the store is working.
+    /// Ends the store's silence, because any answer shows that it is working.
     pub fn on_store_answer(&mut self) {
         self.silent_since = None;
     }
 
-    /// Discards the measured rate. A backlog of unknown size is refilling the store, so the rate says nothing about the end.
+    /// Discards the measured rate, because newer events have filled the store as far as a catch-up may. A backlog of unknown
+    /// size is then waiting to refill it, so the rate says nothing about when the catch-up will end.
     pub(super) fn on_limit_reached(&mut self) {
         self.samples.clear();
     }
@@ -62,7 +65,9 @@ impl CatchUpObserver {
         if events == 0 || decrease == 0 || elapsed < MIN_RATE_WINDOW {
             return None;
         }
-        Some(elapsed.mul_f64(events as f64 / decrease as f64).as_secs() + 1)
+        let time_left = elapsed.mul_f64(events as f64 / decrease as f64);
+        // Round up to whole seconds.
+        Some(time_left.as_secs() + 1)
     }
 
     /// Why the store keeps parked events from being delivered, whatever the state of their destination.
@@ -79,7 +84,7 @@ impl CatchUpObserver {
 }
 
 impl Queues {
-    /// Takes a sample. Call it on every tick.
+    /// Samples the number of parked events, and notes whether the store owes an answer. Call it on every tick.
     pub fn observe_catch_up(&mut self, now: Instant) {
         let awaits_store = !self.retries.loading.is_empty() || !self.retries.removing.is_empty();
         if awaits_store {

@@ -57,6 +57,8 @@ mod tests {
     fn room_is_up_to_half_of_the_store_or_half_of_what_was_removed() {
         let totals = |events| ParkedTotals { events, bytes: events * 10 };
         let mut limit = CatchUpLimit::default();
+        // The store holds 100 events. Up to a usage of 50, the room is the rest of that half. The fall from 70 to 60 frees
+        // 10 events, of which 5 may be refilled.
         for (usage, room) in [(10, 40), (50, 0), (70, 0), (60, 5), (65, 0), (45, 5), (55, 0)] {
             assert_eq!(limit.update(totals(usage), totals(100)), totals(room), "at {usage}");
         }

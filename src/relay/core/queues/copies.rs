@@ -1,9 +1,9 @@
 //! Remembers which events in memory also have a copy in the store.
 //!
-//! A halted queue stays in memory, and is copied to the store so that an operator's request finds it.
-//! A write that stores only some of a queue's events can leave copies too. A copy that outlived its
+//! Under `refused: halt`, a key's events stay in memory, and are copied to the store so that an operator's request finds
+//! them. Copies also arise if the store cannot take an event but writes later ones of its key. A copy that outlived its
 //! event would be listed as waiting, or even be sent again. The copies are therefore tracked by the
-//! event's number, which stays the same while the event is retried, held again or dead-lettered.
+//! event's sequence number, which stays the same while the event is retried, held again or dead-lettered.
 
 use super::{HeldEvent, HeldEvents, Queues};
 use crate::outbox::Place;
@@ -37,7 +37,9 @@ impl Queues {
     /// Schedules the deletion of a delivered or discarded event's copy. Does nothing if it has none.
     pub fn schedule_copy_removal(&mut self, number: u64) {
         if let Some(copy) = self.copies.remove(&number) {
-            self.retries.delivered.push((copy.place, None));
+            // The copy is deleted with the next batch of delivered rows, but no retry waits for that.
+            let waiting_retry = None;
+            self.retries.delivered.push((copy.place, waiting_retry));
         }
     }
 

@@ -1,8 +1,8 @@
-//! Builds queues for unit tests.
+//! Builds [`Queues`] with one blocked key, for the unit tests of parking and its status.
 
 use tokio::time::Instant;
 
-use super::{Cause, GroupId, LoadCapacity, QueueId, Queues, StoredQueue};
+use super::{Cause, GroupId, HeldEvent, LoadCapacity, QueueId, Queues, StoredQueue};
 use crate::outbox::Place;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
@@ -13,12 +13,14 @@ use crate::routing::SinkIndex;
 /// Queues in which a single key has parked events.
 pub struct ParkedKey {
     pub queues: Queues,
+    /// Identifies the key's queue.
     pub queue: QueueId,
+    /// The key's failure group, which has the reason why it waits.
     pub group: GroupId,
 }
 
 impl ParkedKey {
-    /// The key's destination still fails in this way.
+    /// Builds a key with three parked events, whose destination still fails with `failure`.
     pub fn failing(failure: Failure, now: Instant) -> Self {
         let sink = Some(SinkIndex(0));
         let cause = Cause {
@@ -27,18 +29,23 @@ impl ParkedKey {
             failure,
             event: "1".to_owned(),
             since: Timestamp::from_micros(0),
+            // The key has no failed attempt of its own.
             age: None,
         };
         let first = Place { commit_lsn: Lsn::new(1), ordinal: 0 };
-        let queue = QueueId::new(sink, Some(1), first);
+        let ordering_key = Some(1);
+        let queue = QueueId::new(sink, ordering_key, first);
 
         let mut queues = Queues::new(ParkedTotals::default(), LoadCapacity::default(), now);
-        queues.reconcile(vec![StoredQueue { id: queue, first, events: 3, cause }], |_| false, now);
+        // Block the key as the start of a session does, when it finds parked events in the store.
+        let stored = StoredQueue { id: queue, first, events: 3, cause };
+        let is_skipped = |_: &HeldEvent| false;
+        queues.reconcile(vec![stored], is_skipped, now);
         let group = queues.group_of(queue).expect("a key with parked events has a group");
         Self { queues, queue, group }
     }
 
-    /// The key's destination was unreachable, and accepts events again.
+    /// Builds a key whose destination was unreachable, and accepts events again.
     pub fn after_outage(now: Instant) -> Self {
         let mut key = Self::failing(Failure::transient("connection refused"), now);
         key.queues.groups.get_mut(key.group).on_success();

@@ -1,4 +1,14 @@
-//! Keys that fail at one destination for one reason form a *group*. One key probes for all of them, with the group's backoff.
+//! Groups the blocked keys by sink, destination and error code, so that an outage costs a few retries rather than one per key.
+//!
+//! ```text
+//! new ─▶ failing ── a retry succeeds ─▶ recovered ── no key or retry is left ─▶ (removed)
+//!           ▲                               │
+//!           └──────── an event fails ───────┘
+//! ```
+//!
+//! While a group is *failing*, one of its keys is retried after each backoff, as a *probe* for all of them. Once it has
+//! *recovered*, all its keys are retried. If the failure may be specific to an event, a probe says little about the other keys,
+//! so each also has its own backoff. The [scheduler](super::schedule) asks each group how many keys it may retry.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -14,7 +24,7 @@ use crate::primitives::timestamp::Timestamp;
 use crate::routing::{Destination, SinkIndex};
 
 const BACKOFF: Pauses = Pauses { first: Duration::from_secs(1), longest: Duration::from_secs(30) };
-/// An invalid event is rarely accepted later.
+/// The backoff for invalid events is longer, because they are rarely accepted later.
 const INVALID_BACKOFF: Pauses =
     Pauses { first: Duration::from_secs(30), longest: Duration::from_secs(600) };
 /// One invalid event says nothing about the others, so this many keys are retried together.
@@ -25,9 +35,9 @@ const EARLY_PER_SUCCESS: usize = 2;
 const MAX_EARLY: usize = 200;
 /// After this many consecutive rejections, new events for a destination wait without an attempt.
 const MAX_REJECTIONS: u32 = 3;
-/// Further groups ignore the destination, which can differ for every event.
+/// Beyond this many groups, keys are grouped by sink and error code only, because every event can have its own destination.
 const MAX_GROUPS: usize = 1000;
-/// Beyond this many groups, new ones are logged once per interval.
+/// Beyond this many groups, a new one is logged only once per [`LOG_INTERVAL`]. No more are logged as resolved at once.
 const LOGGED_GROUPS: usize = 3;
 const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -37,11 +47,11 @@ pub struct GroupId(u32);
 /// Why an event cannot be delivered.
 #[derive(Clone, Debug)]
 pub struct Cause {
+    /// The event's sink, or `None` if it has no route.
     pub sink: Option<SinkIndex>,
-    /// Empty if unknown.
+    /// The destination's name, which is empty if it is unknown.
     pub destination: String,
     pub failure: Failure,
-    /// The event's ID.
     pub event: String,
     /// The time of the first failure.
     pub since: Timestamp,
@@ -51,31 +61,45 @@ pub struct Cause {
 
 #[derive(Debug)]
 pub(super) struct FailureGroup {
+    /// The failure that represents the group in the status and the log.
     pub(super) cause: Cause,
+    /// The keys that wait for a retry.
     pub(super) waiting: WaitingKeys,
-    /// How many keys and retries refer to the group.
+    /// How many blocked keys belong to the group.
     pub(super) keys: usize,
+    /// How many of its retries are running.
     pub(super) retries: usize,
-    /// What the events of those retries take of the [capacity](super::capacity).
+    /// How many bytes of the [load capacity](super::capacity) the events of those retries take.
     pub(super) loaded_cost: usize,
-    /// The value of `Queues::turns_taken` when the group last loaded a page, or 0 while it fails. The lowest is served first.
+    /// A sequence number of the last time that the group loaded stored events, or 0 while it is failing. Groups with lower
+    /// numbers are served first, so that they take turns.
     pub(super) last_turn: u64,
-    /// Consecutive failed retries. 0 after a success.
+    /// How often the group has backed off since its last success. It is 0 exactly if the group has recovered.
     pub(super) failures: u32,
     /// How many more keys may skip their backoff.
     pub(super) early: usize,
+    /// When a failing group may send its next probe.
     pub(super) retry_at: Instant,
 }
 
 #[derive(Debug, Default)]
 pub struct FailureGroups {
     pub(super) all: BTreeMap<GroupId, FailureGroup>,
-    /// By sink, destination and error code.
+    /// Indexes the groups by sink, destination and error code.
     by_cause: HashMap<(Option<SinkIndex>, String, String), GroupId>,
     last: GroupId,
+    /// Limits the warnings about new groups. It is created with the first of them.
     log: Option<LogLimit>,
-    /// Per destination: the consecutive rejections with one code, that code, and their group.
-    rejections: HashMap<(SinkIndex, Destination), (u32, String, GroupId)>,
+    rejections: HashMap<(SinkIndex, Destination), RejectionStreak>,
+}
+
+/// The consecutive rejections by one destination that have the same error code.
+#[derive(Debug, Default)]
+struct RejectionStreak {
+    count: u32,
+    code: String,
+    /// The group of the key that was rejected last.
+    group: GroupId,
 }
 
 impl Cause {
@@ -89,7 +113,8 @@ impl FailureGroup {
         self.failures == 0
     }
 
-    /// Whether the group's keys only wait for their turn. The delivery of one invalid event says nothing about the others.
+    /// Whether the group has recovered, so that its keys only wait for their turn. This is never true of a group of invalid
+    /// events, because the delivery of one says nothing about the others.
     pub(super) fn is_catching_up(&self) -> bool {
         self.has_recovered() && self.keys > 0 && !self.cause.failure.is_of_event()
     }
@@ -97,17 +122,22 @@ impl FailureGroup {
     /// How many keys may start a retry now, regardless of their own backoff.
     pub(super) fn allowance(&self, now: Instant) -> usize {
         if !self.has_recovered() {
-            return if self.retries == 0 && self.retry_at <= now { self.probes() } else { 0 };
+            let is_probe_due = self.retries == 0 && self.retry_at <= now;
+            return if is_probe_due { self.probes() } else { 0 };
         }
         match self.cause.failure.scope() {
+            // The keys that have failed may be at fault themselves, so only some of them skip their backoff.
             FailureScope::Unknown => {
-                (self.waiting.untried() + self.early).max(usize::from(self.retries == 0))
+                let allowed = self.waiting.untried() + self.early;
+                // An idle group always retries one key, so that it keeps making progress.
+                if self.retries == 0 { allowed.max(1) } else { allowed }
             }
             _ => self.keys,
         }
     }
 
-    /// Whether keys also have their own retries, because a probe says nothing about the others.
+    /// Whether each key is also retried when its own backoff ends. That is needed if keys fail independently, and there are
+    /// more of them than one round of probes covers.
     pub(super) fn retries_each_key(&self) -> bool {
         self.keys_fail_independently() && self.keys + self.retries > self.probes()
     }
@@ -125,7 +155,8 @@ impl FailureGroup {
     }
 
     pub(super) fn on_success(&mut self) {
-        (self.failures, self.early) = (0, MAX_EARLY.min(self.early + EARLY_PER_SUCCESS));
+        self.failures = 0;
+        self.early = MAX_EARLY.min(self.early + EARLY_PER_SUCCESS);
     }
 
     pub(super) fn back_off(&mut self, now: Instant) {
@@ -135,22 +166,25 @@ impl FailureGroup {
         self.last_turn = 0;
     }
 
+    /// Makes the next probe due now, and restarts the backoff from its beginning. A failing group stays failing.
     pub(super) fn reset_backoff(&mut self, now: Instant) {
-        self.failures = u32::from(!self.has_recovered());
+        self.failures = if self.has_recovered() { 0 } else { 1 };
         self.retry_at = now;
     }
 
-    fn update_cause(&mut self, Cause { event, failure, since, .. }: Cause) {
+    /// Merges a new failure into the group's cause. The cause keeps naming the same event, unless that is probably no
+    /// longer waiting.
+    fn update_cause(&mut self, Cause { event: event_id, failure, since, .. }: Cause) {
         let has_recovered = self.has_recovered();
         let known = &mut self.cause;
         known.since = known.since.min(since);
         // An event's own failure, such as its size, must stay with that event's ID.
-        let is_of_other =
-            failure.is_of_event() && known.failure.is_of_event() && known.event != event;
-        if self.waiting.is_empty() || is_of_other && has_recovered {
-            known.event = event;
+        let is_other_invalid_event =
+            failure.is_of_event() && known.failure.is_of_event() && known.event != event_id;
+        if self.waiting.is_empty() || (is_other_invalid_event && has_recovered) {
+            known.event = event_id;
             known.failure = failure;
-        } else if !is_of_other {
+        } else if !is_other_invalid_event {
             known.failure = failure;
         }
     }
@@ -170,15 +204,18 @@ impl FailureGroups {
         self.all.get(&id).is_some_and(FailureGroup::is_catching_up)
     }
 
-    /// Returns the group with this cause, and logs a new one. Several failures of one retry extend the backoff once.
+    /// Records a failure, and returns its group, which is created and logged if it is new. The backoff grows only if it has
+    /// expired, so that several failures of one retry count once.
     pub(super) fn record_failure(&mut self, cause: Cause, now: Instant) -> GroupId {
         let Some(id) = self.find(&cause) else {
+            // A wait for a schema refresh is routine, and is not logged.
             if cause.is_schema_wait() {
                 return self.insert(cause, now);
             }
             let Cause { destination, failure, event, .. } = &cause;
             let suppressed = self.log.get_or_insert(LogLimit::new(LOG_INTERVAL)).admit(now);
-            if suppressed.is_some() || self.all.len() < LOGGED_GROUPS {
+            let is_within_log_limit = suppressed.is_some();
+            if is_within_log_limit || self.all.len() < LOGGED_GROUPS {
                 warn!(
                     event, destination, reason = %failure, fix = failure.known_fix().unwrap_or(""), suppressed,
                     "an event cannot be delivered; later events with the same ordering key will wait"
@@ -186,6 +223,7 @@ impl FailureGroups {
             }
             return self.insert(cause, now);
         };
+
         let group = self.get_mut(id);
         group.update_cause(cause);
         if group.has_recovered() || group.retry_at <= now {
@@ -194,7 +232,7 @@ impl FailureGroups {
         id
     }
 
-    /// Returns the group for a stored cause.
+    /// Finds or creates the group for a cause that was read from the store, without logging it or extending a backoff.
     pub(super) fn restore(&mut self, cause: Cause, now: Instant) -> GroupId {
         let Some(id) = self.find(&cause) else { return self.insert(cause, now) };
         self.get_mut(id).update_cause(cause);
@@ -202,12 +240,17 @@ impl FailureGroups {
     }
 
     pub(super) fn find(&self, cause: &Cause) -> Option<GroupId> {
-        let named = |name: &str| {
+        let find_by_destination = |name: &str| {
             self.by_cause.get(&(cause.sink, name.to_owned(), code(&cause.failure))).copied()
         };
-        named(&cause.destination).or_else(|| named("").filter(|_| self.all.len() >= MAX_GROUPS))
+        match find_by_destination(&cause.destination) {
+            // The groups beyond the limit have no destination.
+            None if self.all.len() >= MAX_GROUPS => find_by_destination(""),
+            found => found,
+        }
     }
 
+    /// Creates a failing group, and starts its first backoff.
     fn insert(&mut self, mut cause: Cause, now: Instant) -> GroupId {
         if self.all.len() >= MAX_GROUPS {
             cause.destination.clear();
@@ -215,6 +258,7 @@ impl FailureGroups {
         self.last.0 += 1;
         self.by_cause
             .insert((cause.sink, cause.destination.clone(), code(&cause.failure)), self.last);
+
         let waiting = WaitingKeys::default();
         let group = FailureGroup {
             cause,
@@ -231,10 +275,12 @@ impl FailureGroups {
         self.last
     }
 
+    /// Counts a rejection by a destination towards [`MAX_REJECTIONS`]. `id` is the group of the rejected key.
     pub(super) fn count_rejection(&mut self, destination: (SinkIndex, Destination), id: GroupId) {
         let code = code(&self.get_mut(id).cause.failure);
-        let known = self.rejections.entry(destination).or_default();
-        *known = (if known.1 == code { known.0 + 1 } else { 1 }, code, id);
+        let streak = self.rejections.entry(destination).or_default();
+        let count = if streak.code == code { streak.count + 1 } else { 1 };
+        *streak = RejectionStreak { count, code, group: id };
     }
 
     pub fn has_rejections(&self) -> bool {
@@ -247,8 +293,10 @@ impl FailureGroups {
 
     /// The group that new events join if their destination rejects everything.
     pub fn blocking(&self, sink: SinkIndex, destination: &Destination) -> Option<GroupId> {
-        let (count, _, id) = self.rejections.get(&(sink, destination.clone()))?;
-        (*count >= MAX_REJECTIONS && !self.all.get(id)?.has_recovered()).then_some(*id)
+        let streak = self.rejections.get(&(sink, destination.clone()))?;
+        let is_blocked =
+            streak.count >= MAX_REJECTIONS && !self.all.get(&streak.group)?.has_recovered();
+        is_blocked.then_some(streak.group)
     }
 
     /// The causes of a sink's groups that have not recovered, oldest first.
@@ -259,27 +307,33 @@ impl FailureGroups {
 
     /// Ends the current backoff of the selected groups.
     pub fn retry_now(&mut self, now: Instant, is_selected: impl Fn(&Cause) -> bool) {
-        self.all.values_mut().filter(|it| is_selected(&it.cause)).for_each(|it| it.retry_at = now);
+        for group in self.all.values_mut() {
+            if is_selected(&group.cause) {
+                group.retry_at = now;
+            }
+        }
     }
 
+    /// Removes the groups that have neither keys nor retries, and logs their failures as resolved.
     pub fn remove_unused(&mut self) {
-        let resolved: Vec<_> = self.all.extract_if(.., |_, it| it.keys + it.retries == 0).collect();
-        for (_, group) in
-            resolved.into_iter().filter(|(_, it)| !it.cause.is_schema_wait()).take(LOGGED_GROUPS)
-        {
+        let resolved: Vec<_> =
+            self.all.extract_if(.., |_, group| group.keys + group.retries == 0).collect();
+        let reportable = resolved.into_iter().filter(|(_, group)| !group.cause.is_schema_wait());
+        for (_, group) in reportable.take(LOGGED_GROUPS) {
             let Cause { destination, failure, .. } = group.cause;
             info!(destination, was = %failure, "delivery failure resolved");
         }
         self.by_cause.retain(|_, id| self.all.contains_key(id));
-        self.rejections.retain(|_, (.., id)| self.all.contains_key(id));
+        self.rejections.retain(|_, streak| self.all.contains_key(&streak.group));
     }
 }
 
-/// The failure of an event that was not rejected itself.
+/// The failure that is shown for an event which was not rejected itself, but waits behind one that was.
 pub fn behind() -> Failure {
     Failure::transient("an earlier event with the same ordering key was rejected").code(BEHIND)
 }
 
+/// The error code by which a failure is grouped, with a generic one if it has none.
 pub(super) fn code(failure: &Failure) -> String {
     failure.peer_code().unwrap_or("refused").to_owned()
 }

@@ -1,4 +1,6 @@
-//! The events of one queue that wait in memory.
+//! Keeps the events of one blocked key that wait in memory, until they are retried or written to the store.
+//!
+//! Events can come back from a sink in any order, so each is inserted at its place in commit order.
 
 use std::collections::VecDeque;
 
@@ -8,42 +10,47 @@ use crate::outbox::{OutboxEvent, Place, Transaction};
 use crate::primitives::window::Share;
 use crate::relay::parked::{Fate, Refusal};
 
-/// It is kept as a row, and routed again for each retry.
+/// An event that waits in memory. It is kept as an unrouted row, and is routed again for each retry.
 #[derive(Debug)]
 pub struct HeldEvent {
-    /// In commit order.
+    /// The event's sequence number in this session, which follows commit order.
     pub number: u64,
     pub place: Place,
     pub event: OutboxEvent,
     pub transaction: Transaction,
     pub id: String,
-    /// Empty if unknown.
+    /// The name of the destination that it was last routed to, which is empty if it is unknown.
     pub destination: String,
-    /// `None` if it only waits behind another event.
+    /// The record of its failed attempts, or `None` if it only waits behind another event.
     pub refusal: Option<Refusal>,
-    /// A halted event stays in memory until it is delivered or skipped.
+    /// The state that it will have in the store. A `Halted` event stays in memory until it is delivered or skipped.
     pub fate: Fate,
-    /// A value is too large, so the store can only refer to the outbox row.
+    /// A value was too large to be read, so the store can only refer to the outbox row for it.
     pub is_partial: bool,
+    /// When the event first failed or began to wait. The delay before it is parked counts from here.
     pub since: Instant,
+    /// Keeps the memory of the row reserved.
     pub share: Share,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct HeldEvents {
-    /// The first `writing` events are being written. They and the rest are each in commit order.
+    /// The events that are being written to the store, followed by the others. Each part is in commit order.
     pub(super) events: VecDeque<HeldEvent>,
+    /// How many events at the front are being written.
     pub(super) writing: usize,
-    /// The store could not take the first event, which the others must not overtake there.
+    /// Nothing is written before this time. It is set when the store could not take the first event, because the later
+    /// ones must not be parked without it.
     pub(super) next_write: Option<Instant>,
 }
 
 impl HeldEvents {
+    /// Inserts an event in commit order among those that are not being written.
     pub(super) fn insert(&mut self, event: HeldEvent) {
         let is_earlier = |held: &HeldEvent| held.number < event.number;
         let index = match self.events.back() {
             Some(last) if !is_earlier(last) => {
-                let unwritten = self.events.make_contiguous().split_at(self.writing).1;
+                let (_, unwritten) = self.events.make_contiguous().split_at(self.writing);
                 self.writing + unwritten.partition_point(is_earlier)
             }
             _ => self.events.len(),
@@ -51,13 +58,16 @@ impl HeldEvents {
         self.events.insert(index, event);
     }
 
+    /// Merges the two parts into one commit order again, after a write has succeeded or failed.
     pub(super) fn end_write(&mut self) {
         self.writing = 0;
         self.events.make_contiguous().sort_by_key(|event| event.number);
     }
 
+    /// The place of the oldest event, which is at the start of one of the two parts.
     pub(super) fn first_place(&self) -> Option<Place> {
-        [0, self.writing].into_iter().filter_map(|index| Some(self.events.get(index)?.place)).min()
+        let part_starts = [self.events.front(), self.events.get(self.writing)];
+        part_starts.into_iter().flatten().map(|event| event.place).min()
     }
 
     pub(super) fn is_halted(&self) -> bool {

@@ -1,4 +1,7 @@
-//! Recomputes every counter and list. The simulation calls this after each step.
+//! Checks that the counters and lists of [`Queues`] agree with each other. The simulation does this after each step.
+//!
+//! A *group* is the blocked keys that share a failure. A *retry* sends a key's held events, or one *page* of its stored events.
+//! An event is *loaded* while it is with a sink after being read from the store, and has a *cost* in memory during that time.
 
 use super::retries::RetryKind;
 use super::{KeyState, Queues};
@@ -6,60 +9,101 @@ use crate::relay::core::unsettled::Origin;
 use crate::relay::parked::Fate;
 
 impl Queues {
-    /// `origins` are those of the events that are with the sinks.
+    /// Panics if anything is inconsistent. `origins` has the origin of every event that is queued for a sink or in flight.
     pub fn check_invariants(&self, origins: &[Origin]) {
         let Self { keys, held, due, stale, retries, groups, store, .. } = self;
         assert_eq!(self.held_count, self.held().count());
-        assert_eq!(store.parked, keys.values().map(|it| u64::from(it.stored)).sum::<u64>());
-        let loaded = origins.iter().filter(|it| matches!(it, Origin::Stored { .. }));
-        let loaded: Vec<_> = loaded.filter_map(|it| retries.all.get(&it.retry()?)).collect();
-        assert!(loaded.iter().all(|it| it.cost_per_event > 0));
+        assert_eq!(store.parked, keys.values().map(|key| u64::from(key.stored)).sum::<u64>());
+
+        // Every retried event belongs to a running retry, and the totals match. `loaded` has the retry of each loaded event.
+        let from_store = origins.iter().filter(|origin| matches!(origin, Origin::Stored { .. }));
+        let loaded: Vec<_> =
+            from_store.filter_map(|origin| retries.all.get(&origin.retry()?)).collect();
+        assert!(loaded.iter().all(|retry| retry.cost_per_event > 0));
         assert_eq!(retries.loaded_events, loaded.len());
-        assert_eq!(retries.loaded_cost, loaded.iter().map(|it| it.cost_per_event).sum::<usize>());
-        assert!(origins.iter().filter_map(|it| it.retry()).all(|it| retries.all.contains_key(&it)));
-        let waiting: usize = groups.all.values().map(|it| it.waiting.iter().count()).sum();
-        let listed = keys.values().filter(|it| it.retry().is_none()).count();
-        assert_eq!(listed, waiting + due.len() + stale.len());
+        assert_eq!(
+            retries.loaded_cost,
+            loaded.iter().map(|retry| retry.cost_per_event).sum::<usize>()
+        );
+        assert!(
+            origins
+                .iter()
+                .filter_map(|origin| origin.retry())
+                .all(|id| retries.all.contains_key(&id))
+        );
+
+        // Every key without a running retry is on one of the lists of waiting, due and stale keys.
+        let waiting: usize = groups.all.values().map(|group| group.waiting.iter().count()).sum();
+        let keys_without_retry = keys.values().filter(|key| key.retry().is_none()).count();
+        assert_eq!(keys_without_retry, waiting + due.len() + stale.len());
+
+        // Each group's counters match its keys and retries.
         for (id, group) in &groups.all {
-            let of_group = loaded.iter().filter(|it| it.group == *id);
-            assert_eq!(group.loaded_cost, of_group.map(|it| it.cost_per_event).sum::<usize>());
-            assert_eq!(group.keys, keys.values().filter(|it| it.group == *id).count());
-            assert_eq!(group.retries, retries.all.values().filter(|it| it.group == *id).count());
+            let of_group = loaded.iter().filter(|retry| retry.group == *id);
+            assert_eq!(
+                group.loaded_cost,
+                of_group.map(|retry| retry.cost_per_event).sum::<usize>()
+            );
+            assert_eq!(group.keys, keys.values().filter(|key| key.group == *id).count());
+            assert_eq!(
+                group.retries,
+                retries.all.values().filter(|retry| retry.group == *id).count()
+            );
         }
+
+        // Each key's state matches the list that it is on, or the progress of its retry.
         for (id, key) in keys {
-            let in_flight = key.retry().and_then(|it| retries.all.get(&it)).map(|it| it.in_flight);
-            let is_complete = key
-                .next_page()
-                .map_or(key.stored == 0 && held.contains_key(id), |_| key.stored > 0);
+            let running_retry = key.retry().and_then(|retry| retries.all.get(&retry));
+            let in_flight = running_retry.map(|retry| retry.in_flight);
+            let has_events_to_retry = match key.next_page() {
+                Some(_) => key.stored > 0,
+                None => key.stored == 0 && held.contains_key(id),
+            };
             let is_valid = groups.all.get(&key.group).is_some_and(|group| match key.state {
-                KeyState::Waiting => is_complete && group.waiting.iter().any(|it| it == id),
-                KeyState::Due => is_complete && due.contains(id),
+                KeyState::Waiting => {
+                    has_events_to_retry && group.waiting.iter().any(|waiting_id| waiting_id == id)
+                }
+                KeyState::Due => has_events_to_retry && due.contains(id),
                 KeyState::Stale => stale.contains(id),
                 KeyState::Loading(retry) => retries.loading.contains(&retry),
-                KeyState::Sending(_) | KeyState::Recalling(_) => in_flight > Some(0),
+                KeyState::Sending(_) | KeyState::Recalling(_) => {
+                    in_flight.is_some_and(|count| count > 0)
+                }
                 KeyState::Removing(_) => in_flight == Some(0),
             });
             assert!(is_valid, "{key:?}");
         }
+
+        // Each retry's counters match its delivered rows and its events with the sinks.
         for (id, retry) in &retries.all {
             let rows = retries.delivered.iter().chain(&retries.removing);
-            assert_eq!(retry.unremoved, rows.filter(|(_, of)| *of == Some(*id)).count());
+            assert_eq!(
+                retry.unremoved,
+                rows.filter(|(_, row_retry)| *row_retry == Some(*id)).count()
+            );
             assert_eq!(
                 retry.in_flight,
-                origins.iter().filter(|it| it.retry() == Some(*id)).count()
+                origins.iter().filter(|origin| origin.retry() == Some(*id)).count()
             );
-            assert_eq!(retry.in_flight + retry.unremoved == 0, retries.loading.contains(id));
+            let has_no_events = retry.in_flight + retry.unremoved == 0;
+            assert_eq!(has_no_events, retries.loading.contains(id));
+            // The retry of a page belongs to its key, unless that key has become stale and waits to be read from the store again.
             let is_held = matches!(retry.kind, RetryKind::Held { .. });
             assert!(is_held || self.owner(*id).is_some() || stale.contains(&retry.queue));
         }
+
+        // Held events belong to a blocked key or are dead letters. Those that are not being written are in commit order.
         for (id, held) in held {
             assert!(
                 held.events
                     .front()
-                    .is_some_and(|it| it.fate == Fate::Dead || keys.contains_key(id))
+                    .is_some_and(|first| first.fate == Fate::Dead || keys.contains_key(id))
             );
-            assert_eq!(held.writing > 0, store.writing.iter().any(|(it, _)| it == id));
-            assert!(held.events.range(held.writing..).is_sorted_by_key(|it| it.number));
+            assert_eq!(
+                held.writing > 0,
+                store.writing.iter().any(|(written_id, _)| written_id == id)
+            );
+            assert!(held.events.range(held.writing..).is_sorted_by_key(|event| event.number));
         }
     }
 }

@@ -1,4 +1,14 @@
-//! One blocked key. There can be as many as there are parked events, so these types are small.
+//! Defines the identity and the state of one *blocked* ordering key, whose events wait in memory or in the store.
+//!
+//! Keys that share a failure form a *group*. A *retry* loads, sends and removes one *page* of a key's stored events:
+//!
+//! ```text
+//! Waiting or Due ─▶ Loading ─▶ Sending ─────────────────▶ Removing ─▶ Waiting, Due or unblocked
+//!                      │          └─▶ Recalling ──────────────┘ (or Waiting, if nothing was delivered)
+//!                      └─▶ Stale ─▶ Waiting
+//! ```
+//!
+//! [`Queues`](super::Queues) makes the transitions. There can be as many keys as parked events, so these types are small.
 
 use std::hash::BuildHasher;
 
@@ -8,23 +18,25 @@ use super::{GroupId, KeyBackoff, RetryId};
 use crate::outbox::Place;
 use crate::routing::SinkIndex;
 
-/// One ordering key in one sink. Without a sink: the key's events that have no route.
+/// Identifies the queue of one ordering key in one sink.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct QueueId {
+    /// The sink is `None` for the queue of the key's events that have no route.
     pub sink: Option<SinkIndex>,
-    /// Bytes need no padding.
+    /// The key's hash. It is stored as bytes, because a `u64` would add padding to the struct.
     key: [u8; 8],
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum KeyState {
-    /// Waits for its own backoff, or for its turn to probe for its group.
+    /// The key waits for its own backoff to end, or for its group to choose it for a retry.
     Waiting,
-    /// Is retried without backoff, because an operator has acted, or it or the queue before it has advanced.
+    /// The key is retried without a backoff, because an operator has acted, its last page was delivered, or a queue that
+    /// it waited for has advanced.
     Due,
     /// A page of its stored events is being read.
     Loading(RetryId),
-    /// The page is with the sink.
+    /// The page's events are queued for the sink or in flight.
     Sending(RetryId),
     /// An event of the page, or an earlier one, has failed. The rest is taken back from the sink.
     Recalling(RetryId),
@@ -37,17 +49,17 @@ pub(super) enum KeyState {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct BlockedKey {
     pub(super) state: KeyState,
-    /// Has the cause.
+    /// The group that records why the key is blocked.
     pub(super) group: GroupId,
     pub(super) backoff: KeyBackoff,
-    /// Its events in the store, including the page being retried.
+    /// How many events the key has in the store, including the page that is being retried.
     pub(super) stored: u32,
-    /// Where the next page starts; `Place::MAX` if there is none.
+    /// Where the next page starts. It is `Place::MAX` if there is none, and during a load, when that is not known yet.
     pub(super) next_stored: Place,
 }
 
 impl QueueId {
-    /// An event without an ordering key has a queue of its own.
+    /// The queue of the event at `place`. An event without an ordering key gets a queue of its own, derived from its place.
     pub fn new(sink: Option<SinkIndex>, ordering_key: Option<u64>, place: Place) -> Self {
         let key = ordering_key.unwrap_or_else(|| FixedState::default().hash_one(place));
         Self { sink, key: key.to_be_bytes() }
@@ -62,13 +74,14 @@ impl QueueId {
         Self { sink: None, ..self }
     }
 
-    /// Whether it is the own queue of a keyless event at `place`.
+    /// Whether this is the queue that the event at `place` gets if it has no ordering key.
     pub fn is_keyless(self, place: Place) -> bool {
         self == Self::new(self.sink, None, place)
     }
 }
 
 impl BlockedKey {
+    /// The running retry of the key's stored events, if there is one.
     pub(super) fn retry(&self) -> Option<RetryId> {
         use KeyState::{Due, Loading, Recalling, Removing, Sending, Stale, Waiting};
         match self.state {
@@ -77,11 +90,13 @@ impl BlockedKey {
         }
     }
 
+    /// Where the next page starts, if one is known.
     pub(super) fn next_page(&self) -> Option<Place> {
-        Some(self.next_stored).filter(|it| *it != Place::MAX)
+        if self.next_stored == Place::MAX { None } else { Some(self.next_stored) }
     }
 
-    /// No events are added during a load or behind the last page, or a busy key would never drain.
+    /// Whether more events of this key may be parked now. They may not during a load or while its last page is retried,
+    /// because a key that keeps getting new events would then never leave the store.
     pub(super) fn accepts_writes(&self) -> bool {
         self.retry().is_none() || self.next_page().is_some()
     }

@@ -1,63 +1,87 @@
-//! Which events must wait for which.
+//! Decides which earlier events an event must wait for. Parking checks this before it lets an event be sent.
 //!
-//! An event is always queued under its own sink. It also waits for earlier events of its key that have no sink, and for
-//! earlier unreadable logical messages of its prefix. It never waits for another sink (guarantee 6).
+//! An event waits in the queue of its own sink and key. It also waits for earlier *unrouted* events of its key, which have no
+//! sink yet. A logical message also waits for earlier unreadable messages with its prefix, whose key could be any. An event
+//! never waits for another sink (guarantee 6).
+//!
+//! A *group* is the blocked keys that share a failure. A *page* is the stored events of a key that are being retried. To
+//! *recall* an event is to take it back from its sink before it is sent.
 
 use super::{GroupId, KeyState, QueueId, Queues};
 use crate::outbox::Place;
 use crate::relay::core::unsettled::Origin;
 
 impl Queues {
-    /// `None` unless the key is blocked.
+    /// The group of this key, or `None` if the key is not blocked.
     pub fn group_of(&self, id: QueueId) -> Option<GroupId> {
         self.keys.get(&id).map(|key| key.group)
     }
 
-    /// The group of a queue other than `from` that has an event before `place`, for an event that is routed to `own`.
-    /// `prefix` is the key of the unreadable messages with the event's prefix.
+    /// Finds a queue with an event that must precede the one at `place`, and returns that queue's group.
+    ///
+    /// The event is routed to `target`. It comes from `current`, which is not searched. If it is a logical message,
+    /// `prefix_key` is the key under which unreadable messages with its prefix wait.
     pub fn predecessor(
         &self,
-        from: QueueId,
-        own: QueueId,
-        prefix: Option<u64>,
+        current: QueueId,
+        target: QueueId,
+        prefix_key: Option<u64>,
         place: Place,
     ) -> Option<GroupId> {
-        let keys = [Some(own.ordering_key()), prefix].into_iter().flatten();
-        keys.flat_map(|key| [None, own.sink].map(|sink| QueueId::new(sink, Some(key), place)))
-            .find(|id| *id != from && self.head(*id).is_some_and(|head| head < place))
-            .and_then(|id| self.group_of(id))
+        for key in [Some(target.ordering_key()), prefix_key].into_iter().flatten() {
+            let routed = QueueId::new(target.sink, Some(key), place);
+            for candidate in [routed.unrouted(), routed] {
+                if candidate != current && self.head(candidate).is_some_and(|first| first < place) {
+                    return self.group_of(candidate);
+                }
+            }
+        }
+        None
     }
 
     /// Whether an event that is queued for its sink must be taken back, because an earlier one of its key has failed.
     pub fn must_recall(&self, id: QueueId, origin: Origin, place: Place) -> bool {
+        // An event of a page may be sent only while its key is still sending that page.
         if let Origin::Stored { retry } = origin {
             return self.owner(retry).is_none_or(|(_, key)| key.state != KeyState::Sending(retry));
         }
         let Some(key) = self.keys.get(&id) else { return false };
-        // The whole queue waits for an unrouted event that follows this one.
-        if self.first_unrouted(id).is_some_and(|it| place < it && Some(it) < self.head(id)) {
+
+        // The key may be blocked only by an unrouted event that follows this one, which need not wait then.
+        if let Some(unrouted) = self.first_unrouted(id)
+            && place < unrouted
+            && self.head(id).is_some_and(|first| unrouted < first)
+        {
             return false;
         }
-        !self.precedes_page(id, place) || key.next_stored.min(self.first_held(id)) < place
+
+        // The event may stay if it is ahead of the page that is being sent, and no earlier event is still stored or held.
+        if !self.precedes_page(id, place) {
+            return true;
+        }
+        let first_waiting = key.next_stored.min(self.first_held(id));
+        first_waiting < place
     }
 
-    /// Whether a live event precedes an event of the page being retried, and so was queued for the sink before it.
+    /// Whether the event from the source at `place` precedes the last event of its key's page, and so was queued for the
+    /// sink before it. A page that is being recalled does not count.
     pub(super) fn precedes_page(&self, id: QueueId, place: Place) -> bool {
-        let key = self.keys.get(&id).filter(|it| !matches!(it.state, KeyState::Recalling(_)));
-        key.and_then(|it| self.page(it)).is_some_and(|page| place < page.last)
+        let Some(key) = self.keys.get(&id) else { return false };
+        let is_recalling = matches!(key.state, KeyState::Recalling(_));
+        !is_recalling && self.page(key).is_some_and(|page| place < page.last)
     }
 
-    /// The first unrouted event with the key of a sink's queue.
+    /// The place of the first unrouted event with this queue's key. It is `None` for the queue of unrouted events itself.
     pub(super) fn first_unrouted(&self, id: QueueId) -> Option<Place> {
-        id.sink.and_then(|_| self.head(id.unrouted()))
+        if id.sink.is_some() { self.head(id.unrouted()) } else { None }
     }
 
-    /// `Place::MAX` if none is held.
+    /// The place of the queue's first held event, or `Place::MAX` if it has none.
     pub(super) fn first_held(&self, id: QueueId) -> Place {
         self.held.get(&id).and_then(super::HeldEvents::first_place).unwrap_or(Place::MAX)
     }
 
-    /// A lower bound on the places of a queue's events: stored, held or being retried.
+    /// A lower bound on the places of a queue's stored, held and retried events, or `None` if its key is not blocked.
     pub(super) fn head(&self, id: QueueId) -> Option<Place> {
         let key = self.keys.get(&id)?;
         let retried = self.page(key).map_or(Place::MAX, |page| page.first);

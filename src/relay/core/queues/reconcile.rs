@@ -1,4 +1,16 @@
-//! Applies the store's content at the start of a session and after an operator's request. Only the keys that differ change.
+//! Updates the blocked keys to match the store, at the start of a session and after an operator's request.
+//!
+//! Only the keys that differ from the store change their state:
+//!
+//! | The key has | It becomes |
+//! |---|---|
+//! | A *page* of stored events that is being retried | `Stale`, and is reconciled again after that retry |
+//! | Other stored events | `Waiting` |
+//! | Only held events | `Due` for an immediate retry |
+//! | No events | Unblocked |
+//!
+//! A *group* is the keys that share a failure, which is its *cause*, and a backoff. A change is *uncertain* if an operator's
+//! request has failed, but may have been applied.
 
 use std::collections::{HashSet, VecDeque};
 
@@ -8,71 +20,95 @@ use super::retries::RetryKind;
 use super::{Cause, GroupId, HeldEvent, KeyState, QueueId, Queues};
 use crate::outbox::Place;
 
+/// The store's summary of the parked events of one key.
 #[derive(Debug)]
 pub struct StoredQueue {
     pub id: QueueId,
+    /// The place of the first event.
     pub first: Place,
     pub events: u32,
+    /// Why the first event is parked.
     pub cause: Cause,
 }
 
 impl Queues {
     /// Whether reading the store again would resolve an uncertain change or a stale key.
     pub fn needs_reconciliation(&self) -> bool {
-        self.has_uncertain_change
-            || !self.stale.is_empty() && {
-                let retrying = self.keys_with_page();
-                self.stale.iter().any(|id| !retrying.contains(id))
-            }
+        if self.has_uncertain_change {
+            return true;
+        }
+        if self.stale.is_empty() {
+            return false;
+        }
+        let retrying = self.keys_with_page();
+        self.stale.iter().any(|id| !retrying.contains(id))
     }
 
-    /// `stored` are all stored queues, oldest first. Removes and returns the held events that are skipped or stored by
-    /// now. No store job may be pending.
+    /// Makes the keys match `stored`, which lists all stored queues, oldest first. Removes and returns the held events that
+    /// were skipped, or that the store now has. No store job may be pending.
     pub fn reconcile(
         &mut self,
         mut stored: Vec<StoredQueue>,
         is_skipped: impl Fn(&HeldEvent) -> bool,
         now: Instant,
     ) -> Vec<HeldEvent> {
+        // Find the keys that have changed.
         let (settled, mut changed) = self.extract_held(is_skipped);
         changed.extend(self.differing_keys(&stored));
         self.has_uncertain_change = false;
         changed.sort_unstable();
         changed.dedup();
         self.unlist(&changed);
+
+        // The change may have removed the event that was failing, so their groups may retry at once.
         let groups: HashSet<_> = changed.iter().filter_map(|id| self.group_of(*id)).collect();
-        groups.iter().for_each(|id| self.groups.get_mut(*id).reset_backoff(now));
+        for id in &groups {
+            self.groups.get_mut(*id).reset_backoff(now);
+        }
         self.refresh_causes(groups, &stored);
+
+        // Select the stored queues to restore: those of new keys, and those of changed keys that are not being retried.
         let retrying = self.keys_with_page();
         let is_replaced =
             |id: &QueueId| changed.binary_search(id).is_ok() && !retrying.contains(id);
-        stored.retain(|it| is_replaced(&it.id) || !self.keys.contains_key(&it.id));
-        let restored: HashSet<_> = stored.iter().map(|it| it.id).filter(is_replaced).collect();
+        stored.retain(|queue| is_replaced(&queue.id) || !self.keys.contains_key(&queue.id));
+        let restored: HashSet<_> =
+            stored.iter().map(|queue| queue.id).filter(is_replaced).collect();
+
+        // Forget what was known about the stored events of the changed keys.
         for &id in &changed {
-            let Some((group, head)) = self.group_of(id).zip(self.head(id)) else { continue };
+            let Some(group) = self.group_of(id) else { continue };
+            let Some(first_place) = self.head(id) else { continue };
             if retrying.contains(&id) {
                 // Which rows remain is known only once the page has its outcomes.
-                self.update_stored(id, |key| key.next_stored = head);
+                self.update_stored(id, |key| key.next_stored = first_place);
                 self.transition(id, group, KeyState::Stale);
                 continue;
             }
-            self.update_stored(id, |key| (key.stored, key.next_stored) = (0, Place::MAX));
+            self.update_stored(id, |key| {
+                key.stored = 0;
+                key.next_stored = Place::MAX; // There is no next page.
+            });
             if !self.held.contains_key(&id) {
                 self.unblock(id);
             } else if !restored.contains(&id) {
                 self.transition(id, group, KeyState::Due);
             }
         }
-        stored.into_iter().for_each(|queue| self.restore(queue, now));
+
+        for queue in stored {
+            self.restore(queue, now);
+        }
         self.wake_successors(&changed);
         self.groups.remove_unused();
         settled
     }
 
-    /// An operator retries the queues that start at `firsts`. The store cannot select events that are only held, so their
-    /// groups are probed too.
-    pub fn retry_now(&mut self, firsts: &HashSet<Place>, now: Instant) {
-        let is_selected = |id: &QueueId| self.head(*id).is_some_and(|it| firsts.contains(&it));
+    /// Retries the queues that start at `first_places`, at an operator's request. The store cannot select events that exist
+    /// only in memory, so the backoff of their groups is reset too.
+    pub fn retry_now(&mut self, first_places: &HashSet<Place>, now: Instant) {
+        let is_selected =
+            |id: &QueueId| self.head(*id).is_some_and(|first| first_places.contains(&first));
         let selected: HashSet<_> = self.keys.keys().copied().filter(is_selected).collect();
         let unstored =
             self.held.iter().filter(|(_, held)| !self.is_copied(held)).map(|(id, _)| *id);
@@ -83,52 +119,67 @@ impl Queues {
         self.make_due(|id| selected.contains(&id));
     }
 
+    /// Blocks the key of a stored queue, and lets it be retried at once.
     fn restore(&mut self, StoredQueue { id, first, events, cause }: StoredQueue, now: Instant) {
         let mut backoff = self.backoff(&cause, now);
-        backoff.due = 0;
-        let predecessor = self.predecessor(id, id, None, first);
+        backoff.due = 0; // This is the start of the session, so the backoff has ended.
+
+        // A queue that waits behind events of its key that have no route joins their group.
+        let prefix_key = None;
+        let predecessor = self.predecessor(id, id, prefix_key, first);
         let group = predecessor.unwrap_or_else(|| self.groups.restore(cause, now));
         // The cause may have been fixed since it was stored.
         self.groups.get_mut(group).reset_backoff(now);
         if self.keys.get(&id).is_none_or(|key| key.stored == 0) {
             self.set_state(id, group, KeyState::Waiting, backoff);
-            self.update_stored(id, |key| (key.stored, key.next_stored) = (events, first));
+            self.update_stored(id, |key| {
+                key.stored = events;
+                key.next_stored = first;
+            });
         }
     }
 
-    /// The blocked keys whose stored events are not those in `stored`.
+    /// The blocked keys that are stale, or whose stored events differ from `stored`. The result can have duplicates.
     fn differing_keys(&self, stored: &[StoredQueue]) -> Vec<QueueId> {
         let mut agreeing = HashSet::new();
         let mut differing = self.stale.clone();
-        for (queue, key) in stored.iter().filter_map(|it| Some((it, self.keys.get(&it.id)?))) {
-            let has_first = match key.retry() {
+        for queue in stored {
+            let Some(key) = self.keys.get(&queue.id) else { continue };
+            let starts_at_same_event = match key.retry() {
+                // During a retry, the key does not know its first row. That is assumed to match, unless a change is uncertain.
                 Some(_) => !self.has_uncertain_change,
                 None => key.next_stored == queue.first,
             };
-            if has_first && key.stored == queue.events {
+            if starts_at_same_event && key.stored == queue.events {
                 agreeing.insert(queue.id);
             } else {
                 differing.push(queue.id);
             }
         }
-        let others = self.keys.iter().filter(|(id, key)| key.stored > 0 && !agreeing.contains(id));
-        differing.into_iter().chain(others.map(|(id, _)| *id)).collect()
+
+        // This also finds the keys whose stored events have all disappeared.
+        let unmatched =
+            self.keys.iter().filter(|(id, key)| key.stored > 0 && !agreeing.contains(id));
+        differing.into_iter().chain(unmatched.map(|(id, _)| *id)).collect()
     }
 
-    /// Also returns the keys that have lost events.
+    /// Removes the held events that were skipped, or that the store now has. Returns them, and the keys that they belonged to.
     fn extract_held(
         &mut self,
         is_skipped: impl Fn(&HeldEvent) -> bool,
     ) -> (Vec<HeldEvent>, Vec<QueueId>) {
         let mut events = Vec::new();
         let mut ids = Vec::new();
-        let is_settled = |it: &HeldEvent| {
-            is_skipped(it) || self.replay.barrier_of(it.place, it.id.as_bytes()).is_some()
+        let is_settled = |event: &HeldEvent| {
+            is_skipped(event) || self.replay.barrier_of(event.place, event.id.as_bytes()).is_some()
         };
         for (id, held) in self.held.iter_mut().filter(|(id, _)| self.keys.contains_key(id)) {
-            let taken: VecDeque<_>;
-            (taken, held.events) = held.events.drain(..).partition(is_settled);
-            ids.extend((!taken.is_empty()).then_some(*id));
+            let (taken, kept): (VecDeque<_>, VecDeque<_>) =
+                held.events.drain(..).partition(is_settled);
+            held.events = kept;
+            if !taken.is_empty() {
+                ids.push(*id);
+            }
             events.extend(taken);
         }
         self.held.retain(|_, held| !held.events.is_empty());
@@ -136,10 +187,13 @@ impl Queues {
         (events, ids)
     }
 
-    /// These groups may name a skipped event, so each takes the cause of its oldest stored queue.
+    /// Gives each of these groups the cause of its oldest stored queue, because its present cause may name a skipped event.
     fn refresh_causes(&mut self, mut groups: HashSet<GroupId>, stored: &[StoredQueue]) {
         for StoredQueue { cause, .. } in stored {
-            if let Some(id) = self.groups.find(cause).filter(|id| groups.remove(id)) {
+            // Removing the group from the set ensures that only its first queue is used.
+            if let Some(id) = self.groups.find(cause)
+                && groups.remove(&id)
+            {
                 let known = &mut self.groups.get_mut(id).cause;
                 *known = Cause { destination: known.destination.clone(), ..cause.clone() };
             }

@@ -1,6 +1,8 @@
-//! The stored events that the source may deliver again after a restart.
+//! Recognizes the stored events that the source delivers again after a restart.
 //!
-//! Until the source has passed them, no stored event is retried: a redelivered event may have to precede it.
+//! An event can be parked before its position is confirmed, so the next session may read it again. Parking settles such an
+//! event without sending it. The *replay* is the part of the stream up to the last of these events. Until it is complete, no
+//! stored event is retried, because the source may still deliver an earlier event of the same key.
 
 use std::collections::HashSet;
 
@@ -8,12 +10,15 @@ use crate::outbox::{Place, Position};
 
 #[derive(Debug, Default)]
 pub struct Replay {
-    /// By place and ID.
+    /// The place and ID of each stored event that the source may deliver again.
     stored: HashSet<(Place, String)>,
+    /// The highest place in `stored`, or `None` if that is empty.
     last_stored: Option<Place>,
-    /// From this position on, a standby has those rows too.
+    /// The position that must be durable on the database's standbys before the events in `stored` may be confirmed.
     barrier: Position,
+    /// The highest place that this session has read from the source.
     last_read: Option<Place>,
+    /// The source has not passed `last_stored` yet.
     is_pending: bool,
 }
 
@@ -22,32 +27,48 @@ impl Replay {
         !self.is_pending
     }
 
+    /// Replaces the stored events. A replay starts if they reach beyond both the previous ones and what has been read.
     pub fn set_stored(&mut self, stored: HashSet<(Place, String)>, barrier: Position) {
         let last_stored = stored.iter().map(|(place, _)| *place).max();
-        // After a takeover, the store may also have events that only the successor has read.
-        self.is_pending |= last_stored > self.last_stored.max(self.last_read);
+        // This can also happen within a session, if an instance that has taken over has read and parked further events.
+        if let Some(new_last) = last_stored
+            && self.last_stored.is_none_or(|previous_last| new_last > previous_last)
+            && self.last_read.is_none_or(|last_read| new_last > last_read)
+        {
+            self.is_pending = true;
+        }
         self.stored = stored;
         self.last_stored = last_stored;
         self.barrier = barrier;
     }
 
-    /// The stream is complete up to `position`.
+    /// Records that the source has sent everything up to `position`, which may complete the replay.
     pub fn on_position(&mut self, position: Position) {
-        self.is_pending &= self.last_stored.is_some_and(|it| position <= Position::of_commit(it));
+        if self.last_stored.is_none_or(|last| position > Position::of_commit(last)) {
+            self.is_pending = false;
+        }
     }
 
-    /// The source has delivered this event. Returns the barrier if the store already has it.
+    /// Records that the source has delivered this event. Returns the barrier if the store already has the event.
     pub fn on_event(&mut self, place: Place, id: &[u8]) -> Option<Position> {
-        self.last_read = self.last_read.max(Some(place));
+        if self.last_read.is_none_or(|last_read| place > last_read) {
+            self.last_read = Some(place);
+        }
         let barrier = self.barrier_of(place, id)?;
-        // The rest of its transaction may not fit into the window.
-        self.is_pending &= Some(place) != self.last_stored;
+        // The replay ends here rather than at the commit, because the rest of the transaction may not fit into the window.
+        if self.last_stored == Some(place) {
+            self.is_pending = false;
+        }
         Some(barrier)
     }
 
-    /// `None` unless the store has the event.
+    /// Returns the barrier if the store has the event with this place and ID.
     pub fn barrier_of(&self, place: Place, id: &[u8]) -> Option<Position> {
-        let event = || (place, String::from_utf8_lossy(id).into_owned());
-        (Some(place) <= self.last_stored && self.stored.contains(&event())).then_some(self.barrier)
+        // Most events come after the replay, and need no allocation for the lookup.
+        if place > self.last_stored? {
+            return None;
+        }
+        let event = (place, String::from_utf8_lossy(id).into_owned());
+        self.stored.contains(&event).then_some(self.barrier)
     }
 }

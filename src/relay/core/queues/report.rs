@@ -1,4 +1,8 @@
-//! What the status says of the events that wait.
+//! Describes the held and parked events for the relay's status: how many there are, why they wait, and how to fix that.
+//!
+//! A *group* is the keys that wait for one destination for the same reason, and the status shows each as an *obstacle*. While a
+//! group fails, its retries are *probes*. Once it has recovered, a *catch-up* delivers its events. An event is *halting* if it
+//! stays in memory and holds back the confirmed position, as under `refused: halt`.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +19,7 @@ use crate::relay::report::state::{
 };
 use crate::routing::{Destination, SinkIndex};
 
-/// Further groups and events are only counted.
+/// The most entries in each of the status's lists of groups, destinations and events.
 const LISTED: usize = 100;
 /// The most halted events that the relay's state names.
 const NAMED: usize = 3;
@@ -36,11 +40,19 @@ struct GroupCounts {
     is_halted: bool,
 }
 
+struct HaltingEvent<'a> {
+    /// The event's sequence number, for sorting. It is 0 if it is unknown.
+    number: u64,
+    id: &'a str,
+    destination: &'a str,
+    failure: &'a Failure,
+}
+
 impl Queues {
-    /// `sink` returns the name of a sink, and `is_reachable` whether its broker is up.
+    /// Summarizes all waiting events. `is_reachable` says whether a sink's broker is up.
     pub fn report(
         &self,
-        sink: impl Fn(SinkIndex) -> String,
+        sink_name: impl Fn(SinkIndex) -> String,
         is_reachable: impl Fn(SinkIndex) -> bool,
         now: Instant,
     ) -> ParkedStatus {
@@ -61,7 +73,7 @@ impl Queues {
             obstacles.push(describe_group(
                 group,
                 &counts,
-                &sink,
+                &sink_name,
                 &is_reachable,
                 retry_failure.is_some(),
             ));
@@ -70,18 +82,24 @@ impl Queues {
 
         let catching_up = obstacles.iter().filter(|obstacle| obstacle.catching_up);
         let catch_up_events = catching_up.map(|obstacle| obstacle.events).sum();
+        let unlisted_obstacles = obstacles.len().saturating_sub(LISTED);
+        obstacles.truncate(LISTED);
+
+        // A store that accepts no events matters only while a key is blocked.
+        let write_failure = if self.is_empty() { None } else { self.write_failure() };
         ParkedStatus {
             events: self.store.parked,
+            // Dead letters take room in the store, but are not waiting for delivery.
             settled: self.store.dead,
             bytes: self.store.bytes,
             keys,
             waiting: if self.is_empty() { 0 } else { self.held_count as u64 - unreported },
             max_events: self.store.limits.events,
             max_bytes: self.store.limits.bytes,
-            failure: self.write_failure().filter(|_| !self.is_empty()),
+            failure: write_failure,
             retry_failure,
             catch_up_seconds_left: self.catch_up.seconds_to_deliver(catch_up_events),
-            more_obstacles: obstacles.split_off(LISTED.min(obstacles.len())).len() as u64,
+            more_obstacles: unlisted_obstacles as u64,
             obstacles,
         }
     }
@@ -129,62 +147,79 @@ impl Queues {
 
     /// The destinations of a sink that reject events.
     pub fn blocked(&self, sink: SinkIndex) -> impl Iterator<Item = BlockedDestination> {
-        let causes = self.groups.failing(sink).filter(|it| !it.failure.is_of_event()).take(LISTED);
-        causes.map(|it| BlockedDestination::new(Some(it.destination.clone()), &it.failure))
+        let causes =
+            self.groups.failing(sink).filter(|cause| !cause.failure.is_of_event()).take(LISTED);
+        causes.map(|cause| BlockedDestination::new(Some(cause.destination.clone()), &cause.failure))
     }
 
     /// The retries of groups that have not recovered.
     fn probes(&self) -> impl Iterator<Item = &KeyRetry> {
-        let is_failing = |id| self.groups.all.get(&id).is_some_and(|it| !it.has_recovered());
-        self.retries.all.values().filter(move |it| is_failing(it.group))
+        let is_failing = |id| self.groups.all.get(&id).is_some_and(|group| !group.has_recovered());
+        self.retries.all.values().filter(move |retry| is_failing(retry.group))
     }
 
-    /// Number, ID, destination and failure of each event that waits under `refused: halt`, oldest first.
-    fn halting(&self) -> Vec<(u64, &String, &String, &Failure)> {
+    /// Lists the halting events, oldest first.
+    fn halting(&self) -> Vec<HaltingEvent<'_>> {
         let mut halting: Vec<_> = self
             .held()
             .filter(|event| event.fate == Fate::Halted)
             .filter_map(|event| {
                 let failure = &event.refusal.as_ref()?.failure;
-                Some((event.number, &event.id, &event.destination, failure))
+                Some(HaltingEvent {
+                    number: event.number,
+                    id: &event.id,
+                    destination: &event.destination,
+                    failure,
+                })
             })
             .collect();
-        halting.sort_unstable_by_key(|(number, ..)| *number);
+        halting.sort_unstable_by_key(|event| event.number);
+
+        // An event is not held while it is being retried. The relay stays halted meanwhile, so its group's cause is listed.
         if halting.is_empty() {
-            let retried =
-                self.probes().filter(|it| matches!(it.kind, RetryKind::Held { is_halted: true }));
+            let retried = self
+                .probes()
+                .filter(|retry| matches!(retry.kind, RetryKind::Held { is_halted: true }));
             let causes: BTreeMap<_, _> =
-                retried.map(|it| (it.group, self.groups.cause(it.group))).collect();
-            halting.extend(
-                causes
-                    .into_values()
-                    .flatten()
-                    .map(|it| (0, &it.event, &it.destination, &it.failure)),
-            );
+                retried.map(|retry| (retry.group, self.groups.cause(retry.group))).collect();
+            for cause in causes.into_values().flatten() {
+                halting.push(HaltingEvent {
+                    number: 0,
+                    id: &cause.event,
+                    destination: &cause.destination,
+                    failure: &cause.failure,
+                });
+            }
         }
         halting
     }
 
+    /// Lists the halting events that need an operator, because their failure is not transient.
     pub fn halted_events(&self) -> Vec<HaltedEvent> {
         self.halting()
             .into_iter()
-            .filter(|(.., failure)| failure.class() != Class::Transient)
+            .filter(|event| event.failure.class() != Class::Transient)
             .take(LISTED)
-            .map(|(_, id, destination, failure)| HaltedEvent {
-                id: id.clone(),
-                destination: destination.clone(),
-                reason: failure.to_string(),
+            .map(|event| HaltedEvent {
+                id: event.id.to_owned(),
+                destination: event.destination.to_owned(),
+                reason: event.failure.to_string(),
             })
             .collect()
     }
 
-    /// The relay's state, if an event with `refused: halt` waits: the oldest ones are named.
+    /// The relay's state if there are halting events, with a reason that names the oldest of them. The relay is only
+    /// blocked if all of those have transient failures, and is halted otherwise.
     pub fn halted_state(&self) -> Option<State> {
         let mut halting = self.halting();
         let more = halting.len().saturating_sub(NAMED);
         halting.truncate(NAMED);
-        halting.first()?;
-        let sentence = |(_, event, destination, failure): &(_, &String, &String, &Failure)| {
+        if halting.is_empty() {
+            return None;
+        }
+
+        let sentence = |halting_event: &HaltingEvent<'_>| {
+            let HaltingEvent { id: event, destination, failure, .. } = *halting_event;
             let to = match Destination::label(destination) {
                 "" => String::new(),
                 name => format!(" to `{name}`"),
@@ -196,13 +231,15 @@ impl Queues {
             reasons.push(format!("{more} more (`{PARKED_LIST}`)"));
         }
         let reason = reasons.join("; ");
-        if halting.iter().all(|(.., failure)| failure.class() == Class::Transient) {
+        if halting.iter().all(|event| event.failure.class() == Class::Transient) {
             return Some(State::Blocked { reason });
         }
+
         let mut fixes: Vec<String> = Vec::new();
-        let known = halting.iter().filter_map(|(.., failure)| fix(failure));
-        let invalid = halting.iter().find(|(.., failure)| may_skip(failure));
-        for fix in known.chain(invalid.map(|(_, event, ..)| decide(event))) {
+        let known_fixes = halting.iter().filter_map(|event| fix(event.failure));
+        let first_skippable = halting.iter().find(|event| may_skip(event.failure));
+        let how_to_skip = first_skippable.map(|event| decide(event.id));
+        for fix in known_fixes.chain(how_to_skip) {
             if !fixes.contains(&fix) {
                 fixes.push(fix);
             }
@@ -210,19 +247,22 @@ impl Queues {
         Some(State::Halted { reason, fix: Some(fixes.join("; ")) })
     }
 
-    /// The event with this number, the sink that it waits for, and why.
+    /// Finds the held event with this sequence number. Returns it, its sink if it has a route, and the reason why it waits.
     pub fn find_held(&self, number: u64) -> Option<(&HeldEvent, Option<SinkIndex>, String)> {
         let (id, event) = self.held.iter().find_map(|(id, held)| {
             let index = held.events.binary_search_by_key(&number, |event| event.number).ok()?;
             Some((id, held.events.get(index)?))
         })?;
+
         // A dead letter has no group, and waits only for room in the store.
         let cause = self.group_of(*id).and_then(|group| self.groups.cause(group));
-        let own = event.refusal.as_ref().map(|refusal| &refusal.failure);
+        let own_failure = event.refusal.as_ref().map(|refusal| &refusal.failure);
         let is_catching_up = !self.deferred.contains(id)
             && self.group_of(*id).is_some_and(|group| self.groups.is_catching_up(group));
-        let reason = match (own, cause) {
-            (Some(own), cause) if cause.is_none() || own.is_of_event() => own.to_string(),
+        let reason = match (own_failure, cause) {
+            (Some(own_failure), cause) if cause.is_none() || own_failure.is_of_event() => {
+                own_failure.to_string()
+            }
             _ if is_catching_up => "waiting for its key's turn in the catch-up".to_owned(),
             (_, Some(Cause { event: first, failure, .. })) if *first != event.id => {
                 format!("waiting on the failure first seen for event `{first}`: {failure}")
@@ -256,6 +296,7 @@ fn describe_group(
         fix(&failure)
     };
 
+    let key_count = if group.keys == 0 { group.retries } else { group.keys };
     ObstacleStatus {
         sink: sink.map(sink_name).unwrap_or_default(),
         destination,
@@ -264,18 +305,22 @@ fn describe_group(
         fix,
         since,
         event,
-        // A key is unblocked while its held events are retried.
+        // A key leaves its group while its held events are retried, so a group without keys is described by its retries.
         events: if group.keys == 0 { counts.probes_in_flight } else { counts.stored + counts.held },
-        keys: if group.keys == 0 { group.retries } else { group.keys } as u64,
+        keys: key_count as u64,
         parked: counts.stored,
         halts: counts.is_halted,
         catching_up,
     }
 }
 
-/// `None` only if the event may be skipped, which the status then suggests.
+/// The fix to show for a failure. It is `None` only if the event may be skipped, which the status then suggests.
 fn fix(failure: &Failure) -> Option<String> {
-    failure.known_fix().map(str::to_owned).or_else(|| (!may_skip(failure)).then(restore))
+    match failure.known_fix() {
+        Some(known_fix) => Some(known_fix.to_owned()),
+        None if may_skip(failure) => None,
+        None => Some(restore()),
+    }
 }
 
 /// The fix for a failing destination whose sink knows no better one.
@@ -311,6 +356,7 @@ mod tests {
         let start = Instant::now();
         let after = |seconds| start + Duration::from_secs(seconds);
         let ParkedKey { mut queues, .. } = ParkedKey::after_outage(start);
+        // This starts a read of parked events, which the store does not answer.
         assert_eq!(queues.begin_retries(start).pages.len(), 1);
         assert_eq!(status_at(&mut queues, start).retry_failure, None);
         assert_eq!(status_at(&mut queues, after(9)).retry_failure, None);
@@ -359,8 +405,11 @@ mod tests {
         let now = Instant::now();
         let mut queues =
             Queues::new(ParkedTotals { events: 10, bytes: 10_000 }, Default::default(), now);
-        queues.store.set_usage(9, 900);
+        let dead_events = 9;
+        let bytes = 900;
+        queues.store.set_usage(dead_events, bytes);
         let status = queues.report(|_| String::new(), |_| true, now);
-        assert_eq!((status.events, status.settled, status.share()), (0, 9, Some(0.9)));
+        let used_fraction = status.share();
+        assert_eq!((status.events, status.settled, used_fraction), (0, 9, Some(0.9)));
     }
 }
