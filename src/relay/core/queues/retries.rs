@@ -1,4 +1,17 @@
-//! Follows each retry to its end: `Loading`, `Sending`, `Recalling` and `Removing`.
+//! Follows each retry of a blocked key to its end, as parking reports the store's answers and the events' outcomes.
+//!
+//! A retry sends either all held events of a key, or one *page* of its stored events. For a page, the key goes through:
+//!
+//! ```text
+//! Loading ─▶ Sending ───────────────▶ Removing ─▶ Waiting, Due (no backoff) or unblocked
+//!    │          └─▶ Recalling ───────────┘ (or Waiting, if nothing was delivered)
+//!    └─▶ Waiting if the page was not loaded, or Stale if its rows are gone
+//! ```
+//!
+//! A *load* is the store job that reads pages, and a *removal* is the one that deletes delivered rows. After a failure, the rest
+//! of a page is *recalled* from the sink unsent. Held events are released only after the key's last stored row is removed.
+//! A *group* is the keys that share a failure. It has *recovered* once a retry succeeds, and its keys then take *turns*.
+//! As a place, `Place::MAX` means that there is no such event.
 
 use std::collections::HashMap;
 
@@ -12,6 +25,8 @@ use crate::relay::parked::{Fate, ParkedEvent, ParkedPage};
 
 /// Delivered rows are removed without delay once one in this many retries has nothing else left to do.
 const RETRIES_PER_FINISHED_PAGE: usize = 16;
+/// Each event that a retry settles earns this many further retries of failing keys.
+const RETRY_TOKENS_PER_SUCCESS: f64 = 2.0;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct RetryId(u32);
@@ -20,26 +35,29 @@ pub struct RetryId(u32);
 #[derive(Clone, Copy, Debug)]
 pub(super) struct KeyRetry {
     pub(super) queue: QueueId,
-    /// The group that a success shows to have recovered.
+    /// The key's group when the retry began. It counts as recovered if the retry succeeds.
     pub(super) group: GroupId,
     pub(super) kind: RetryKind,
-    /// Events that are queued for the sink or in flight.
+    /// How many of the retry's events are queued for the sink or in flight.
     pub(super) in_flight: usize,
-    /// What each of them takes of the [capacity](super::capacity): the average of its page, or 0 for held events.
+    /// The bytes of the [load capacity](super::capacity) that each event takes: the page's average, or 0 for held events.
     pub(super) cost_per_event: usize,
-    /// Delivered events of a page that are still stored.
+    /// How many delivered events of the page are still in the store.
     pub(super) unremoved: usize,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum RetryKind {
-    /// The key is unblocked meanwhile, so new events follow these in the sink's lane.
+    /// The retry sends the key's held events. The key is unblocked meanwhile, so new events follow them in the sink's lane.
     Held {
+        /// One of the events has halted the relay, which stays halted until a retry succeeds.
         is_halted: bool,
     },
+    /// The retry sends a page of stored events.
     Stored(StoredPage),
 }
 
+/// The places of a page's first and last event. They are equal until the page is loaded.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct StoredPage {
     pub(super) first: Place,
@@ -56,10 +74,12 @@ pub(super) struct Retries {
     pub(super) loaded_cost: usize,
     /// How many pages have got their last outcome since the latest removal began. Their keys idle until the next one.
     finished_pages: usize,
-    /// The pending load.
+    /// The retries whose pages the pending load is reading.
     pub(super) loading: Vec<RetryId>,
-    /// The rows of the next removal and of the pending one. The copy of a held event belongs to no retry.
+    /// The rows for the next removal, each with the retry that delivered it. That is `None` for the stored copy of an event
+    /// that was delivered from memory.
     pub(super) delivered: Vec<(Place, Option<RetryId>)>,
+    /// The rows of the pending removal, in the same form.
     pub(super) removing: Vec<(Place, Option<RetryId>)>,
 }
 
@@ -73,7 +93,8 @@ impl Queues {
         self.retries.delivered.iter().map(|(place, _)| *place)
     }
 
-    /// Returns the events to send, with their queues. The store omits the pages for which its answer had no room.
+    /// Takes the store's answer to a load, and returns the events to send. The store omits the pages for which its answer
+    /// had no room, and their keys wait again.
     pub fn on_loaded(&mut self, pages: Vec<ParkedPage>) -> Vec<(QueueId, RetryId, ParkedEvent)> {
         let mut pages: HashMap<_, _> = pages.into_iter().map(|page| (page.first, page)).collect();
         let mut events = Vec::new();
@@ -81,25 +102,27 @@ impl Queues {
             let Some((id, key)) = self.owner(retry) else { continue };
             let Some(StoredPage { first, .. }) = self.page(&key) else { continue };
             let page = pages.remove(&first);
-            // Its first event is gone, but there may be others.
-            let is_stale = page.as_ref().is_some_and(|it| it.events.is_empty());
-            // An earlier event may have been rejected meanwhile.
-            let is_next = |it: &ParkedPage| {
-                it.events.first().is_some_and(|it| it.place <= self.first_held(id))
-            };
-            if let Some(page) = page.filter(is_next) {
-                events.extend(
-                    self.accept_page(id, retry, page).into_iter().map(|it| (id, retry, it)),
-                );
+            // An empty page means that its first event was deleted from the store, although the key may have others.
+            let is_stale = page.as_ref().is_some_and(|page| page.events.is_empty());
+
+            // The page must not overtake an earlier event that was rejected and held during the load.
+            if let Some(page) = page
+                && page.events.first().is_some_and(|event| event.place <= self.first_held(id))
+            {
+                let accepted = self.accept_page(id, retry, page);
+                events.extend(accepted.into_iter().map(|event| (id, retry, event)));
                 self.transition(id, key.group, KeyState::Sending(retry));
                 continue;
             }
+
+            // The page is not sent, so it remains the key's next one.
             self.update_stored(id, |key| key.next_stored = first);
             if is_stale {
                 self.transition(id, key.group, KeyState::Stale);
             }
             self.advance_retry(retry);
         }
+
         let bytes: usize = events.iter().map(|(.., loaded)| loaded.event.tuple.size()).sum();
         if let Some(average) = bytes.checked_div(events.len()) {
             self.recent_event_size = average;
@@ -107,21 +130,28 @@ impl Queues {
         events
     }
 
-    /// Cuts a page before the first event that must wait for a held or unrouted one, and returns the rest.
+    /// Records a page as loaded, and returns its events up to the first one that must wait. An event must wait for an
+    /// earlier one of its key that is held or has no route.
     fn accept_page(&mut self, id: QueueId, retry: RetryId, page: ParkedPage) -> Vec<ParkedEvent> {
         let ParkedPage { first, mut events, next } = page;
         let first = events.first().map_or(first, |it| it.place);
-        let limit = self.first_unrouted(id).map_or(Place::MAX, |it| it.max(first));
-        let count = events.partition_point(|it| it.place <= limit.min(self.first_held(id)));
-        let seen = events.len() as u32 + u32::from(next.is_some());
+        // The first event is kept even behind an unrouted one. Parking then finds out that it must wait, and records why.
+        let unrouted_limit =
+            self.first_unrouted(id).map_or(Place::MAX, |unrouted| unrouted.max(first));
+        let limit = unrouted_limit.min(self.first_held(id));
+        let count = events.partition_point(|event| event.place <= limit);
+
+        let page_len = events.len() as u32;
         self.update_stored(id, |key| {
-            // The store is right if an operator has added or deleted rows.
-            key.stored = if next.is_some() { key.stored.max(seen) } else { seen };
-            key.next_stored = events.get(count).map(|it| it.place).or(next).unwrap_or(Place::MAX);
+            // An operator may have added or deleted rows, so the count is corrected. A further page has at least one event.
+            key.stored = if next.is_some() { key.stored.max(page_len + 1) } else { page_len };
+            let first_cut_off = events.get(count).map(|event| event.place);
+            key.next_stored = first_cut_off.or(next).unwrap_or(Place::MAX);
         });
+
         events.truncate(count);
         let page = StoredPage { first, last: events.last().map_or(first, |it| it.place) };
-        let costs = events.iter().map(|it| self.capacity.event_cost(it.event.tuple.size()));
+        let costs = events.iter().map(|parked| self.capacity.event_cost(parked.event.tuple.size()));
         let cost_per_event = costs.sum::<usize>().checked_div(count).unwrap_or(0);
 
         let record = self.retry_mut(retry);
@@ -142,6 +172,7 @@ impl Queues {
         events
     }
 
+    /// Ends the retries of a failed load as if the store had omitted every page, and makes their groups back off.
     pub fn on_load_failed(&mut self, now: Instant) {
         for retry in self.retries.loading.iter().filter_map(|id| self.retries.all.get(id)) {
             self.groups.get_mut(retry.group).back_off(now);
@@ -149,17 +180,21 @@ impl Queues {
         self.on_loaded(Vec::new());
     }
 
-    /// A retried event was delivered, dropped or dead-lettered.
+    /// Records that an event was delivered, dropped or dead-lettered. Does nothing unless it belongs to a retry.
     pub fn on_settled(&mut self, origin: Origin, place: Place) {
         let Some(retry) = origin.retry() else { return };
         let group = self.retry_mut(retry).group;
         self.groups.get_mut(group).on_success();
-        self.budgets.failing.refill(2.0);
-        if let Some((id, key @ BlockedKey { state: KeyState::Sending(_), .. })) = self.owner(retry)
+        self.budgets.failing.refill(RETRY_TOKENS_PER_SUCCESS);
+
+        // A success resets the key's own backoff, unless another event of the page has failed.
+        if let Some((id, key)) = self.owner(retry)
+            && matches!(key.state, KeyState::Sending(_))
             && key.backoff != KeyBackoff::default()
         {
             self.set_state(id, key.group, key.state, KeyBackoff::default());
         }
+
         if let Origin::Stored { .. } = origin {
             self.retry_mut(retry).unremoved += 1;
             self.retries.delivered.push((place, Some(retry)));
@@ -167,7 +202,8 @@ impl Queues {
         self.end_attempt(retry);
     }
 
-    /// A retried event has left its sink undelivered. The caller must hold it again unless it is stored.
+    /// Records that an event has left its sink undelivered, if it belongs to a retry. A stored event will be loaded again,
+    /// but the caller must hold any other event again.
     pub fn on_recalled(&mut self, origin: Origin, place: Place) {
         let Some(retry) = origin.retry() else { return };
         if let Some((id, key)) = self.owner(retry) {
@@ -177,7 +213,7 @@ impl Queues {
         self.end_attempt(retry);
     }
 
-    /// The first failure in a page determines what its key waits for.
+    /// Records the rejection of an event in a page. The page's first failure determines the key's new group and backoff.
     pub fn on_stored_rejected(&mut self, retry: RetryId, place: Place, cause: Cause, now: Instant) {
         let backoff = self.backoff(&cause, now);
         let group = self.groups.record_failure(cause, now);
@@ -187,17 +223,18 @@ impl Queues {
         self.on_recalled(Origin::Stored { retry }, place);
     }
 
+    /// Whether any delivered rows are still in the store.
     pub fn has_pending_removal(&self) -> bool {
         !(self.retries.removing.is_empty() && self.retries.delivered.is_empty())
     }
 
-    /// Whether so many keys idle that the removal should not wait for the next sweep. A removal has the fixed cost of a commit, so
-    /// one for every acknowledgement would keep the database busy throughout a catch-up.
+    /// Whether so many keys idle that the removal should not wait for the next tick. A removal has the fixed cost of a commit, so
+    /// one for every acknowledgement would keep the database busy for as long as parked events are delivered.
     pub fn is_removal_urgent(&self) -> bool {
         self.retries.finished_pages * RETRIES_PER_FINISHED_PAGE >= self.retries.all.len()
     }
 
-    /// The rows to remove, unless a removal is pending.
+    /// Starts a removal and returns its rows. Returns `None` if there are none, or if a removal is already pending.
     pub fn begin_removal(&mut self) -> Option<Vec<Place>> {
         if !self.retries.removing.is_empty() || self.retries.delivered.is_empty() {
             return None;
@@ -208,23 +245,28 @@ impl Queues {
         Some(places)
     }
 
-    /// The store has deleted `deleted` rows, and kept the others as dead letters. Returns the held events that may follow.
+    /// Completes a removal, in which the store has deleted `deleted` rows and kept the others as dead letters. Returns the
+    /// held events that may now be sent, in commit order.
     pub fn on_removed(&mut self, deleted: usize) -> Vec<(RetryId, HeldEvent)> {
         let rows = std::mem::take(&mut self.retries.removing);
-        let before = self.store.events();
+        let events_before = self.store.events();
         self.store.dead += (rows.len() - deleted) as u64;
+
         let mut released = Vec::new();
-        let mut advanced = Vec::new();
+        let mut advanced_keys = Vec::new();
         for retry in rows.into_iter().filter_map(|(_, retry)| retry) {
             self.retry_mut(retry).unremoved -= 1;
             if let Some((id, _)) = self.owner(retry) {
                 self.update_stored(id, |key| key.stored -= 1);
-                advanced.push(id);
+                advanced_keys.push(id);
             }
             released.extend(self.advance_retry(retry));
         }
-        self.store.bytes = self.store.bytes.checked_div(before).unwrap_or(0) * self.store.events();
-        self.wake_successors(&advanced);
+
+        // The sizes of the deleted rows are unknown, so they are assumed to be average.
+        let average_row_bytes = self.store.bytes.checked_div(events_before).unwrap_or(0);
+        self.store.bytes = average_row_bytes * self.store.events();
+        self.wake_successors(&advanced_keys);
         released.sort_by_key(|(_, event)| event.number);
         released
     }
@@ -244,6 +286,7 @@ impl Queues {
         events.into_iter().map(|event| (retry, event)).collect()
     }
 
+    /// Registers a new retry that starts with `in_flight` events.
     pub(super) fn add_retry(
         &mut self,
         queue: QueueId,
@@ -251,14 +294,14 @@ impl Queues {
         kind: RetryKind,
         in_flight: usize,
     ) -> RetryId {
-        let Retries { all, last, .. } = &mut self.retries;
-        last.0 = last.0.wrapping_add(1);
+        let Retries { all, last: last_id, .. } = &mut self.retries;
+        last_id.0 = last_id.0.wrapping_add(1);
         all.insert(
-            *last,
+            *last_id,
             KeyRetry { queue, group, kind, in_flight, cost_per_event: 0, unremoved: 0 },
         );
         self.groups.get_mut(group).retries += 1;
-        *last
+        *last_id
     }
 
     /// The key whose state refers to this retry. There is none for held events, or once the key is stale.
@@ -267,6 +310,7 @@ impl Queues {
         self.keys.get(&id).filter(|key| key.retry() == Some(retry)).map(|key| (id, *key))
     }
 
+    /// The page that this key is retrying, if any.
     pub(super) fn page(&self, key: &BlockedKey) -> Option<StoredPage> {
         let RetryKind::Stored(page) = self.retries.all.get(&key.retry()?)?.kind else {
             return None;
@@ -278,11 +322,13 @@ impl Queues {
         self.retries.all.get_mut(&retry).expect("a retry outlives its events")
     }
 
+    /// Records that one event of a retry has left its sink, whatever the outcome, and frees its part of the load capacity.
     fn end_attempt(&mut self, retry: RetryId) {
         let record = self.retry_mut(retry);
         record.in_flight -= 1;
-        let KeyRetry { group, cost_per_event, in_flight, unremoved, .. } = *record;
-        if in_flight == 0 && unremoved > 0 {
+        let KeyRetry { group, cost_per_event, in_flight, unremoved: awaiting_removal, .. } =
+            *record;
+        if in_flight == 0 && awaiting_removal > 0 {
             self.retries.finished_pages += 1;
         }
         self.groups.get_mut(group).loaded_cost -= cost_per_event;
@@ -294,29 +340,32 @@ impl Queues {
         self.advance_retry(retry);
     }
 
-    /// Makes the transition that follows the last outcome or removal. Only a removal can release held events.
+    /// Moves a retry and its key to their next state, once none of its events is in flight. Returns the held events that
+    /// this releases, which can happen only after a removal.
     fn advance_retry(&mut self, retry: RetryId) -> Vec<(RetryId, HeldEvent)> {
-        let KeyRetry { group, in_flight: 0, unremoved, .. } = *self.retry_mut(retry) else {
+        let KeyRetry { group, in_flight, unremoved: awaiting_removal, .. } = *self.retry_mut(retry);
+        if in_flight > 0 {
             return Vec::new();
-        };
+        }
         let owner = self.owner(retry);
-        if unremoved == 0 {
+        if awaiting_removal == 0 {
             self.retries.all.remove(&retry);
             self.groups.get_mut(group).retries -= 1;
         }
+
         let Some((id, key)) = owner else { return Vec::new() };
-        if unremoved > 0 {
+        let was_page_delivered =
+            key.state == KeyState::Removing(retry) && key.backoff == KeyBackoff::default();
+        if awaiting_removal > 0 {
             self.transition(id, key.group, KeyState::Removing(retry));
         } else if key.next_page().is_none() {
             return self.release_held(id, key.group);
-        } else if (key.state, key.backoff) == (KeyState::Removing(retry), KeyBackoff::default())
-            && !self.groups.get_mut(key.group).has_recovered()
-        {
-            // Its page was delivered, so the failures of other keys must not delay the next.
+        } else if was_page_delivered && !self.groups.get_mut(key.group).has_recovered() {
+            // This key works, so the failures of other keys in its group must not delay its next page.
             self.transition(id, key.group, KeyState::Due);
         } else {
             self.transition(id, key.group, KeyState::Waiting);
-            // A key whose page was not loaded keeps its turn. Any other goes behind the keys that have been waiting.
+            // The key is now last in its list. If its page was not loaded, it moves to the front, and so keeps its turn.
             if key.state == KeyState::Loading(retry) {
                 self.groups.get_mut(key.group).waiting.list(key.backoff).rotate_right(1);
             }

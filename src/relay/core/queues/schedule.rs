@@ -1,7 +1,14 @@
-//! Chooses the keys to retry: `Waiting` or `Due` to `Loading`, or to unblocked if all their events are held.
+//! Chooses which blocked keys to retry. Parking calls [`Queues::begin_retries`], and carries out the resulting batch.
 //!
-//! A key of a failing group *probes* its destination. Once the group has recovered, each of its keys takes a *turn* of one page, as far as
-//! the [capacity](super::capacity) allows. The pages of one step are read in one load, and only one load is pending at a time.
+//! A chosen key with stored events has its next *page* of them read. One that has only held events is unblocked, and those
+//! are sent. The pages of one batch are read in one store job, a *load*, and only one load is pending at a time.
+//!
+//! A *group* is the keys that wait for one destination for the same reason. A key is retried in one of four ways:
+//!
+//! - It is *due*, for example at an operator's request, and skips every backoff.
+//! - Its group is failing, and it *probes* the destination for all of the group's keys.
+//! - Its group has recovered, and it takes a *turn* of one page, as far as the [capacity](super::capacity) allows.
+//! - Its own backoff has ended, in a group whose keys can fail independently of each other.
 
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet, VecDeque};
@@ -20,24 +27,28 @@ use crate::relay::core::budget::RetryBudget;
 const MAX_EVENTS_PER_LOAD: usize = 1000;
 /// One load serves up to this many keys of recovered groups, and separately up to this many keys of failing groups.
 const MAX_KEYS_PER_LOAD: usize = 100;
-/// The most keys of one list that a step passes over.
+/// The search of a list for keys that can be retried stops after passing over this many that cannot.
 const MAX_DEFERRED: usize = 1000;
-/// The most retries in flight of a sink's groups that have not recovered, and of one such group.
+/// No further probes start while a sink's failing groups have this many retries running.
 pub const MAX_PROBES: usize = 32;
+/// No key is retried by its own backoff while its group has this many retries running.
 const MAX_PROBES_PER_GROUP: usize = 16;
-/// With more groups, destinations probably contain IDs, so that their probes are retries of single keys too.
+/// With more groups than this, destinations probably contain IDs, so that each group has a single key. Probes are then
+/// subject to the same budget as the retries of single keys.
 const MANY_GROUPS: usize = 100;
 
-/// For the retries that keys get by their own backoff. Each can cost a query and a write.
+/// Limits the rate of the retries that keys get by their own backoff, because each can cost a query and a write.
 #[derive(Debug)]
 pub(super) struct Budgets {
+    /// The budget for keys whose event is not known to be invalid.
     pub(super) failing: RetryBudget,
-    /// A rejection can also cost Kafka's producer.
+    /// The budget for invalid events is smaller, because each rejection can force the Kafka sink to replace its producer.
     invalid: RetryBudget,
 }
 
 impl Default for Budgets {
     fn default() -> Self {
+        // The arguments are the sustained interval between retries, and the largest burst.
         Self {
             failing: RetryBudget::new(Duration::from_millis(200), 20),
             invalid: RetryBudget::new(Duration::from_secs(30), 10),
@@ -49,31 +60,35 @@ impl Default for Budgets {
 #[derive(Clone, Copy)]
 enum Candidates {
     Due,
-    /// Any waiting keys of a group.
+    /// Any waiting keys of a group, preferably those that have not failed themselves.
     Any(GroupId),
-    /// Those that have failed themselves, regardless of their backoff.
+    /// The keys of a group that have failed themselves, regardless of their backoff.
     Failed(GroupId),
-    /// Those whose own backoff has ended.
+    /// The keys of a group whose own backoff has ended by this time.
     Expired(GroupId, Instant),
 }
 
+/// The retries that one call of [`Queues::begin_retries`] has started.
 #[derive(Debug, Default)]
 pub struct RetryBatch {
-    /// In commit order, so that an unrouted event is back in its queue before later events of its key look for it.
+    /// The held events to send. They are in commit order, so that an event that still has no route blocks its key again
+    /// before the later events of that key are sent.
     pub held: Vec<(RetryId, HeldEvent)>,
-    /// Where each page to load starts, and the most events of each.
+    /// The place at which each page to load starts.
     pub pages: Vec<Place>,
+    /// The most events to read for each page.
     pub page_size: usize,
     /// How many of the pages belong to recovered groups.
     turns: usize,
+    /// The planned size and memory cost of a turn.
     plan: PagePlan,
 }
 
 enum KeyReadiness {
     Ready,
-    /// Other keys may go first.
+    /// The key must wait for earlier events of its own, so other keys may go first.
     Deferred,
-    /// It keeps its turn until the store has answered, or fewer events are in flight.
+    /// The key keeps its place in line until the store has answered, or fewer events are in flight.
     Busy,
 }
 
@@ -89,47 +104,63 @@ impl Queues {
         let plan =
             self.capacity.plan_pages(recovered_keys, self.recent_event_size, MAX_EVENTS_PER_LOAD);
         let mut batch = RetryBatch { plan, ..RetryBatch::default() };
+
         self.begin_listed(Candidates::Due, usize::MAX, &mut batch);
         let mut only_probes = batch.pages.is_empty();
-        let mut probes = HashMap::<_, usize>::new();
-        for group in self.groups.all.values().filter(|it| it.retries > 0 && !it.has_recovered()) {
-            *probes.entry(group.cause.sink).or_default() += group.retries;
+
+        let mut probes_by_sink = HashMap::<_, usize>::new();
+        for group in self.groups.all.values() {
+            if group.retries > 0 && !group.has_recovered() {
+                *probes_by_sink.entry(group.cause.sink).or_default() += group.retries;
+            }
         }
-        let ready = self.groups.all.iter().filter(|(_, it)| it.may_retry(now));
+
+        // Groups that have failed repeatedly go last. Otherwise the group with the oldest turn goes first, then the one whose
+        // backoff ended first, and then the newest.
+        let ready = self.groups.all.iter().filter(|(_, group)| group.may_retry(now));
         let mut ready: Vec<_> = ready
-            .map(|(id, it)| (it.failures > 1, it.last_turn, it.retry_at, Reverse(*id)))
+            .map(|(id, group)| {
+                let has_failed_repeatedly = group.failures > 1;
+                (has_failed_repeatedly, group.last_turn, group.retry_at, Reverse(*id))
+            })
             .collect();
         ready.sort_unstable();
+
         let has_many_groups = self.groups.all.len() > MANY_GROUPS;
         for (.., Reverse(id)) in ready {
             let group = self.groups.get_mut(id);
-            let before = batch.pages.len();
+            let pages_before = batch.pages.len();
             let allowance = group.allowance(now);
             let untried = group.waiting.untried();
-            let probes = probes.entry(group.cause.sink).or_default();
+            let probes_of_sink = probes_by_sink.entry(group.cause.sink).or_default();
             if group.has_recovered() {
-                // Keys that have failed go first. While the others take turns, there would never be room behind them.
+                // Keys that have failed themselves go first, because the turns of the untried ones would never leave room for
+                // them. Each uses up one of the early retries that the group's successes have earned.
                 let for_failed_keys = allowance.saturating_sub(untried);
                 let started =
                     self.begin_listed(Candidates::Failed(id), for_failed_keys, &mut batch);
-                let early = &mut self.groups.get_mut(id).early;
-                *early = early.saturating_sub(started);
+                let early_retries = &mut self.groups.get_mut(id).early;
+                *early_retries = early_retries.saturating_sub(started);
                 self.begin_listed(Candidates::Any(id), untried, &mut batch);
-                only_probes &= batch.pages.len() == before;
-            } else if *probes < MAX_PROBES {
+                if batch.pages.len() != pages_before {
+                    only_probes = false;
+                }
+            } else if *probes_of_sink < MAX_PROBES {
                 let needs_token = has_many_groups && group.keys_fail_independently();
                 if !needs_token || self.budgets.failing.has_token(now) {
                     let started = self.begin_listed(Candidates::Any(id), allowance, &mut batch);
-                    *probes += started;
+                    *probes_of_sink += started;
                     if needs_token && started > 0 {
                         self.budgets.failing.take(now);
                     }
                 }
             }
-            while *probes < MAX_PROBES && self.begin_expired(id, now, &mut batch) {
-                *probes += 1;
+            while *probes_of_sink < MAX_PROBES && self.begin_expired(id, now, &mut batch) {
+                *probes_of_sink += 1;
             }
         }
+
+        // A probe is likely to fail, so one event is enough.
         batch.page_size = if only_probes { 1 } else { self.page_size(&batch) };
         batch.held.sort_by_key(|(_, event)| event.number);
         batch
@@ -137,7 +168,8 @@ impl Queues {
 
     /// The most events of each page in this batch, which must have a page. A load takes at most half of the free capacity.
     fn page_size(&self, batch: &RetryBatch) -> usize {
-        let room = self.capacity.room(0, self.retries.loaded_cost);
+        let group_cost = 0; // The batch as a whole is limited like a group that has nothing loaded.
+        let room = self.capacity.room(group_cost, self.retries.loaded_cost);
         let events_that_fit = room / self.capacity.event_cost(self.recent_event_size);
         let events_per_page = events_that_fit.min(MAX_EVENTS_PER_LOAD) / batch.pages.len();
         events_per_page.clamp(1, batch.plan.events)
@@ -149,11 +181,12 @@ impl Queues {
             return false;
         };
         let room = self.capacity.room(group.loaded_cost, self.retries.loaded_cost);
-        // Turns can fill every load of a long catch-up, so probes do not compete with them.
+        // Turns can fill every load for a long time, so probes have a limit of their own.
         if !group.has_recovered() {
             let pages_of_failing_groups = batch.pages.len() - batch.turns;
             return room > 0 && pages_of_failing_groups < MAX_KEYS_PER_LOAD;
         }
+        // The first turn waits until there is room for many, so that one query serves many keys.
         if batch.turns == 0 {
             return room > batch.plan.refill_threshold;
         }
@@ -164,10 +197,15 @@ impl Queues {
     /// Makes the waiting keys of the selected groups due, which no budget limits.
     pub fn retry_groups(&mut self, is_selected: impl Fn(&Cause) -> bool) {
         let mut due = Vec::new();
-        for (id, group) in self.groups.all.iter_mut().filter(|(_, it)| is_selected(&it.cause)) {
-            due.extend(std::mem::take(&mut group.waiting).iter().map(|key| (*key, *id)));
+        for (group_id, group) in &mut self.groups.all {
+            if is_selected(&group.cause) {
+                let waiting = std::mem::take(&mut group.waiting);
+                due.extend(waiting.iter().map(|id| (*id, *group_id)));
+            }
         }
-        due.into_iter().for_each(|(id, group)| self.transition(id, group, KeyState::Due));
+        for (id, group) in due {
+            self.transition(id, group, KeyState::Due);
+        }
     }
 
     /// Makes the selected waiting keys due.
@@ -176,15 +214,16 @@ impl Queues {
             .groups
             .all
             .iter()
-            .flat_map(|(group, it)| it.waiting.iter().map(|id| (*id, *group)));
+            .flat_map(|(group_id, group)| group.waiting.iter().map(|id| (*id, *group_id)));
         let (ids, groups): (Vec<_>, Vec<_>) = waiting.filter(|(id, _)| is_selected(*id)).unzip();
         self.unlist(&ids);
-        ids.into_iter()
-            .zip(groups)
-            .for_each(|(id, group)| self.transition(id, group, KeyState::Due));
+        for (id, group) in ids.into_iter().zip(groups) {
+            self.transition(id, group, KeyState::Due);
+        }
     }
 
-    /// Retries the keys that may have waited for unrouted events of the `advanced` queues.
+    /// Takes queues that have lost events. If one holds a key's events without a route, that key's queues for the sinks may
+    /// have been waiting behind it, and become due.
     pub(super) fn wake_successors(&mut self, advanced: &[QueueId]) {
         let unrouted: HashSet<_> = advanced.iter().filter(|id| id.sink.is_none()).collect();
         if !unrouted.is_empty() {
@@ -192,15 +231,23 @@ impl Queues {
         }
     }
 
-    /// Starts one key whose own backoff has ended, within the budget.
+    /// Starts the retry of one key whose own backoff has ended, if the budget allows. Returns whether it did.
     fn begin_expired(&mut self, id: GroupId, now: Instant, batch: &mut RetryBatch) -> bool {
         let group = self.groups.get_mut(id);
-        group.retries_each_key()
+        let may_retry = group.retries_each_key()
             && group.retries < MAX_PROBES_PER_GROUP
             && !sabotage::active(Fault::ShareBackoff)
-            && self.budget(id).has_token(now)
-            && self.begin_listed(Candidates::Expired(id, now), 1, batch) > 0
-            && self.budget(id).take(now)
+            && self.budget(id).has_token(now);
+        if !may_retry {
+            return false;
+        }
+
+        let max_keys = 1;
+        let started = self.begin_listed(Candidates::Expired(id, now), max_keys, batch);
+        if started == 0 {
+            return false;
+        }
+        self.budget(id).take(now)
     }
 
     fn budget(&mut self, id: GroupId) -> &mut RetryBudget {
@@ -208,47 +255,51 @@ impl Queues {
         if self.groups.get_mut(id).cause.failure.is_of_event() { invalid } else { failing }
     }
 
-    /// Starts up to `allowance` keys, and returns their number.
+    /// Starts the retries of up to `max_keys` of the candidates, and returns how many it started.
     fn begin_listed(
         &mut self,
-        from: Candidates,
-        allowance: usize,
+        candidates: Candidates,
+        max_keys: usize,
         batch: &mut RetryBatch,
     ) -> usize {
         let mut started = 0;
-        let mut deferred = Vec::new();
-        while started < allowance
-            && deferred.len() < MAX_DEFERRED
-            && let Some(id) = self.pop(from)
+        let mut passed_over = Vec::new();
+        while started < max_keys
+            && passed_over.len() < MAX_DEFERRED
+            && let Some(id) = self.pop(candidates)
         {
             match self.readiness(id, batch) {
                 KeyReadiness::Ready => {
                     self.begin_retry(id, batch);
                     started += 1;
                 }
-                KeyReadiness::Busy if !matches!(from, Candidates::Due) => {
+                // Due keys belong to different groups, so a busy one does not hold up the others.
+                KeyReadiness::Busy if !matches!(candidates, Candidates::Due) => {
                     self.list_of(id).push_front(id);
                     break;
                 }
-                KeyReadiness::Busy | KeyReadiness::Deferred => deferred.push(id),
+                KeyReadiness::Busy | KeyReadiness::Deferred => passed_over.push(id),
             }
         }
-        deferred.into_iter().for_each(|id| self.list_of(id).push_back(id));
+        for id in passed_over {
+            self.list_of(id).push_back(id);
+        }
         started
     }
 
-    fn pop(&mut self, from: Candidates) -> Option<QueueId> {
-        let due = |id: &QueueId| self.keys.get(id).map_or(0, |it| it.backoff.due);
-        match from {
+    fn pop(&mut self, candidates: Candidates) -> Option<QueueId> {
+        let due_time = |id: &QueueId| self.keys.get(id).map_or(0, |key| key.backoff.due);
+        match candidates {
             Candidates::Due => self.due.pop_front(),
             Candidates::Any(id) => {
                 let group = self.groups.get_mut(id);
-                group.waiting.pop(!group.has_recovered(), due)
+                let is_probe = !group.has_recovered();
+                group.waiting.pop(is_probe, due_time)
             }
-            Candidates::Failed(id) => self.groups.get_mut(id).waiting.pop_failed(due),
+            Candidates::Failed(id) => self.groups.get_mut(id).waiting.pop_failed(due_time),
             Candidates::Expired(id, now) => {
                 let now = self.ticks(now);
-                self.groups.get_mut(id).waiting.pop_due(now, due)
+                self.groups.get_mut(id).waiting.pop_due(now, due_time)
             }
         }
     }
@@ -263,8 +314,10 @@ impl Queues {
 
     fn readiness(&self, id: QueueId, batch: &RetryBatch) -> KeyReadiness {
         let is_busy = match self.keys.get(&id).and_then(super::BlockedKey::next_page) {
+            // The key has only held events, which cannot be sent while they are being written.
             None => self.held.get(&id).is_some_and(|it| it.writing > 0),
-            // An earlier event may still arrive, or must be stored first.
+            // An earlier event may exist: the source is still redelivering stored events after a restart, a held event must be
+            // stored first, or the key's table has unread rows.
             Some(first)
                 if !self.replay.is_complete()
                     || self.first_held(id) < first
@@ -280,13 +333,18 @@ impl Queues {
         if is_busy { KeyReadiness::Busy } else { KeyReadiness::Ready }
     }
 
+    /// Adds the key's next page to the batch, or its held events if it has nothing stored.
     fn begin_retry(&mut self, id: QueueId, batch: &mut RetryBatch) {
         let Some(key) = self.keys.get(&id).copied() else { return };
         let Some(first) = key.next_page() else {
-            return batch.held.extend(self.release_held(id, key.group));
+            batch.held.extend(self.release_held(id, key.group));
+            return;
         };
+
+        // Where this page ends and the next one starts is unknown until the store answers.
         let page = RetryKind::Stored(StoredPage { first, last: first });
-        let retry = self.add_retry(id, key.group, page, 0);
+        let in_flight = 0;
+        let retry = self.add_retry(id, key.group, page, in_flight);
         self.update_stored(id, |key| key.next_stored = Place::MAX);
         self.transition(id, key.group, KeyState::Loading(retry));
         self.retries.loading.push(retry);

@@ -1,4 +1,8 @@
-//! The keys whose first event waits for a schema refresh.
+//! Finds and releases the keys in a *schema wait*, on behalf of parking.
+//!
+//! An event that matches no loaded schema blocks its key until the schemas are refreshed from the registry. Blocked keys are
+//! grouped by the *cause* of their wait, and these groups have a special error code. A refresh is usually quick, so the events
+//! stay in memory instead of being parked.
 
 use std::time::Duration;
 
@@ -6,10 +10,10 @@ use tokio::time::Instant;
 
 use super::{Cause, HeldEvent, HeldEvents, QueueId, Queues, RetryId};
 
-/// The error code of such an event.
+/// The error code that identifies a schema wait.
 pub const SCHEMA_REFRESH: &str = "schema_refresh";
 
-/// After this long, as behind the refreshes of hundreds of subjects, the events are stored like others.
+/// Events that have waited this long are parked like any others. That can happen if hundreds of subjects need a refresh.
 const MAX_IN_MEMORY: Duration = Duration::from_secs(30);
 
 impl Cause {
@@ -19,12 +23,13 @@ impl Cause {
 }
 
 impl Queues {
-    /// Whether such a key has all its events in memory.
+    /// Whether any key is in a schema wait with all its events in memory.
     pub fn has_schema_wait(&self) -> bool {
         !self.schema_waits().is_empty()
     }
 
-    /// Returns the events of the keys that have none in the store, in commit order. The other keys become due.
+    /// Ends every schema wait. Keys with all their events in memory are unblocked, and those events are returned in commit
+    /// order for a retry. The other keys are scheduled for a retry without backoff.
     pub fn end_schema_waits(&mut self) -> Vec<(RetryId, HeldEvent)> {
         let ids = self.schema_waits();
         let mut released = Vec::new();
@@ -38,18 +43,21 @@ impl Queues {
         released
     }
 
+    /// Whether this key's `held` events are exempt from parking, because it is in a recent schema wait and has nothing stored.
     pub(super) fn stays_for_schemas(&self, id: QueueId, held: &HeldEvents, now: Instant) -> bool {
-        let key = self.keys.get(&id).filter(|it| it.stored == 0);
-        key.and_then(|it| self.groups.cause(it.group)).is_some_and(Cause::is_schema_wait)
-            && held.events.front().is_some_and(|it| now < it.since + MAX_IN_MEMORY)
+        let Some(key) = self.keys.get(&id) else { return false };
+        key.stored == 0
+            && self.groups.cause(key.group).is_some_and(Cause::is_schema_wait)
+            && held.events.front().is_some_and(|first| now < first.since + MAX_IN_MEMORY)
     }
 
+    /// The keys in a schema wait that have no events stored or being written.
     fn schema_waits(&self) -> Vec<QueueId> {
-        let groups = self.groups.all.values().filter(|it| it.cause.is_schema_wait());
+        let groups = self.groups.all.values().filter(|group| group.cause.is_schema_wait());
         let is_in_memory = |id: &QueueId| {
-            self.keys.get(id).is_some_and(|it| it.stored == 0)
-                && self.held.get(id).is_some_and(|it| it.writing == 0)
+            self.keys.get(id).is_some_and(|key| key.stored == 0)
+                && self.held.get(id).is_some_and(|held| held.writing == 0)
         };
-        groups.flat_map(|it| it.waiting.iter().copied()).filter(is_in_memory).collect()
+        groups.flat_map(|group| group.waiting.iter().copied()).filter(is_in_memory).collect()
     }
 }

@@ -1,4 +1,12 @@
 //! Decides which held events are written to the store, and tracks how full it is.
+//!
+//! Parking calls [`Queues::begin_write`], and reports the store's answer. Only one write is pending at a time.
+//!
+//! - A write is *required* if stored events could never be retried without it. It is made even if the store is full.
+//! - A queue is *halted* if one of its events must stay in memory and hold back the position, as under `refused: halt`.
+//! - The *allowance* is how many bytes may be parked for unavailable destinations. It is `u64::MAX` except around an outage.
+//! - The *replay* is the start of a session, while the source redelivers events that are already stored.
+//! - A *catch-up* delivers parked events after their destination has recovered. Newer events may fill only part of the store then.
 
 use std::time::Duration;
 
@@ -14,22 +22,24 @@ use crate::relay::parked::{Fate, ParkedTotals};
 
 /// Most failures end within this time, so an event is held for this long before it is written.
 const PARKING_DELAY: Duration = Duration::from_secs(10);
+/// How long to wait after a failed write before the next one.
 const FAILED_WRITE_DELAY: Duration = Duration::from_secs(2);
-/// The slot can deliver a row before queries see it, so a missing row is looked up again.
+/// An oversized event is stored as a reference to its outbox row. If that row is missing, the write is repeated after this
+/// time, because the slot can deliver a row before queries see it.
 const MISSING_ROW_DELAY: Duration = Duration::from_secs(10);
-/// One event may exceed the bytes.
+/// The size limit of one write. Its last event may exceed the limit on bytes.
 const MAX_WRITE: ParkedTotals = ParkedTotals { events: 1000, bytes: 8 << 20 };
 
 /// Which held events to write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flush {
-    /// Those that have waited for the parking delay.
+    /// Writes dead letters, and the queues whose first event has waited for [`PARKING_DELAY`].
     Overdue,
-    /// The window is filling up.
+    /// Writes events without that delay, usually because the window is filling up.
     All,
-    /// All, even beyond the [`CatchUpLimit`], because a restart repeats everything after an event that stays in memory.
+    /// Writes all events, even beyond the [`CatchUpLimit`], because a restart repeats everything after one that stays in memory.
     ForStop,
-    /// All, and copies of halted events, so that an operator's request finds them.
+    /// Writes all events, and copies of halted ones, so that an operator's request finds them.
     ForRequest,
 }
 
@@ -37,20 +47,23 @@ pub enum Flush {
 pub(super) enum WriteMode {
     /// Moves the events to the store, which settles them.
     Park,
-    /// The same for this many events of a halted queue, which would otherwise deadlock.
+    /// Parks this many leading events of a halted queue, because they and the key's stored events would otherwise wait for each other.
     ParkHalted(usize),
-    /// A halted queue stays in memory.
+    /// Writes copies of a halted queue's events, which stay in memory and unsettled.
     Copy,
 }
 
+/// The usage of the store, and the state of the writes to it.
 #[derive(Debug, Default)]
 pub struct StoreWrites {
     pub(super) limits: ParkedTotals,
-    /// The stored events of all keys.
+    /// How many events all blocked keys have in the store.
     pub(super) parked: u64,
+    /// How many dead letters the store has, which count towards its limits too.
     pub(super) dead: u64,
-    /// An estimate between two reads of the store.
+    /// The size of all stored events. It is an estimate between two reads of the store.
     pub(super) bytes: u64,
+    /// The queues in the pending write. It is empty if no write is pending.
     pub(super) writing: Vec<(QueueId, WriteMode)>,
     /// The failure of the last write, and the time of the next attempt.
     pub(super) failure: Option<(Failure, Instant)>,
@@ -66,13 +79,13 @@ impl StoreWrites {
         self.events() >= self.limits.events || self.bytes >= self.limits.bytes
     }
 
-    /// Takes the store's own counts, because an operator may have deleted dead letters.
-    pub fn set_usage(&mut self, dead: u64, bytes: u64) {
-        self.dead = dead;
+    /// Replaces the estimates with the store's own counts, because an operator may have deleted dead letters.
+    pub fn set_usage(&mut self, dead_events: u64, bytes: u64) {
+        self.dead = dead_events;
         self.bytes = bytes;
     }
 
-    /// A full store gets only required writes, which may exceed its limits.
+    /// The most that the next write may contain. A full store gets only required writes, which may exceed its limits.
     fn write_limit(&self) -> ParkedTotals {
         if self.is_full() {
             return MAX_WRITE;
@@ -105,8 +118,8 @@ struct PlannedWrite {
 }
 
 impl Queues {
-    /// The events to write now, each with its fate in the store. Those of unavailable destinations may cost
-    /// `allowance` bytes, unless their write is required.
+    /// Starts a write, and returns its events, each with its queue and the state that it will have in the store. The events
+    /// of unavailable destinations may cost `allowance` bytes, unless their write is required.
     pub fn begin_write(
         &mut self,
         flush: Flush,
@@ -119,11 +132,14 @@ impl Queues {
         if is_delayed || !self.store.writing.is_empty() {
             return Vec::new();
         }
+
+        // Decide which queues to write, and how.
         let plan = |(id, held): (&QueueId, &HeldEvents)| {
             let first = held.events.front()?;
+            // Tests can shorten the delay. It must stay below their longest backoff, so it gets a third of that.
             let is_overdue = now - first.since >= PARKING_DELAY.min(sabotage::max_wait() / 3);
             let required = self.required_write(*id, held, flush, is_overdue);
-            let is_metered = required.is_none()
+            let uses_allowance = required.is_none()
                 && !held.is_halted()
                 && allowance < u64::MAX
                 && self.awaits_recovery(*id);
@@ -132,7 +148,7 @@ impl Queues {
                 && first.fate == Fate::Parked
                 && self.only_awaits_catch_up(*id);
             let is_withheld =
-                is_metered && allowance == 0 || self.stays_for_schemas(*id, held, now);
+                (uses_allowance && allowance == 0) || self.stays_for_schemas(*id, held, now);
             let mode = match required {
                 Some(mode) => mode,
                 None if self.store.is_full() => return None,
@@ -142,22 +158,26 @@ impl Queues {
                 first_number: first.number,
                 id: *id,
                 mode,
-                is_metered,
+                is_metered: uses_allowance,
                 is_catch_up_write,
             })
         };
         let mut planned: Vec<_> = self.writable(now).filter_map(plan).collect();
         planned.sort_unstable_by_key(|write| (write.first_number, write.id));
 
+        // Take events from the front of each of these queues, until a limit is reached.
         let limit = self.store.write_limit();
         let mut events = 0;
         let mut bytes = 0;
-        for PlannedWrite { id, mode, is_metered, is_catch_up_write, .. } in planned {
+        for PlannedWrite { id, mode, is_metered: uses_allowance, is_catch_up_write, .. } in planned
+        {
             let Some(held) = self.held.get_mut(&id) else { continue };
             let mut count = held.events.len();
-            if let WriteMode::ParkHalted(first) = mode {
-                count = first;
-                held.events.range_mut(..count).for_each(|event| event.fate = Fate::Parked);
+            if let WriteMode::ParkHalted(leading_events) = mode {
+                count = leading_events;
+                for event in held.events.range_mut(..count) {
+                    event.fate = Fate::Parked;
+                }
             }
             for event in held.events.range(..count) {
                 if events >= limit.events || bytes >= limit.bytes {
@@ -170,8 +190,8 @@ impl Queues {
                     self.catch_up.on_limit_reached();
                     break;
                 }
-                // Later events must not take the allowance that a large one waits for.
-                if is_metered {
+                // An event that does not fit still uses up the allowance, so that smaller, later events cannot starve it.
+                if uses_allowance {
                     allowance = allowance.saturating_sub(parking_cost(&event.event));
                     if allowance == 0 {
                         break;
@@ -180,24 +200,31 @@ impl Queues {
                 events += 1;
                 bytes += size;
                 held.writing += 1;
-                // Its row may be gone, and later events must not be stored without it.
+                // The store can take an oversized event only if its outbox row exists, and later events must not be stored without it.
                 if event.is_partial {
                     break;
                 }
             }
-            self.store.writing.extend((held.writing > 0).then_some((id, mode)));
+            if held.writing > 0 {
+                self.store.writing.push((id, mode));
+            }
         }
+
         let mut batch = Vec::new();
         for (id, mode) in &self.store.writing {
-            let events = self.held.get(id).into_iter().flat_map(|it| it.events.range(..it.writing));
-            let fate = (*mode == WriteMode::Copy).then_some(Fate::Halted);
-            batch.extend(events.map(|event| (*id, event, fate.unwrap_or(event.fate))));
+            let Some(held) = self.held.get(id) else { continue };
+            for event in held.events.range(..held.writing) {
+                let state = if *mode == WriteMode::Copy { Fate::Halted } else { event.fate };
+                batch.push((*id, event, state));
+            }
         }
         batch
     }
 
-    /// A write without which stored events could never be retried. They wait for two things: earlier held events of their
-    /// key, and the end of the replay, which any held event can stall by filling the window or holding back a table read.
+    /// Returns how to write this queue, if a write is required.
+    ///
+    /// Stored events are retried only after the earlier held events of their key are stored too, and after the replay has
+    /// ended. Any held event can stall the replay, by filling the window or by keeping the source from reading a table further.
     fn required_write(
         &self,
         id: QueueId,
@@ -205,20 +232,24 @@ impl Queues {
         flush: Flush,
         is_overdue: bool,
     ) -> Option<WriteMode> {
-        let next_page = self.keys.get(&id).and_then(BlockedKey::next_page);
-        let earlier = held.events.partition_point(|event| Some(event.place) < next_page);
+        let next_stored = self.keys.get(&id).and_then(BlockedKey::next_page);
+        let earlier_events = match next_stored {
+            Some(stored_place) => held.events.partition_point(|event| event.place < stored_place),
+            None => 0,
+        };
         let is_replaying = !self.replay.is_complete();
         if held.is_halted() {
-            let stalls_replay = is_replaying && is_overdue && next_page.is_some();
-            let count = if stalls_replay { held.events.len() } else { earlier };
+            let stalls_replay = is_replaying && is_overdue && next_stored.is_some();
+            let count = if stalls_replay { held.events.len() } else { earlier_events };
             return (count > 0).then_some(WriteMode::ParkHalted(count));
         }
         let stalls_replay =
             is_replaying && (is_overdue || matches!(flush, Flush::All | Flush::ForStop));
-        (earlier > 0 || stalls_replay).then_some(WriteMode::Park)
+        (earlier_events > 0 || stalls_replay).then_some(WriteMode::Park)
     }
 
-    /// A write that lets the position advance, or shows events to an operator.
+    /// Returns how to write this queue if `flush` selects it, so that the position can advance or an operator can see its
+    /// events. `is_withheld` keeps the events in memory, because the allowance is used up or they wait for a schema refresh.
     fn optional_write(
         &self,
         held: &HeldEvents,
@@ -238,11 +269,12 @@ impl Queues {
         (is_wanted && !is_withheld).then_some(WriteMode::Park)
     }
 
-    /// The store has all events of the write but the `missing` ones. Returns the numbers and the size of those that this settles.
+    /// Completes a write, of which the store has taken all events but the `missing` ones. Returns the sequence numbers of
+    /// the events that this settles, and their total size in bytes.
     pub fn on_written(&mut self, missing: &[Place], now: Instant) -> (Vec<u64>, u64) {
         self.store.failure = None;
         let mut settled = Vec::new();
-        let before = self.store.bytes;
+        let bytes_before = self.store.bytes;
         for (id, mode) in std::mem::take(&mut self.store.writing) {
             let Some(mut held) = self.held.remove(&id) else { continue };
             let is_written = |event: &&HeldEvent| !missing.contains(&event.place);
@@ -258,26 +290,31 @@ impl Queues {
             if mode != WriteMode::Copy {
                 held.next_write = (moved < held.writing).then_some(now + MISSING_ROW_DELAY);
             }
+
             for event in held.events.drain(..moved) {
                 settled.push(event.number);
                 self.keep_stored_row(event.number);
                 self.count_stored(id, &event);
             }
             held.end_write();
-            self.held.extend((!held.events.is_empty()).then_some((id, held)));
+            if !held.events.is_empty() {
+                self.held.insert(id, held);
+            }
         }
-        (settled, self.store.bytes - before)
+        (settled, self.store.bytes - bytes_before)
     }
 
+    /// Updates the counters for an event that has moved from memory to the store.
     fn count_stored(&mut self, id: QueueId, event: &HeldEvent) {
         self.held_count -= 1;
         self.store.bytes += event.event.tuple.size() as u64;
         if event.fate == Fate::Dead {
-            return self.store.dead += 1;
+            self.store.dead += 1;
+            return;
         }
         self.update_stored(id, |key| {
             key.stored += 1;
-            // The store runs that load after this write, so its answer covers the event.
+            // If the key's events are being loaded, the store does that after this write, and its answer accounts for the event.
             if !matches!(key.state, KeyState::Loading(_)) {
                 key.next_stored = key.next_stored.min(event.place);
             }
@@ -293,22 +330,26 @@ impl Queues {
 
     /// Whether [`Flush::ForStop`] would write more.
     pub fn has_unwritten(&self, allowance: u64, now: Instant) -> bool {
-        let is_capped =
-            allowance < u64::MAX && self.held().any(|it| parking_cost(&it.event) >= allowance);
-        let stays = |(id, held): (&QueueId, &HeldEvents)| {
+        let exceeds_allowance =
+            allowance < u64::MAX && self.held().any(|held| parking_cost(&held.event) >= allowance);
+        let stays_in_memory = |(id, held): (&QueueId, &HeldEvents)| {
             held.is_halted()
-                || is_capped && self.awaits_recovery(*id)
+                || (exceeds_allowance && self.awaits_recovery(*id))
                 || self.stays_for_schemas(*id, held, now)
         };
-        self.store.failure.is_none() && !self.store.is_full() && !self.writable(now).all(stays)
+        let store_accepts_events = self.store.failure.is_none() && !self.store.is_full();
+        store_accepts_events && !self.writable(now).all(stays_in_memory)
     }
 
+    /// The queues whose held events may be written now, as far as their own state is concerned.
     fn writable(&self, now: Instant) -> impl Iterator<Item = (&QueueId, &HeldEvents)> {
         self.held.iter().filter(move |(id, held)| {
-            held.next_write <= Some(now) && self.keys.get(id).is_none_or(BlockedKey::accepts_writes)
+            let is_delayed = held.next_write.is_some_and(|at| now < at);
+            !is_delayed && self.keys.get(id).is_none_or(BlockedKey::accepts_writes)
         })
     }
 
+    /// Whether any held event waits to be sent to a dead-letter destination.
     pub fn holds_letters(&self) -> bool {
         self.held.values().any(is_letter)
     }
@@ -325,11 +366,12 @@ impl Queues {
     fn awaits_recovery(&self, id: QueueId) -> bool {
         let cause = self.group_of(id).and_then(|group| self.groups.cause(group));
         !self.held.get(&id).is_some_and(is_letter)
-            && cause.is_some_and(|it| it.sink.is_some() && it.failure.is_unavailability())
+            && cause.is_some_and(|cause| cause.sink.is_some() && cause.failure.is_unavailability())
     }
 }
 
-/// A dead letter has a queue of its own.
+/// Whether this queue waits for a dead-letter destination. Each dead letter has its own queue, so the first event decides.
 fn is_letter(held: &HeldEvents) -> bool {
-    held.events.front().and_then(|it| it.refusal.as_ref()?.letter()).is_some()
+    let rejection = held.events.front().and_then(|event| event.refusal.as_ref());
+    rejection.is_some_and(|rejection| rejection.letter().is_some())
 }

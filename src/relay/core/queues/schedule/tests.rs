@@ -1,4 +1,8 @@
-//! How keys and destinations share the loads of a catch-up.
+//! Tests that keys and destinations are served fairly, and within the memory limits, during a catch-up.
+//!
+//! A *catch-up* delivers parked events after an outage. A *load* reads one *page* of events for each of several keys, and a
+//! *removal* deletes the delivered rows. A destination first gets a single event as a *probe*, and has recovered once that
+//! is delivered.
 
 use std::sync::Arc;
 
@@ -16,7 +20,7 @@ const WINDOW_EVENTS: usize = 15_000;
 const WINDOW_BYTES: usize = 16 << 20;
 const EVENTS_PER_KEY: u32 = 100_000;
 
-/// Each key's events were committed in a transaction of their own, whose LSN is the key.
+/// The place of a key's event. Each key's events were committed in a transaction of their own, whose LSN is the key.
 fn place(key: u64, ordinal: u32) -> Place {
     Place { commit_lsn: Lsn::new(key), ordinal }
 }
@@ -52,6 +56,15 @@ struct CatchUp {
     row: Tuple,
 }
 
+/// What an outage has left in the store. Key `n` goes to destination `n % destinations`.
+#[derive(Clone, Copy)]
+struct Backlog {
+    keys: u64,
+    destinations: u64,
+    /// This many of the keys were attempted, and so have a backoff of their own.
+    failed_keys: u64,
+}
+
 struct LoadedEvent {
     key: u64,
     retry: RetryId,
@@ -59,8 +72,8 @@ struct LoadedEvent {
 }
 
 impl CatchUp {
-    /// Key `n` goes to destination `n % destinations`. The first `failed_keys` were attempted, and so have a backoff of their own.
-    fn new(keys: u64, destinations: u64, failed_keys: u64) -> Self {
+    /// Starts a session that finds this backlog in the store.
+    fn new(Backlog { keys, destinations, failed_keys }: Backlog) -> Self {
         let sink = Some(SinkIndex(0));
         let stored_queue = |key: u64| {
             let cause = Cause {
@@ -78,18 +91,20 @@ impl CatchUp {
         let now = Instant::now();
         let capacity = LoadCapacity::for_window(WINDOW_EVENTS, WINDOW_BYTES);
         let mut queues = Queues::new(ParkedTotals::default(), capacity, now);
-        queues.reconcile((0..keys).map(stored_queue).collect(), |_| false, now);
+        let is_skipped = |_: &HeldEvent| false;
+        queues.reconcile((0..keys).map(stored_queue).collect(), is_skipped, now);
         Self { queues, now, row: Tuple::from_values([]) }
     }
 
     /// Like [`new`](Self::new), but each destination has accepted its probe.
-    fn recovered(keys: u64, destinations: u64, failed_keys: u64) -> Self {
-        let mut catch_up = Self::new(keys, destinations, failed_keys);
+    fn recovered(backlog: Backlog) -> Self {
+        let mut catch_up = Self::new(backlog);
         let probes = catch_up.deliver_one_load();
-        assert_eq!(probes.len() as u64, destinations, "one key probes each destination");
+        assert_eq!(probes.len() as u64, backlog.destinations, "one key probes each destination");
         catch_up
     }
 
+    /// Starts the retries that are due, answers their load with full pages, and returns the events to send.
     fn load(&mut self) -> Vec<LoadedEvent> {
         let batch = self.queues.begin_retries(self.now);
         let read_page = |first: &Place| {
@@ -124,7 +139,7 @@ impl CatchUp {
         self.queues.on_removed(delivered.len());
     }
 
-    /// Returns the keys that the load served.
+    /// Loads, delivers and removes one batch of pages, and returns their keys.
     fn deliver_one_load(&mut self) -> Vec<u64> {
         let events = self.load();
         self.deliver_and_remove(&events);
@@ -139,10 +154,11 @@ fn keys_of(events: &[LoadedEvent]) -> Vec<u64> {
     keys
 }
 
+/// A round has just enough loads for one page per key. The number of keys must be a multiple of `MAX_KEYS_PER_LOAD`.
 #[track_caller]
-fn assert_every_key_is_served_once_per_round(destinations: u64, failed_keys: u64) {
-    let mut catch_up = CatchUp::recovered(600, destinations, failed_keys);
-    let every_key: Vec<u64> = (0..600).collect();
+fn assert_every_key_is_served_once_per_round(backlog: Backlog) {
+    let mut catch_up = CatchUp::recovered(backlog);
+    let every_key: Vec<u64> = (0..backlog.keys).collect();
     for _round in 0..2 {
         let mut served_keys = Vec::new();
         for _ in 0..every_key.len() / MAX_KEYS_PER_LOAD {
@@ -155,34 +171,49 @@ fn assert_every_key_is_served_once_per_round(destinations: u64, failed_keys: u64
 
 #[test]
 fn keys_take_turns() {
-    assert_every_key_is_served_once_per_round(1, 0);
+    assert_every_key_is_served_once_per_round(Backlog {
+        keys: 600,
+        destinations: 1,
+        failed_keys: 0,
+    });
 }
 
 #[test]
 fn keys_that_failed_during_the_outage_get_their_turns_too() {
-    assert_every_key_is_served_once_per_round(1, 10);
+    assert_every_key_is_served_once_per_round(Backlog {
+        keys: 600,
+        destinations: 1,
+        failed_keys: 10,
+    });
 }
 
 #[test]
 fn destinations_take_turns() {
-    assert_every_key_is_served_once_per_round(3, 0);
+    assert_every_key_is_served_once_per_round(Backlog {
+        keys: 600,
+        destinations: 3,
+        failed_keys: 0,
+    });
 }
 
 #[test]
 fn up_to_400_keys_are_active_at_once() {
     for keys in [5, 100, 400] {
-        let loaded = CatchUp::recovered(keys, 1, 0).load_until_full();
+        let loaded =
+            CatchUp::recovered(Backlog { keys, destinations: 1, failed_keys: 0 }).load_until_full();
         assert_eq!(keys_of(&loaded).len() as u64, keys);
     }
 }
 
 #[test]
 fn a_slow_destination_leaves_room_for_one_that_recovers_later() {
-    let mut catch_up = CatchUp::new(2000, 2, 0);
+    let mut catch_up = CatchUp::new(Backlog { keys: 2000, destinations: 2, failed_keys: 0 });
     let probes = catch_up.load();
+    // The first destination recovers and loads all that it may, but delivers none of it.
     catch_up.deliver_and_remove(&probes[..1]);
     let of_slow_destination = catch_up.load_until_full();
 
+    // The second then gets half of the remaining capacity, which is about half as much as the first has.
     catch_up.deliver_and_remove(&probes[1..]);
     let of_later_destination = catch_up.load_until_full();
     assert!(of_later_destination.iter().all(|event| event.key % 2 == probes[1].key % 2));
@@ -191,26 +222,30 @@ fn a_slow_destination_leaves_room_for_one_that_recovers_later() {
 
 #[test]
 fn many_destinations_together_leave_half_of_the_window_free() {
-    let loaded = CatchUp::recovered(3000, 30, 0).load_until_full();
+    let loaded = CatchUp::recovered(Backlog { keys: 3000, destinations: 30, failed_keys: 0 })
+        .load_until_full();
     assert!((WINDOW_EVENTS / 4..WINDOW_EVENTS / 2).contains(&loaded.len()), "{}", loaded.len());
 }
 
 #[test]
 fn large_events_are_limited_by_their_size_and_spread_over_the_keys() {
     let event_size = 100_000;
-    let mut catch_up = CatchUp::new(1000, 1, 0);
+    let mut catch_up = CatchUp::new(Backlog { keys: 1000, destinations: 1, failed_keys: 0 });
     catch_up.row = Tuple::from_values([Value::Text(&vec![b'x'; event_size])]);
+    // The probe shows the scheduler how large the events are.
     catch_up.deliver_one_load();
 
     let loaded = catch_up.load_until_full();
     assert!((WINDOW_BYTES / 4..WINDOW_BYTES).contains(&(loaded.len() * event_size)));
+    // Each page has a single event.
     assert_eq!(keys_of(&loaded).len(), loaded.len());
 }
 
 #[test]
 fn a_removal_becomes_urgent_only_when_enough_keys_idle() {
+    // A key idles from the delivery of its page until the removal. A sixteenth of the keys, rounded up, is enough.
     for (keys, idle_keys) in [(5, 1), (100, 7)] {
-        let mut catch_up = CatchUp::recovered(keys, 1, 0);
+        let mut catch_up = CatchUp::recovered(Backlog { keys, destinations: 1, failed_keys: 0 });
         let loaded = catch_up.load_until_full();
         let pages = loaded.chunk_by(|event, next| event.key == next.key);
         for event in pages.take(idle_keys).flatten() {
