@@ -1,4 +1,5 @@
-//! Small building blocks that every other module may use.
+//! This folder has the small building blocks that every other module may use: errors, units, time, backoff, the
+//! memory window, metrics, safe terminal and shell output, and fault injection. It uses no other folder of the crate.
 
 pub mod lsn;
 pub mod timestamp;

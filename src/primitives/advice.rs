@@ -1,5 +1,7 @@
-//! Advice for an operator, and our own commands as a fix names them. The commands include the configuration file, so that
-//! they work as printed.
+//! Helps checks and error messages tell an operator what to do.
+//!
+//! An [`Advice`] pairs a problem with its fix. The constants are the `pgoutbox` subcommands that a fix can name. They
+//! are displayed with the process's configuration file, so that they work as printed.
 
 use std::fmt;
 use std::path::Path;
@@ -25,7 +27,8 @@ pub const STATUS: OwnCommand = OwnCommand("status");
 pub const TRACE: OwnCommand = OwnCommand("trace");
 pub const WAIT: OwnCommand = OwnCommand("wait");
 
-/// A process has at most one configuration file, which a reload cannot change.
+/// The shell-quoted `-c FILE` option that follows each displayed subcommand. It is set only once, because a process has
+/// at most one configuration file, and a reload keeps its path.
 static FILE_OPTION: OnceLock<String> = OnceLock::new();
 
 /// What is wrong, and what an operator can do about it.
@@ -42,17 +45,18 @@ impl Advice {
     }
 }
 
-/// Displayed as `pgoutbox SUBCOMMAND -c FILE`.
+/// A `pgoutbox` subcommand that a message recommends. It is displayed as `pgoutbox SUBCOMMAND -c FILE`, or without the
+/// option if no configuration file is set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OwnCommand(&'static str);
 
-/// Only the first call has an effect.
+/// Sets the configuration file that every displayed subcommand names. Only the first call has an effect.
 pub fn set_config_file(file: &Path) {
     FILE_OPTION.get_or_init(|| shell::command(["-c", &file.to_string_lossy()]));
 }
 
 impl OwnCommand {
-    /// The command line with these arguments, quoted for a shell.
+    /// Returns the command line followed by `arguments`, which are quoted for a shell.
     pub fn with<W: AsRef<str>>(self, arguments: impl IntoIterator<Item = W>) -> String {
         match shell::command(arguments).as_str() {
             "" => self.to_string(),
@@ -64,6 +68,9 @@ impl OwnCommand {
 impl fmt::Display for OwnCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "pgoutbox {}", self.0)?;
-        FILE_OPTION.get().map_or(Ok(()), |option| write!(f, " {option}"))
+        if let Some(option) = FILE_OPTION.get() {
+            write!(f, " {option}")?;
+        }
+        Ok(())
     }
 }

@@ -1,4 +1,4 @@
-//! Pauses before another try (pure, but for the jitter).
+//! Computes the exponential backoff between retries, with or without jitter. The caller counts the retries and waits.
 
 use std::time::Duration;
 
@@ -6,29 +6,36 @@ use rand::Rng;
 
 use super::sabotage;
 
-/// How long pauses are: doubled after each try that failed.
+/// Limits the exponent, so that the shift that computes the factor cannot overflow.
+const MAX_DOUBLINGS: u32 = 16;
+
+/// An exponential backoff, whose delay doubles with each retry until it reaches a maximum.
 #[derive(Clone, Copy, Debug)]
 pub struct Pauses {
-    /// The first one.
+    /// The delay before the first retry.
     pub first: Duration,
-    /// None is longer.
+    /// The upper limit of every delay.
     pub longest: Duration,
 }
 
 impl Pauses {
-    /// The pause after `tries` failed ones before this one.
-    pub fn whole(self, tries: u32) -> Duration {
-        self.first.saturating_mul(1 << tries.min(16)).min(self.longest).min(sabotage::max_wait())
+    /// Returns the delay before the next retry, without jitter. `earlier_retries` is 0 for the first retry.
+    pub fn whole(self, earlier_retries: u32) -> Duration {
+        let factor = 1 << earlier_retries.min(MAX_DOUBLINGS);
+        let delay = self.first.saturating_mul(factor).min(self.longest);
+        // A test build can shorten all waits. A release has no such limit.
+        delay.min(sabotage::max_wait())
     }
 
-    /// The same with jitter, since what failed together must not all come back at one moment.
-    pub fn after(self, tries: u32) -> Duration {
-        self.jittered(tries, &mut rand::rng())
+    /// Returns a random delay between 50% and 100% of [`Self::delay`], so that operations that failed together are not all
+    /// retried at the same moment.
+    pub fn after(self, earlier_retries: u32) -> Duration {
+        self.jittered(earlier_retries, &mut rand::rng())
     }
 
-    /// The same with jitter from `rng`.
-    pub fn jittered(self, tries: u32, rng: &mut impl Rng) -> Duration {
-        self.whole(tries).mul_f64(rng.random_range(0.5..1.0))
+    /// Like [`Self::jittered_delay`], but takes the jitter from `rng`, which deterministic code can seed.
+    pub fn jittered(self, earlier_retries: u32, rng: &mut impl Rng) -> Duration {
+        self.whole(earlier_retries).mul_f64(rng.random_range(0.5..1.0))
     }
 }
 
@@ -38,12 +45,17 @@ mod tests {
 
     #[test]
     fn pauses_double_up_to_the_longest_with_jitter_below() {
-        let pauses = Pauses { first: Duration::from_millis(250), longest: Duration::from_secs(2) };
-        for (tries, most) in [(0, 250), (1, 500), (2, 1000), (9, 2000), (u32::MAX, 2000)] {
-            let most = Duration::from_millis(most);
-            let pause = pauses.after(tries);
-            assert_eq!(pauses.whole(tries), most);
-            assert!(most / 2 <= pause && pause < most, "{tries}: {pause:?}");
+        let backoff = Pauses { first: Duration::from_millis(250), longest: Duration::from_secs(2) };
+        for (earlier_retries, full_delay) in
+            [(0, 250), (1, 500), (2, 1000), (9, 2000), (u32::MAX, 2000)]
+        {
+            let full_delay = Duration::from_millis(full_delay);
+            let jittered = backoff.after(earlier_retries);
+            assert_eq!(backoff.whole(earlier_retries), full_delay);
+            assert!(
+                full_delay / 2 <= jittered && jittered < full_delay,
+                "{earlier_retries}: {jittered:?}"
+            );
         }
     }
 }

@@ -1,41 +1,47 @@
-//! Binding keys of topic exchanges (RabbitMQ's "Topic exchange"): words between dots, `*` for one
-//! word, `#` for any number of them.
+//! Matches routing keys against binding keys as a RabbitMQ topic exchange does, so that configuration checks can tell
+//! whether a message would reach a queue.
+//!
+//! Both keys consist of words that are separated by dots. In a binding key, `*` matches exactly one word, and `#`
+//! matches zero or more.
 
-/// Whether a message with `routing_key` goes by a binding with `pattern`.
+/// Returns whether the binding key `pattern` matches `routing_key`.
 pub fn matches(pattern: &str, routing_key: &str) -> bool {
     let pattern = words(pattern);
     let words = words(routing_key);
-    let mut at = 0;
-    let mut word = 0;
-    // Where to go on if what follows the last `#` does not fit: it takes a word more.
-    let mut retry = None;
+    let mut pattern_index = 0;
+    let mut word_index = 0;
+    // The values of the two indexes just after the latest `#` and the words that it has consumed.
+    let mut backtrack = None;
+
     loop {
-        match (pattern.get(at), words.get(word)) {
+        match (pattern.get(pattern_index), words.get(word_index)) {
             (None, None) => return true,
             (Some(&"#"), _) => {
-                at += 1;
-                retry = Some((at, word));
+                pattern_index += 1;
+                backtrack = Some((pattern_index, word_index));
                 continue;
             }
             (Some(expected), Some(found)) if *expected == "*" || expected == found => {
-                at += 1;
-                word += 1;
+                pattern_index += 1;
+                word_index += 1;
                 continue;
             }
             _ => {}
         }
-        match retry {
-            Some((after, taken)) if taken < words.len() => {
-                retry = Some((after, taken + 1));
-                at = after;
-                word = taken + 1;
+
+        // The words do not match. Let the latest `#` consume one more word, and continue from there.
+        match backtrack {
+            Some((after_wildcard, consumed_words)) if consumed_words < words.len() => {
+                backtrack = Some((after_wildcard, consumed_words + 1));
+                pattern_index = after_wildcard;
+                word_index = consumed_words + 1;
             }
             _ => return false,
         }
     }
 }
 
-/// The empty key has no word at all.
+/// Splits a key at its dots. The empty key has no words, rather than one empty word.
 fn words(key: &str) -> Vec<&str> {
     if key.is_empty() { Vec::new() } else { key.split('.').collect() }
 }
@@ -82,13 +88,15 @@ mod tests {
         assert!(!matches(&pattern, &"a.".repeat(120)));
     }
 
-    /// The rule as the manual has it, tried in every way.
-    fn slowly(pattern: &[&str], words: &[&str]) -> bool {
+    /// A slow reference implementation, which tries every possible number of words for each `#`.
+    fn reference_matches(pattern: &[&str], words: &[&str]) -> bool {
         match (pattern.split_first(), words.split_first()) {
             (None, None) => true,
-            (Some((&"#", rest)), _) => (0..=words.len()).any(|taken| slowly(rest, &words[taken..])),
+            (Some((&"#", rest)), _) => {
+                (0..=words.len()).any(|taken| reference_matches(rest, &words[taken..]))
+            }
             (Some((first, rest)), Some((word, words))) => {
-                (*first == "*" || first == word) && slowly(rest, words)
+                (*first == "*" || first == word) && reference_matches(rest, words)
             }
             _ => false,
         }
@@ -96,11 +104,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_the_rule_tried_in_every_way(
+        fn matching_agrees_with_the_reference_implementation(
             pattern in prop::collection::vec(prop::sample::select(vec!["a", "b", "*", "#"]), 0..6),
             key in prop::collection::vec(prop::sample::select(vec!["a", "b"]), 0..7),
         ) {
-            let expected = slowly(&pattern, &key);
+            let expected = reference_matches(&pattern, &key);
             prop_assert_eq!(matches(&pattern.join("."), &key.join(".")), expected);
         }
     }

@@ -1,4 +1,5 @@
-//! A moment on both of the process's clocks.
+//! Pairs the monotonic clock with the wall clock. State machines take the pair as an argument instead of reading a clock
+//! themselves, so that tests control the time.
 
 use std::ops::Add;
 use std::time::Duration;
@@ -7,11 +8,12 @@ use tokio::time::Instant;
 
 use super::timestamp::Timestamp;
 
+/// One point in time on both clocks: the current time, or a deadline that was computed from it.
 #[derive(Clone, Copy, Debug)]
 pub struct Now {
-    /// For timeouts.
+    /// The monotonic time, which is used for timeouts.
     pub instant: Instant,
-    /// For timestamps that are stored or shown.
+    /// The wall-clock time, which is used for timestamps that are stored or shown.
     pub wall: Timestamp,
 }
 
@@ -20,7 +22,8 @@ impl Now {
         Self { instant: Instant::now(), wall: Timestamp::now() }
     }
 
-    /// Either clock suffices: the monotonic one stops while the host is suspended, and the other can be set back.
+    /// Returns whether either clock has reached `deadline`. One clock alone could miss it: the monotonic clock stops while
+    /// the host is suspended, and the wall clock can be set back.
     pub fn has_reached(self, deadline: Self) -> bool {
         self.instant >= deadline.instant || self.wall >= deadline.wall
     }

@@ -1,8 +1,8 @@
-//! Failures sorted by their consequences, not by where they arose.
+//! Defines the common error type, which classifies errors by their consequences rather than by their origin.
 //!
-//! Every module has its own errors. Where the relay must decide whether to retry, halt or exit, they become
-//! a [`Failure`]: one sentence that names the thing, a fix that can be typed, and a [`Class`] that says what
-//! the relay does.
+//! Every module has its own errors. Where the relay must decide whether to retry, halt or exit, they become a
+//! [`Failure`]. It has a message that names the affected object, an optional fix for the operator, and a
+//! [`FailureClass`] that determines how the relay reacts.
 
 mod delivery;
 
@@ -13,19 +13,20 @@ use std::sync::Arc;
 use self::delivery::Classification;
 pub use self::delivery::{BEHIND, FailureKind, FailureScope};
 
+/// Determines how the relay reacts to a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Class {
-    /// Goes away by itself: retried with jittered backoff, order kept.
+    /// The failure ends without intervention. The relay retries with jittered backoff, and preserves the order of events.
     Transient,
-    /// An operator must fix something outside (a topic, a grant, a password): the relay exits at start,
-    /// halts while running, and continues by itself once it is fixed.
+    /// An operator must fix something outside the relay, such as a topic, a grant or a password. At startup, the relay
+    /// exits. If it is already running, it halts, and resumes automatically after the fix.
     Fixable,
-    /// Retrying cannot help (slot lost, other system): the relay exits at start and halts while
-    /// running, and names the fix.
+    /// The failure is permanent, so retrying cannot help: the slot is lost, for example, or the server belongs to another
+    /// cluster. The relay prints the fix, and exits at startup or halts if it is already running.
     Definite,
     /// One event can never be delivered.
     Poison,
-    /// The configuration is wrong: exit code 2.
+    /// The configuration is invalid. The process exits with code 2.
     Configuration,
 }
 
@@ -35,7 +36,7 @@ pub enum Class {
 /// its own.
 #[derive(Clone, Debug)]
 pub struct Failure {
-    // Failures are rare, and what could hold one (a result, a report) is not.
+    // The fields are boxed to keep results and delivery reports small: those are frequent, and rarely hold a failure.
     parts: Box<Parts>,
 }
 
@@ -43,8 +44,10 @@ pub struct Failure {
 struct Parts {
     class: Class,
     message: String,
+    /// A machine-readable error code. See [`Failure::code`].
     code: Option<String>,
     fix: Option<String>,
+    /// What a sink knows about a failed delivery, such as whether the event or its destination is at fault.
     delivery: Classification,
     source: Option<Arc<dyn Error + Send + Sync>>,
 }
@@ -59,7 +62,7 @@ pub const CLASSES: [(Class, &str); 5] = [
 ];
 
 impl Failure {
-    /// A failure of `class`; `message` is a lower-case fragment that names the thing in backticks.
+    /// Creates a failure. By convention, `message` starts in lowercase, and names the affected object in backticks.
     pub fn new(class: Class, message: impl Into<String>) -> Self {
         let message = message.into();
         Self {
@@ -90,28 +93,28 @@ impl Failure {
         Self::new(Class::Configuration, message)
     }
 
-    /// The same, with what was being done in front of the message.
+    /// Prefixes the message with the operation that failed, as in `OPERATION: MESSAGE`.
     #[must_use]
-    pub fn while_doing(mut self, doing: &str) -> Self {
-        self.parts.message = format!("{doing}: {}", self.parts.message);
+    pub fn while_doing(mut self, operation: &str) -> Self {
+        self.parts.message = format!("{operation}: {}", self.parts.message);
         self
     }
 
-    /// What the operator can type.
+    /// Sets the fix: the instruction or command with which an operator can resolve the failure.
     #[must_use]
     pub fn fix(mut self, fix: impl Into<String>) -> Self {
         self.parts.fix = Some(fix.into());
         self
     }
 
-    /// The peer's own code: a SQLSTATE (`55006`) or a broker's error name.
+    /// Sets the error code: a SQLSTATE such as `55006`, a broker's error name, or one of the relay's own codes.
     #[must_use]
     pub fn code(mut self, code: impl Into<String>) -> Self {
         self.parts.code = Some(code.into());
         self
     }
 
-    /// The error behind it.
+    /// Sets the underlying error, which is displayed after the message.
     #[must_use]
     pub fn cause(mut self, cause: impl Error + Send + Sync + 'static) -> Self {
         self.parts.source = Some(Arc::new(cause));
@@ -122,12 +125,12 @@ impl Failure {
         self.parts.class
     }
 
-    /// The peer's own code, if it gave one.
+    /// Returns the error code, if one was set.
     pub fn peer_code(&self) -> Option<&str> {
         self.parts.code.as_deref()
     }
 
-    /// What the operator can type, if that is known.
+    /// Returns the fix for the operator, if one was set.
     pub fn known_fix(&self) -> Option<&str> {
         self.parts.fix.as_deref()
     }

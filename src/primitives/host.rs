@@ -1,6 +1,7 @@
-//! The machine that the process runs on.
+//! Identifies the machine that the process runs on.
 
-/// The host name, which in Kubernetes is the pod's name. It does not come from `/proc/sys`, which systemd can hide.
+/// Returns the host name, which in Kubernetes is the pod's name. It comes from `uname`, because systemd can hide
+/// `/proc/sys`.
 pub fn name() -> String {
     let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
     if name.is_empty() { "localhost".to_owned() } else { name }

@@ -1,25 +1,27 @@
-//! Keeps what repeats itself from flooding the log (pure: the time is an argument).
+//! Limits the rate of a recurring log message, so that it cannot flood the log. The caller supplies the time and writes
+//! the log lines.
 
 use std::num::NonZeroU64;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Admits one line of a kind every so often, and counts those that it holds back.
+/// The rate limit of one log message. It admits one line per interval, and counts the lines that it suppresses.
 #[derive(Clone, Copy, Debug)]
 pub struct LogLimit {
     every: Duration,
     last: Option<Instant>,
+    /// The number of lines that were suppressed since the last admitted one.
     held_back: u64,
 }
 
 impl LogLimit {
-    pub const fn new(every: Duration) -> Self {
-        Self { every, last: None, held_back: 0 }
+    pub const fn new(interval: Duration) -> Self {
+        Self { every: interval, last: None, held_back: 0 }
     }
 
-    /// How many lines were held back since the last one, if this one may be written now; `None` holds
-    /// it back as well.
+    /// Decides whether a line may be logged now. If so, returns the number of lines suppressed since the previous one.
+    /// Otherwise it counts this line as suppressed, and returns `None`.
     pub fn admit(&mut self, now: Instant) -> Option<u64> {
         if self.is_early(now) {
             self.held_back += 1;
@@ -29,12 +31,15 @@ impl LogLimit {
         Some(std::mem::take(&mut self.held_back))
     }
 
-    /// How many lines were held back, once it is time for one that says so: for what may not be
-    /// followed by another line of its kind.
+    /// Returns and resets the number of suppressed lines, if there are any and the interval has passed. The caller logs it
+    /// as a summary, which starts a new interval. Without this, the number would be lost if the message never recurred.
     pub fn rest(&mut self, now: Instant) -> Option<NonZeroU64> {
-        let rest = NonZeroU64::new(self.held_back).filter(|_| !self.is_early(now))?;
+        let suppressed = NonZeroU64::new(self.held_back)?;
+        if self.is_early(now) {
+            return None;
+        }
         self.admit(now);
-        Some(rest)
+        Some(suppressed)
     }
 
     fn is_early(&self, now: Instant) -> bool {
@@ -66,7 +71,7 @@ mod tests {
         assert_eq!(admitted, 1);
         assert_eq!(limit.rest(now + EVERY / 2), None);
         assert_eq!(limit.rest(now + EVERY).map(NonZeroU64::get), Some(999));
-        // That was a line, too.
+        // The summary has started a new interval.
         assert_eq!(limit.admit(now + EVERY), None);
     }
 }

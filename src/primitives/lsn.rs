@@ -1,4 +1,4 @@
-//! Positions in PostgreSQL's write-ahead log, in PostgreSQL's own notation.
+//! Defines the log sequence number (LSN), which is parsed, displayed and serialized in PostgreSQL's own notation.
 
 use std::fmt;
 use std::str::FromStr;
@@ -12,10 +12,10 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 pub struct Lsn(u64);
 
 impl Lsn {
-    /// `0/0`, PostgreSQL's "invalid" position: before everything.
+    /// `0/0` is PostgreSQL's invalid LSN, and sorts before all others.
     pub const ZERO: Self = Self(0);
 
-    /// From bytes since the beginning of the WAL.
+    /// Creates the LSN that is `bytes` after the beginning of the WAL.
     pub const fn new(bytes: u64) -> Self {
         Self(bytes)
     }
@@ -24,12 +24,12 @@ impl Lsn {
         self.0
     }
 
-    /// Bytes from `earlier` to `self`; zero if `earlier` is not earlier.
+    /// Returns the number of bytes from `earlier` to `self`, or zero if `earlier` is in fact later.
     pub const fn bytes_since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
 
-    /// The position `bytes` further on, or the last one there is.
+    /// Adds `bytes` to the position, saturating at the largest LSN.
     #[must_use]
     pub const fn plus(self, bytes: u64) -> Self {
         Self(self.0.saturating_add(bytes))
@@ -46,11 +46,15 @@ impl FromStr for Lsn {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        // By itself, `from_str_radix` accepts a `+`.
-        let half = |digits: &str| {
-            u32::from_str_radix(digits, 16).ok().filter(|_| !digits.starts_with('+'))
+        let parse_half = |digits: &str| {
+            // `from_str_radix` would accept a leading `+`.
+            if digits.starts_with('+') {
+                return None;
+            }
+            u32::from_str_radix(digits, 16).ok()
         };
-        let halves = text.split_once('/').and_then(|(high, low)| half(high).zip(half(low)));
+        let halves =
+            text.split_once('/').and_then(|(high, low)| parse_half(high).zip(parse_half(low)));
         let (high, low) = halves.ok_or_else(|| {
             format!("`{text}` is not an LSN (two hexadecimal numbers, as in `16/B374D848`)")
         })?;

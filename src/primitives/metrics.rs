@@ -1,8 +1,8 @@
-//! What happened, counted and timed where it happens. The gauges that follow from the relay's status are
-//! in `status::gauges`; no other place knows names of metrics.
+//! Defines the Prometheus metrics that the relay updates as it works. The gauges that are derived from the relay's status
+//! are defined in `service::status`. No other module defines metrics.
 //!
-//! One [`Metrics`] a relay, with a registry of its own and the label `relay` on everything, so that
-//! two relays can live in one process. Handles are looked up once, at start: the hot path only adds.
+//! Each relay has one [`Metrics`] with its own registry, so two relays can exist in one process. Every series has the
+//! label `relay`. The series of the hot path are looked up once at startup, so that it only has to increment them.
 
 mod alerts;
 mod cleaning;
@@ -21,58 +21,69 @@ use prometheus::{
     Opts, Registry, TextEncoder,
 };
 
-/// Begins every name.
+/// The prefix of every metric name.
 const PREFIX: &str = "pgoutbox";
 
-/// Upper bounds of `delivery_seconds`: commit to ack, from a healthy millisecond to an outage; close
-/// together where a healthy relay's events are.
+/// The upper bounds of the buckets of the delivery latency histograms. They are densest from 1 to 100 ms, where the
+/// latencies of a healthy relay lie, and reach ten minutes to cover outages.
 const DELIVERY_SECONDS: [f64; 17] = [
     0.001, 0.0025, 0.005, 0.01, 0.015, 0.02, 0.03, 0.05, 0.075, 0.1, 0.25, 0.5, 1.0, 5.0, 30.0,
     120.0, 600.0,
 ];
 
-/// The metrics of one relay; what each means stands beside its name in [`Metrics::new`].
+/// The metrics of one relay.
 #[derive(Debug)]
 pub struct Metrics {
+    /// The names and values of the labels that every series has: `relay`, and `shard` if the relay is one.
     labels: HashMap<String, String>,
     registry: Registry,
     pub events_received: IntCounter,
-    /// By `operation`.
+    /// Counts the updates, deletes and truncates of outbox tables, with the label `operation`.
     pub changes_ignored: IntCounterVec,
-    /// By a route with `drop: true`.
+    /// Counts the events that a route with `drop: true` has dropped.
     pub events_dropped: IntCounter,
-    /// By `on_unmatched: drop`.
+    /// Counts the events that matched no route, and were dropped under `on_unmatched: drop`.
     pub events_unmatched: IntCounter,
-    /// By a route with `refused: drop`.
+    /// Counts the rejected events that were dropped under `refused: drop`.
     pub events_refused: IntCounter,
-    /// By a route with `unroutable: drop`.
+    /// Counts the events for which RabbitMQ had no queue, and which were dropped under `unroutable: drop`.
     pub events_unroutable: IntCounter,
-    /// By a route with `refused: dead_letter`.
+    /// Counts the rejected events that became dead letters under `refused: dead_letter`.
     pub events_dead: IntCounter,
+    /// Counts the events that an operator has skipped.
     pub events_skipped: IntCounter,
+    /// Counts the Cassandra rows that appeared only after the relay had read past their position.
     pub late_events: IntCounter,
+    /// Counts the Avro encodings with a schema version that was already superseded when the relay loaded it.
     pub schema_fallbacks: IntCounter,
+    /// The version of the pgoutput protocol, or 0 if none is in use.
     pub pgoutput_protocol: IntGauge,
+    /// Counts the fallbacks from pgoutput protocol 2 to 1.
     pub protocol_fallbacks: IntCounter,
+    /// How long the confirmed position has not advanced although the source has.
     pub seconds_since_confirm: Gauge,
+    /// Is 1 while this instance is the active one, and otherwise 0.
     pub active: IntGauge,
     pub source_connected: IntGauge,
-    /// By `peer`: `source` or the sink's name.
+    /// Counts reconnects. The label `peer` is `source` or the name of a sink.
     pub reconnects: IntCounterVec,
     pub alerts: AlertMetrics,
-    /// By `outcome`: `applied` or `refused`.
+    /// Counts configuration reloads. The label `outcome` is `applied` or `refused`.
     pub reloads: IntCounterVec,
     pub cleaning: CleaningMetrics,
     pub spans: SpanMetrics,
+    /// Counts failed deliveries, with the labels `sink` and `reason`.
     failed: IntCounterVec,
+    /// The metrics of each sink, by the sink's name.
     sinks: HashMap<String, SinkMetrics>,
 }
 
+/// Counts the sampled OpenTelemetry spans by their outcome.
 #[derive(Clone, Debug)]
 pub struct SpanMetrics(IntCounterVec);
 
 impl SpanMetrics {
-    /// `outcome` is `exported`, `dropped` or `failed`.
+    /// Adds `spans` to the counter of `outcome`, which is `exported`, `dropped` or `failed`.
     pub fn count(&self, outcome: &str, spans: usize) {
         self.0.with_label_values(&[outcome]).inc_by(spans as u64);
     }
@@ -81,9 +92,9 @@ impl SpanMetrics {
 /// How often deliveries of one sink failed for one reason.
 #[derive(Clone, Debug, PartialEq)]
 pub struct FailureCount {
-    /// Empty for events without a route.
+    /// The sink's name, which is empty for events without a route.
     pub sink: String,
-    /// The reason's code.
+    /// The error code.
     pub reason: String,
     pub total: f64,
 }
@@ -92,8 +103,11 @@ pub struct FailureCount {
 #[derive(Clone, Debug)]
 pub struct SinkMetrics {
     pub delivered: IntCounter,
+    /// Counts delivery retries, which are exported as `events_resent_total`.
     pub resent: IntCounter,
+    /// The latency from an event's commit to the broker's acknowledgement.
     pub delivery_seconds: Histogram,
+    /// The latency from the row's `created_at` to the broker's acknowledgement.
     pub created_delivery_seconds: Histogram,
     pub reconnects: IntCounter,
     producers: GaugeVec,
@@ -107,12 +121,12 @@ impl SinkMetrics {
         self.failed.with_label_values(&[self.name.as_str(), reason]).inc();
     }
 
-    /// Only a Kafka sink has this series.
+    /// Sets the size of the producer pool. Only a Kafka sink has this series.
     pub fn set_producers(&self, count: usize) {
         self.producers.with_label_values(&[&self.name]).set(count as f64);
     }
 
-    /// How long its deliveries took since the relay began.
+    /// Returns the latencies of this sink's deliveries since the relay started.
     fn delays(&self) -> Delays {
         let metric = self.delivery_seconds.metric();
         let histogram = metric.get_histogram();
@@ -123,11 +137,11 @@ impl SinkMetrics {
 }
 
 impl Metrics {
-    /// The metrics of the relay `relay` with these sinks.
+    /// Creates the metrics of an unsharded relay from its name and the names of its sinks.
     ///
     /// # Errors
     ///
-    /// Only where two metrics have one name, which is a mistake in this file.
+    /// Fails only if two metrics have the same name, which is a bug in this module.
     pub fn new<'a>(
         relay: &str,
         sinks: impl IntoIterator<Item = &'a str>,
@@ -135,43 +149,48 @@ impl Metrics {
         Self::of_shard(relay, None, sinks)
     }
 
-    /// The same with the label `shard`, if there is one.
+    /// Like [`Metrics::new`], but also labels every series with the index `shard`, if it is given.
     pub fn of_shard<'a>(
         relay: &str,
         shard: Option<String>,
         sinks: impl IntoIterator<Item = &'a str>,
     ) -> Result<Self, prometheus::Error> {
         let mut labels = HashMap::from([("relay".to_owned(), relay.to_owned())]);
-        labels.extend(shard.map(|index| ("shard".to_owned(), index)));
-        let r = &registry(&labels)?;
-        let counter = |name: &str, help: &str| register(r, IntCounter::new(name, help)?);
-        let counters = |name: &str, help: &str, labels: &[&str]| {
-            register(r, IntCounterVec::new(Opts::new(name, help), labels)?)
+        if let Some(index) = shard {
+            labels.insert("shard".to_owned(), index);
+        }
+        let registry = &new_registry(&labels)?;
+
+        // Each of these creates a metric and registers it.
+        let counter = |name: &str, help: &str| register(registry, IntCounter::new(name, help)?);
+        let counter_vec = |name: &str, help: &str, labels: &[&str]| {
+            register(registry, IntCounterVec::new(Opts::new(name, help), labels)?)
         };
-        let seconds = |name: &str, help: &str| {
+        let latency_histogram = |name: &str, help: &str| {
             let options = HistogramOpts::new(name, help).buckets(DELIVERY_SECONDS.to_vec());
-            register(r, HistogramVec::new(options, &["sink"])?)
+            register(registry, HistogramVec::new(options, &["sink"])?)
         };
-        let gauge = |name: &str, help: &str| register(r, Gauge::new(name, help)?);
-        let flag = |name: &str, help: &str| register(r, IntGauge::new(name, help)?);
+        let gauge = |name: &str, help: &str| register(registry, Gauge::new(name, help)?);
+        let int_gauge = |name: &str, help: &str| register(registry, IntGauge::new(name, help)?);
 
         let delivered =
-            counters("events_delivered_total", "Events acknowledged by the broker", &["sink"])?;
-        let resent = counters("events_resent_total", "Delivery retries", &["sink"])?;
-        let failed = counters("events_failed_total", "Failed deliveries", &["sink", "reason"])?;
-        let dropped = counters("events_dropped_total", "Events dropped as configured", &["by"])?;
+            counter_vec("events_delivered_total", "Events acknowledged by the broker", &["sink"])?;
+        let resent = counter_vec("events_resent_total", "Delivery retries", &["sink"])?;
+        let failed = counter_vec("events_failed_total", "Failed deliveries", &["sink", "reason"])?;
+        let dropped = counter_vec("events_dropped_total", "Events dropped as configured", &["by"])?;
         let delivery =
-            seconds("delivery_seconds", "Latency from commit to broker acknowledgement")?;
-        let created = seconds(
+            latency_histogram("delivery_seconds", "Latency from commit to broker acknowledgement")?;
+        let created = latency_histogram(
             "created_delivery_seconds",
             "Latency from the row's created_at to broker acknowledgement",
         )?;
-        let reconnects = counters("reconnects_total", "Reconnects", &["peer"])?;
+        let reconnects = counter_vec("reconnects_total", "Reconnects", &["peer"])?;
         let producers = register(
-            r,
+            registry,
             GaugeVec::new(Opts::new("kafka_producers", "Producers in the pool"), &["sink"])?,
         )?;
-        let of_sink = |name: &str| SinkMetrics {
+
+        let sink_metrics = |name: &str| SinkMetrics {
             delivered: delivered.with_label_values(&[name]),
             resent: resent.with_label_values(&[name]),
             delivery_seconds: delivery.with_label_values(&[name]),
@@ -181,11 +200,12 @@ impl Metrics {
             failed: failed.clone(),
             name: name.to_owned(),
         };
+
         Ok(Self {
             labels,
-            sinks: sinks.into_iter().map(|name| (name.to_owned(), of_sink(name))).collect(),
+            sinks: sinks.into_iter().map(|name| (name.to_owned(), sink_metrics(name))).collect(),
             events_received: counter("events_received_total", "Outbox events read")?,
-            changes_ignored: counters(
+            changes_ignored: counter_vec(
                 "changes_ignored_total",
                 "Updates, deletes and truncates of the outbox table",
                 &["operation"],
@@ -207,7 +227,7 @@ impl Metrics {
                 "schema_fallbacks_total",
                 "Avro encodings with a version that was superseded before the relay loaded it",
             )?,
-            pgoutput_protocol: flag(
+            pgoutput_protocol: int_gauge(
                 "pgoutput_protocol",
                 "The pgoutput protocol version in use, or 0",
             )?,
@@ -219,32 +239,32 @@ impl Metrics {
                 "seconds_since_confirm",
                 "Seconds for which the confirmed position has not advanced although the source has",
             )?,
-            active: flag("active", "1 while this relay is the active one")?,
-            source_connected: flag("source_connected", "1 while the source is connected")?,
-            alerts: AlertMetrics::new(r)?,
-            cleaning: CleaningMetrics::new(r)?,
-            spans: SpanMetrics(counters(
+            active: int_gauge("active", "1 while this relay is the active one")?,
+            source_connected: int_gauge("source_connected", "1 while the source is connected")?,
+            alerts: AlertMetrics::new(registry)?,
+            cleaning: CleaningMetrics::new(registry)?,
+            spans: SpanMetrics(counter_vec(
                 "spans_total",
                 "Sampled OpenTelemetry spans",
                 &["outcome"],
             )?),
-            reloads: counters("reloads_total", "Configuration reloads", &["outcome"])?,
+            reloads: counter_vec("reloads_total", "Configuration reloads", &["outcome"])?,
             reconnects,
             failed,
-            registry: r.clone(),
+            registry: registry.clone(),
         })
     }
 
-    /// Counts an event that has no route to a sink; `reason` as for [`SinkMetrics::failed`].
+    /// Counts the failure of an event that has no route, and therefore no sink. `reason` is an error code from a bounded set.
     pub fn failed_unrouted(&self, reason: &str) {
         self.failed.with_label_values(&["", reason]).inc();
     }
 
-    /// Deliveries that failed since the relay began, by sink and reason; as many as there are series.
+    /// Returns the number of failed deliveries since the relay started, for each sink and reason that has had any.
     pub fn failures(&self) -> Vec<FailureCount> {
         let families = self.failed.collect();
         let series = families.iter().flat_map(prometheus::proto::MetricFamily::get_metric);
-        let count = |series: &prometheus::proto::Metric| {
+        let to_failure_count = |series: &prometheus::proto::Metric| {
             let label = |name: &str| {
                 let label = series.get_label().iter().find(|label| label.name() == name);
                 label.map_or_else(String::new, |label| label.value().to_owned())
@@ -252,41 +272,47 @@ impl Metrics {
             let total = series.get_counter().get_value();
             FailureCount { sink: label("sink"), reason: label("reason"), total }
         };
-        series.map(count).collect()
+
+        series.map(to_failure_count).collect()
     }
 
-    /// How long all sinks' deliveries took since the relay began.
+    /// Returns the latencies of all sinks' deliveries since the relay started.
     pub fn delays(&self) -> Delays {
         self.sinks.values().fold(Delays::default(), |sum, sink| sum.with(&sink.delays()))
     }
 
-    /// The metrics of the sink `name`, which must be one of those given to [`Metrics::new`].
+    /// Returns the metrics of the sink `name`, or `None` if that name was not given to the constructor.
     pub fn sink(&self, name: &str) -> Option<&SinkMetrics> {
         self.sinks.get(name)
     }
 
-    /// All of them, and `gauges`, in Prometheus' text format.
+    /// Renders all metrics in Prometheus' text format, together with the `gauges` that the caller computed for this scrape.
     ///
     /// # Errors
     ///
-    /// Where two have one name.
+    /// Fails if two of the gauges have the same name.
     pub fn render(&self, gauges: Vec<GaugeVec>) -> Result<String, prometheus::Error> {
-        let of_now = registry(&self.labels)?;
+        let scrape_registry = new_registry(&self.labels)?;
         for gauge in gauges {
-            register(&of_now, gauge)?;
+            register(&scrape_registry, gauge)?;
         }
-        let families = [self.registry.gather(), of_now.gather()].concat();
+        let families = [self.registry.gather(), scrape_registry.gather()].concat();
         TextEncoder::new().encode_to_string(&families)
     }
 }
 
-fn registry(labels: &HashMap<String, String>) -> Result<Registry, prometheus::Error> {
+/// Creates a registry that adds [`PREFIX`] and `labels` to every metric.
+fn new_registry(labels: &HashMap<String, String>) -> Result<Registry, prometheus::Error> {
     Registry::new_custom(Some(PREFIX.to_owned()), Some(labels.clone()))
 }
 
-fn register<C: Collector + Clone + 'static>(r: &Registry, c: C) -> Result<C, prometheus::Error> {
+/// Registers `collector` and returns it. A test build also adds it to the list of all metric families.
+fn register<C: Collector + Clone + 'static>(
+    registry: &Registry,
+    collector: C,
+) -> Result<C, prometheus::Error> {
     #[cfg(feature = "internals")]
-    families::note(&c);
-    r.register(Box::new(c.clone()))?;
-    Ok(c)
+    families::note(&collector);
+    registry.register(Box::new(collector.clone()))?;
+    Ok(collector)
 }

@@ -1,32 +1,42 @@
-//! Faults on purpose, for the tests of the tests.
+//! Injects deliberate bugs and crashes, so that tests can prove that their checks are able to fail.
 //!
-//! A checker that never fails proves nothing. With the cargo feature `sabotage`, the environment
-//! variable `PGOUTBOX_SABOTAGE` names one [`Fault`], and the place that commits it asks [`active`].
-//! Without the feature `active` is the constant `false`, and the compiler removes the place.
+//! With the Cargo feature `sabotage`, the environment variable `PGOUTBOX_SABOTAGE` names one [`Fault`]. The code that
+//! implements a fault is guarded by a call to [`active`]. Without the feature, `active` is always `false`, and the compiler
+//! removes that code. The module also has the settings with which tests shorten the relay's timers.
+//!
+//! The descriptions of the faults use these terms:
+//!
+//! - The *shared progress* is the stored snapshot that says which rows are processed, for all tables that are not pinned.
+//! - A *catalog check* verifies that the publication still covers the outbox tables.
+//! - An *in-progress transaction* is a large one that pgoutput protocol 2 sends before it commits.
+//! - A *live event* comes from the source's stream, and not from a resend or from the store of parked events.
 
-/// A way to break a guarantee. `PGOUTBOX_SABOTAGE` names it as in `confirm_early`.
+/// A deliberate bug or crash. `PGOUTBOX_SABOTAGE` names it in snake case, as in `confirm_early`.
+///
+/// Each comment says what the relay does while the fault is active. Most faults disable a rule of docs/internals/design.md.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "sabotage", derive(serde::Deserialize), serde(rename_all = "snake_case"))]
 pub enum Fault {
-    /// Advances a table's progress without a proof. This and the following faults each disable a rule of docs/internals/design.md.
+    /// Never pins a table, so that its progress advances even if the slot may have missed some of its rows.
     NeverPin,
-    /// Lets a new table follow the shared progress at once.
+    /// Applies the shared progress to a new table immediately, although its existing rows have not been read.
     TrustNewTables,
-    /// Judges rows by their `xid` column alone.
+    /// Decides whether a row is processed by its `xid` column alone. It ignores the progress horizon, which is the
+    /// transaction ID before which all rows count as processed.
     IgnoreHorizon,
-    /// Uses in-memory progress after a failover or a crash.
+    /// Keeps using the progress in memory after a failover or a crash of the server.
     IgnoreIncarnation,
-    /// Trusts state that a dump has brought.
+    /// Trusts stored state that was restored from a dump, although its transaction IDs may be another cluster's.
     TrustCopies,
     /// Dispatches polled rows before their commits are flushed.
     SkipFlush,
-    /// Accepts a slot at any position.
+    /// Accepts a slot at any position, without checking it against the stored state.
     TrustSlot,
-    /// Measures a backfill without waiting for earlier writers.
+    /// Determines the range of rows for a backfill without waiting for the open transactions that write to the table.
     SkipFirstWait,
-    /// Starts a backfill without waiting for the writers within its range.
+    /// Starts a backfill without waiting for the open transactions that may still commit rows within its range.
     SkipSecondWait,
-    /// Backfills beyond the measured range.
+    /// Lets a backfill read beyond the range of rows that was determined for it.
     UnboundedBackfill,
     /// Streams rows after a Relation message without a catalog check.
     SkipGate,
@@ -34,89 +44,92 @@ pub enum Fault {
     DiscardOverlap,
     /// Backfills a table without an order column automatically.
     BackfillUnordered,
-    /// Switches to polling without draining the slot.
+    /// Switches to polling without first delivering the events that remain in the slot.
     DropUndrained,
-    /// Keeps the positions of parked events after a restore.
+    /// Keeps the WAL positions of parked events after a restore, although they refer to another server's WAL.
     KeepForeignPositions,
-    /// Reads rows again regardless of their parked or skipped copies.
+    /// Reads rows from a table again without checking whether their events are already parked or skipped.
     IgnoreCopies,
-    /// Lets two relays poll by one status column.
+    /// Lets two polling relays use the same status column.
     ShareMark,
-    /// Reports a position to the slot before the pins that justify it are as durable as the slot.
+    /// Confirms a position before the record of the pinned tables is as durable as the slot, so a failover can lose it.
     SkipBarrier,
-    /// Numbers a backfill's events after those that the slot streams later.
+    /// Gives a backfill's events places after those of the newer events that the slot streams later.
     NumberBackfillLast,
     /// Streams a table whose backfill has to wait for a repair of its publication or its columns.
     StreamPastBlockedGap,
     /// Streams the backlog of a table that was renamed before its backfill.
     StreamRenamedGap,
-    /// Reads the tables' statistics after the snapshot, which then misses writes that they count.
+    /// Reads the tables' write statistics after taking the snapshot, so they can count writes that the snapshot does not see.
     StatisticsAfterSnapshot,
-    /// Forgets the time of the last event when a snapshot replaces one that is not stored yet.
+    /// Forgets the time of the last event when a progress snapshot replaces one that is not stored yet.
     DropEventTime,
-    /// Discards a streamed transaction although it has published rows.
+    /// Discards an in-progress transaction although it has rows of published tables.
     DiscardStreamedRows,
-    /// Discards a streamed transaction that overlaps a change of the catalog.
+    /// Discards an in-progress transaction although the catalog changed while it was open.
     IgnoreCatalogChange,
-    /// Passes a streamed commit without a later catalog check.
+    /// Advances past the commit of an in-progress transaction without a later catalog check.
     SkipCommitCheck,
-    /// Accepts a slot at any position after a change of protocol.
+    /// Accepts a slot at any position after reconnecting with another version of the pgoutput protocol.
     TrustReconnect,
     /// Confirms a position before the receipts of its events are stored.
     ConfirmBeforeReceipt,
     /// Removes delivered events from the store before their receipts are stored.
     RemoveBeforeReceipt,
-    /// Exempts no rows after a failover, although the slot may be ahead of the receipts.
+    /// Keeps the receipt horizon after a failover, although the slot may be ahead of the stored receipts.
     KeepHorizon,
-    /// Stores progress past discarded receipts without their exemption.
+    /// Stores progress past rows whose receipts were discarded, without exempting those rows from the audit.
     OmitExemption,
-    /// Ignores a slot position which says that the previous process discarded receipts.
+    /// Ignores the tag that the previous process encoded in the slot's position to say that it had discarded receipts.
     IgnoreReceiptTag,
     /// Confirms a transaction before its events are acknowledged.
     ConfirmEarly,
-    /// Takes a failed delivery for an acknowledged one.
+    /// Treats a failed delivery as acknowledged, instead of retrying it.
     SkipResend,
-    /// Sends several Kafka batches of a partition at once, although the broker may have forgotten the producer of such old records.
+    /// Has several Kafka batches of a partition in flight, although their timestamps are so old that the broker may have
+    /// expired the idempotent producer's state.
     PipelineOldRecords,
     /// Takes a Kafka delivery report without an offset as proof of delivery.
     TrustMissingOffset,
-    /// Takes an event that a broker has returned, since it could not route it, for an acknowledged one.
+    /// Treats an event that RabbitMQ has returned as unroutable as delivered.
     IgnoreReturn,
-    /// Takes an event that a broker has refused (nack) for an acknowledged one.
+    /// Treats an event that RabbitMQ has rejected with a nack as delivered.
     AcceptNack,
-    /// Sends an event that came back behind later ones of its ordering key.
+    /// Retries a failed event after the later events of its ordering key.
     ResendLate,
     /// Swaps two events of one ordering key.
     Reorder,
-    /// Sends an event again with another payload.
+    /// Sends a duplicate of an event with a different payload.
     ChangeCopy,
     /// Delivers an event of a transaction that was rolled back.
     InventEvent,
-    /// The process ends at once when events are about to be parked, or have just been.
+    /// Aborts the process just before events are parked.
     DieBeforeParking,
+    /// Aborts the process just after events are parked.
     DieAfterParking,
-    /// The same when the first event from the table has been delivered.
+    /// Aborts the process once the first parked event has been delivered.
     DieWhileDraining,
-    /// The same before the last events of a key leave the table, and right after.
+    /// Aborts the process just before delivered events are removed from the store, which returns their key to live delivery.
     DieBeforeReturn,
+    /// Aborts the process just after delivered events are removed from the store.
     DieAfterReturn,
-    /// Ends a key that is sent again without the live events that it has got meanwhile.
+    /// Ends the resend of a key without repeating the live events that arrived meanwhile, so the key ends on a stale event.
     EndStale,
-    /// Lets the events of a key go that wait in memory before the last one has left the table.
+    /// Sends a key's held events before its last parked event has been removed from the store.
     ReturnEarly,
-    /// Retries one key per failure group, instead of each key with its own backoff.
+    /// Retries only one of the keys that failed for the same cause, instead of each key with its own backoff.
     ShareBackoff,
-    /// Keeps the events of a failing destination in the window.
+    /// Never opens a circuit breaker, so that the events of a failing destination stay in the window.
     NeverOpenBreaker,
-    /// Lets any destination take all request slots, whatever it answers.
+    /// Lets one destination use all concurrent requests of its sink, regardless of its responses.
     FixedConcurrency,
     /// Resends a key's later events although an earlier one has failed.
     ResendPastFailure,
-    /// Suppresses a backfilled event although the stream has repeated an earlier one of its key.
+    /// Suppresses the streamed duplicate of a backfilled event, although the stream has repeated an earlier event of its key.
     SuppressPerEvent,
-    /// Reads a table that could not be compared with its parked events.
+    /// Reads a table even if the query that finds which of its rows are already parked has failed.
     IgnoreFailedComparison,
-    /// Reads a suspended table again from the start of its round.
+    /// Forgets the cursor when the polling of a table is suspended, so that rows are read again when it resumes.
     DropCursor,
     /// Backfills an updated row without the later rows of its key.
     BackfillRowAlone,
@@ -126,7 +139,7 @@ pub enum Fault {
     SendWithoutLease,
     /// Retries a dead letter as the original event.
     RerouteLetter,
-    /// Sends a resend's keys before their range is stored.
+    /// Resends keys before the resend's stored progress records that they may have been started.
     SendUnreserved,
     /// Does not record the keys that a resend leaves incomplete.
     ForgetIncomplete,
@@ -140,7 +153,7 @@ pub enum Fault {
     ListBeforeVisible,
     /// Reads the live events that a resend repeats before queries see their transactions.
     ReadBeforeVisible,
-    /// Makes a resend wait for the transaction IDs of polled and backfilled rows.
+    /// Makes a resend wait until the transaction IDs of polled and backfilled rows are visible, as if they were streamed.
     AwaitPolledXids,
     /// Resends rows without waiting until the table's earlier rows are delivered.
     IgnoreBacklog,
@@ -148,45 +161,46 @@ pub enum Fault {
     SwitchLanesEarly,
     /// A resumed resend retries the rows that were rejected.
     RetryRejected,
-    /// Lets a row from before a gap follow the backfill without repeating it.
+    /// Does not repeat a backfill when the slot afterwards streams a row that is older than the backfilled ones.
     NeverRepeatBackfill,
     /// An outage never parks events, whatever the lag.
     IgnoreWalBudget,
-    /// Judges an event by the loaded schema versions, without waiting for a refresh.
+    /// Rejects an event that violates the loaded schema versions, without waiting for a refresh from the registry.
     SkipSchemaRefresh,
-    /// The first Kafka producer has no address of a broker, as librdkafka after one said that the cluster has none.
+    /// Leaves the first Kafka producer without a usable broker address. This imitates librdkafka after a metadata response
+    /// that lists no brokers.
     ForgetBrokers,
     /// Leaves parked events under the sink and ordering key of an earlier configuration.
     SkipReroute,
-    /// Completes a sweep of Cassandra buckets without sending the late rows that it finds.
+    /// Scans Cassandra buckets again for rows that were written late, but does not send the rows that it finds.
     #[cfg(feature = "cassandra")]
     SkipSweep,
 }
 
-/// Whether this build can commit faults at all.
+/// Whether this build can inject faults.
 pub const IS_POSSIBLE: bool = cfg!(feature = "sabotage");
 
-/// Ends the process, without a word to anybody, if that is the fault to be committed.
-pub fn die_at(point: Fault) {
-    if active(point) {
+/// Simulates a crash: aborts the process without any cleanup if `fault` is active.
+pub fn die_at(fault: Fault) {
+    if active(fault) {
         std::process::abort();
     }
 }
 
-/// Whether `fault` is to be committed; never, without the feature `sabotage`.
+/// Returns `false`, because no fault is active without the feature `sabotage`.
 #[cfg(not(feature = "sabotage"))]
 pub const fn active(_fault: Fault) -> bool {
     false
 }
 
-/// No limit without the feature `sabotage`.
+/// Returns the limit that tests put on waits. Without the feature `sabotage`, there is none.
 #[cfg(not(feature = "sabotage"))]
 pub const fn max_wait() -> std::time::Duration {
     std::time::Duration::MAX
 }
 
-/// `PGOUTBOX_MAX_WAIT_MS`, for tests that would otherwise wait up to a minute for a backoff or a periodic check.
-/// Events are then parked after a third of it, which must be shorter than the backoff.
+/// Returns the limit that `PGOUTBOX_MAX_WAIT_MS` puts on waits, for tests that would otherwise wait up to a minute for a
+/// backoff or a periodic check. Held events are parked after a third of the limit, so that this precedes their next retry.
 #[cfg(feature = "sabotage")]
 pub fn max_wait() -> std::time::Duration {
     static LIMIT: std::sync::LazyLock<Option<u64>> =
@@ -194,17 +208,18 @@ pub fn max_wait() -> std::time::Duration {
     LIMIT.map_or(std::time::Duration::MAX, std::time::Duration::from_millis)
 }
 
-/// Whether `PGOUTBOX_RETIRE_TOPICS` is set. Every second, a Kafka sink then retires all healthy topics that have nothing in flight, even
-/// those that a route names literally. It is always false in a release.
+/// Returns whether `PGOUTBOX_RETIRE_TOPICS` is set. Every second, a Kafka sink then retires all healthy topics that have
+/// nothing in flight, even those that a route names literally. It is always false in a release.
 pub fn retires_topics_eagerly() -> bool {
     IS_POSSIBLE && std::env::var_os("PGOUTBOX_RETIRE_TOPICS").is_some()
 }
 
-/// `PGOUTBOX_RESIZE_MS`: how often a Kafka sink resizes its producer pool regardless of load and limit. Never in a release.
+/// Returns the interval in `PGOUTBOX_RESIZE_MS`, at which a Kafka sink resizes its producer pool regardless of the load
+/// and the pool's size limit. It is always `None` in a release.
 pub fn resize_interval() -> Option<std::time::Duration> {
     static INTERVAL: std::sync::LazyLock<Option<u64>> =
         std::sync::LazyLock::new(|| std::env::var("PGOUTBOX_RESIZE_MS").ok()?.parse().ok());
-    IS_POSSIBLE.then(|| INTERVAL.map(std::time::Duration::from_millis))?
+    if IS_POSSIBLE { INTERVAL.map(std::time::Duration::from_millis) } else { None }
 }
 
 #[cfg(feature = "sabotage")]
@@ -213,17 +228,19 @@ thread_local! {
     pub static THREAD_FAULT: std::cell::Cell<Option<Fault>> = const { std::cell::Cell::new(None) };
 }
 
-/// Whether `fault` is [`THREAD_FAULT`], or else the one that `PGOUTBOX_SABOTAGE` named when this was first asked.
+/// Returns whether `fault` is to be injected. [`THREAD_FAULT`] overrides `PGOUTBOX_SABOTAGE`, which is read only once.
 #[cfg(feature = "sabotage")]
 pub fn active(fault: Fault) -> bool {
-    static CHOSEN: std::sync::OnceLock<Option<Fault>> = std::sync::OnceLock::new();
-    THREAD_FAULT.get().or(*CHOSEN.get_or_init(chosen)) == Some(fault)
+    static PROCESS_FAULT: std::sync::OnceLock<Option<Fault>> = std::sync::OnceLock::new();
+    let thread_fault = THREAD_FAULT.get();
+    let process_fault = *PROCESS_FAULT.get_or_init(fault_from_environment);
+    thread_fault.or(process_fault) == Some(fault)
 }
 
 #[cfg(feature = "sabotage")]
-fn chosen() -> Option<Fault> {
+fn fault_from_environment() -> Option<Fault> {
     let name = std::env::var("PGOUTBOX_SABOTAGE").ok()?;
-    let fault = named(&name);
+    let fault = parse_fault(&name);
     match fault {
         Some(_) => tracing::warn!(
             fault = name,
@@ -235,7 +252,7 @@ fn chosen() -> Option<Fault> {
 }
 
 #[cfg(feature = "sabotage")]
-fn named(name: &str) -> Option<Fault> {
+fn parse_fault(name: &str) -> Option<Fault> {
     serde_json::from_value(name.into()).ok()
 }
 
@@ -245,9 +262,9 @@ mod tests {
 
     #[test]
     fn a_fault_is_found_by_its_name() {
-        assert_eq!(named("confirm_early"), Some(Fault::ConfirmEarly));
-        assert_eq!(named("reorder"), Some(Fault::Reorder));
-        assert_eq!(named("none"), None);
+        assert_eq!(parse_fault("confirm_early"), Some(Fault::ConfirmEarly));
+        assert_eq!(parse_fault("reorder"), Some(Fault::Reorder));
+        assert_eq!(parse_fault("none"), None);
     }
 
     #[test]

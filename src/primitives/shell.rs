@@ -1,4 +1,4 @@
-//! Shell commands that are printed for an operator to paste.
+//! Builds the shell commands that are printed for an operator to paste.
 //!
 //! Their arguments can come from outbox rows, so a command is always built from a list of words, never by formatting.
 
@@ -14,24 +14,30 @@ pub fn command<W: AsRef<str>>(words: impl IntoIterator<Item = W>) -> String {
     quoted.join(" ")
 }
 
+/// Quotes `word` in the simplest safe way: not at all, in single quotes, or as `"$(printf '…')"` with octal escapes.
 fn quote(word: &str) -> Cow<'_, str> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.:/@%=,+".contains(c);
     // zsh expands a leading `=`.
     if !word.is_empty() && !word.starts_with('=') && word.chars().all(is_plain) {
         return Cow::Borrowed(word);
     }
+
     if !word.contains(|c: char| matches!(c, '`' | '\'') || is_unprintable(c)) {
         return Cow::Owned(format!("'{word}'"));
     }
-    // A terminal interprets control characters even inside quotes, so `printf` produces them. It also produces single
-    // quotes: a log doubles the backslash of `'\''`, and a command copied from there would run the rest of the word.
-    // Command substitution strips trailing newlines; those stay literal.
+
+    // A terminal interprets control characters even inside quotes, so `printf` has to produce them. It also produces single
+    // quotes, because the usual `'\''` is unsafe: a JSON log doubles the backslash, and a command that is copied from the
+    // log would then execute the rest of the word.
+    //
+    // Command substitution strips trailing newlines, so those are appended in single quotes.
     let (body, newlines) = word.split_at(word.trim_end_matches('\n').len());
-    let escape = |byte: u8| match byte {
-        _ if byte.is_ascii_alphanumeric() || b" _.:/@=,+".contains(&byte) => {
+    let escape = |byte: u8| {
+        if byte.is_ascii_alphanumeric() || b" _.:/@=,+".contains(&byte) {
             char::from(byte).to_string()
+        } else {
+            format!("\\{byte:03o}")
         }
-        _ => format!("\\{byte:03o}"),
     };
     let format: String = body.bytes().map(escape).collect();
     let tail = if newlines.is_empty() { String::new() } else { format!("'{newlines}'") };
@@ -60,8 +66,10 @@ mod tests {
 
         #[test]
         fn a_command_copied_from_a_json_log_runs_nothing(start in awkward::text()) {
+            // Both words write to standard error if the shell executes any part of them.
             let line = command([&format!("{start}'$(echo ran >&2)'"), "; echo ran >&2 #"]);
             let logged = serde_json::to_string(&line).unwrap();
+            // Pass the logged text, without its enclosing JSON quotes, to the shell's no-op command `:`.
             let script = format!(": {}", &logged[1..logged.len() - 1]);
             let output = Command::new("sh").args(["-c", &script]).output().unwrap();
             prop_assert!(output.status.success() && output.stderr.is_empty(), "{script}");

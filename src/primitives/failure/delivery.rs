@@ -1,29 +1,34 @@
-//! What a sink says about a failed delivery, in terms that the core can act on for any broker.
+//! Classifies a failed delivery in terms that the core can act on for any broker.
 //!
-//! A parked event stores only its class and code, so these determine the defaults.
+//! A sink can give a [`Failure`] a *scope*, which says what is at fault, and a *kind*, which says how the delivery
+//! failed. Otherwise both are derived from the failure's class and error code, because a parked event stores only those.
 
 use std::time::Duration;
 
 use super::{Class, Failure};
 
-/// The code of an event that only waits for an earlier one of its key.
+/// The error code of an event that has not failed itself, but waits behind an earlier event of its ordering key.
 pub const BEHIND: &str = "behind";
 
-/// What has failed.
+/// What is at fault for a failed delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailureScope {
-    /// It says nothing about the event's destination.
+    /// Only this event is at fault. Its destination may well accept other events.
     Event,
+    /// The failure affects one destination, such as a topic.
     Destination,
+    /// The failure affects all destinations of the sink.
     Sink,
-    /// Either the event or its destination.
+    /// Either the event or its destination is at fault, and the sink cannot tell which.
     Unknown,
 }
 
+/// How a delivery has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailureKind {
-    /// The receiver works, and refuses the event.
+    /// The receiver is available, but rejects the event.
     Rejected,
+    /// The receiver cannot be reached, or temporarily accepts no events.
     Unavailable,
     /// The receiver is overloaded, or limits the rate.
     Throttled,
@@ -31,11 +36,14 @@ pub enum FailureKind {
     TimedOut,
 }
 
+/// The details that a sink has added to a failure. A scope or kind of `None` selects the default.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Classification {
     scope: Option<FailureScope>,
     kind: Option<FailureKind>,
+    /// Whether the receiver may have the event despite the failure.
     is_in_doubt: bool,
+    /// How long the destination has asked the relay to wait, as with HTTP's `Retry-After`.
     retry_after: Option<Duration>,
 }
 
@@ -52,10 +60,10 @@ impl Failure {
         self
     }
 
-    /// The destination wants no requests for this long.
+    /// Records that the destination wants no requests for `delay`, and sets the kind to `Throttled`.
     #[must_use]
-    pub fn with_retry_after(mut self, pause: Duration) -> Self {
-        self.parts.delivery.retry_after = Some(pause);
+    pub fn with_retry_after(mut self, delay: Duration) -> Self {
+        self.parts.delivery.retry_after = Some(delay);
         self.with_kind(FailureKind::Throttled)
     }
 
@@ -63,14 +71,14 @@ impl Failure {
         self.parts.delivery.retry_after
     }
 
-    /// The receiver may have the event despite the failure.
+    /// Records that the receiver may have the event despite the failure.
     #[must_use]
     pub fn in_doubt(mut self) -> Self {
         self.parts.delivery.is_in_doubt = true;
         self
     }
 
-    /// The event was transmitted, and no valid response has arrived.
+    /// Records that the event was transmitted but got no valid response, so that its delivery is in doubt.
     #[must_use]
     pub fn unconfirmed(self) -> Self {
         self.code("unconfirmed").with_kind(FailureKind::TimedOut).in_doubt()
@@ -99,10 +107,11 @@ impl Failure {
 
     fn defaults(&self) -> (FailureScope, FailureKind) {
         match (self.class(), self.peer_code()) {
-            // A timestamp that Kafka rejects today may pass tomorrow, so it is not poison.
+            // A timestamp that Kafka rejects today may be accepted tomorrow. The event is at fault, but is not poison.
             (Class::Poison, _) | (_, Some("INVALID_TIMESTAMP")) => {
                 (FailureScope::Event, FailureKind::Rejected)
             }
+            // The Kafka sink reports `maybe_too_large` if it only suspects that an event exceeds a size limit.
             (_, Some("maybe_too_large" | BEHIND)) => (FailureScope::Unknown, FailureKind::Rejected),
             (Class::Transient, _) => (FailureScope::Destination, FailureKind::Unavailable),
             _ => (FailureScope::Destination, FailureKind::Rejected),

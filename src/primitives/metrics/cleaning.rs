@@ -1,4 +1,4 @@
-//! Metrics of what `retention` removes, and of daily partitions.
+//! Defines the metrics of retention, and of the daily partitions of outbox tables.
 
 use prometheus::{IntCounter, IntGauge, Registry};
 
@@ -8,14 +8,16 @@ use super::register;
 pub struct CleaningMetrics {
     pub rows: IntCounter,
     pub partitions: IntCounter,
+    /// The number of rows that are kept past their retention period, because they may be unprocessed or cannot be deleted.
     pub overdue_rows: IntGauge,
+    /// The number of tables with daily partitions that lack a partition for tomorrow.
     pub missing_partitions: IntGauge,
 }
 
 impl CleaningMetrics {
-    pub(super) fn new(r: &Registry) -> Result<Self, prometheus::Error> {
-        let counter = |name: &str, help: &str| register(r, IntCounter::new(name, help)?);
-        let gauge = |name: &str, help: &str| register(r, IntGauge::new(name, help)?);
+    pub(super) fn new(registry: &Registry) -> Result<Self, prometheus::Error> {
+        let counter = |name: &str, help: &str| register(registry, IntCounter::new(name, help)?);
+        let gauge = |name: &str, help: &str| register(registry, IntGauge::new(name, help)?);
         Ok(Self {
             rows: counter("rows_cleaned_total", "Rows deleted by `retention`")?,
             partitions: counter("partitions_dropped_total", "Partitions dropped by `retention`")?,

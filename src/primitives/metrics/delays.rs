@@ -1,71 +1,80 @@
-//! How long deliveries took, counted in the buckets of `delivery_seconds`.
+//! Estimates percentiles of the delivery latency, so that pgoutbox can show them without a Prometheus server. The histogram
+//! has the same buckets as the metric `delivery_seconds`.
 
 use super::DELIVERY_SECONDS;
 
-/// One more for what took longer than all bounds.
+/// There is one bucket for each upper bound, and an overflow bucket for the latencies above all bounds.
 const BUCKETS: usize = DELIVERY_SECONDS.len() + 1;
 
+/// The number of deliveries in each latency bucket. Unlike Prometheus' counts, these are not cumulative.
 #[derive(Clone, Debug, Default)]
 pub struct Delays([u64; BUCKETS]);
 
 impl Delays {
-    /// From a histogram's cumulative counts.
+    /// Converts a Prometheus histogram, given the `cumulative` count of each bound and the `total` number of samples.
     pub(super) fn of(cumulative: impl Iterator<Item = u64>, total: u64) -> Self {
         let mut counts = [0; BUCKETS];
-        let mut before = 0;
+        let mut previous = 0;
         for (count, cumulative) in counts.iter_mut().zip(cumulative.chain([total])) {
-            *count = cumulative.saturating_sub(before);
-            before = cumulative;
+            *count = cumulative.saturating_sub(previous);
+            previous = cumulative;
         }
         Self(counts)
     }
 
+    /// Counts one delivery that took `seconds`.
     pub fn add(&mut self, seconds: f64) {
         let bucket = DELIVERY_SECONDS.partition_point(|bound| *bound < seconds);
-        self.0.iter_mut().skip(bucket).take(1).for_each(|count| *count += 1);
+        if let Some(count) = self.0.get_mut(bucket) {
+            *count += 1;
+        }
     }
 
-    /// Those of both.
+    /// Returns the sum of the two histograms.
     #[must_use]
     pub fn with(mut self, other: &Self) -> Self {
-        self.0.iter_mut().zip(other.0).for_each(|(count, other)| *count += other);
+        for (count, other_count) in self.0.iter_mut().zip(other.0) {
+            *count += other_count;
+        }
         self
     }
 
-    /// What came since `earlier`; all of it if counting began anew in between.
+    /// Returns the deliveries that were counted after the snapshot `earlier`. If that has the higher total, the counters
+    /// were reset in between, and all deliveries are returned.
     #[must_use]
     pub fn since(&self, earlier: &Self) -> Self {
         if earlier.count() > self.count() {
             return self.clone();
         }
-        let mut later = self.clone();
-        later
-            .0
-            .iter_mut()
-            .zip(earlier.0)
-            .for_each(|(it, earlier)| *it = it.saturating_sub(earlier));
-        later
+        let mut difference = self.clone();
+        for (count, earlier_count) in difference.0.iter_mut().zip(earlier.0) {
+            *count = count.saturating_sub(earlier_count);
+        }
+        difference
     }
 
     pub fn count(&self) -> u64 {
         self.0.iter().sum()
     }
 
-    /// The seconds that this share of the deliveries did not exceed, taken to be spread evenly within a bucket; `None`
-    /// if there were none.
-    pub fn quantile(&self, share: f64) -> Option<f64> {
-        let wanted = self.count() as f64 * share;
-        let mut passed = 0.0;
-        let lower = [0.0].into_iter().chain(DELIVERY_SECONDS);
-        // What is past the last bound has no upper end.
-        let upper = DELIVERY_SECONDS.into_iter().chain(DELIVERY_SECONDS.last().copied());
-        for ((lower, upper), count) in lower.zip(upper).zip(self.0).filter(|(_, count)| *count > 0)
-        {
-            let count = count as f64;
-            if passed + count >= wanted {
-                return Some(lower + (upper - lower) * (wanted - passed) / count);
+    /// Estimates the latency in seconds that `fraction` (0 to 1) of the deliveries did not exceed, by linear interpolation
+    /// within a bucket. Returns `None` if the histogram is empty.
+    pub fn quantile(&self, fraction: f64) -> Option<f64> {
+        let rank = self.count() as f64 * fraction;
+        let lower_bounds = [0.0].into_iter().chain(DELIVERY_SECONDS);
+        // The overflow bucket has no upper bound, so its latencies are reported as the highest bound.
+        let upper_bounds = DELIVERY_SECONDS.into_iter().chain(DELIVERY_SECONDS.last().copied());
+
+        let mut count_below = 0.0;
+        for ((lower, upper), count) in lower_bounds.zip(upper_bounds).zip(self.0) {
+            if count == 0 {
+                continue;
             }
-            passed += count;
+            let count = count as f64;
+            if count_below + count >= rank {
+                return Some(lower + (upper - lower) * (rank - count_below) / count);
+            }
+            count_below += count;
         }
         None
     }
@@ -77,24 +86,31 @@ mod tests {
 
     #[test]
     fn a_quantile_is_within_its_bucket() {
-        let mut delays = Delays::default();
-        assert_eq!(delays.quantile(0.5), None);
-        (0..98).for_each(|_| delays.add(0.004));
-        delays.add(0.2);
-        delays.add(10_000.0);
-        let [p50, p99, all] = [0.5, 0.99, 1.0].map(|share| delays.quantile(share).unwrap());
+        let mut histogram = Delays::default();
+        assert_eq!(histogram.quantile(0.5), None);
+
+        // Of 100 deliveries, 98 are fast, one is slow, and one exceeds the highest bound of 600 s.
+        for _ in 0..98 {
+            histogram.add(0.004);
+        }
+        histogram.add(0.2);
+        histogram.add(10_000.0);
+        let [p50, p99, p100] =
+            [0.5, 0.99, 1.0].map(|fraction| histogram.quantile(fraction).unwrap());
         assert!((0.0025..=0.005).contains(&p50), "{p50}");
         assert!((0.1..=0.25).contains(&p99), "{p99}");
-        assert_eq!((all, delays.count()), (600.0, 100));
+        assert_eq!((p100, histogram.count()), (600.0, 100));
     }
 
     #[test]
     fn only_what_came_since_counts() {
-        let mut delays = Delays::of([0, 5, 5].into_iter(), 5);
-        let before = delays.clone();
-        delays.add(0.2);
-        assert_eq!(delays.since(&before).count(), 1);
-        assert_eq!(before.since(&delays).count(), 5, "counted anew");
-        assert_eq!(before.clone().with(&delays).count(), 11);
+        // There are five deliveries, all in the second bucket.
+        let mut histogram = Delays::of([0, 5, 5].into_iter(), 5);
+        let before = histogram.clone();
+        histogram.add(0.2);
+        assert_eq!(histogram.since(&before).count(), 1);
+        // A total that has decreased is taken for a counter reset.
+        assert_eq!(before.since(&histogram).count(), 5, "counted anew");
+        assert_eq!(before.clone().with(&histogram).count(), 11);
     }
 }

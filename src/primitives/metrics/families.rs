@@ -1,33 +1,34 @@
-//! Which metrics there are, for the tests of rules, dashboards and documentation: what is scraped does
-//! not show them all, because one without samples is left out.
+//! Lists all registered metric families, for the tests of alert rules, dashboards and documentation. A scrape would not
+//! do, because it omits the families that have no samples yet.
 
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 use prometheus::core::Collector;
 
-/// Everything that was ever registered in this process, by name.
+/// Every family that was ever registered in this process, by its name.
 static KNOWN: Mutex<BTreeMap<String, Family>> = Mutex::new(BTreeMap::new());
 
 /// One metric family.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Family {
-    /// `pgoutbox_` included. A histogram's samples have `_bucket`, `_sum` or `_count` behind it.
+    /// The name, including the prefix `pgoutbox_`. A histogram's samples add the suffix `_bucket`, `_sum` or `_count`.
     pub name: String,
     /// `counter`, `gauge` or `histogram`, as in Prometheus' text format.
     pub kind: String,
-    /// All but `relay`, which every metric has.
+    /// The names of the labels, except those that every metric has, such as `relay`.
     pub labels: Vec<String>,
 }
 
-/// All of them, sorted by name.
+/// Returns all families that were registered so far, sorted by name.
 pub fn families() -> Vec<Family> {
     KNOWN.lock().values().cloned().collect()
 }
 
-/// A collector has a description for each of its families, in the same order.
+/// Adds the families of `collector` to the list.
 pub(super) fn note(collector: &impl Collector) {
     let mut known = KNOWN.lock();
+    // A collector has one description for each of its families, in the same order.
     for (description, family) in collector.desc().into_iter().zip(collector.collect()) {
         let name = format!("{}_{}", super::PREFIX, description.fq_name);
         let kind = format!("{:?}", family.get_field_type()).to_lowercase();
