@@ -1,9 +1,11 @@
-//! One row of an outbox table, wherever it was read.
+//! Represents an outbox row as an event, in the same way for every source.
 //!
-//! A row stays the one slice of the socket's buffer that it arrived in: its columns are found by
-//! walking that slice, so a row costs no allocation and no copy. The form is pgoutput's `TupleData`
-//! (PostgreSQL manual, "Logical Replication Message Formats"), with one kind more for a value that
-//! was too large to be kept.
+//! An [`OutboxEvent`] consists of a [`Shape`], which describes the columns and is shared among rows, and a [`Tuple`] with
+//! the values. Sources create events, and routing turns them into messages.
+//!
+//! A streamed row remains a slice of the buffer that it was read into, and its values are found by scanning that slice, so
+//! it costs no allocation and no copy. The encoding is pgoutput's `TupleData` (PostgreSQL manual, "Logical Replication
+//! Message Formats"), extended by a marker for a value that was too large to be kept.
 
 mod change;
 mod place;
@@ -27,17 +29,17 @@ pub use place::Place;
 pub use position::Position;
 pub use tuple::{Tuple, Value};
 
-/// What an outbox column is for. Names are pgoutbox's; Debezium's are defaults of the same roles.
+/// The purpose of an outbox column. The roles correspond to the columns of Debezium's outbox event router.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Role {
-    /// The event's own id; required.
+    /// The event's ID. This role is required.
     Id,
-    /// What the event is about; chooses the topic by default.
+    /// The kind of entity that the event is about, such as `order`. By default, it selects the topic.
     AggregateType,
-    /// Which one it is about; the key by default.
+    /// The ID of the entity that the event is about. By default, it is the message key.
     AggregateId,
     EventType,
-    /// The content, opaque; required.
+    /// The message body, which is opaque to the relay. This role is required.
     Payload,
 }
 
@@ -46,13 +48,12 @@ impl Role {
     pub const ALL: [Self; 5] =
         [Self::Id, Self::AggregateType, Self::AggregateId, Self::EventType, Self::Payload];
 
-    /// Its name in configuration and templates.
+    /// Returns the role's name in the configuration and in templates.
     pub const fn name(self) -> &'static str {
         self.default_columns()[0]
     }
 
-    /// Names of columns that have this role without being configured: ours, which is the role's own
-    /// name, and Debezium's.
+    /// Returns the two column names that have this role by default: the role's own name, and then Debezium's name for it.
     pub const fn default_columns(self) -> [&'static str; 2] {
         match self {
             Self::Id => ["id", "id"],
@@ -63,7 +64,7 @@ impl Role {
         }
     }
 
-    /// Whether every event needs it.
+    /// Returns whether every outbox table must provide this role.
     const fn is_required(self) -> bool {
         matches!(self, Self::Id | Self::Payload)
     }
@@ -76,27 +77,28 @@ pub enum RoleSource {
     Column(usize),
     /// A value from the configuration that stands in for a missing column.
     Literal(Bytes),
-    /// The configuration says that there is none.
+    /// The configuration sets the role to `null`, so its value is always NULL.
     Null,
+    /// The table has no column of the configured or default name.
     Missing,
 }
 
-/// The form of an outbox table while one Relation message is in force.
+/// The column layout of an outbox table's rows. It can change with each Relation message of pgoutput.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Shape {
-    /// Of the *configured* table (of the root, for a partition), as is `table`. Logical messages have no schema,
-    /// and their prefix as `table`.
+    /// The schema of the configured table. It is empty for logical messages.
     pub schema: String,
+    /// The name of the configured table, which for a partition is the root table. For logical messages, it is their prefix.
     pub table: String,
     /// Columns in the order of the row's values.
     pub columns: Vec<Column>,
-    /// Where each role is, indexed by `Role as usize`.
+    /// The source of each role's value, indexed by `Role as usize`.
     pub roles: [RoleSource; 5],
-    /// The column that says when a row was written.
+    /// The index of the `created_at` timestamp column, if there is one.
     pub created_at: Option<usize>,
-    /// The column that tells rows with the same ID apart in their receipts. It never affects a message.
+    /// The index of the timestamp column that receipts store to tell rows with the same ID apart. It never affects a message.
     pub receipt_time: Option<usize>,
-    /// One for each column, or none if the catalog was not consulted.
+    /// The catalog's details for each of `columns`, such as its default. It is empty if the catalog was not consulted.
     pub declarations: Vec<Declaration>,
 }
 
@@ -111,32 +113,33 @@ impl Shape {
         }
     }
 
-    /// Index of the first column of this type.
+    /// Returns the index of the first column of this type.
     pub fn column_of_type(&self, type_oid: u32) -> Option<usize> {
         self.columns.iter().position(|column| column.type_oid == type_oid)
     }
 
-    /// Index of the column with exactly this name.
+    /// Returns the index of the column with exactly this name.
     pub fn column(&self, name: &str) -> Option<usize> {
         self.columns.iter().position(|column| column.name == name)
     }
 }
 
+/// One outbox row. A clone shares the row's buffer.
 #[derive(Clone, Debug)]
 pub struct OutboxEvent {
-    /// The form in force when the row was read.
+    /// The table's column layout at the time when the row was read.
     pub shape: Arc<Shape>,
     /// The row's values, in the shape's order.
     pub tuple: Tuple,
 }
 
 impl OutboxEvent {
-    /// The same in a buffer of its own, so that it keeps nothing else of what was read with it.
+    /// Copies the event into a buffer of its own, so that the copy does not keep the whole read buffer alive.
     pub fn copied(&self) -> Self {
         Self { shape: Arc::clone(&self.shape), tuple: self.tuple.copied() }
     }
 
-    /// What the row has for `role`; `None` for a NULL and where the table has no such column.
+    /// Returns the row's value for `role`. Returns `None` if it is NULL, was omitted or not sent, or has no column.
     pub fn text(&self, role: Role) -> Option<&[u8]> {
         match self.shape.role(role) {
             RoleSource::Literal(text) => Some(text),
@@ -149,17 +152,16 @@ impl OutboxEvent {
     }
 }
 
-/// Built-in types whose text means something other than itself, by PostgreSQL's own numbers (its
-/// `pg_type.dat`).
+/// The OIDs of the built-in PostgreSQL types that the relay distinguishes (from `pg_type.dat`), and four pseudo-types.
 pub mod types {
-    // PostgreSQL has no types with these four numbers.
-    /// Binary data, not in hexadecimal.
+    // The first four are the relay's own pseudo-types. PostgreSQL has no types with these OIDs.
+    /// Raw binary data. In contrast, a `bytea` arrives in hexadecimal.
     pub const BYTES: u32 = 1;
-    /// See [`pairs`](super::pairs).
+    /// A list of names with binary values, such as headers, in the encoding of [`pairs`](super::pairs).
     pub const PAIRS: u32 = 2;
-    /// The same, for headers that the source adds to every message.
+    /// The headers that the source adds to every message, encoded like [`PAIRS`].
     pub const SOURCE_HEADERS: u32 = 3;
-    /// Unless it is NULL, why the row cannot be delivered.
+    /// A column in which the source explains why a row is malformed and cannot be delivered. It is NULL for a valid row.
     pub const DEFECT: u32 = 4;
 
     pub const BOOL: u32 = 16;
@@ -172,7 +174,7 @@ pub mod types {
     pub const JSON: u32 = 114;
     pub const FLOAT4: u32 = 700;
     pub const FLOAT8: u32 = 701;
-    /// `char(n)`.
+    /// The blank-padded `char(n)`.
     pub const BPCHAR: u32 = 1042;
     pub const VARCHAR: u32 = 1043;
     pub const DATE: u32 = 1082;
@@ -183,7 +185,7 @@ pub mod types {
     pub const UUID: u32 = 2950;
     pub const JSONB: u32 = 3802;
 
-    /// The type's number by its name in `pg_catalog`.
+    /// Returns the OID of the type that has this name in `pg_catalog`, or `None` if the relay does not know it.
     pub fn by_name(name: &str) -> Option<u32> {
         match name {
             "bool" => Some(BOOL),

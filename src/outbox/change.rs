@@ -1,4 +1,4 @@
-//! What a source reports besides rows.
+//! Defines what a source reports besides the values of rows: transactions, column descriptions and logical messages.
 
 use bytes::Bytes;
 
@@ -7,7 +7,7 @@ use crate::primitives::lsn::Lsn;
 /// The transaction that rows were committed in.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Transaction {
-    /// 32 bits, without the epoch.
+    /// The 32-bit transaction ID, without the epoch.
     pub xid: u32,
     /// LSN of the commit record.
     pub commit_lsn: Lsn,
@@ -16,7 +16,7 @@ pub struct Transaction {
 }
 
 impl Transaction {
-    /// Identifies the transaction among recent ones.
+    /// Returns the transaction ID. It wraps around, so it is unique only among recent transactions.
     pub fn id(&self) -> u32 {
         self.xid
     }
@@ -29,14 +29,14 @@ pub struct Column {
     pub type_oid: u32,
 }
 
-/// A logical decoding message.
+/// A logical decoding message, which an application writes with `pg_logical_emit_message`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogicalMessage {
-    /// One that is not comes as soon as it is written, outside of any transaction.
+    /// Whether the message is part of its transaction. Otherwise the server sends it immediately, outside any transaction.
     pub is_transactional: bool,
-    /// Where it stands in the WAL; no other message stands there.
+    /// The message's position in the WAL, which is unique to it.
     pub lsn: Lsn,
     pub prefix: Bytes,
-    /// `Err` with its length if it was too large to be kept.
+    /// The content, or `Err` with its length in bytes if it was too large to be kept.
     pub content: Result<Bytes, u32>,
 }

@@ -1,4 +1,4 @@
-//! When a row says that it was written.
+//! Finds the column with a row's creation time, which latency metrics and receipts use, and parses PostgreSQL's timestamps.
 
 use time::{Date, Month, Time};
 
@@ -8,21 +8,25 @@ use crate::primitives::timestamp::Timestamp;
 
 const NAME: &str = "created_at";
 
-/// The sessions pin the time zone to UTC and the date style to ISO; a `timestamp` without zone is taken
-/// to be UTC.
+/// The types that a creation time can have. The relay's SQL sessions set the time zone to UTC and the date style to ISO.
+/// A `timestamp` without a time zone is assumed to be in UTC.
 const TYPES: [u32; 2] = [types::TIMESTAMPTZ, types::TIMESTAMP];
 
-/// Index of the column that says when a row was written.
+/// Returns the index of the column `created_at`, if it exists and is a timestamp.
 pub(super) fn column(columns: &[Column]) -> Option<usize> {
     named(columns, NAME)
 }
 
-/// `created_at`, or else the column of `retention`, unless the relay itself sets that.
+/// Returns the index of the timestamp column that receipts store to tell rows with the same ID apart.
+///
+/// That is `created_at`, or else the column by which retention measures a row's age. The status column does not qualify,
+/// because the relay itself changes it.
 pub fn receipt_column(config: &TableConfig, columns: &[Column]) -> Option<usize> {
     column(columns).or_else(|| {
         let name = config.retention.as_ref()?.column.as_ref()?;
-        named(columns, name)
-            .filter(|_| config.mark.as_ref().is_none_or(|mark| mark.column != *name))
+        let index = named(columns, name)?;
+        let is_status_column = config.mark.as_ref().is_some_and(|status| status.column == *name);
+        if is_status_column { None } else { Some(index) }
     })
 }
 
@@ -31,12 +35,12 @@ fn named(columns: &[Column], name: &str) -> Option<usize> {
 }
 
 impl OutboxEvent {
-    /// When the row says that it was written, in microseconds since 1970-01-01T00:00:00Z.
+    /// Returns the row's `created_at` in microseconds since the Unix epoch, or `None` if it is missing or cannot be parsed.
     pub fn created_at_micros(&self) -> Option<i64> {
         self.time_in(self.shape.created_at?)
     }
 
-    /// The creation time in the event's receipt.
+    /// Returns the creation time that is stored in the event's receipt. See [`receipt_time_column`].
     pub fn receipt_time(&self) -> Option<Timestamp> {
         self.time_in(self.shape.receipt_time?).map(Timestamp::from_micros)
     }
@@ -49,37 +53,44 @@ impl OutboxEvent {
     }
 }
 
-/// A time as PostgreSQL prints it, in microseconds since 1970-01-01T00:00:00Z.
+/// Parses a timestamp in PostgreSQL's text format into microseconds since the Unix epoch.
 ///
-/// Reads `2026-11-30 09:05:00.00025+00`, also with a `T`, and with or without the fraction and the zone, which
-/// is UTC. Anything else (`infinity`, a year of five digits) is not read. It is done for every event, and by hand a
-/// tenth of what the crate's parser takes.
+/// It accepts `2026-11-30 09:05:00.00025+00`, also with a `T` for the space. The fraction and the `+00` are optional.
+/// Anything else, such as `infinity` or a five-digit year, gives `None`.
+///
+/// This runs for every event, and takes a tenth of the time that the parser of the `time` crate needs.
 pub fn micros(text: &[u8]) -> Option<i64> {
     let text = text.strip_suffix(b"+00").unwrap_or(text);
-    let (moment, fraction) = text.split_at_checked(19)?;
-    let [y1, y2, y3, y4, b'-', m1, m2, b'-', d1, d2, b' ' | b'T', rest @ ..] = moment else {
+    // `YYYY-MM-DD HH:MM:SS` has 19 bytes.
+    let (date_and_time, fraction) = text.split_at_checked(19)?;
+    let [y1, y2, y3, y4, b'-', m1, m2, b'-', d1, d2, b' ' | b'T', rest @ ..] = date_and_time else {
         return None;
     };
-    let [h1, h2, b':', i1, i2, b':', s1, s2] = rest else { return None };
+    let [h1, h2, b':', min1, min2, b':', s1, s2] = rest else { return None };
+
+    let two_digits = |tens: &u8, ones: &u8| u8::try_from(number(&[*tens, *ones])?).ok();
     let year = number(&[*y1, *y2, *y3, *y4])?;
-    let month = Month::try_from(u8::try_from(number(&[*m1, *m2])?).ok()?).ok()?;
-    let [day, hour, minute, second] =
-        [[d1, d2], [h1, h2], [i1, i2], [s1, s2]].map(|[tens, ones]| number(&[*tens, *ones]));
+    let month = Month::try_from(two_digits(m1, m2)?).ok()?;
+    let day = two_digits(d1, d2)?;
+    let hour = two_digits(h1, h2)?;
+    let minute = two_digits(min1, min2)?;
+    let second = two_digits(s1, s2)?;
     let micros = match fraction {
         [] => 0,
         [b'.', digits @ ..] if (1..=6).contains(&digits.len()) => {
-            number(digits)? * 10_i32.pow(6 - u32::try_from(digits.len()).ok()?)
+            let omitted_zeros = 6 - u32::try_from(digits.len()).ok()?;
+            number(digits)? * 10_i32.pow(omitted_zeros)
         }
         _ => return None,
     };
-    let byte = |number: Option<i32>| u8::try_from(number?).ok();
-    let date = Date::from_calendar_date(year, month, byte(day)?).ok()?;
+
+    let date = Date::from_calendar_date(year, month, day).ok()?;
     let micros = u32::try_from(micros).ok()?;
-    let time = Time::from_hms_micro(byte(hour)?, byte(minute)?, byte(second)?, micros).ok()?;
+    let time = Time::from_hms_micro(hour, minute, second, micros).ok()?;
     i64::try_from(date.with_time(time).assume_utc().unix_timestamp_nanos() / 1000).ok()
 }
 
-/// Of at most nine digits.
+/// Parses ASCII decimal digits. The caller must pass at most nine, because more could overflow.
 fn number(digits: &[u8]) -> Option<i32> {
     digits.iter().try_fold(0, |number, digit| {
         digit.is_ascii_digit().then(|| number * 10 + i32::from(digit - b'0'))
@@ -111,7 +122,7 @@ mod tests {
     #[test]
     fn a_column_of_another_type_is_not_taken() {
         let column_of = |type_oid| [Column { name: NAME.to_owned(), type_oid }];
-        assert_eq!(column(&column_of(1184)), Some(0));
-        assert_eq!(column(&column_of(25)), None);
+        assert_eq!(column(&column_of(types::TIMESTAMPTZ)), Some(0));
+        assert_eq!(column(&column_of(types::TEXT)), None);
     }
 }

@@ -1,14 +1,18 @@
-//! What the catalog says about a column beyond its type. Kafka Connect's converters depend on it.
+//! Describes how a column is declared, beyond its name and type. Routing needs this to encode values as Debezium and Kafka
+//! Connect's converters do.
 //!
-//! Neither pgoutput nor `pgoutbox.parked` carries these facts, so they are always the current ones, as with Debezium.
+//! Neither pgoutput nor `pgoutbox.parked` carries these details. They come from the current catalog even for an old row,
+//! as they do in Debezium.
 
 use super::Shape;
 
-/// The default describes a column that the catalog does not have, such as a dropped one.
+/// The catalog's details of one column. `Declaration::default()` stands for a column that the catalog does not have, such
+/// as a dropped one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Declaration {
-    /// `pg_attribute.atttypmod`: a precision, or a precision and a scale.
+    /// The type modifier (`pg_attribute.atttypmod`), if any. It encodes a precision, or a precision and a scale.
     pub modifier: Option<u32>,
+    /// Whether the column is `NOT NULL`.
     pub is_required: bool,
     /// The default expression, as `pg_get_expr` prints it.
     pub default: Option<String>,
@@ -17,11 +21,13 @@ pub struct Declaration {
 }
 
 impl Shape {
-    /// This shape with the declarations of `current`, for the columns that have the same name and type in both.
+    /// Returns this shape with the declarations from `current`, the table's present shape. A column gets the default
+    /// declaration unless `current` has a column of the same name and type.
     pub fn declared_as(self, current: &Self) -> Self {
         let declarations = self.columns.iter().map(|column| {
-            let index = current.columns.iter().position(|it| it == column);
-            index.and_then(|it| current.declarations.get(it)).cloned().unwrap_or_default()
+            let index = current.columns.iter().position(|current_column| current_column == column);
+            let declaration = index.and_then(|index| current.declarations.get(index));
+            declaration.cloned().unwrap_or_default()
         });
         Self { declarations: declarations.collect(), ..self }
     }

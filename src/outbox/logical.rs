@@ -1,7 +1,8 @@
-//! Events out of logical messages, which PostgreSQL writes with `pg_logical_emit_message`.
+//! Converts logical messages, which applications write with `pg_logical_emit_message`, into outbox events.
 //!
-//! A message becomes a row, so that everything after this treats both alike: the members of a JSON object
-//! are its columns, or the whole content is its payload. It is copied for that, unlike a row.
+//! Each message is copied into a synthetic row, so that the rest of the relay treats messages and table rows alike. The
+//! `content` setting of the message's prefix determines the columns. With `columns`, the content is a JSON object, and
+//! each member becomes a column. With `payload`, the whole content becomes the payload column.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -15,13 +16,14 @@ use super::{Column, LogicalMessage, OutboxEvent, Role, Shape, Transaction, Tuple
 use crate::config::{ColumnConfig, LogicalConfig, LogicalContent};
 use crate::primitives::lsn::Lsn;
 
-/// Shapes that are kept for each prefix: an application writes its members in few different orders.
+/// The cache of a prefix is cleared at this size. It is small, because an application uses few different member orders.
 const MAX_SHAPES: usize = 32;
 
-/// The name of a content that is no JSON object, or was too large to be kept. No role has it.
+/// The name of the column for content that should be a JSON object, but is not one or was too large to be kept. No role
+/// maps to this column, so the event has no payload.
 const CONTENT: &str = "(content)";
 
-/// The configured kinds of messages, each with the shapes that they have had.
+/// Converts messages into events. For each configured prefix, it has the configuration and a cache of the shapes seen.
 #[derive(Debug)]
 pub struct LogicalMessages(Vec<(LogicalConfig, Vec<Arc<Shape>>)>);
 
@@ -30,10 +32,10 @@ impl LogicalMessages {
         Self(configured.iter().map(|config| (config.clone(), Vec::new())).collect())
     }
 
-    /// The event that `message` is; `None` if its prefix is not configured.
+    /// Converts `message` into an event. Returns `None` if its prefix is not configured.
     ///
-    /// A content that is not as configured makes an event without a payload: it must not be left out, and cannot
-    /// be delivered.
+    /// Content in the wrong format gives an event without a payload. Routing reports that event as undeliverable, so the
+    /// message is not lost silently.
     pub fn event(
         &mut self,
         message: &LogicalMessage,
@@ -42,15 +44,21 @@ impl LogicalMessages {
         let (config, shapes) =
             self.0.iter_mut().find(|(config, _)| config.prefix().as_bytes() == message.prefix)?;
         let mut members = members(config.content, message);
-        let id = match config.table.columns.get(Role::Id.name()) {
+
+        // Generate an ID if the message has none, or if it is null.
+        let id_column = match config.table.columns.get(Role::Id.name()) {
             Some(ColumnConfig::Name(member)) => member,
             _ => Role::Id.name(),
         };
-        if !members.iter().any(|member| member.name == id && !matches!(member.text, Text::Null)) {
-            members.retain(|member| member.name != id);
+        let has_id = members
+            .iter()
+            .any(|member| member.name == id_column && !matches!(member.text, Text::Null));
+        if !has_id {
+            members.retain(|member| member.name != id_column);
             let text = Text::Is(Cow::Owned(made_id(message.lsn, transaction).into_bytes()));
-            members.push(Member { name: id.into(), type_oid: types::TEXT, text });
+            members.push(Member { name: id_column.into(), type_oid: types::TEXT, text });
         }
+
         let shape = shape(config, shapes, &members);
         let tuple = Tuple::from_values(members.iter().map(|member| member.text.value()));
         drop(members);
@@ -58,7 +66,8 @@ impl LogicalMessages {
     }
 }
 
-/// The shape of all messages of this kind, if it is the same whatever they hold.
+/// Returns the shape that all messages of a prefix have with `content: payload`. Returns `None` with `content: columns`,
+/// where the shape depends on each message.
 pub fn fixed_shape(config: &LogicalConfig) -> Option<Shape> {
     let column = |role: Role| Column { name: role.name().to_owned(), type_oid: types::TEXT };
     let columns = [Role::Payload, Role::Id].map(column).into();
@@ -72,10 +81,11 @@ struct Member<'a> {
     text: Text<'a>,
 }
 
+/// The value of one column. Unlike a [`Value`], it can own its bytes.
 enum Text<'a> {
     Null,
     Is(Cow<'a, [u8]>),
-    /// Too large to be kept; its length.
+    /// The value was too large to be kept. This is its length in bytes.
     Omitted(u32),
 }
 
@@ -89,24 +99,25 @@ impl Text<'_> {
     }
 }
 
-fn members(content: LogicalContent, message: &LogicalMessage) -> Vec<Member<'_>> {
+/// Splits the content of `message` into columns, according to the configured `format`.
+fn members(format: LogicalContent, message: &LogicalMessage) -> Vec<Member<'_>> {
     let text = match &message.content {
         Ok(text) => Text::Is(Cow::Borrowed(text)),
         Err(length) => Text::Omitted(*length),
     };
-    if let (LogicalContent::Columns, Ok(text)) = (content, &message.content)
+    if let (LogicalContent::Columns, Ok(text)) = (format, &message.content)
         && let Ok(Object(members)) = serde_json::from_slice(text)
     {
         return members;
     }
-    let name = match content {
+    let name = match format {
         LogicalContent::Columns => CONTENT,
         LogicalContent::Payload => Role::Payload.name(),
     };
     vec![Member { name: name.into(), type_oid: types::TEXT, text }]
 }
 
-/// A JSON object's members in their order; of two with one name, the last counts.
+/// The members of a JSON object, in their original order. If a name occurs twice, only the last member is kept.
 struct Object<'a>(Vec<Member<'a>>);
 
 impl<'de> Deserialize<'de> for Object<'de> {
@@ -137,7 +148,8 @@ impl<'de> Visitor<'de> for ObjectVisitor {
     }
 }
 
-/// A string is its text; anything else stays as it was written, to the byte.
+/// Returns the column's type OID and value for one JSON value. A string is unescaped, `null` becomes NULL, and any other
+/// value keeps its exact JSON text.
 fn value_of(json: &str) -> serde_json::Result<(u32, Text<'_>)> {
     Ok(match json.as_bytes() {
         b"null" => (types::TEXT, Text::Null),
@@ -152,11 +164,12 @@ fn value_of(json: &str) -> serde_json::Result<(u32, Text<'_>)> {
     })
 }
 
-/// A JSON string, without a copy if it has no escapes.
+/// A JSON string that borrows from the input unless it contains escapes.
 #[derive(Deserialize)]
 struct JsonString<'a>(#[serde(borrow)] Cow<'a, str>);
 
-/// The shape of these members, of which all messages that have them share one.
+/// Returns the shape for `members` from the cache `shapes`, and adds it if it is new. Messages with the same member
+/// names and types, in the same order, thus share one shape.
 fn shape(
     config: &LogicalConfig,
     shapes: &mut Vec<Arc<Shape>>,
@@ -165,12 +178,13 @@ fn shape(
     let is_same = |(column, member): (&Column, &Member<'_>)| {
         column.name == member.name && column.type_oid == member.type_oid
     };
-    let has_them = |shape: &&Arc<Shape>| {
+    let matches_members = |shape: &&Arc<Shape>| {
         shape.columns.len() == members.len() && shape.columns.iter().zip(members).all(is_same)
     };
-    if let Some(known) = shapes.iter().find(has_them) {
+    if let Some(known) = shapes.iter().find(matches_members) {
         return Arc::clone(known);
     }
+
     let column = |member: &Member<'_>| Column {
         name: member.name.clone().into_owned(),
         type_oid: member.type_oid,
@@ -183,15 +197,26 @@ fn shape(
     shape
 }
 
-/// The id of a message that brings none: always the same for the same message, and no other's. A UUID of version
-/// 7, with the message's position where others have chance.
+/// Generates the ID of a message that has none. It is unique, and the same each time that the message is read.
+///
+/// The ID is a version 7 UUID, with the message's LSN in place of the random bits:
+///
+/// ```text
+/// | 48 bits           | 4 bits  | 12 bits              | 2 bits  | 62 bits               |
+/// | commit time in ms | version | the LSN's top 2 bits | variant | the LSN's low 62 bits |
+/// ```
 fn made_id(lsn: Lsn, transaction: &Transaction) -> String {
-    const POSITION: u32 = 62;
+    const VERSION: u128 = 7;
+    const VARIANT: u128 = 0b10;
+    const LSN_LOW_BITS: u32 = 62;
+
     let millis = u64::try_from(transaction.commit_time_micros / 1000).unwrap_or_default();
     let millis = u128::from(millis) & 0xffff_ffff_ffff;
     let lsn = u128::from(lsn.as_u64());
-    let low = lsn & ((1 << POSITION) - 1);
-    let id = millis << 80 | 7 << 76 | (lsn >> POSITION) << 64 | 0b10 << POSITION | low;
+    let lsn_high = lsn >> LSN_LOW_BITS;
+    let lsn_low = lsn & ((1 << LSN_LOW_BITS) - 1);
+    let id = millis << 80 | VERSION << 76 | lsn_high << 64 | VARIANT << LSN_LOW_BITS | lsn_low;
+
     let hex = format!("{id:032x}");
     let part = |from: usize, to: usize| hex.get(from..to).unwrap_or_default();
     [part(0, 8), part(8, 12), part(12, 16), part(16, 20), part(20, 32)].join("-")
@@ -207,9 +232,10 @@ mod tests {
 
     const LSN: u64 = 0x16b_3748;
 
-    /// Column names and values of the event that a message with `content` becomes.
-    fn event(messages: &str, content: &'static str) -> (OutboxEvent, Vec<String>) {
-        let text = format!("source: {{postgres: {{url: x, messages: [{messages}]}}}}");
+    /// Converts a message with `content`, and returns the event and its columns as `name: value`. `prefix_yaml` is the entry
+    /// of `messages` in the configuration.
+    fn event(prefix_yaml: &str, content: &'static str) -> (OutboxEvent, Vec<String>) {
+        let text = format!("source: {{postgres: {{url: x, messages: [{prefix_yaml}]}}}}");
         let config = Config::parse(&text, None, &|_| None).unwrap();
         let transaction =
             Transaction { commit_time_micros: 1_796_029_500_000_250, ..Transaction::default() };
@@ -219,10 +245,13 @@ mod tests {
             prefix: Bytes::from_static(b"outbox"),
             content: Ok(Bytes::from_static(content.as_bytes())),
         };
+
+        // A second conversion must give the same values, and reuse the cached shape.
         let mut messages = LogicalMessages::new(&config.source.postgres().unwrap().messages);
         let event = messages.event(&message, &transaction).unwrap();
         let again = messages.event(&message, &transaction).unwrap();
         assert!(Arc::ptr_eq(&event.shape, &again.shape) && event.tuple == again.tuple);
+
         let names = event.shape.columns.iter().map(|column| &column.name);
         let shown = |(name, value)| match value {
             Value::Text(text) => format!("{name}: {}", String::from_utf8_lossy(text)),
@@ -257,6 +286,7 @@ mod tests {
         for content in ["", "[1]", "{\"payload\": 1", "\"payload\""] {
             let (event, row) = event("{prefix: outbox, columns: {id: key}}", content);
             assert_eq!(event.shape.role(Role::Payload), &RoleSource::Missing);
+            // The ID column, here `key`, still gets a generated UUID.
             assert!(row[1].starts_with("key: 01"), "{row:?}");
         }
     }

@@ -1,19 +1,25 @@
-//! Named binary values in one column, such as a row's headers.
+//! Encodes a list of named binary values, such as a row's headers, in one column. The Cassandra source provides such
+//! columns, and routing reads them.
 //!
-//! The encoding is that of a CQL map: a count, then each name and value after its length. All numbers are big-endian `i32`,
-//! and a negative length is NULL.
+//! The encoding is that of a CQL map: the number of pairs, and then each name and value, prefixed with its length. All
+//! numbers are big-endian `i32`, and a negative length stands for NULL.
 
 use std::collections::BTreeMap;
 
 use bytes::Buf;
 
+/// A name and its value, which is `None` for NULL.
 pub type Pair<'a> = (&'a str, Option<&'a [u8]>);
 
-/// `None` if the encoding is invalid or a name is not UTF-8.
+/// Decodes a column into its pairs. Returns `None` if the encoding is invalid, or if a name is NULL or not UTF-8.
 pub fn parse(mut bytes: &[u8]) -> Option<Vec<Pair<'_>>> {
     let mut pairs = Vec::new();
-    for _ in 0..bytes.try_get_i32().ok()? {
-        pairs.push((std::str::from_utf8(take(&mut bytes)??).ok()?, take(&mut bytes)?));
+    let pair_count = bytes.try_get_i32().ok()?;
+    for _ in 0..pair_count {
+        let nullable_name = take(&mut bytes)?;
+        let name = std::str::from_utf8(nullable_name?).ok()?;
+        let value = take(&mut bytes)?;
+        pairs.push((name, value));
     }
     bytes.is_empty().then_some(pairs)
 }
@@ -31,7 +37,7 @@ pub fn encode(pairs: &[Pair<'_>]) -> Vec<u8> {
     bytes
 }
 
-/// A JSON object, in which invalid UTF-8 is replaced.
+/// Converts encoded pairs into a JSON object, and replaces invalid UTF-8 in the values. An invalid encoding gives `{}`.
 pub fn to_json(bytes: &[u8]) -> String {
     let pairs = parse(bytes).unwrap_or_default().into_iter();
     let members: BTreeMap<_, _> =
@@ -39,6 +45,7 @@ pub fn to_json(bytes: &[u8]) -> String {
     serde_json::to_string(&members).unwrap_or_default()
 }
 
+/// Removes one name or value from the front of `bytes`. Returns `Some(None)` for NULL, and `None` if `bytes` is too short.
 fn take<'a>(bytes: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
     let Ok(length) = usize::try_from(bytes.try_get_i32().ok()?) else { return Some(None) };
     bytes.split_off(..length).map(Some)
@@ -55,6 +62,7 @@ mod tests {
         assert_eq!(parse(&bytes).unwrap(), pairs);
         assert_eq!(to_json(&bytes), "{\"\":null,\"a\":\"\u{fffd}\",\"c\":\"\"}");
         assert!((0..bytes.len()).all(|length| parse(&bytes[..length]).is_none()));
+        // This input announces `i32::MAX` pairs, and contains none.
         assert_eq!(parse(b"\x7f\xff\xff\xff"), None);
     }
 }

@@ -1,4 +1,5 @@
-//! The place of an event in its stream; as text, `16/B374D848:3`.
+//! Defines the place of an event in its stream, which identifies and orders parked events. Its text format is
+//! `COMMIT_LSN:ORDINAL`, as in `16/B374D848:3`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,16 +9,16 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use crate::outbox::Transaction;
 use crate::primitives::lsn::Lsn;
 
-/// Where an event stands in the WAL: always the same, however often it is read.
+/// The location of one event. An event in the WAL has the same place however often it is read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Place {
     pub commit_lsn: Lsn,
-    /// Counts the events of its transaction, from 0.
+    /// The event's index within its transaction, starting at 0.
     pub ordinal: u32,
 }
 
 impl Place {
-    /// After every event.
+    /// A place that sorts after that of every event.
     pub const MAX: Self = Self { commit_lsn: Lsn::new(u64::MAX), ordinal: u32::MAX };
 
     pub fn new(transaction: &Transaction, ordinal: u32) -> Self {

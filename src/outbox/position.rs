@@ -1,4 +1,5 @@
-//! A point in a source's stream.
+//! Defines the positions that a source reports with its batches, and that the relay confirms once the events before them
+//! are settled.
 
 use std::fmt;
 
@@ -7,17 +8,19 @@ use serde::{Deserialize, Serialize};
 use super::Place;
 use crate::primitives::lsn::Lsn;
 
-/// A point up to which everything can be confirmed. The relay only compares positions and hands them back.
+/// A point in a source's stream. The relay only compares positions, and hands them back to the source.
 ///
-/// It has two ordered 64-bit halves, enough for a time-based UUID. For the WAL the first is a commit's `end_lsn` or a
-/// keepalive's `wal_end`. For table reads it is a point before the next commit to stream, and the second counts the rows
-/// read. Logs and the status show only the first half.
+/// Positions are ordered by `offset` and then by `sequence`. The 128 bits can also hold a time-based UUID of Cassandra.
+/// `Display` and JSON give only `offset`, in the notation of an LSN.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize, Serialize,
 )]
 #[serde(from = "Lsn", into = "Lsn")]
 pub struct Position {
+    /// When streaming, this is the end LSN of a commit, or the end of the WAL that a keepalive reports. When polling or
+    /// backfilling, it is an LSN before the next commit that the slot would stream.
     offset: u64,
+    /// When polling or backfilling, this counts the rows that were read. When streaming, it is 0.
     sequence: u64,
 }
 
@@ -26,12 +29,13 @@ impl Position {
         Self { offset, sequence }
     }
 
-    /// The position of the commit that the event at `place` belongs to. A stream that is past it has delivered the event.
+    /// Returns the position of the commit that the event at `place` belongs to. A source that is past this position has
+    /// already passed the event to the relay.
     pub fn of_commit(place: Place) -> Self {
         place.commit_lsn.into()
     }
 
-    /// How far this is ahead of `earlier`, in the source's unit: bytes for the WAL.
+    /// Returns how far this is ahead of `earlier`, or 0 if it is not. The unit is the source's, which for the WAL is bytes.
     pub const fn distance_from(self, earlier: Self) -> u64 {
         self.offset.saturating_sub(earlier.offset)
     }
@@ -40,7 +44,8 @@ impl Position {
         Lsn::new(self.offset)
     }
 
-    /// The place of the next polled row.
+    /// Returns the place to assign to the next polled row. Such a row has no known commit, so `offset` stands in for the
+    /// commit LSN, and `sequence` for the index within the transaction.
     pub fn next_row(self) -> Place {
         Place { commit_lsn: self.lsn(), ordinal: u32::try_from(self.sequence).unwrap_or(u32::MAX) }
     }

@@ -1,4 +1,4 @@
-//! Which of a table's columns plays which role.
+//! Builds a table's [`Shape`] from its configuration and its columns, by finding the column for each role.
 
 use bytes::Bytes;
 
@@ -7,11 +7,12 @@ use crate::config::{ColumnConfig, TableConfig, did_you_mean, nearest};
 use crate::primitives::failure::Failure;
 
 impl Shape {
-    /// The form of the configured table `config` whose rows have these `columns`, in this order.
+    /// Builds the shape of the configured table `config`, whose rows have these `columns` in this order.
     ///
-    /// A role's column is the one that `config` names, else the one with the role's default name or
-    /// Debezium's. Without a column for `id` or `payload` this fails. Any other role may be missing, since
-    /// a row may be older than its table's newest column: what refers to it decides what that means.
+    /// A role's column is the one that `config` names, or else the one with pgoutbox's or Debezium's default name.
+    ///
+    /// Fails if there is no column for `id` or `payload`. Other roles may be missing, because a row may have been written
+    /// before their column was added. A route that uses such a role decides whether that is an error.
     pub fn resolve(config: &TableConfig, columns: Vec<Column>) -> Result<Self, Failure> {
         let shape = Self::of(config, columns);
         for (role, source) in Role::ALL.into_iter().zip(&shape.roles) {
@@ -22,9 +23,9 @@ impl Shape {
         Ok(shape)
     }
 
-    /// The same, whichever columns are missing.
+    /// Builds the shape like [`Shape::resolve`], but does not check that the required roles have columns.
     pub fn of(config: &TableConfig, columns: Vec<Column>) -> Self {
-        let source = |role: Role| match config.columns.get(role.name()) {
+        let source_of_role = |role: Role| match config.columns.get(role.name()) {
             Some(ColumnConfig::Value(value)) => {
                 RoleSource::Literal(Bytes::copy_from_slice(value.as_bytes()))
             }
@@ -32,7 +33,8 @@ impl Shape {
             Some(ColumnConfig::Null) => RoleSource::Null,
             None => position(&columns, &role.default_columns()),
         };
-        let roles = Role::ALL.map(source);
+        let roles = Role::ALL.map(source_of_role);
+
         let created_at = super::created::column(&columns);
         let receipt_time = super::receipt_column(config, &columns);
         let schema = config.schema.clone();
@@ -41,7 +43,7 @@ impl Shape {
     }
 }
 
-/// The first of `names` that is a column.
+/// Returns the column for the first of `names` that exists, or `RoleSource::Missing` if none does.
 fn position(columns: &[Column], names: &[impl AsRef<str>]) -> RoleSource {
     names
         .iter()
@@ -49,7 +51,7 @@ fn position(columns: &[Column], names: &[impl AsRef<str>]) -> RoleSource {
         .map_or(RoleSource::Missing, RoleSource::Column)
 }
 
-/// No event can be made of a row without a column for `role`.
+/// Builds the failure for a table without a column for the required `role`. It suggests a column with a similar name.
 fn missing(config: &TableConfig, role: Role, columns: &[Column]) -> Failure {
     let TableConfig { schema, table, .. } = config;
     let role = role.name();
@@ -57,10 +59,10 @@ fn missing(config: &TableConfig, role: Role, columns: &[Column]) -> Failure {
         Some(ColumnConfig::Name(name)) => name,
         _ => role,
     };
-    let nearest = nearest(column, columns.iter().map(|column| column.name.as_str()));
+    let similar_name = nearest(column, columns.iter().map(|column| column.name.as_str()));
     Failure::fixable(format!(
         "table `{schema}.{table}` has no column `{column}` for the role `{role}`{}",
-        did_you_mean(nearest)
+        did_you_mean(similar_name)
     ))
     .fix(format!(
         "add the column, or map an existing one with `columns: {{{role}: …}}` for \
@@ -72,23 +74,32 @@ fn missing(config: &TableConfig, role: Role, columns: &[Column]) -> Failure {
 mod tests {
     use super::*;
     use crate::config::Config;
+    use crate::outbox::types;
     use crate::primitives::failure::Class;
 
+    /// Returns the configuration of `public.outbox`, in which `columns` maps role names to their settings.
     fn table(columns: &[(&str, ColumnConfig)]) -> TableConfig {
         TableConfig {
             schema: "public".to_owned(),
             table: "outbox".to_owned(),
-            columns: columns.iter().map(|(role, c)| ((*role).to_owned(), c.clone())).collect(),
+            columns: columns
+                .iter()
+                .map(|(role, setting)| ((*role).to_owned(), setting.clone()))
+                .collect(),
             ..TableConfig::default()
         }
     }
 
     fn columns(names: &[&str]) -> Vec<Column> {
-        names.iter().map(|name| Column { name: (*name).to_owned(), type_oid: 25 }).collect()
+        names
+            .iter()
+            .map(|name| Column { name: (*name).to_owned(), type_oid: types::TEXT })
+            .collect()
     }
 
     #[test]
     fn both_spellings_are_found_without_configuration() {
+        // The columns are in the reverse order of `Role::ALL`.
         let ours = ["payload", "event_type", "aggregate_id", "aggregate_type", "id"];
         let debezium = ["payload", "type", "aggregateid", "aggregatetype", "id"];
         for names in [ours, debezium] {

@@ -1,4 +1,5 @@
-//! Text for a terminal: what it may contain, and what fits into a line.
+//! Prepares text for a terminal. It escapes the characters with which untrusted text could control the terminal, and
+//! shortens text to fit into a line.
 
 use std::borrow::Cow;
 use std::io;
@@ -10,9 +11,9 @@ pub fn is_unprintable(c: char) -> bool {
         || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}')
 }
 
-/// `text` on one line, with each unprintable character in JSON's notation: `\n`, `\u001b`.
+/// Puts `text` on one line, by writing each unprintable character in JSON's notation, such as `\n` or `\u001b`.
 ///
-/// Backslashes stay, so a quoted command is unchanged, and a JSON document keeps its meaning.
+/// Backslashes are not escaped, so a quoted shell command is unchanged, and a JSON document keeps its meaning.
 pub fn escape(text: &str) -> Cow<'_, str> {
     if !text.contains(is_unprintable) {
         return Cow::Borrowed(text);
@@ -28,23 +29,24 @@ pub fn escape(text: &str) -> Cow<'_, str> {
     Cow::Owned(escaped)
 }
 
-/// [`escape`] for each line of `text`.
+/// Applies [`escape`] to each line of `text`, and keeps the line breaks.
 pub fn escape_lines(text: &str) -> String {
     text.split('\n').map(escape).collect::<Vec<_>>().join("\n")
 }
 
-/// Columns and rows; without bounds if the terminal does not say.
+/// Returns the terminal's size as `(columns, rows)`. A dimension that is unknown is `usize::MAX`.
 pub fn terminal_size() -> (usize, usize) {
     let Ok(size) = rustix::termios::tcgetwinsize(io::stdout()) else {
         return (usize::MAX, usize::MAX);
     };
-    let known = |count: u16| if count == 0 { usize::MAX } else { usize::from(count) };
-    (known(size.ws_col), known(size.ws_row))
+    let unlimited_if_zero = |count: u16| if count == 0 { usize::MAX } else { usize::from(count) };
+    (unlimited_if_zero(size.ws_col), unlimited_if_zero(size.ws_row))
 }
 
-/// The beginning of `text`, in `columns` characters at most; `…` ends it if something is left out.
+/// Shortens `text` to at most `columns` characters. If anything is removed, the last character is `…`.
 pub fn cut(text: &str, columns: usize) -> String {
-    if text.chars().nth(columns).is_none() {
+    let fits = text.chars().nth(columns).is_none();
+    if fits {
         return text.to_owned();
     }
     let Some(kept) = columns.checked_sub(1) else { return String::new() };
@@ -80,6 +82,7 @@ mod tests {
         #[test]
         fn escaped_text_is_printable_and_can_be_read_back(text in awkward::text()) {
             prop_assert!(!escape(&text).contains(is_unprintable));
+            // The first JSON string still has raw control characters, and the second is already escaped.
             let quoted = text.replace('\\', r"\\").replace('"', "\\\"");
             for json in [format!("\"{quoted}\""), serde_json::to_string(&text).unwrap()] {
                 prop_assert_eq!(&serde_json::from_str::<String>(&escape(&json)).unwrap(), &text);

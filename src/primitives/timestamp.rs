@@ -1,4 +1,5 @@
-//! Points in time as people and JSON see them: RFC 3339, UTC, to the microsecond.
+//! Defines the wall-clock timestamp of messages, JSON output and stored state. It is in UTC, has microsecond precision, and
+//! is written in RFC 3339 format.
 
 use std::fmt;
 use std::time::Duration;
@@ -9,8 +10,8 @@ use time::format_description::well_known::Rfc3339;
 
 /// A point in time: microseconds since 1970-01-01T00:00:00Z.
 ///
-/// `Display` and JSON give `2026-01-02T03:04:05.000006Z`, always with six digits, so that texts
-/// sort as times do; a time outside of the years -9999 to 9999 is given as its number.
+/// `Display` and JSON give `2026-01-02T03:04:05.000006Z`. The fraction always has six digits, so that the strings sort
+/// chronologically. A time outside the years -9999 to 9999 is written as its number of microseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Timestamp(i64);
 
@@ -32,25 +33,30 @@ impl Timestamp {
         Self(self.0.saturating_add(micros))
     }
 
-    /// Seconds from `earlier` to `self`; zero if `earlier` is not earlier, as it can be when two
-    /// machines' clocks differ.
+    /// Returns the seconds from `earlier` to `self`. The result is zero if `earlier` is in fact later, which can happen when
+    /// the clocks of two machines differ.
     pub fn seconds_since(self, earlier: Self) -> f64 {
         let micros = u64::try_from(self.0.saturating_sub(earlier.0)).unwrap_or(0);
         Duration::from_micros(micros).as_secs_f64()
     }
 
-    /// `10:41 UTC`, or `2026-01-02 10:41 UTC` if that was not on the day of `now`.
+    /// Formats the time as `10:41 UTC`, or as `2026-01-02 10:41 UTC` if its date is not that of `now`.
     pub fn clock(self, now: Self) -> String {
         let time = self.to_string();
         let now = now.to_string();
-        let Some((day, clock)) = time.split_once('T') else { return time };
-        let minute = clock.get(..5).unwrap_or(clock);
+        let Some((day, time_of_day)) = time.split_once('T') else { return time };
+        let hour_and_minute = time_of_day.get(..5).unwrap_or(time_of_day);
         let is_today = now.split_once('T').is_some_and(|(today, _)| today == day);
-        if is_today { format!("{minute} UTC") } else { format!("{day} {minute} UTC") }
+        if is_today {
+            format!("{hour_and_minute} UTC")
+        } else {
+            format!("{day} {hour_and_minute} UTC")
+        }
     }
 
-    /// `10:41:07 UTC`
+    /// Formats the time of day, as in `10:41:07 UTC`.
     pub fn second(self) -> String {
+        // `HH:MM:SS` follows the 11 bytes of `YYYY-MM-DDT`.
         format!("{} UTC", self.to_string().get(11..19).unwrap_or_default())
     }
 }
@@ -116,8 +122,10 @@ mod tests {
     fn a_clock_shows_the_day_if_it_is_another() {
         let shown = |micros, now| Timestamp::from_micros(micros).clock(Timestamp::from_micros(now));
         let morning = 1_767_323_045_000_006;
-        assert_eq!(shown(morning, morning + 3_600_000_000), "03:04 UTC");
-        assert_eq!(shown(morning, morning + 86_400_000_000), "2026-01-02 03:04 UTC");
+        let one_hour = 3_600_000_000;
+        let one_day = 86_400_000_000;
+        assert_eq!(shown(morning, morning + one_hour), "03:04 UTC");
+        assert_eq!(shown(morning, morning + one_day), "2026-01-02 03:04 UTC");
         assert_eq!(shown(i64::MAX, 0), "9223372036854775807");
     }
 

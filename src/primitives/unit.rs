@@ -1,9 +1,9 @@
-//! Figures as text: durations (`30s`), sizes (`8MiB`) and hexadecimal digits, read and shown in one way
-//! everywhere. Pure.
+//! Parses and formats durations (`30s`), sizes (`8MiB`) and counts, so that the configuration, the command line and all
+//! messages use the same notation. It also decodes hexadecimal bytes.
 
 use std::time::Duration;
 
-/// The names of each unit, and its milliseconds, in descending order.
+/// The space-separated spellings of each time unit, and its length in milliseconds. The largest unit comes first.
 const TIME_UNITS: [(&str, u64); 5] = [
     ("d day days", 86_400_000),
     ("h hr hour hours", 3_600_000),
@@ -12,7 +12,8 @@ const TIME_UNITS: [(&str, u64); 5] = [
     ("ms", 1),
 ];
 
-/// In lowercase. `M` alone is left out: it is decimal in Kubernetes and binary in Java.
+/// The space-separated, lowercase spellings of each size unit, and its number of bytes. A bare `M` is not accepted,
+/// because it is decimal in Kubernetes and binary in Java.
 const SIZE_UNITS: [(&str, u64); 9] = [
     ("b", 1),
     ("kb", 1000),
@@ -25,16 +26,18 @@ const SIZE_UNITS: [(&str, u64); 9] = [
     ("tib ti", 1 << 40),
 ];
 
-/// `250ms`, `1min`, `1.5h`, `1m30s`: numbers with units, from the largest to the smallest.
+/// Parses a duration such as `250ms`, `1min`, `1.5h` or `1m30s`. Every number needs a unit, and the units must descend.
 pub fn parse_duration(text: &str) -> Option<Duration> {
-    let mut units = TIME_UNITS.iter();
+    // Each search continues where the previous one ended, which rejects repeated and ascending units.
+    let mut remaining_units = TIME_UNITS.iter();
     let mut millis = 0_u64;
     let mut rest = text;
     loop {
         let (number, tail) = leading(rest, is_numeric);
         let (unit, tail) = leading(tail, |c| c.is_ascii_alphabetic());
-        let (_, size) = units.find(|(names, _)| names.split(' ').any(|name| name == unit))?;
-        millis = millis.checked_add(scaled(number, *size)?)?;
+        let (_, unit_millis) =
+            remaining_units.find(|(names, _)| names.split(' ').any(|name| name == unit))?;
+        millis = millis.checked_add(scaled(number, *unit_millis)?)?;
         if tail.is_empty() {
             return Some(Duration::from_millis(millis));
         }
@@ -42,45 +45,48 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
     }
 }
 
-/// `8MiB`, `8Mi`, `16MB`, `1.5GiB`, or a number of bytes. Units are case-insensitive.
+/// Parses a size such as `8MiB`, `8Mi`, `16MB` or `1.5GiB`, or a bare number of bytes. Units are case-insensitive.
 pub fn parse_bytes(text: &str) -> Option<usize> {
     let (number, unit) = leading(text, is_numeric);
     let unit = if unit.is_empty() { "b" } else { unit };
-    let is_named = |names: &str| names.split(' ').any(|name| name.eq_ignore_ascii_case(unit));
-    let (_, size) = SIZE_UNITS.iter().find(|(names, _)| is_named(names))?;
-    scaled(number, *size)?.try_into().ok()
+    let includes_unit = |names: &str| names.split(' ').any(|name| name.eq_ignore_ascii_case(unit));
+    let (_, unit_bytes) = SIZE_UNITS.iter().find(|(names, _)| includes_unit(names))?;
+    scaled(number, *unit_bytes)?.try_into().ok()
 }
 
 fn is_numeric(c: char) -> bool {
     c.is_ascii_digit() || c == '.'
 }
 
-/// The leading characters that are `wanted`, and the rest without its leading spaces.
-fn leading(text: &str, wanted: impl Fn(char) -> bool) -> (&str, &str) {
-    let (head, tail) = text.split_at(text.find(|c| !wanted(c)).unwrap_or(text.len()));
+/// Splits `text` into the longest prefix whose characters satisfy `predicate`, and the rest without its leading spaces.
+fn leading(text: &str, predicate: impl Fn(char) -> bool) -> (&str, &str) {
+    let (head, tail) = text.split_at(text.find(|c| !predicate(c)).unwrap_or(text.len()));
     (head, tail.trim_start())
 }
 
-/// `number` times `size`, rounded down. It has at most two decimals, because `1.000` may mean a thousand.
-fn scaled(number: &str, size: u64) -> Option<u64> {
+/// Parses `number`, multiplies it by `unit_size`, and rounds down. Returns `None` if it is invalid or overflows.
+///
+/// At most two decimal places are accepted, because `1.000` may mean a thousand. The smallest unit accepts none.
+fn scaled(number: &str, unit_size: u64) -> Option<u64> {
     let (whole, hundredths) = match number.split_once('.') {
         None => (number, 0),
-        Some((whole, part)) if size > 1 && (1..=2).contains(&part.len()) => {
-            (whole, format!("{part:0<2}").parse::<u64>().ok()?)
+        Some((whole, fraction)) if unit_size > 1 && (1..=2).contains(&fraction.len()) => {
+            // Pad on the right, so that `.5` is 50 hundredths.
+            (whole, format!("{fraction:0<2}").parse::<u64>().ok()?)
         }
         Some(_) => return None,
     };
-    whole.parse::<u64>().ok()?.checked_mul(size)?.checked_add(size * hundredths / 100)
+    let scaled_whole = whole.parse::<u64>().ok()?.checked_mul(unit_size)?;
+    scaled_whole.checked_add(unit_size * hundredths / 100)
 }
 
-/// The byte that two hexadecimal digits stand for.
+/// Decodes two ASCII hexadecimal digits into a byte.
 pub fn parse_hex([high, low]: [u8; 2]) -> Option<u8> {
     let digit = |digit: u8| char::from(digit).to_digit(16);
     u8::try_from(digit(high)? << 4 | digit(low)?).ok()
 }
 
-/// `bytes` in the largest unit that they fill, with one digit after the point if that is not zero:
-/// `512B`, `1.5GiB`.
+/// Formats a size in the largest unit that does not exceed it, with at most one decimal place: `512B`, `1.5GiB`.
 pub fn show_bytes(bytes: f64) -> String {
     let units = [(1_073_741_824.0, "GiB"), (1_048_576.0, "MiB"), (1024.0, "KiB")];
     match units.into_iter().find(|(size, _)| bytes.abs() >= *size) {
@@ -89,29 +95,30 @@ pub fn show_bytes(bytes: f64) -> String {
     }
 }
 
-/// `duration` in its two largest units: `1h30m`, `5m`, `2s`, `250ms`.
+/// Formats `duration` in at most its two largest units: `1h30m`, `5m`, `2s`, `250ms`.
 pub fn show_duration(duration: Duration) -> String {
     let seconds = duration.as_secs();
     let millis = duration.subsec_millis();
-    let pair = |major: u64, unit: &str, minor: u64, smaller: &str| match minor {
-        0 => format!("{major}{unit}"),
-        _ => format!("{major}{unit}{minor}{smaller}"),
+    let two_units = |major: u64, major_unit: &str, minor: u64, minor_unit: &str| match minor {
+        0 => format!("{major}{major_unit}"),
+        _ => format!("{major}{major_unit}{minor}{minor_unit}"),
     };
     match seconds {
         0 if millis > 0 => format!("{millis}ms"),
         0..60 => format!("{seconds}s"),
-        60..3600 => pair(seconds / 60, "m", seconds % 60, "s"),
-        3600..86_400 => pair(seconds / 3600, "h", seconds % 3600 / 60, "m"),
-        _ => pair(seconds / 86_400, "d", seconds % 86_400 / 3600, "h"),
+        60..3600 => two_units(seconds / 60, "m", seconds % 60, "s"),
+        3600..86_400 => two_units(seconds / 3600, "h", seconds % 3600 / 60, "m"),
+        _ => two_units(seconds / 86_400, "d", seconds % 86_400 / 3600, "h"),
     }
 }
 
-/// The same for a number of seconds; a negative one is shown as zero.
+/// Formats a number of seconds like [`show_duration`]. A negative number is shown as zero.
 pub fn show_seconds(seconds: f64) -> String {
+    // The upper limit is arbitrary. It prevents a panic on a value that a `Duration` cannot hold.
     show_duration(Duration::from_secs_f64(seconds.clamp(0.0, 1e15)))
 }
 
-/// `1 event`, `2 events`.
+/// Formats a count with its noun in the singular or plural: `1 event`, `2 events`.
 pub fn counted(count: u64, noun: &str) -> String {
     let plural = if count == 1 { "" } else { "s" };
     format!("{count} {noun}{plural}")
