@@ -1,17 +1,19 @@
-//! From an outbox event to what one sink needs to send it.
+//! Turns an outbox event into a message for one sink: its destination, key, value and headers.
 //!
-//! The first route of the configuration that matches wins, and what it makes is a function of the row
-//! and its transaction alone.
+//! The core and the commands use this folder through the [`Router`]. The first matching route of the configuration wins.
+//! The message is built from the row and its transaction, and never from a clock, so that duplicates are identical.
+//!
+//! Before its first use, a route is *bound* to a shape, which resolves the column names in the route to indexes.
 //!
 //! ```text
 //!  RouteConfig ── bind, once for each table layout ──▶ Route
-//!                                                        │ one walk over the row
+//!                                                        │ one pass over the row
 //!                          OutboxEvent ──────────────────▼──▶ RoutedEvent
 //! ```
 //!
-//! Names are looked up when a route is bound, never for an event: for a known destination an event
-//! costs counted references into the row and no allocation. Converters, JSON members, envelopes and
-//! `${@…}` placeholders build their text, and so allocate.
+//! Once a destination's name is cached, routing an event to it allocates nothing, because the message shares the row's
+//! buffer. The exceptions have to build new text: Kafka Connect's converters, placeholders for JSON members, JSON envelopes
+//! around the payload, and metadata placeholders such as `${@lsn}`.
 
 mod cloudevents;
 mod connect;

@@ -1,29 +1,38 @@
-//! A row's values, walked in place.
+//! Stores a row's values in one buffer, and reads them without copying.
+//!
+//! The encoding is pgoutput's `TupleData` without the column count. Each value starts with a *kind* byte:
+//!
+//! | Kind | Value | Followed by |
+//! |---|---|---|
+//! | `n` | NULL | Nothing |
+//! | `u` | An unchanged TOAST value | Nothing |
+//! | `t` | Text | A 4-byte length and the text |
+//! | `o` | Omitted by the relay | The 4-byte length of the original value |
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-/// The kind byte of a value that was read and dropped, followed by its length (4 bytes).
-/// pgoutput has no such kind; it stands where a value exceeded `max_event_size`.
+/// The kind byte of a value that the relay discarded because of `max_event_size`. pgoutput itself has no such kind.
 const OMITTED: u8 = b'o';
 
+/// The value of one column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Value<'a> {
     Null,
-    /// The type's text output.
+    /// The value in PostgreSQL's text format.
     Text(&'a [u8]),
     /// A TOASTed value that an UPDATE left alone: pgoutput does not send it.
     Unchanged,
-    /// The value was too large to be kept; its length in bytes.
+    /// The value was too large to be kept. This is its length in bytes.
     Omitted(u32),
 }
 
-/// A checked row: walking it cannot fail.
+/// The encoded values of one row. The constructors ensure that the encoding is valid, so reading cannot fail.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tuple {
     bytes: Bytes,
 }
 
-/// Bytes that are not a `TupleData` of the expected number of columns.
+/// Why bytes are not a valid `TupleData` with the expected number of columns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TupleError {
     #[error("row ends inside column {0}")]
@@ -56,51 +65,53 @@ impl Value<'_> {
 }
 
 impl Tuple {
-    /// Checks `bytes`, which begin at the first column's kind byte, as exactly `columns` values.
-    pub fn parse(bytes: Bytes, columns: usize) -> Result<Self, TupleError> {
+    /// Validates that `bytes` hold exactly `column_count` values. They must begin at the first column's kind byte.
+    pub fn parse(bytes: Bytes, column_count: usize) -> Result<Self, TupleError> {
         let mut rest: &[u8] = &bytes;
-        for column in 0..columns {
+        for column in 0..column_count {
             take(&mut rest, column)?;
         }
         if rest.is_empty() { Ok(Self { bytes }) } else { Err(TupleError::Trailing(rest.len())) }
     }
 
-    /// A row made of these values, for what is not read from a replication stream.
+    /// Encodes `values` in a new buffer. This is for rows that do not come from a replication stream.
     pub fn from_values<'a>(values: impl IntoIterator<Item = Value<'a>>) -> Self {
         Self::with_buffer(BytesMut::new(), values)
     }
 
-    /// The same in `bytes`, which must be empty.
+    /// Encodes `values` in the buffer `bytes`, which must be empty but may have reserved capacity.
     pub fn with_buffer<'a>(
         mut bytes: BytesMut,
         values: impl IntoIterator<Item = Value<'a>>,
     ) -> Self {
-        values.into_iter().for_each(|value| value.put(&mut bytes));
+        for value in values {
+            value.put(&mut bytes);
+        }
         Self { bytes: bytes.freeze() }
     }
 
-    /// The same in a buffer of its own.
+    /// Copies the row into a buffer of its own. In contrast, a clone keeps the whole read buffer alive.
     pub fn copied(&self) -> Self {
         Self { bytes: Bytes::copy_from_slice(&self.bytes) }
     }
 
-    /// In bytes.
+    /// Returns the encoded size in bytes.
     pub fn size(&self) -> usize {
         self.bytes.len()
     }
 
     pub fn values(&self) -> impl Iterator<Item = Value<'_>> {
         let mut rest: &[u8] = &self.bytes;
-        // At the end there is no kind byte.
+        // The encoding is valid, so the only error is the end of the row. It is discarded, so its column index can be 0.
         std::iter::from_fn(move || take(&mut rest, 0).ok())
     }
 
-    /// The value at `index`; `None` past the last one.
+    /// Returns the value of the column at `index`, or `None` if the row has no such column.
     pub fn value(&self, index: usize) -> Option<Value<'_>> {
         self.values().nth(index)
     }
 
-    /// `text`, which must be a slice out of one of this row's values, as a counted reference.
+    /// Returns `text` as `Bytes` that share the row's buffer. `text` must be a slice of one of this row's values.
     pub fn share(&self, text: &[u8]) -> Bytes {
         self.bytes.slice_ref(text)
     }
@@ -146,6 +157,7 @@ mod tests {
         for length in 0..whole.len() {
             assert!(Tuple::parse(whole.slice(..length), 3).is_err(), "{length}");
         }
+        // The third value is left over: a kind byte, a 4-byte length, and one byte of text.
         assert_eq!(Tuple::parse(whole, 2), Err(TupleError::Trailing(6)));
     }
 

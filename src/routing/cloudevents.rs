@@ -1,5 +1,11 @@
-//! Events as CloudEvents 1.0: <https://github.com/cloudevents/spec>, with its protocol bindings and
-//! its JSON format.
+//! Formats the messages of a route as CloudEvents 1.0 (<https://github.com/cloudevents/spec>).
+//!
+//! In *binary mode* (`CloudEventsMode::Headers`), each attribute is a header, whose name and encoding follow the sink's
+//! protocol binding. In *structured mode* (`CloudEventsMode::Value`), the message value is one JSON object with the
+//! attributes and the data.
+//!
+//! A message refers to a header's name by its index in the route's list of names. This module's names are consecutive in
+//! that list: the content type, and in binary mode also the configured attributes and `time`.
 
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
@@ -14,19 +20,22 @@ use crate::config::{AttributeConfig, CloudEventsConfig, CloudEventsMode};
 use crate::outbox::Shape;
 use crate::primitives::timestamp::Timestamp;
 
-/// Besides everything outside ASCII (HTTP binding, section 3.1.3.2).
+/// The ASCII characters that a header value must percent-encode (HTTP binding, section 3.1.3.2). All non-ASCII
+/// characters are encoded too.
 const ENCODED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'%');
 
-/// The JSON format's own.
+/// The content type of a message in structured mode.
 const STRUCTURED: &[u8] = b"application/cloudevents+json; charset=UTF-8";
 
-/// A route's CloudEvents for rows of one shape.
+/// A route's CloudEvents settings, with their columns resolved for one shape.
 #[derive(Debug)]
 pub(super) struct CloudEvents {
     mode: CloudEventsMode,
+    /// All attributes except `time` and `datacontenttype`.
     attributes: Vec<Attribute>,
+    /// The configured `datacontenttype`, if any.
     content_type: Option<Template>,
-    /// Index of its first header among the route's.
+    /// The index of the first CloudEvents header in the route's list of header names.
     first_header: u8,
 }
 
@@ -34,51 +43,57 @@ pub(super) struct CloudEvents {
 struct Attribute {
     name: String,
     value: Template,
+    /// Whether a NULL or empty value makes the event undeliverable. An optional attribute is omitted instead.
     is_required: bool,
 }
 
-/// What an event is about.
+/// The source of the `data` member in structured mode.
 pub(super) enum Data<'a> {
+    /// The row's payload, and whether it is JSON, text or binary.
     Payload(&'a ValueSource, Content),
+    /// The JSON that the route's `value` setting builds from the row.
     Made(&'a Json),
 }
 
 impl CloudEvents {
+    /// Resolves the columns that `config` refers to in `shape`.
     pub(super) fn bind(config: &CloudEventsConfig, shape: &Shape, first_header: u8) -> Self {
-        let attribute = |AttributeConfig { name, value, is_required }: &AttributeConfig| {
+        let bind_attribute = |AttributeConfig { name, value, is_required }: &AttributeConfig| {
             let value = Template::bind(value, shape);
             let is_required = *is_required;
-            // A row can be older than a column that only an extension shows.
-            let is_there = is_required || !value.lacks_a_column();
-            is_there.then(|| Attribute { name: name.clone(), value, is_required })
+            // A row may have been written before a column was added. An optional attribute that uses the column is then omitted.
+            let is_included = is_required || !value.lacks_a_column();
+            is_included.then(|| Attribute { name: name.clone(), value, is_required })
         };
         let content_type = config.content_type.as_ref().map(|it| Template::bind(it, shape));
         Self {
             mode: config.mode,
-            attributes: config.attributes.iter().filter_map(attribute).collect(),
+            attributes: config.attributes.iter().filter_map(bind_attribute).collect(),
             content_type: content_type.filter(|it| !it.lacks_a_column()),
             first_header,
         }
     }
 
-    /// The names of its headers, in the order in which they are numbered.
+    /// Returns the header names that the route must add to its list, starting at the index `first_header`.
     pub(super) fn header_names(&self) -> impl Iterator<Item = Box<str>> {
         let (prefix, content_type) = match self.mode {
             CloudEventsMode::Headers(binding) => (Some(binding.prefix), binding.content_type),
             CloudEventsMode::Value => (None, CONTENT_TYPE),
         };
-        let names = self.attributes.iter().map(|it| it.name.as_str()).chain(["time"]);
-        let names = prefix.into_iter().flat_map(move |prefix| {
-            names.clone().map(move |name| format!("{prefix}{name}").into_boxed_str())
+        let attribute_names = self.attributes.iter().map(|it| it.name.as_str()).chain(["time"]);
+        // Structured mode has no prefix, and no headers for the attributes.
+        let attribute_headers = attribute_names.filter_map(move |name| {
+            let prefix = prefix?;
+            Some(format!("{prefix}{name}").into_boxed_str())
         });
-        [content_type.into()].into_iter().chain(names)
+        [content_type.into()].into_iter().chain(attribute_headers)
     }
 
-    /// Adds what the event has in headers.
+    /// Adds the content type to `headers`, and in binary mode also the attributes. `time_micros` is the attribute `time`.
     pub(super) fn add_headers(
         &self,
         row: &Row<'_>,
-        micros: i64,
+        time_micros: i64,
         content: Content,
         headers: &mut Headers,
     ) -> Result<(), Obstacle> {
@@ -86,39 +101,44 @@ impl CloudEvents {
             headers.values.push((self.first_header, Some(Bytes::from_static(STRUCTURED))));
             return Ok(());
         };
-        let encoded = |value: Bytes| match binding.is_percent_encoded {
-            true => percent_encode(&value, ENCODED).to_string().into(),
-            false => value,
+
+        let encode = |value: Bytes| -> Bytes {
+            if binding.is_percent_encoded {
+                percent_encode(&value, ENCODED).to_string().into()
+            } else {
+                value
+            }
         };
         headers.values.push((self.first_header, Some(self.content_type(row, content)?)));
-        let first = self.first_header.saturating_add(1);
-        let attributes = self.attributes(row, micros)?.into_iter();
-        headers
-            .values
-            .extend(attributes.map(|(index, value)| (first + index, Some(encoded(value)))));
+        let first_attribute = self.first_header.saturating_add(1);
+        let attributes = self.attributes(row, time_micros)?.into_iter();
+        let attribute_headers =
+            attributes.map(|(index, value)| (first_attribute + index, Some(encode(value))));
+        headers.values.extend(attribute_headers);
         Ok(())
     }
 
-    /// Whether its attributes are in the value.
     pub(super) fn is_structured(&self) -> bool {
         self.mode == CloudEventsMode::Value
     }
 
-    /// The value of a structured event.
+    /// Builds the JSON object that is the message value in structured mode. `time_micros` is the attribute `time`.
     pub(super) fn value(
         &self,
         row: &Row<'_>,
-        micros: i64,
+        time_micros: i64,
         data: &Data<'_>,
     ) -> Result<Vec<u8>, Obstacle> {
         let mut json = vec![b'{'];
-        for (index, value) in self.attributes(row, micros)? {
+        for (index, value) in self.attributes(row, time_micros)? {
+            // The index after the configured attributes stands for `time`.
             let name = self.attributes.get(usize::from(index)).map_or("time", |it| &it.name);
             write_text(name, &mut json);
             json.push(b':');
             write_text(utf8(&value)?, &mut json);
             json.push(b',');
         }
+
         let content_type = self.content_type(row, data.content())?;
         json.extend_from_slice(b"\"datacontenttype\":");
         write_text(utf8(&content_type)?, &mut json);
@@ -127,20 +147,21 @@ impl CloudEvents {
         Ok(json)
     }
 
-    /// `datacontenttype`.
+    /// Returns the attribute `datacontenttype`. If the configured one is absent or empty, it is the media type of `content`.
     fn content_type(&self, row: &Row<'_>, content: Content) -> Result<Bytes, Obstacle> {
-        let set = match &self.content_type {
+        let configured = match &self.content_type {
             Some(template) => template.share(row)?.filter(|it| !it.is_empty()),
             None => None,
         };
-        Ok(set.unwrap_or_else(|| content.media_type().into()))
+        Ok(configured.unwrap_or_else(|| content.media_type().into()))
     }
 
-    /// Those that have a value, by their index; `time` comes after all others.
+    /// Returns the index and value of each attribute that is neither NULL nor empty. The last entry is `time`, with the index
+    /// `self.attributes.len()`. Fails if a required attribute has no value.
     fn attributes(
         &self,
         row: &Row<'_>,
-        micros: i64,
+        time_micros: i64,
     ) -> Result<SmallVec<[(u8, Bytes); 8]>, Obstacle> {
         let mut values = SmallVec::new();
         let mut index = 0;
@@ -152,7 +173,7 @@ impl CloudEvents {
             }
             index += 1;
         }
-        values.push((index, Timestamp::from_micros(micros).to_string().into()));
+        values.push((index, Timestamp::from_micros(time_micros).to_string().into()));
         Ok(values)
     }
 }
@@ -165,7 +186,8 @@ impl Data<'_> {
         }
     }
 
-    /// Appends `data` as the JSON format has it for this content type; nothing for a NULL payload.
+    /// Appends the member `data` or `data_base64`, as the CloudEvents JSON format prescribes for `content_type`. A NULL
+    /// payload appends nothing.
     fn write(
         &self,
         row: &Row<'_>,
@@ -174,9 +196,9 @@ impl Data<'_> {
     ) -> Result<(), Obstacle> {
         let (payload, content) = match self {
             Self::Payload(payload, content) => (payload, content),
-            Self::Made(made) => {
+            Self::Made(value) => {
                 json.extend_from_slice(b",\"data\":");
-                return made.write(row, json);
+                return value.write(row, json);
             }
         };
         let (name, form): (&[u8], Form) = match content {
@@ -185,10 +207,12 @@ impl Data<'_> {
             Content::Json => (b",\"data\":", Form::Json),
             Content::Text => (b",\"data\":", Form::JsonText),
         };
-        let before = json.len();
+
+        let member_start = json.len();
         json.extend_from_slice(name);
-        if !form.write(row, payload, json)? {
-            json.truncate(before);
+        let has_payload = form.write(row, payload, json)?;
+        if !has_payload {
+            json.truncate(member_start);
         }
         Ok(())
     }

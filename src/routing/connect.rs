@@ -1,10 +1,12 @@
-//! Keys, values and headers as Debezium and Kafka Connect's converters encode them.
+//! Encodes keys, values and headers as Debezium and Kafka Connect's converters do, so that consumers see the same bytes
+//! after a migration from Debezium. Routes use this module through [`Encoder`].
 //!
-//! ```text
-//!  column ── types ──▶ ConnectType ── datum ──▶ Datum ── Encoder ──▶ text, JSON, or JSON with its schema
-//! ```
+//! 1. `types` maps a column's PostgreSQL type to a Kafka Connect type, and `default` interprets the column's default.
+//! 2. `field` reads a value from the row, and `datum` converts it to that type.
+//! 3. `encoder` writes the result as text, as JSON, or as JSON with its schema. `expand` turns a JSON payload into a nested
+//!    struct, and `java` formats strings and numbers as Java does.
 //!
-//! `tests/parity` holds the records of a real Debezium that these formats are compared with.
+//! `tests/parity` compares the output with records that a real Debezium has produced.
 
 mod java;
 mod types;

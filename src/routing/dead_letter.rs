@@ -1,4 +1,5 @@
-//! An event that its destination has refused for good, on its way to where such events go.
+//! Builds the dead letter for an event that its destination has permanently rejected. The router calls this for routes
+//! that have a dead-letter topic or exchange.
 
 use std::sync::Arc;
 
@@ -11,14 +12,17 @@ use super::target::{Names, Target};
 use crate::config::{ConvertersConfig, TargetConfig};
 use crate::primitives::failure::Failure;
 
-/// The header that says where a dead letter should have gone.
+/// The header of a dead letter that names the event's original destination.
 pub const TARGET: &str = "pgoutbox-target";
 
 /// The permanent rejection that a dead letter reports.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeadLetterCause {
+    /// The failure's message.
     pub reason: String,
+    /// The failure's error code, if it has one.
     pub code: Option<String>,
+    /// How often the relay tried to deliver the event.
     pub attempts: u32,
 }
 
@@ -28,19 +32,21 @@ impl DeadLetterCause {
     }
 }
 
-/// `event` for the dead letter target `config`, with the same key and value, and what went wrong in headers.
+/// Returns a copy of `event` for the dead-letter destination `config`. It has the same key and value, and additional
+/// headers that describe `cause`.
 ///
-/// `None` if the row gives no legal name for it.
+/// Returns `None` if the destination's template gives no valid name for this row.
 pub(super) fn dead_letter(
     event: &RoutedEvent,
     config: &TargetConfig,
-    names: &mut Names,
+    name_cache: &mut Names,
     cause: &DeadLetterCause,
 ) -> Option<RoutedEvent> {
     let row = Row::new(&event.event, &event.transaction);
     let target = Target::bind(config, &ConvertersConfig::default(), &event.event.shape)?;
-    let destination = target.destination(&row, names).ok()?;
-    let told = [
+    let destination = target.destination(&row, name_cache).ok()?;
+
+    let cause_headers = [
         ("pgoutbox-reason", Some(cause.reason.clone())),
         ("pgoutbox-code", cause.code.clone()),
         (TARGET, Some(event.destination.name().into_owned())),
@@ -49,27 +55,31 @@ pub(super) fn dead_letter(
     ];
     Some(RoutedEvent {
         destination,
-        headers: with(&event.headers, &told),
-        // The topic may have fewer of them.
+        headers: with(&event.headers, &cause_headers),
+        // The dead-letter topic may have fewer partitions than the original one.
         partition: None,
-        // Its key has gone on without it.
+        // The later events of its key no longer wait for it.
         ordering_key: None,
         route: RouteIndex::DEAD_LETTER,
         ..event.clone()
     })
 }
 
-/// `headers` with these instead of any of the same name.
-pub(super) fn with(headers: &Headers, more: &[(&str, Option<String>)]) -> Headers {
+/// Returns a copy of `headers` in which each name in `overrides` has the given value. `None` removes the header.
+pub(super) fn with(headers: &Headers, overrides: &[(&str, Option<String>)]) -> Headers {
+    // Each value refers to its name by an index into `names`.
     let mut names = headers.names.to_vec();
     let mut values = headers.values.clone();
     values.retain(|(index, _)| {
-        let name = headers.names.get(usize::from(*index));
-        more.iter().all(|(more, _)| name.is_none_or(|name| **name != **more))
+        let Some(name) = headers.names.get(usize::from(*index)) else { return true };
+        overrides.iter().all(|(overridden_name, _)| **name != **overridden_name)
     });
-    for (name, value) in more {
-        // A byte numbers them: an event that has as many as can be keeps its own.
-        if let (Ok(index), Some(value)) = (u8::try_from(names.len()), value) {
+
+    for (name, value) in overrides {
+        // The index is a `u8`, so no header can be added to an event that already has 256 names.
+        if let Some(value) = value
+            && let Ok(index) = u8::try_from(names.len())
+        {
             names.push((*name).into());
             values.push((index, Some(Bytes::from(value.clone()))));
         }

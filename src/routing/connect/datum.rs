@@ -1,4 +1,5 @@
-//! One column value as a Kafka Connect value, and its encodings.
+//! Converts a column value from PostgreSQL's text format into a Kafka Connect value, and writes that as JSON or as text.
+//! The output matches that of Debezium with the corresponding converter.
 
 use std::borrow::Cow;
 
@@ -13,40 +14,48 @@ use crate::outbox::time_micros;
 
 const MICROS_PER_DAY: i64 = 86_400_000_000;
 
+/// A Kafka Connect value that is not null. The variants differ in how the converters write them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Datum<'a> {
-    /// A string in JSON.
+    /// A string, which is quoted in JSON.
     Text(Cow<'a, str>),
     /// A number or boolean, which is the same in JSON and as text.
     Bare(Cow<'a, str>),
+    /// Binary data, which is a Base64 string in JSON.
     Bytes(Cow<'a, [u8]>),
-    /// A logical type whose JSON differs from its text.
-    Logical {
-        json: String,
-        text: String,
-    },
+    /// A value of a Kafka Connect logical type, such as a decimal or a date, whose JSON differs from its text.
+    Logical { json: String, text: String },
 }
 
 impl<'a> Datum<'a> {
-    /// Converts PostgreSQL's text. `None` if the type cannot represent it, such as an infinite `timestamp`.
+    /// Converts a value from PostgreSQL's text format. Returns `None` if the type `kind` cannot represent it, as with an
+    /// infinite `timestamp`.
     pub(super) fn parse(kind: &ConnectType, text: &'a str) -> Option<Self> {
-        // PostgreSQL and Java spell `NaN` and `Infinity` alike, and Jackson quotes them.
+        // `NaN` and `Infinity` become strings in the last arm: PostgreSQL and Java spell them alike, and Java's JSON library
+        // Jackson quotes them.
         let is_finite = text.ends_with(|c: char| c.is_ascii_digit());
         Some(match kind {
             ConnectType::Boolean => {
                 Self::Bare(if text.starts_with('t') { "true" } else { "false" }.into())
             }
-            ConnectType::Integer(_) => Self::Bare(text.parse::<i64>().ok().map(|_| text)?.into()),
+            ConnectType::Integer(_) => {
+                // The number is parsed only to validate it.
+                text.parse::<i64>().ok()?;
+                Self::Bare(text.into())
+            }
             ConnectType::Float if is_finite => Self::Bare(float(text.parse::<f32>().ok()?).into()),
             ConnectType::Double if is_finite => {
-                Self::Bare(float(text.parse::<f64>().ok().filter(|it| it.is_finite())?).into())
+                let number = text.parse::<f64>().ok().filter(|it| it.is_finite())?;
+                Self::Bare(float(number).into())
             }
             ConnectType::Decimal { scale, .. } => {
                 let json = format!("\"{}\"", unscaled(text, *scale)?);
                 Self::Logical { json, text: text.to_owned() }
             }
             ConnectType::VariableDecimal => {
-                let fraction = text.split_once('.').map_or("", |(_, it)| it).trim_end_matches('0');
+                // The scale is the number of decimal places, without trailing zeros.
+                let fraction = text.split_once('.').map_or("", |(_, fraction)| fraction);
+                let fraction = fraction.trim_end_matches('0');
                 let scale = i32::try_from(fraction.len()).ok()?;
                 let json = format!(r#"{{"scale":{scale},"value":"{}"}}"#, unscaled(text, scale)?);
                 Self::Logical { json, text: text.to_owned() }
@@ -57,13 +66,15 @@ impl<'a> Datum<'a> {
             },
             ConnectType::Timestamp(unit) => Self::time(time_micros(text.as_bytes())?, *unit, text),
             ConnectType::Time(unit) => {
-                Self::time(time_micros(format!("1970-01-01 {text}").as_bytes())?, *unit, text)
+                let micros_since_midnight = time_micros(format!("1970-01-01 {text}").as_bytes())?;
+                Self::time(micros_since_midnight, *unit, text)
             }
             ConnectType::Date(unit) => {
                 let micros = time_micros(format!("{text} 00:00:00").as_bytes())?;
                 let days = (micros / MICROS_PER_DAY).to_string();
                 match unit {
                     Unit::Connect => Self::Logical { json: days, text: text.to_owned() },
+                    // Debezium's own date type is a number of days, whatever the precision of times.
                     Unit::Millis | Unit::Micros => Self::Bare(days.into()),
                 }
             }
@@ -71,15 +82,19 @@ impl<'a> Datum<'a> {
         })
     }
 
+    /// Converts a timestamp or a time of day. `micros` counts from the Unix epoch or from midnight, and `text` is the same
+    /// value in PostgreSQL's format.
     fn time(micros: i64, unit: Unit, text: &str) -> Self {
         let millis = || micros.div_euclid(1000).to_string();
         match unit {
             Unit::Micros => Self::Bare(micros.to_string().into()),
             Unit::Millis => Self::Bare(millis().into()),
+            // Kafka Connect's own types have millisecond precision, so their text has three fractional digits.
             Unit::Connect => Self::Logical { json: millis(), text: iso_8601(text, 3) },
         }
     }
 
+    /// Appends the value as JsonConverter writes it.
     pub(super) fn write_json(&self, into: &mut String) {
         match self {
             Self::Text(text) => write_string(text, into),
@@ -89,9 +104,9 @@ impl<'a> Datum<'a> {
         }
     }
 
-    /// The output of StringConverter or SimpleHeaderConverter.
+    /// Returns the output of SimpleHeaderConverter if `converter` is `Simple`, and otherwise that of StringConverter.
     ///
-    /// Where StringConverter would print a Java object's name, this is the value itself.
+    /// Where StringConverter would print a Java object's identity, such as `[B@1b6d3586`, this returns the value instead.
     pub(super) fn into_text(self, converter: Converter) -> Cow<'a, [u8]> {
         let is_simple = converter == Converter::Simple;
         match self {
@@ -99,6 +114,7 @@ impl<'a> Datum<'a> {
                 text.as_bytes().into()
             }
             Self::Text(Cow::Owned(text)) | Self::Bare(Cow::Owned(text)) => text.into_bytes().into(),
+            // SimpleHeaderConverter writes a struct as JSON. The only struct is a decimal of variable scale.
             Self::Logical { json, .. } if is_simple && json.starts_with('{') => {
                 json.into_bytes().into()
             }
@@ -109,23 +125,27 @@ impl<'a> Datum<'a> {
     }
 }
 
-/// `2026-01-02 03:04:05.6` becomes `2026-01-02T03:04:05.600Z`, with exactly `digits` fractional digits.
+/// Converts `2026-01-02 03:04:05.6` into `2026-01-02T03:04:05.600Z`. The fraction is padded with zeros or truncated to
+/// exactly `digits` digits.
 fn iso_8601(time: &str, digits: usize) -> String {
     let (seconds, fraction) = time.split_once('.').unwrap_or((time, ""));
     let point = if digits > 0 { "." } else { "" };
     format!("{}{point}{fraction:0<digits$.digits$}Z", seconds.replace(' ', "T"))
 }
 
-/// `number` × 10^`scale` in two's complement and Base64. `None` if that is not an integer.
+/// Encodes a decimal as Kafka Connect does: `number` × 10^`scale` in big-endian two's complement, and then in Base64.
+/// Returns `None` if that product is not an integer.
 fn unscaled(number: &str, scale: i32) -> Option<String> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let digits: BigInt = format!("{whole}{fraction}").parse().ok()?;
-    let shift = scale.checked_sub(i32::try_from(fraction.len()).ok()?)?;
-    let factor = BigInt::from(10).pow(shift.unsigned_abs());
-    let value = match shift {
-        0.. => digits * factor,
-        _ if &digits % &factor == BigInt::ZERO => digits / factor,
-        _ => return None,
+    let exponent = scale.checked_sub(i32::try_from(fraction.len()).ok()?)?;
+    let factor = BigInt::from(10).pow(exponent.unsigned_abs());
+    let value = if exponent >= 0 {
+        digits * factor
+    } else if &digits % &factor == BigInt::ZERO {
+        digits / factor
+    } else {
+        return None;
     };
     Some(STANDARD.encode(value.to_signed_bytes_be()))
 }
@@ -136,6 +156,7 @@ mod tests {
 
     #[test]
     fn a_decimal_is_never_rounded_to_its_scale() {
+        // `eA==` is the byte 120, and `DA==` is the byte 12.
         assert_eq!(unscaled("1.2", 2).as_deref(), Some("eA=="));
         assert_eq!(unscaled("1200", -2).as_deref(), Some("DA=="));
         assert_eq!(unscaled("1.234", 2), None);

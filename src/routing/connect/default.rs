@@ -1,38 +1,50 @@
-//! A column's default as Debezium reports it. It appears in the schema, and replaces NULL.
+//! Derives a column's default value from its SQL default expression, as Debezium does. The value appears in the field's
+//! Kafka Connect schema, and is sent in place of NULL.
 
 use super::types::ConnectType;
 
-/// The value of a default expression, in PostgreSQL's text format. `None` if Debezium has none for it.
+/// Returns the value of a default expression in PostgreSQL's text format, or `None` if Debezium would report no default.
 ///
-/// Debezium evaluates nothing. For a function call such as `now()` it takes the zero value of the type. For any other
-/// expression it takes the first quoted literal, or else the whole text, which the caller discards unless it fits the type.
+/// Debezium evaluates nothing. For a function call such as `now()`, it takes the zero value of the type. For any other
+/// expression, it takes the first quoted literal, or else the whole text. The caller must discard a result that is not
+/// valid for the type `kind`.
 pub(super) fn value(expression: &str, kind: &ConnectType) -> Option<String> {
     if expression.starts_with("NULL") || *kind == ConnectType::Bytes {
         return None;
     }
-    if let Some((literal, _)) = expression.strip_prefix('\'').and_then(|it| it.rsplit_once('\'')) {
+
+    // The usual case is a literal with a cast, such as `'new'::text`.
+    if let Some(after_quote) = expression.strip_prefix('\'')
+        && let Some((literal, _cast)) = after_quote.rsplit_once('\'')
+    {
         return Some(literal.replace("''", "'"));
     }
-    let text = expression.split('\'').nth(1).unwrap_or(expression);
+
+    let first_literal = expression.split('\'').nth(1);
+    let text = first_literal.unwrap_or(expression);
     match kind {
         ConnectType::Enum(_) => None,
         _ if is_call(expression) => Some(zero(kind).to_owned()),
         ConnectType::Boolean => Some((text == "true").to_string()),
+        // The caller accepts any string for a UUID, so text of the wrong length is discarded here.
         ConnectType::Uuid if text.len() != zero(kind).len() => None,
         _ => Some(text.to_owned()),
     }
 }
 
-/// Whether it begins with a function call, within at most one parenthesis, or is the current date or time.
+/// Returns whether `expression` begins with a function call, optionally after one opening parenthesis, or is an SQL
+/// keyword for the current date or time.
 fn is_call(expression: &str) -> bool {
-    const NOW: [&str; 5] =
+    const CURRENT_TIME_KEYWORDS: [&str; 5] =
         ["CURRENT_TIMESTAMP", "CURRENT_TIME", "CURRENT_DATE", "LOCALTIME", "LOCALTIMESTAMP"];
-    let is_name = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.');
-    let call = expression.strip_prefix('(').unwrap_or(expression).split_once('(');
-    NOW.contains(&expression)
-        || call.is_some_and(|(name, _)| !name.is_empty() && name.chars().all(is_name))
+    let is_identifier_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.');
+    let name_and_arguments = expression.strip_prefix('(').unwrap_or(expression).split_once('(');
+    CURRENT_TIME_KEYWORDS.contains(&expression)
+        || name_and_arguments
+            .is_some_and(|(name, _)| !name.is_empty() && name.chars().all(is_identifier_char))
 }
 
+/// Returns the placeholder that Debezium uses for a computed default of this type, in PostgreSQL's text format.
 fn zero(kind: &ConnectType) -> &'static str {
     match kind {
         ConnectType::String => "",

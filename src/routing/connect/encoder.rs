@@ -1,4 +1,7 @@
-//! Encodes a key, value or header with a converter.
+//! Encodes a message's key, value or header as the route's Kafka Connect converter would.
+//!
+//! An [`Encoder`] is *bound* once per shape, which resolves its column names and types, and then encodes each row. A message
+//! value can be an *envelope*: a JSON object that the route's `value` setting builds from several templates.
 
 use bytes::Bytes;
 
@@ -11,26 +14,29 @@ use crate::routing::obstacle::Obstacle;
 use crate::routing::row::Row;
 use crate::routing::template::Template;
 
-/// One part of a message, for rows of one shape.
+/// Encodes one key, value or header for the rows of one shape.
 #[derive(Debug)]
 pub(in crate::routing) enum Encoder {
-    /// In pgoutbox's own format.
+    /// No converter is configured, so the rendered template is sent as it is.
     Plain(Template),
+    /// The field or envelope is sent in the converter's format.
     Converted(Converter, Node),
 }
 
+/// The input of a converter. This wrapper only keeps [`FieldTree`] private to the module.
 #[derive(Debug)]
 pub(in crate::routing) struct Node(Tree);
 
 #[derive(Debug)]
 enum Tree {
+    /// A single template with its Kafka Connect type.
     Field(Box<Field>),
-    /// An envelope, with the name of its schema.
+    /// An envelope or an object within it. It has the named members, and the template for its schema's name, if any.
     Struct(Vec<(String, Self)>, Option<Template>),
 }
 
 impl Encoder {
-    /// For a key or a header.
+    /// Creates the encoder of a key or header from the template `text`.
     pub(in crate::routing) fn bind(
         text: &TemplateText,
         converter: Option<Converter>,
@@ -44,36 +50,40 @@ impl Encoder {
         }
     }
 
-    /// For a value. `None` if there is no converter for it; StringConverter has no usable format for an envelope.
+    /// Creates the encoder of a message value. Returns `None` if no converter is configured for values, or if the value is an
+    /// envelope and the converter does not write JSON. StringConverter has no usable format for an envelope.
     pub(in crate::routing) fn bind_value(
         value: &JsonConfig,
         config: &ConvertersConfig,
         shape: &Shape,
     ) -> Option<Self> {
-        let is_single = matches!(value, JsonConfig::Value(_));
-        let converter = config.value.filter(|it| it.is_json() || is_single)?;
-        let name = config.schema_name.as_ref().map(|name| Template::bind(name, shape));
-        Some(Self::Converted(converter, Node(Tree::bind(value, name, config, shape))))
+        let is_single_field = matches!(value, JsonConfig::Value(_));
+        let converter = config.value.filter(|it| it.is_json() || is_single_field)?;
+        let schema_name =
+            config.schema_name.as_ref().map(|schema_name| Template::bind(schema_name, shape));
+        Some(Self::Converted(converter, Node(Tree::bind(value, schema_name, config, shape))))
     }
 
-    /// If `is_enabled`, a `bytea` bypasses the converter.
+    /// If `is_enabled` and the input is a single binary column, makes the encoder send its bytes unchanged.
     pub(in crate::routing) fn with_raw_bytes(mut self, is_enabled: bool) -> Self {
         if let Self::Converted(converter, Node(Tree::Field(field))) = &mut self
             && is_enabled
             && field.is_bytes()
         {
+            // This implementation of StringConverter passes binary data through.
             *converter = Converter::String;
         }
         self
     }
 
-    /// `None` is a null key, value or header.
+    /// Encodes the key, value or header of `row`. `Ok(None)` stands for null.
     pub(in crate::routing) fn encode(&self, row: &Row<'_>) -> Result<Option<Bytes>, Obstacle> {
         match self {
             Self::Plain(template) => template.share(row),
             Self::Converted(converter, Node(Tree::Field(field))) if !converter.is_json() => field
                 .with_datum(row, |datum| {
-                    datum.map(|it| it.into_text(*converter).into_owned().into())
+                    let text = datum?.into_text(*converter);
+                    Some(Bytes::from(text.into_owned()))
                 }),
             Self::Converted(Converter::JsonWithSchema, Node(content)) => {
                 let mut json = String::new();
@@ -82,6 +92,7 @@ impl Encoder {
                 document.extend([r#"},"payload":"#, &json, "}"]);
                 Ok(Some(document.into()))
             }
+            // The remaining case is JSON without a schema.
             Self::Converted(_, Node(content)) => {
                 let mut json = String::new();
                 content.write(row, &mut json, None)?;
@@ -92,9 +103,10 @@ impl Encoder {
 }
 
 impl Tree {
+    /// Resolves the templates in `value` for `shape`. Only the outermost object gets `schema_name`.
     fn bind(
         value: &JsonConfig,
-        name: Option<Template>,
+        schema_name: Option<Template>,
         config: &ConvertersConfig,
         shape: &Shape,
     ) -> Self {
@@ -104,36 +116,43 @@ impl Tree {
                 Self::Field(field.expanding(config.expand_payload, shape).into())
             }
             JsonConfig::Object(members) => {
-                let bind = |(name, value): &(String, JsonConfig)| {
+                let bind_member = |(name, value): &(String, JsonConfig)| {
                     (name.clone(), Self::bind(value, None, config, shape))
                 };
-                // A row can be older than a column that only a member shows.
-                let is_missing = |it: &Self| matches!(it, Self::Field(it) if it.lacks_a_column());
-                let members = members.iter().map(bind).filter(|(_, it)| !is_missing(it));
-                Self::Struct(members.collect(), name)
+                // A row may have been written before a column was added. A member that uses the column is then omitted.
+                let is_missing =
+                    |member: &Self| matches!(member, Self::Field(field) if field.lacks_a_column());
+                let members =
+                    members.iter().map(bind_member).filter(|(_, member)| !is_missing(member));
+                Self::Struct(members.collect(), schema_name)
             }
         }
     }
 
-    /// Appends the value to `json`, and the members of its schema to `schema`.
+    /// Appends the value to `json`. If `schema` is given, appends the value's schema to it, without the enclosing braces.
     fn write(
         &self,
         row: &Row<'_>,
         json: &mut String,
         mut schema: Option<&mut String>,
     ) -> Result<(), Obstacle> {
-        let (members, name) = match self {
+        let (members, schema_name) = match self {
             Self::Field(field) => return field.write(row, json, schema),
-            Self::Struct(members, name) => (members, name),
+            Self::Struct(members, schema_name) => (members, schema_name),
         };
+
         json.push('{');
-        schema.iter_mut().for_each(|it| it.push_str(r#""type":"struct","fields":["#));
+        if let Some(schema) = &mut schema {
+            schema.push_str(r#""type":"struct","fields":["#);
+        }
         for (index, (name, member)) in members.iter().enumerate() {
             let comma = if index == 0 { "" } else { "," };
             json.push_str(comma);
             write_string(name, json);
             json.push(':');
-            schema.iter_mut().for_each(|it| it.extend([comma, "{"]));
+            if let Some(schema) = &mut schema {
+                schema.extend([comma, "{"]);
+            }
             member.write(row, json, schema.as_deref_mut())?;
             if let Some(schema) = &mut schema {
                 schema.push_str(r#","field":"#);
@@ -142,9 +161,12 @@ impl Tree {
             }
         }
         json.push('}');
+
         let Some(schema) = schema else { return Ok(()) };
         schema.push_str(r#"],"optional":false"#);
-        if let Some(name) = name.as_ref().map(|name| name.share(row)).transpose()?.flatten() {
+        if let Some(template) = schema_name
+            && let Some(name) = template.share(row)?
+        {
             schema.push_str(r#","name":"#);
             write_string(utf8(&name)?, schema);
         }

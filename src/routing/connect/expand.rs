@@ -1,4 +1,7 @@
-//! `table.expand.json.payload`: a JSON text as a Kafka Connect struct, with an inferred schema.
+//! Implements Debezium's `table.expand.json.payload`, which sends a JSON payload as a Kafka Connect struct and not a string.
+//!
+//! The payload is rewritten as JsonConverter would write it, and its schema is inferred along the way. An `Expansion` has
+//! the route's options: whether to keep the members that are null or empty arrays.
 
 use indexmap::IndexMap;
 use serde_json::value::RawValue;
@@ -6,35 +9,47 @@ use serde_json::value::RawValue;
 use super::java::{exact_double, write_string};
 use crate::config::Expansion;
 
-/// Bounds the stack, and the parsing time, which is depth × size.
+/// Limits the nesting of a payload. That bounds the stack, and also the time, because each level parses its content again.
 const MAX_DEPTH: usize = 100;
-/// Each struct repeats its parent's name, so a longer one could make a schema quadratic in size.
+/// Limits the name of a struct's schema. Each name includes its parent's, so a schema could otherwise grow quadratically.
 const MAX_NAME: usize = 1024;
 
 /// The inferred type of a JSON value.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Inferred {
     Null,
-    /// With its Kafka Connect name.
+    /// A primitive type, given by its name in Kafka Connect, such as `int32`.
     Primitive(&'static str),
-    /// The items of an empty array are `Null`.
+    /// An array with items of this type, which is `Null` for an empty array.
     Array(Box<Self>),
+    /// An object, with the name and type of each member.
     Struct(IndexMap<String, Self>),
 }
 
-/// Appends `text` without whitespace. `None`, with nothing appended, if Debezium sends it as a string: it is not
-/// an object, or it has an array of mixed types.
+/// Appends the JSON object `text` without whitespace, and returns its type.
+///
+/// Returns `None` and appends nothing if the payload must be sent as a string. As in Debezium, that is the case if it is
+/// not an object or has an array of mixed types. It is also the case if it is nested too deeply.
 pub(super) fn write(text: &str, expansion: Expansion, into: &mut String) -> Option<Inferred> {
+    if !text.starts_with('{') {
+        return None;
+    }
     let start = into.len();
-    let inferred = text.starts_with('{').then(|| value(text, expansion, 0, into)).flatten();
+    let depth = 0;
+    let inferred = value(text, expansion, depth, into);
     if inferred.is_none() {
         into.truncate(start);
     }
     inferred
 }
 
+/// Appends any JSON value, and returns its type. If it cannot be expanded, returns `None`, and may leave partial output.
 fn value(json: &str, expansion: Expansion, depth: usize, into: &mut String) -> Option<Inferred> {
-    Some(match json.bytes().next().filter(|_| depth < MAX_DEPTH)? {
+    if depth >= MAX_DEPTH {
+        return None;
+    }
+    // The first byte tells the type: `n` begins `null`, and `t` or `f` a boolean.
+    Some(match json.bytes().next()? {
         b'{' => object(json, expansion, depth, into)?,
         b'[' => array(json, expansion, depth, into)?,
         b'"' => {
@@ -53,37 +68,42 @@ fn value(json: &str, expansion: Expansion, depth: usize, into: &mut String) -> O
     })
 }
 
+/// Appends a JSON object, and returns its type. A member that `expansion` excludes is first written, and then removed.
 fn object(json: &str, expansion: Expansion, depth: usize, into: &mut String) -> Option<Inferred> {
     let members: IndexMap<String, &RawValue> = serde_json::from_str(json).ok()?;
     let mut fields = IndexMap::new();
     into.push('{');
     for (name, member) in members {
-        let start = into.len();
+        let member_start = into.len();
         into.push_str(if fields.is_empty() { "" } else { "," });
         write_string(&name, into);
         into.push(':');
         match value(member.get(), expansion, depth + 1, into)? {
-            Inferred::Null if !expansion.keeps_nulls => into.truncate(start),
+            Inferred::Null if !expansion.keeps_nulls => into.truncate(member_start),
             Inferred::Array(_) if !expansion.keeps_empty_arrays && into.ends_with(":[]") => {
-                into.truncate(start);
+                into.truncate(member_start);
             }
-            inferred => drop(fields.insert(name, inferred)),
+            inferred => {
+                fields.insert(name, inferred);
+            }
         }
     }
     into.push('}');
     Some(Inferred::Struct(fields))
 }
 
+/// Appends a JSON array, and returns its type. Returns `None` if the items have no common type.
 fn array(json: &str, expansion: Expansion, depth: usize, into: &mut String) -> Option<Inferred> {
     let items: Vec<&RawValue> = serde_json::from_str(json).ok()?;
-    let mut common = Inferred::Null;
+    let mut common_type = Inferred::Null;
     into.push('[');
     for (index, item) in items.into_iter().enumerate() {
         into.push_str(if index == 0 { "" } else { "," });
-        common.merge(value(item.get(), expansion, depth + 1, into)?)?;
+        let item_type = value(item.get(), expansion, depth + 1, into)?;
+        common_type.merge(item_type)?;
     }
     into.push(']');
-    Some(Inferred::Array(Box::new(common)))
+    Some(Inferred::Array(Box::new(common_type)))
 }
 
 /// Appends a number, and returns its type. Unlike Debezium, this keeps digits that a `double` cannot hold.
@@ -97,7 +117,7 @@ fn number(json: &str, into: &mut String) -> &'static str {
 }
 
 impl Inferred {
-    /// Extends this type to cover `other`. `None` if they conflict.
+    /// Extends this type to cover `other` too. Returns `None` if the two conflict.
     fn merge(&mut self, other: Self) -> Option<()> {
         match (&mut *self, other) {
             (_, Self::Null) => {}
@@ -114,15 +134,18 @@ impl Inferred {
         Some(())
     }
 
-    /// Appends the members of its schema, without the braces. A struct is named by its `path`.
+    /// Appends the type's schema, without the enclosing braces. `path` is the dotted path to the value, such as
+    /// `payload.address`, and becomes the name of a struct's schema.
     pub(super) fn write_schema(&self, path: &str, into: &mut String) {
         match self {
             Self::Null => into.push_str(r#""type":"bytes","optional":true"#),
             Self::Primitive(name) => into.extend([r#""type":""#, name, r#"","optional":true"#]),
             Self::Array(items) => {
-                let empty = Self::Primitive("string");
+                // If the items reveal no type, they are declared as strings.
+                let fallback_type = Self::Primitive("string");
+                let item_type: &Self = if **items == Self::Null { &fallback_type } else { items };
                 into.push_str(r#""type":"array","items":{"#);
-                if **items == Self::Null { &empty } else { items }.write_schema(path, into);
+                item_type.write_schema(path, into);
                 into.push_str(r#"},"optional":true"#);
             }
             Self::Struct(fields) => {
@@ -147,6 +170,7 @@ impl Inferred {
 mod tests {
     use super::*;
 
+    /// Returns the expanded JSON, or `None` if `text` cannot be expanded. In that case, nothing may have been written.
     fn expanded(text: &str, expansion: Expansion) -> Option<String> {
         let mut json = String::new();
         let inferred = write(text, expansion, &mut json);

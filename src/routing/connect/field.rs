@@ -1,4 +1,5 @@
-//! A template as a typed Kafka Connect field.
+//! Gives a route's template a Kafka Connect type, default and schema, and reads its typed value from each row. The
+//! encoder builds keys, values and headers from such fields.
 
 use std::borrow::Cow;
 
@@ -12,24 +13,29 @@ use crate::routing::obstacle::Obstacle;
 use crate::routing::row::{Row, ValueSource};
 use crate::routing::template::Template;
 
-/// A single placeholder has its column's type. Any other template is an optional string.
+/// A template with its Kafka Connect type, for the rows of one shape.
+///
+/// A template that is just one column has that column's type. A placeholder that ends with the filter `epoch_ms` or
+/// `epoch_us` is an optional `int64`. Any other template is an optional string.
 #[derive(Debug)]
 pub(super) struct Field {
     template: Template,
     kind: ConnectType,
-    /// Replaces NULL; in PostgreSQL's text format.
+    /// The column's default in PostgreSQL's text format, which is sent in place of NULL.
     default: Option<String>,
-    /// The members of its schema.
+    /// The field's schema in JSON, without the enclosing braces.
     schema: String,
-    /// Set if it is JSON to be expanded, with the name of its schema.
+    /// Is set if a JSON object in this field is *expanded*: sent as a struct and not as a string. It has the options for
+    /// that, and the name of the struct's schema.
     expansion: Option<(Expansion, String)>,
 }
 
 impl Field {
+    /// Resolves the template `text` for `shape`, and derives the field's type, default and schema.
     pub(super) fn bind(text: &TemplateText, shape: &Shape, config: &ConvertersConfig) -> Self {
         let template = Template::bind(text, shape);
         let undeclared = Declaration::default();
-        let (type_oid, declared) = match template.only() {
+        let (type_oid, declaration) = match template.only() {
             Some(ValueSource::Column { index, type_oid }) => {
                 (*type_oid, shape.declarations.get(*index).unwrap_or(&undeclared))
             }
@@ -38,10 +44,12 @@ impl Field {
                 _ => (types::TEXT, &undeclared),
             },
         };
-        let kind = ConnectType::of(type_oid, declared, config.types);
-        let default = declared.default.as_ref().and_then(|it| default::value(it, &kind));
+        let kind = ConnectType::of(type_oid, declaration, config.types);
+
+        let default = declaration.default.as_ref().and_then(|it| default::value(it, &kind));
         let default = default.filter(|text| Datum::parse(&kind, text).is_some());
-        let mut schema = kind.schema(!declared.is_required);
+
+        let mut schema = kind.schema(!declaration.is_required);
         if let Some(datum) = default.as_ref().and_then(|text| Datum::parse(&kind, text)) {
             schema.push_str(r#","default":"#);
             datum.write_json(&mut schema);
@@ -49,47 +57,63 @@ impl Field {
         Self { template, kind, default, schema, expansion: None }
     }
 
-    /// Expands the field if it is the payload or has the `json` filter.
+    /// Applies the route's `expansion` options, if any, provided that the field is the payload column or ends with the filter
+    /// `json`. The struct's schema is named after the column in the first case, and `payload` in the second.
     pub(super) fn expanding(self, expansion: Option<Expansion>, shape: &Shape) -> Self {
-        let payload = ValueSource::of(Role::Payload.name(), shape).column();
-        let column = self.template.only().and_then(ValueSource::column);
-        let column = column.filter(|_| column == payload).and_then(|it| shape.columns.get(it));
-        let is_json = self.template.last_filter() == Some(Filter::Json);
-        let name = column.map(|it| &*it.name).or(is_json.then_some(Role::Payload.name()));
-        Self { expansion: expansion.zip(name.map(str::to_owned)), ..self }
+        let payload_index = ValueSource::of(Role::Payload.name(), shape).column();
+        let column_index = self.template.only().and_then(ValueSource::column);
+        let schema_name = if let Some(index) = column_index
+            && column_index == payload_index
+            && let Some(column) = shape.columns.get(index)
+        {
+            Some(column.name.as_str())
+        } else if self.template.last_filter() == Some(Filter::Json) {
+            Some(Role::Payload.name())
+        } else {
+            None
+        };
+        Self { expansion: expansion.zip(schema_name.map(str::to_owned)), ..self }
     }
 
     pub(super) fn is_bytes(&self) -> bool {
         self.kind == ConnectType::Bytes
     }
 
+    /// Returns whether the template refers to a column that the shape does not have.
     pub(super) fn lacks_a_column(&self) -> bool {
         self.template.lacks_a_column()
     }
 
-    /// Passes the row's value to `take`; `None` is NULL.
+    /// Calls `consume` with the field's typed value in `row`, or with `None` for a NULL that has no default. It takes a
+    /// callback because the value may borrow from a temporary buffer.
     pub(super) fn with_datum<T>(
         &self,
         row: &Row<'_>,
-        take: impl FnOnce(Option<Datum<'_>>) -> T,
+        consume: impl FnOnce(Option<Datum<'_>>) -> T,
     ) -> Result<T, Obstacle> {
         let source = self.template.only();
         let value = match source {
             Some(source) if self.kind == ConnectType::Bytes => {
-                return Ok(take(row.content(source)?.map(Datum::Bytes)));
+                return Ok(consume(row.content(source)?.map(Datum::Bytes)));
             }
+            // A single column is parsed from PostgreSQL's own text. A column of name-value pairs is binary, so the next arm
+            // renders it as JSON.
             Some(ValueSource::Column { index, type_oid }) if *type_oid != types::PAIRS => {
                 row.column(*index)?.map(Cow::Borrowed)
             }
             _ => self.template.share(row)?.map(|text| Cow::Owned(text.into())),
         };
-        let text = value.as_deref().map(utf8).transpose()?.or(self.default.as_deref());
-        let Some(text) = text else { return Ok(take(None)) };
-        let refused = || Obstacle::Unconverted(source.map(|it| row.name(it)).unwrap_or_default());
-        Ok(take(Some(Datum::parse(&self.kind, text).ok_or_else(refused)?)))
+
+        let text = value.as_deref().map(utf8).transpose()?;
+        let Some(text) = text.or(self.default.as_deref()) else { return Ok(consume(None)) };
+        let Some(datum) = Datum::parse(&self.kind, text) else {
+            let column_name = source.map(|source| row.name(source)).unwrap_or_default();
+            return Err(Obstacle::Unconverted(column_name));
+        };
+        Ok(consume(Some(datum)))
     }
 
-    /// Appends the value to `json`, and the members of its schema to `schema`.
+    /// Appends the value to `json`. If `schema` is given, appends the value's schema to it, without the enclosing braces.
     pub(super) fn write(
         &self,
         row: &Row<'_>,
@@ -97,16 +121,24 @@ impl Field {
         schema: Option<&mut String>,
     ) -> Result<(), Obstacle> {
         self.with_datum(row, |datum| {
-            if let (Some(Datum::Text(text)), Some((expansion, name))) = (&datum, &self.expansion)
+            // An expanded value has a schema that is inferred from its JSON. If it cannot be expanded, it stays a string.
+            if let Some(Datum::Text(text)) = &datum
+                && let Some((expansion, schema_name)) = &self.expansion
                 && let Some(inferred) = expand::write(text, *expansion, json)
             {
-                return schema.into_iter().for_each(|into| inferred.write_schema(name, into));
+                if let Some(schema) = schema {
+                    inferred.write_schema(schema_name, schema);
+                }
+                return;
             }
+
             match datum {
                 Some(datum) => datum.write_json(json),
                 None => json.push_str("null"),
             }
-            schema.into_iter().for_each(|into| into.push_str(&self.schema));
+            if let Some(schema) = schema {
+                schema.push_str(&self.schema);
+            }
         })
     }
 }

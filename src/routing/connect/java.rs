@@ -1,8 +1,10 @@
-//! Strings and numbers as Java and Jackson write them.
+//! Formats strings and numbers as Java and its JSON library Jackson do, so that the relay's output matches that of Kafka
+//! Connect's converters byte for byte.
 
 use std::fmt::{LowerExp, Write as _};
 
-/// Appends a JSON string. Jackson's escapes have uppercase digits, and cover characters outside the Basic Multilingual Plane.
+/// Appends `text` as a JSON string. Like Jackson, it writes `\u` escapes with uppercase digits, and escapes the characters
+/// outside the Basic Multilingual Plane as surrogate pairs.
 pub(super) fn write_string(text: &str, into: &mut String) {
     into.push('"');
     for c in text.chars() {
@@ -25,7 +27,8 @@ pub(super) fn write_string(text: &str, into: &mut String) {
     into.push('"');
 }
 
-/// `Double.toString` or `Float.toString` of a finite number: plain from 0.001 up to 10,000,000, otherwise scientific.
+/// Formats a finite number like Java's `Double.toString` or `Float.toString`. A magnitude from 0.001 to below 10,000,000
+/// is written as a plain decimal, and any other in scientific notation.
 pub(super) fn float(number: impl LowerExp + ToString) -> String {
     let scientific = format!("{number:e}");
     let (mantissa, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));
@@ -37,14 +40,15 @@ pub(super) fn float(number: impl LowerExp + ToString) -> String {
     }
 }
 
-/// A JSON number as Java writes its `double`, or `None` if that would lose digits.
+/// Reformats a JSON number as Java writes a `double`. Returns `None` if that would lose digits.
 pub(super) fn exact_double(number: &str) -> Option<String> {
-    let digits = |text: &str| {
+    let significant_digits = |text: &str| {
         let mantissa = text.split(['e', 'E']).next().unwrap_or_default();
         mantissa.replace(['-', '.'], "").trim_matches('0').to_owned()
     };
-    let written = float(number.parse::<f64>().ok().filter(|it| it.is_finite())?);
-    (digits(&written) == digits(number)).then_some(written)
+    let parsed = number.parse::<f64>().ok().filter(|it| it.is_finite())?;
+    let written = float(parsed);
+    (significant_digits(&written) == significant_digits(number)).then_some(written)
 }
 
 #[cfg(test)]

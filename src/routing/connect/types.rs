@@ -1,4 +1,5 @@
-//! The Kafka Connect type that Debezium gives a PostgreSQL column, and its schema.
+//! Maps a PostgreSQL column to the Kafka Connect type that Debezium gives it, and writes that type's schema as
+//! JsonConverter does.
 
 use super::java::write_string;
 use crate::config::{Decimals, TimePrecision, TypeModes};
@@ -6,14 +7,15 @@ use crate::outbox::{Declaration, types};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ConnectType {
-    /// Also every type that has no mapping here, in PostgreSQL's text format.
+    /// A string. Every PostgreSQL type without a mapping of its own is also sent as a string, in its text format.
     String,
     Uuid,
     Json,
+    /// An enum with these labels.
     Enum(Vec<String>),
     Bytes,
     Boolean,
-    /// With its number of bits.
+    /// An integer with this number of bits: 16, 32 or 64.
     Integer(u8),
     Float,
     Double,
@@ -21,15 +23,17 @@ pub(super) enum ConnectType {
         precision: u32,
         scale: i32,
     },
+    /// A `numeric` without a declared scale. Each value is a struct that carries its own scale.
     VariableDecimal,
-    /// With its number of fractional digits.
+    /// A `timestamptz`, which is sent as an ISO 8601 string with this number of fractional digits.
     ZonedTimestamp(usize),
     Timestamp(Unit),
     Date(Unit),
     Time(Unit),
 }
 
-/// How a date or time is represented. A date always counts days.
+/// How a date or time is represented. `Millis` and `Micros` select Debezium's types, which are plain numbers. A date is
+/// a number of days with either of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Unit {
     Millis,
@@ -38,15 +42,20 @@ pub(super) enum Unit {
     Connect,
 }
 
+/// The precision of a PostgreSQL time or timestamp that declares none.
+const DEFAULT_FRACTIONAL_DIGITS: u32 = 6;
+
+/// The part of the schema of [`ConnectType::VariableDecimal`] that lists the struct's fields.
 const VARIABLE_DECIMAL_FIELDS: &str = r#""fields":[{"type":"int32","optional":false,"field":"scale"},{"type":"bytes","optional":false,"field":"value"}],"#;
 
 impl ConnectType {
-    pub(super) fn of(type_oid: u32, declared: &Declaration, modes: TypeModes) -> Self {
-        let digits = declared.modifier.unwrap_or(6);
+    /// Returns the type of a column. `modes` corresponds to Debezium's `time.precision.mode` and `decimal.handling.mode`.
+    pub(super) fn of(type_oid: u32, declaration: &Declaration, modes: TypeModes) -> Self {
+        let fractional_digits = declaration.modifier.unwrap_or(DEFAULT_FRACTIONAL_DIGITS);
         let unit = match modes.time_precision {
             TimePrecision::Connect => Unit::Connect,
             TimePrecision::AdaptiveTimeMicroseconds if type_oid == types::TIME => Unit::Micros,
-            _ if digits <= 3 => Unit::Millis,
+            _ if fractional_digits <= 3 => Unit::Millis,
             _ => Unit::Micros,
         };
         match type_oid {
@@ -59,16 +68,18 @@ impl ConnectType {
             types::INT8 => Self::Integer(64),
             types::FLOAT4 => Self::Float,
             types::FLOAT8 => Self::Double,
-            types::NUMERIC => Self::numeric(declared.modifier, modes.decimals),
-            types::TIMESTAMPTZ => Self::ZonedTimestamp(digits as usize),
+            types::NUMERIC => Self::numeric(declaration.modifier, modes.decimals),
+            types::TIMESTAMPTZ => Self::ZonedTimestamp(fractional_digits as usize),
             types::TIMESTAMP => Self::Timestamp(unit),
             types::DATE => Self::Date(unit),
             types::TIME => Self::Time(unit),
-            _ => declared.labels.clone().map_or(Self::String, Self::Enum),
+            // Only an enum type has labels.
+            _ => declaration.labels.clone().map_or(Self::String, Self::Enum),
         }
     }
 
-    /// The modifier is `4 + (precision << 16 | scale)`, with a signed scale of 11 bits (PostgreSQL's `numeric.c`).
+    /// Returns the type of a `numeric` column. Its type modifier is `4 + (precision << 16 | scale)`, with a signed scale of
+    /// 11 bits (PostgreSQL's `numeric.c`).
     fn numeric(modifier: Option<u32>, mode: Decimals) -> Self {
         match (mode, modifier.and_then(|it| it.checked_sub(4))) {
             (Decimals::Double, _) => Self::Double,
@@ -76,17 +87,22 @@ impl ConnectType {
             (Decimals::Precise, None) => Self::VariableDecimal,
             (Decimals::Precise, Some(bits)) => Self::Decimal {
                 precision: bits >> 16,
+                // Take the low 11 bits, and extend their sign.
                 scale: ((bits & 0x7ff) ^ 0x400).cast_signed() - 0x400,
             },
         }
     }
 
-    /// The members of its schema in JsonConverter's order, without the braces and `default`.
+    /// Returns the type's schema in JSON, with the members in JsonConverter's order. The caller adds the member `default`
+    /// and the enclosing braces.
     pub(super) fn schema(&self, is_optional: bool) -> String {
         let fields = if *self == Self::VariableDecimal { VARIABLE_DECIMAL_FIELDS } else { "" };
         let (base, name) = self.names();
         let mut schema = format!(r#""type":"{base}",{fields}"optional":{is_optional}"#);
-        schema.extend(name.map(|name| format!(r#","name":"{name}","version":1"#)));
+        if let Some(name) = name {
+            schema.push_str(&format!(r#","name":"{name}","version":1"#));
+        }
+
         match self {
             Self::Enum(labels) => {
                 schema.push_str(r#","parameters":{"allowed":"#);
@@ -102,7 +118,7 @@ impl ConnectType {
         schema
     }
 
-    /// Its base type, and the name of its logical type.
+    /// Returns the name of the base type, and that of the logical type if there is one.
     fn names(&self) -> (&'static str, Option<&'static str>) {
         let (base, name) = match self {
             Self::String => return ("string", None),
