@@ -1,4 +1,5 @@
-//! An event with everything that a sink needs to send it.
+//! Defines the result of routing: a [`RoutedEvent`], which has everything that a sink needs to send one message. The
+//! router creates it, and the core passes it to the sink.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -18,14 +19,14 @@ pub struct SinkIndex(pub u8);
 pub struct RouteIndex(pub u16);
 
 impl RouteIndex {
-    /// Of events that were refused for good and go where their route sends such events.
+    /// The pseudo-route of all dead letters. No configured route has this index.
     pub const DEAD_LETTER: Self = Self(u16::MAX);
 }
 
 /// Where an event goes within its sink.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Destination {
-    /// A topic, subject or path that follows its sink's [`NameRules`](crate::config::NameRules).
+    /// A Kafka topic, NATS subject or HTTP path, which is valid under its sink's [`NameRules`](crate::config::NameRules).
     Topic(Arc<str>),
     /// A RabbitMQ exchange (the empty name is the default exchange) and the routing key for it, each
     /// of at most 255 bytes.
@@ -33,12 +34,13 @@ pub enum Destination {
 }
 
 impl Destination {
-    /// A [name](Self::name) for display, without an empty routing key. The name itself is stored and sent in dead letters.
+    /// Shortens a result of [`Self::name`] for display, by dropping the mention of an empty routing key. The full name is the
+    /// one that is stored, and sent in dead letters.
     pub fn label(name: &str) -> &str {
         name.strip_suffix(", routing key ").unwrap_or(name)
     }
 
-    /// What an operator knows it by; to be shown in backticks.
+    /// Returns the name by which messages and commands identify the destination. A message should put it in backticks.
     pub fn name(&self) -> Cow<'_, str> {
         match self {
             Self::Topic(topic) => Cow::Borrowed(topic),
@@ -52,14 +54,14 @@ impl Destination {
     }
 }
 
-/// What a value is, judging by the type of the payload's column.
+/// The format of a message value. It follows from the payload column's type, unless the route encodes the value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Content {
-    /// `json` or `jsonb`.
+    /// JSON, as from a `json` or `jsonb` column.
     Json,
-    /// `bytea`: the bytes themselves.
+    /// Raw bytes, as from a `bytea` column.
     Binary,
-    /// Any other type: its text form.
+    /// The text format of any other column type.
     Text,
 }
 
@@ -73,21 +75,22 @@ impl Content {
     }
 }
 
-/// The header that names the value's media type. For RabbitMQ that is a property.
+/// The header that names the value's media type. The RabbitMQ sink sends it as a message property.
 pub const CONTENT_TYPE: &str = "content-type";
 
-/// The headers of one event: values by index into the route's names. A header whose column the row
-/// does not have is left out; one whose value is NULL is there without a value.
+/// The headers of one event. The names are stored apart from the values, so that the events of a route can share them.
+///
+/// A header is omitted if the row lacks its column. If the column is NULL, the header is present with a null value.
 #[derive(Clone, Debug)]
 pub struct Headers {
-    /// The names that the indexes refer to, shared by all events of a route.
+    /// The names that the indexes in `values` refer to.
     pub names: Arc<[Box<str>]>,
-    /// (index of the name, value), in order.
+    /// The headers in the order in which they are sent, each as an index into `names` and a nullable value.
     pub values: SmallVec<[(u8, Option<Bytes>); 2]>,
 }
 
 impl Headers {
-    /// (name, value) in order.
+    /// Iterates over the name and nullable value of each header, in order.
     pub fn iter(&self) -> impl Iterator<Item = (&str, Option<&Bytes>)> {
         self.values.iter().filter_map(|(index, value)| {
             let name = self.names.get(usize::from(*index))?;
@@ -96,53 +99,57 @@ impl Headers {
     }
 }
 
-/// An outbox event on its way to one sink.
+/// An outbox event with the message that one sink is to send for it.
 ///
-/// Everything here comes from the row or its commit, never from the clock: an event that is sent
-/// again is the same to the byte (guarantee 4).
+/// Everything here comes from the row or its commit, and never from a clock, so a redelivered message is identical to the
+/// original.
 #[derive(Clone, Debug)]
 pub struct RoutedEvent {
     /// The row's id as text.
     pub id: Bytes,
-    /// The route that takes it.
+    /// The route that matched the event.
     pub route: RouteIndex,
     pub sink: SinkIndex,
     pub destination: Destination,
-    /// The message key; `None` is a null key, and for an exchange there is none.
+    /// The message key, or `None` for a null key. A message for a RabbitMQ exchange never has one.
     pub key: Option<Bytes>,
     /// The message value; `None` is a null value.
     pub value: Option<Bytes>,
     pub content: Content,
     pub headers: Headers,
-    /// The message's time, since 1970; `None` leaves it to the broker.
+    /// The message timestamp, counted from the Unix epoch. With `None`, the broker assigns it.
     pub timestamp_micros: Option<i64>,
-    /// The partition that the row asks for, whether or not the topic has it.
+    /// The partition from the route's `partition` column, if any. The topic does not necessarily have that partition.
     pub partition: Option<u32>,
-    /// The row, for sinks that show more of it.
+    /// The original row, for code that needs columns that are not part of the message.
     pub event: OutboxEvent,
     pub transaction: Transaction,
-    /// Hash of the ordering key (guarantee 5); `None` for an event without one.
+    /// The hash of the ordering key, or `None` for an event without one.
     pub ordering_key: Option<u64>,
 }
 
 impl RoutedEvent {
-    /// The value's media type: what a header says, else by the payload's column.
+    /// Returns the value's media type, which is the `content-type` header if that is set, and otherwise follows from `content`.
     pub fn content_type(&self) -> &[u8] {
-        let named = self.headers.iter().find(|(name, _)| *name == CONTENT_TYPE);
-        named.and_then(|(_, value)| value).map_or(self.content.media_type().as_bytes(), |it| it)
+        match self.headers.iter().find(|(name, _)| *name == CONTENT_TYPE) {
+            Some((_, Some(value))) => value,
+            _ => self.content.media_type().as_bytes(),
+        }
     }
 
-    /// The event's type as the row has it, whatever the headers make of it; `None` if it is NULL
-    /// or the table has none.
+    /// Returns the event type from the row, even if the route overrides the `eventType` header. Returns `None` if it is NULL,
+    /// or if the table has no such column.
     pub fn event_type(&self) -> Option<&[u8]> {
         self.event.text(Role::EventType).map(|text| self.without_padding(Role::EventType, text))
     }
 
-    /// The id as its header has it, but always as text.
+    /// Returns the event ID as text, without the padding of a `char(n)` column. Unlike in the `id` header, no converter
+    /// applies, and a `bytea` stays in hexadecimal.
     pub fn message_id(&self) -> Bytes {
         self.id.slice_ref(self.without_padding(Role::Id, &self.id))
     }
 
+    /// Removes the trailing spaces from `text`, the value of `role`, if the role's column is a `char(n)`.
     fn without_padding<'t>(&self, role: Role, text: &'t [u8]) -> &'t [u8] {
         let shape = &self.event.shape;
         let RoleSource::Column(index) = shape.role(role) else { return text };

@@ -1,16 +1,19 @@
-//! What the filters of a template do.
+//! Implements the filters that transform a placeholder's value in a template, as in `${aggregate_type|lower}`.
 
 use serde::de::IgnoredAny;
 
 use crate::config::Filter;
 use crate::outbox::time_micros;
 
-/// Changes the text that `buffer` has from `start` on; `None` if the filter can make nothing of it.
+/// The length of a W3C `traceparent` of version 0, with its version, two IDs and flags. Later versions may be longer.
+const MIN_TRACEPARENT_BYTES: usize = 55;
+
+/// Applies `filter` to `buffer[start..]`. Returns `None` if that text is not valid input for the filter.
 ///
-/// In place, since a destination's name is made for each event before it is known again.
+/// It works in place to avoid allocations, because a destination's name is rendered for every event, even if it is cached.
 pub(super) fn apply(filter: Filter, buffer: &mut Vec<u8>, start: usize) -> Option<()> {
     let text = buffer.get_mut(start..)?;
-    let made = match filter {
+    let replacement = match filter {
         Filter::Lower if text.is_ascii() => {
             text.make_ascii_lowercase();
             return Some(());
@@ -23,26 +26,28 @@ pub(super) fn apply(filter: Filter, buffer: &mut Vec<u8>, start: usize) -> Optio
         Filter::Upper => std::str::from_utf8(text).ok()?.to_uppercase(),
         Filter::EpochMs => micros(text)?.div_euclid(1000).to_string(),
         Filter::EpochUs => micros(text)?.to_string(),
+        // These two do not change the text. They select whether a JSON value embeds it as a string or as JSON.
         Filter::Text => return Some(()),
         Filter::Json => return is_json(text).then_some(()),
         Filter::Traceparent => traceparent(text).unwrap_or_default().to_owned(),
     };
     buffer.truncate(start);
-    buffer.extend_from_slice(made.as_bytes());
+    buffer.extend_from_slice(replacement.as_bytes());
     Some(())
 }
 
-/// Of a time as PostgreSQL prints it, or in ISO 8601.
+/// Parses a UTC timestamp, in PostgreSQL's format or in ISO 8601, into microseconds since the Unix epoch.
 fn micros(text: &[u8]) -> Option<i64> {
     time_micros(text.strip_suffix(b"Z").unwrap_or(text))
 }
 
-/// Goes through all of it, but makes nothing of it: any number and any depth will do.
+/// Returns whether `text` is valid JSON. It builds no values, so it accepts numbers of any size and any depth of nesting.
 pub(super) fn is_json(text: &[u8]) -> bool {
     serde_json::from_slice::<IgnoredAny>(text).is_ok()
 }
 
-/// `00-…`, or the line `traceparent=00-…` of a text as `java.util.Properties` writes it.
+/// Extracts a W3C `traceparent` from `text`, which is either the bare value, or `java.util.Properties` with a line
+/// `traceparent=VALUE`. Only the value's length and characters are checked.
 fn traceparent(text: &[u8]) -> Option<&str> {
     let text = std::str::from_utf8(text).ok()?;
     let property = text.lines().find_map(|line| {
@@ -50,19 +55,21 @@ fn traceparent(text: &[u8]) -> Option<&str> {
         value.strip_prefix(['=', ':'])
     });
     let value = property.unwrap_or(text).trim();
-    // W3C Trace Context, "traceparent Header": a version, two ids and flags; later versions may add to it.
-    let is_one = value.len() >= 55 && value.chars().all(|c| c.is_ascii_hexdigit() || c == '-');
-    is_one.then_some(value)
+    let is_plausible = value.len() >= MIN_TRACEPARENT_BYTES
+        && value.chars().all(|c| c.is_ascii_hexdigit() || c == '-');
+    is_plausible.then_some(value)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    /// Applies `filter` to `text`, and checks that the earlier content of the buffer is unchanged.
     fn filtered(filter: Filter, text: &str) -> Option<String> {
         let mut buffer = b"Before ".to_vec();
+        let start = buffer.len();
         buffer.extend_from_slice(text.as_bytes());
-        apply(filter, &mut buffer, 7)?;
+        apply(filter, &mut buffer, start)?;
         Some(String::from_utf8(buffer).unwrap().strip_prefix("Before ").unwrap().to_owned())
     }
 
@@ -87,13 +94,15 @@ mod tests {
     #[test]
     fn a_trace_context_is_found_in_both_forms() {
         let context = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
-        let stored =
+        let properties =
             format!("#Mon Nov 30 09:05:00 UTC 2026\ntracestate=a\ntraceparent={context}\n");
-        for text in [context, &format!(" {context}\n"), &stored, &stored.replace('=', " : ")] {
+        for text in
+            [context, &format!(" {context}\n"), &properties, &properties.replace('=', " : ")]
+        {
             assert_eq!(filtered(Filter::Traceparent, text).unwrap(), context, "{text}");
         }
-        for none in ["", "tracestate=a", "traceparent=", "not a context"] {
-            assert_eq!(filtered(Filter::Traceparent, none).unwrap(), "", "{none}");
+        for invalid in ["", "tracestate=a", "traceparent=", "not a context"] {
+            assert_eq!(filtered(Filter::Traceparent, invalid).unwrap(), "", "{invalid}");
         }
     }
 

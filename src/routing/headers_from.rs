@@ -1,4 +1,7 @@
-//! `headers_from`: the members of a JSON column, or a column of pairs, as headers.
+//! Implements a route's `headers_from` setting, which takes additional headers from a column of the row.
+//!
+//! The column holds a JSON object or *pairs*: names and binary values in the encoding of a Cassandra map. In [`Headers`],
+//! a value refers to its name by an index into a shared list, so adding headers gives the event its own copy of that list.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -10,62 +13,76 @@ use super::event::Headers;
 use super::obstacle::Obstacle;
 use super::row::{Row, ValueSource};
 
-/// Adds the members of the object that `row` has in `column`, by name; a header that is there already stays.
-///
-/// A string is its text, `null` is a header without a value, and anything else is its JSON. NULL has no
-/// members.
+/// Adds a header for each member of the JSON object in `column`, sorted by name. Existing headers are not overwritten, and
+/// a NULL column adds nothing.
 pub(super) fn add(
     row: &Row<'_>,
     column: &ValueSource,
     headers: &mut Headers,
 ) -> Result<(), Obstacle> {
     let Some(text) = row.text(column)? else { return Ok(()) };
-    let obstacle = || Obstacle::NotHeaders(row.name(column));
+    let invalid_headers = || Obstacle::NotHeaders(row.name(column));
     let members: Option<BTreeMap<String, &RawValue>> =
-        serde_json::from_slice(&text).map_err(|_| obstacle())?;
+        serde_json::from_slice(&text).map_err(|_| invalid_headers())?;
     let mut members = members.unwrap_or_default();
-    members.retain(|name, _| headers.iter().all(|(known, _)| known != name));
+    members.retain(|name, _| headers.iter().all(|(existing_name, _)| existing_name != name));
+
     let mut names = headers.names.to_vec();
     for (name, value) in members {
-        // No Kafka client can send a zero byte in a name.
-        let index = u8::try_from(names.len()).ok().filter(|_| !name.contains('\0'));
-        let value = value_of(value.get()).ok_or_else(obstacle)?;
-        headers.values.push((index.ok_or_else(obstacle)?, value));
+        let index = next_header_index(&names, &name).ok_or_else(invalid_headers)?;
+        let value = value_of(value.get()).ok_or_else(invalid_headers)?;
+        headers.values.push((index, value));
         names.push(name.into());
     }
     headers.names = names.into();
     Ok(())
 }
 
-/// Adds the pairs in the column at `column`. A header that is there already stays, unless its index is in `replaced`.
+/// Adds a header for each pair in the column with the index `column`. An existing header of the same name is overwritten
+/// only if its name's index is in `replaceable`.
 pub(super) fn add_pairs(
     row: &Row<'_>,
     column: usize,
-    replaced: &[u8],
+    replaceable: &[u8],
     headers: &mut Headers,
 ) -> Result<(), Obstacle> {
     let mut pairs = row.pairs(column)?;
     if pairs.is_empty() {
         return Ok(());
     }
+
     let mut names = headers.names.to_vec();
-    let is_given = |index: u8| {
-        names.get(usize::from(index)).is_some_and(|known| pairs.iter().any(|it| *it.0 == **known))
+    let is_in_pairs = |index: u8| {
+        let Some(existing_name) = names.get(usize::from(index)) else { return false };
+        pairs.iter().any(|(name, _)| **name == **existing_name)
     };
-    headers.values.retain(|(index, _)| !(replaced.contains(index) && is_given(*index)));
-    pairs.retain(|(name, _)| headers.iter().all(|(known, _)| known != *name));
-    let obstacle =
+    // Remove the headers that the pairs replace, and then the pairs that collide with a remaining header.
+    headers.values.retain(|(index, _)| !(replaceable.contains(index) && is_in_pairs(*index)));
+    pairs.retain(|(name, _)| headers.iter().all(|(existing_name, _)| existing_name != *name));
+
+    // The error needs only the column's name, so the type OID is irrelevant.
+    let invalid_headers =
         || Obstacle::NotHeaders(row.name(&ValueSource::Column { index: column, type_oid: 0 }));
     for (name, value) in pairs {
-        let index = u8::try_from(names.len()).ok().filter(|_| !name.contains('\0'));
-        headers.values.push((index.ok_or_else(obstacle)?, value.map(|it| row.share_part(it))));
+        let index = next_header_index(&names, name).ok_or_else(invalid_headers)?;
+        headers.values.push((index, value.map(|it| row.share_part(it))));
         names.push(name.into());
     }
     headers.names = names.into();
     Ok(())
 }
 
-/// `None` for a string that no text can hold.
+/// Returns the index that `name` gets when it is appended to `names`. Returns `None` if the list is full, or if the name
+/// contains a zero byte, which no Kafka client can send.
+fn next_header_index(names: &[Box<str>], name: &str) -> Option<u8> {
+    if name.contains('\0') {
+        return None;
+    }
+    u8::try_from(names.len()).ok()
+}
+
+/// Converts a JSON value into a header value. A string is unescaped, `null` gives `Some(None)`, and any other value keeps
+/// its JSON text. Returns `None` for a string that is not valid Unicode, such as a lone surrogate.
 fn value_of(json: &str) -> Option<Option<Bytes>> {
     match json {
         "null" => Some(None),

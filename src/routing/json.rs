@@ -1,4 +1,6 @@
-//! JSON out of a row, without loss: numbers keep their digits, and JSON columns their text.
+//! Builds the JSON that a route's `value` setting describes, for routes without a Kafka Connect converter.
+//!
+//! The conversion is lossless: a number keeps all its digits, and a JSON column keeps its exact text.
 
 use std::io::Write as _;
 
@@ -12,55 +14,61 @@ use super::template::Template;
 use crate::config::{Filter, JsonConfig, TemplatePart};
 use crate::outbox::{Shape, types};
 
-/// A JSON value for rows of one shape.
+/// The template of a JSON value, with its columns resolved for one shape.
 #[derive(Debug)]
 pub(super) enum Json {
-    /// One value of the row.
+    /// A single placeholder, whose JSON type follows from its column or its last filter.
     Value(ValueSource, Form),
+    /// Any other template, which gives a JSON string, or `null` if one of its placeholders is NULL.
     Text(Template),
-    /// Each name is there as it is written, with quotes and colon.
+    /// An object with its members. Each name is already serialized as `"name":`.
     Object(Vec<(Vec<u8>, Json)>),
 }
 
 /// How a value's text is written in JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Form {
+    /// The text is written as a JSON string.
     Text,
-    /// In base64.
+    /// The bytes are written as a Base64 string.
     Binary,
     Boolean,
     Number,
-    /// As it is.
+    /// The text is known to be JSON, and is embedded unchanged.
     Json,
-    /// As it is, if it is JSON.
+    /// The text is validated, and then embedded unchanged. It is an error if it is not JSON.
     JsonText,
 }
 
 impl Json {
+    /// Resolves the columns that `config` refers to in `shape`.
     pub(super) fn bind(config: &JsonConfig, shape: &Shape) -> Self {
         let template = match config {
             JsonConfig::Value(template) => template,
             JsonConfig::Object(members) => {
-                let member = |(name, value): &(String, JsonConfig)| {
+                let bind_member = |(name, value): &(String, JsonConfig)| {
                     let mut quoted = Vec::new();
                     write_text(name, &mut quoted);
                     quoted.push(b':');
                     (quoted, Self::bind(value, shape))
                 };
-                let members = members.iter().map(member);
-                // A row can be older than a column that only a member shows.
-                return Self::Object(members.filter(|(_, it)| !it.lacks_a_column()).collect());
+                let members = members.iter().map(bind_member);
+                // A row may have been written before a column was added. A member that uses the column is then omitted.
+                return Self::Object(
+                    members.filter(|(_, member)| !member.lacks_a_column()).collect(),
+                );
             }
         };
+
         if let [part @ TemplatePart::Placeholder(..)] = &*template.parts {
             let source = ValueSource::of_part(part, shape);
-            let form = Form::of(&source);
-            return Self::Value(source, form);
+            let encoding = Form::of(&source);
+            return Self::Value(source, encoding);
         }
         Self::Text(Template::bind(template, shape))
     }
 
-    /// Whether rows of the shape lack a column without which there is nothing of it.
+    /// Returns whether the value needs a column that the shape lacks. An object never does, because it omits such members.
     fn lacks_a_column(&self) -> bool {
         match self {
             Self::Value(source, _) => source.is_missing(),
@@ -72,8 +80,9 @@ impl Json {
     /// Appends the value for `row`.
     pub(super) fn write(&self, row: &Row<'_>, into: &mut Vec<u8>) -> Result<(), Obstacle> {
         match self {
-            Self::Value(source, form) => {
-                if !form.write(row, source, into)? {
+            Self::Value(source, encoding) => {
+                let has_value = encoding.write(row, source, into)?;
+                if !has_value {
                     into.extend_from_slice(b"null");
                 }
             }
@@ -98,7 +107,7 @@ impl Json {
 }
 
 impl Form {
-    /// By the column's type, or by the last filter.
+    /// Chooses the encoding by the last filter of `source`, or by its column's type if it has no filter.
     fn of(source: &ValueSource) -> Self {
         let type_oid = match source {
             ValueSource::Column { type_oid, .. } => *type_oid,
@@ -121,7 +130,7 @@ impl Form {
         }
     }
 
-    /// Appends what `source` has for `row`; `false` if that is NULL.
+    /// Appends the value of `source` in `row`, and returns `true`. For a NULL, it appends nothing and returns `false`.
     pub(super) fn write(
         self,
         row: &Row<'_>,
@@ -135,7 +144,7 @@ impl Form {
                 // Writing to memory cannot fail.
                 write!(into, "\"{}\"", Base64Display::new(&value, &STANDARD)).ok();
             }
-            // `NaN` and `Infinity` are numbers for PostgreSQL, and not for JSON.
+            // JSON has no numbers for PostgreSQL's `NaN` and `Infinity`, so they become strings.
             Self::Number if !value.last().is_some_and(u8::is_ascii_digit) => {
                 write_text(utf8(&value)?, into);
             }
@@ -156,6 +165,7 @@ pub(super) fn write_text(text: &str, into: &mut Vec<u8>) {
     serde_json::to_writer(into, text).ok();
 }
 
+/// Converts `text` to a string. If it is not UTF-8, the error says so of the event's value.
 pub(super) fn utf8(text: &[u8]) -> Result<&str, Obstacle> {
     std::str::from_utf8(text).map_err(|_| Obstacle::NotText("value"))
 }

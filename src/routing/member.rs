@@ -1,13 +1,14 @@
-//! `${column.member}`: a member of a column that holds a JSON object.
+//! Extracts a member from a column that holds a JSON object, for placeholders such as `${payload.customer.id}`.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
 
 use serde_json::value::RawValue;
 
-/// The member at `path`: a string's text, or the JSON of any other value. A missing member or `null` gives `None`.
+/// Returns the member that the names in `path` lead to. A string is unescaped, and any other value keeps its JSON text. A
+/// missing member or `null` gives `None`. Fails if `json` is not valid JSON.
 ///
-/// This agrees with PostgreSQL's `#>>` for objects, which `resend` relies on. Fails if `json` is not JSON.
+/// For objects, the result must agree with PostgreSQL's operator `#>>`, because a resend extracts the same members in SQL.
 pub(super) fn at<'j>(json: &'j [u8], path: &[String]) -> serde_json::Result<Option<Cow<'j, [u8]>>> {
     let mut value: &RawValue = serde_json::from_slice(json)?;
     for name in path {
@@ -18,6 +19,7 @@ pub(super) fn at<'j>(json: &'j [u8], path: &[String]) -> serde_json::Result<Opti
         let Some(member) = members.get(name) else { return Ok(None) };
         value = member;
     }
+
     Ok(match value.get() {
         "null" => None,
         text if text.starts_with('"') => {

@@ -1,4 +1,12 @@
-//! What a route makes of a row besides destination, key and headers: the value, its time and partition.
+//! Builds a message's value, timestamp and partition from a row. The route provides the destination, key and headers.
+//!
+//! The value is the first of these that applies:
+//!
+//! 1. A tombstone, if the payload is blank and the route has `empty_payload: tombstone`.
+//! 2. The output of the route's Kafka Connect converter.
+//! 3. A CloudEvent in structured mode, which is a JSON object with the attributes and the data.
+//! 4. The JSON that the route's `value` setting describes.
+//! 5. The unchanged payload.
 
 use bytes::Bytes;
 
@@ -13,39 +21,46 @@ use crate::config::{Converter, Filter, JsonConfig, MessageConfig, TemplateText};
 use crate::outbox::{Role, Shape, Transaction, types};
 use crate::schema::RecordPart;
 
-/// A route's messages for rows of one shape.
+/// A route's message settings, with their columns resolved for one shape.
 #[derive(Debug)]
 pub(super) struct MessageParts {
     pub(super) payload: ValueSource,
-    /// What the payload is.
+    /// Whether the payload itself is JSON, text or binary.
     content: Content,
-    /// The value is JSON, whatever the payload is.
+    /// Whether the `value` setting or a converter makes the value JSON. This overrides `payload_kind`.
     is_json: bool,
-    /// The value is sent as Avro or raw bytes, which overrides both.
+    /// Whether the value is sent as Avro or raw bytes. This overrides `is_json` and `payload_kind`.
     pub(super) is_binary: bool,
-    /// In place of the payload.
+    /// The route's `value` setting, which builds JSON to send in place of the payload.
     value: Option<Json>,
-    /// Replaces both, if the value has a converter.
+    /// The Kafka Connect converter for the value, if any. It has its own copy of the `value` setting or payload template.
     converted: Option<Encoder>,
+    /// Whether a blank payload gives a null value.
     makes_tombstones: bool,
     time: Time,
+    /// The column with the partition number, if the route names one.
     partition: Option<ValueSource>,
     pub(super) cloudevents: Option<CloudEvents>,
 }
 
-/// The message for one row.
+/// The parts of one row's message that [`MessageBuilder`] provides.
 pub(super) struct Made {
+    /// The message value, or `None` for null.
     pub(super) value: Option<Bytes>,
     pub(super) content: Content,
+    /// With `None`, the broker assigns the timestamp.
     pub(super) timestamp_micros: Option<i64>,
+    /// With `None`, the sink chooses the partition by the key.
     pub(super) partition: Option<u32>,
 }
 
 impl MessageParts {
-    /// `headers` is how many the route has without those that are added here.
-    pub(super) fn bind(config: &MessageConfig, shape: &Shape, headers: u8) -> Self {
-        let column = || TemplateText::placeholder(Role::Payload.name());
-        let template = config.payload.clone().unwrap_or_else(column);
+    /// Resolves the columns that `config` refers to in `shape`. `header_count` is the number of the route's own headers, after
+    /// which the CloudEvents headers are numbered.
+    pub(super) fn bind(config: &MessageConfig, shape: &Shape, header_count: u8) -> Self {
+        // The payload and the partition are each configured as a template with a single placeholder.
+        let default_template = || TemplateText::placeholder(Role::Payload.name());
+        let template = config.payload.clone().unwrap_or_else(default_template);
         let payload = template.parts.first().map(|part| ValueSource::of_part(part, shape));
         let payload = payload.unwrap_or(ValueSource::Null(Role::Payload));
         let value = config.value.clone().unwrap_or(JsonConfig::Value(template));
@@ -57,28 +72,31 @@ impl MessageParts {
             ValueSource::Column { type_oid: types::BYTEA | types::BYTES, .. } => Content::Binary,
             _ => Content::Text,
         };
+
         let partition = config.partition.as_ref().and_then(|column| column.parts.first());
         let partition = partition.map(|part| ValueSource::of_part(part, shape));
         let cloudevents = config.cloudevents.as_ref();
-        let is_raw = config.converters.raw_bytes.contains(&RecordPart::Value);
+        let bytes_bypass_converter = config.converters.raw_bytes.contains(&RecordPart::Value);
         Self {
             payload: payload.into_payload(),
             content,
             is_json: config.value.is_some()
                 || config.converters.value.is_some_and(Converter::is_json),
-            is_binary: is_raw && content == Content::Binary && config.value.is_none(),
+            is_binary: bytes_bypass_converter
+                && content == Content::Binary
+                && config.value.is_none(),
             converted: Encoder::bind_value(&value, &config.converters, shape)
-                .map(|it| it.with_raw_bytes(is_raw)),
+                .map(|it| it.with_raw_bytes(bytes_bypass_converter)),
             value: config.value.as_ref().map(|value| Json::bind(value, shape)),
             makes_tombstones: config.makes_tombstones,
             time: Time::bind(&config.timestamp, shape),
-            // The row is older than the column: the key decides.
+            // If the row was written before the partition column was added, the key determines the partition.
             partition: partition.filter(|source| !source.is_missing()),
-            cloudevents: cloudevents.map(|config| CloudEvents::bind(config, shape, headers)),
+            cloudevents: cloudevents.map(|config| CloudEvents::bind(config, shape, header_count)),
         }
     }
 
-    /// The message for `row`; what a CloudEvent has in headers is added to them.
+    /// Builds the message for `row`. If the route sends CloudEvents, their headers are added to `headers`.
     pub(super) fn make(
         &self,
         row: &Row<'_>,
@@ -86,32 +104,42 @@ impl MessageParts {
         headers: &mut Headers,
     ) -> Result<Made, Obstacle> {
         let timestamp_micros = self.time.micros(row, transaction)?;
-        let micros = timestamp_micros.unwrap_or(transaction.commit_time_micros);
-        let content = if self.is_json { Content::Json } else { self.content };
-        let content = if self.is_binary { Content::Binary } else { content };
+        let cloudevent_time_micros = timestamp_micros.unwrap_or(transaction.commit_time_micros);
+
+        let data_kind = if self.is_binary {
+            Content::Binary
+        } else if self.is_json {
+            Content::Json
+        } else {
+            self.content
+        };
         if let Some(cloudevents) = &self.cloudevents {
-            cloudevents.add_headers(row, micros, content, headers)?;
+            cloudevents.add_headers(row, cloudevent_time_micros, data_kind, headers)?;
         }
         let is_structured = self.cloudevents.as_ref().is_some_and(CloudEvents::is_structured);
-        let content = if is_structured { Content::Json } else { content };
+        let content = if is_structured { Content::Json } else { data_kind };
+
         let partition = self.partition(row)?;
-        // Without its payload, an event too large still has a place that others must not pass.
-        let value = if row.omitted().is_some() { None } else { self.value(row, micros)? };
+        // The source discards values of an oversized row, so no message value can be built. The router reports such an event
+        // as undeliverable, and the later events of its key must not overtake it.
+        let is_oversized = row.omitted().is_some();
+        let value = if is_oversized { None } else { self.value(row, cloudevent_time_micros)? };
         Ok(Made { value, content, timestamp_micros, partition })
     }
 
-    fn value(&self, row: &Row<'_>, micros: i64) -> Result<Option<Bytes>, Obstacle> {
+    /// Builds the message value, by the precedence in the module's comment. `None` is a null value.
+    fn value(&self, row: &Row<'_>, cloudevent_time_micros: i64) -> Result<Option<Bytes>, Obstacle> {
         if self.makes_tombstones && self.has_blank_payload(row)? {
             return Ok(None);
         }
-        if let Some(converted) = &self.converted {
-            return converted.encode(row);
+        if let Some(encoder) = &self.converted {
+            return encoder.encode(row);
         }
         let json = match (&self.cloudevents, &self.value) {
             (Some(cloudevents), value) if cloudevents.is_structured() => {
                 let payload = Data::Payload(&self.payload, self.content);
                 let data = value.as_ref().map_or(payload, Data::Made);
-                cloudevents.value(row, micros, &data)?
+                cloudevents.value(row, cloudevent_time_micros, &data)?
             }
             (_, Some(value)) => {
                 let mut json = Vec::new();
@@ -123,10 +151,11 @@ impl MessageParts {
         Ok(Some(json.into()))
     }
 
+    /// Returns the partition number in `row`, or `None` if there is no partition column or it is NULL.
     pub(super) fn partition(&self, row: &Row<'_>) -> Result<Option<u32>, Obstacle> {
         let Some(source) = &self.partition else { return Ok(None) };
         let Some(text) = row.text(source)? else { return Ok(None) };
-        // Kafka numbers them by an `int`.
+        // A Kafka partition number is an `i32` that is not negative.
         let number = std::str::from_utf8(&text).ok().and_then(|text| text.parse::<i32>().ok());
         match number.and_then(|number| u32::try_from(number).ok()) {
             Some(partition) => Ok(Some(partition)),
@@ -134,7 +163,8 @@ impl MessageParts {
         }
     }
 
-    /// NULL, or text with nothing in it but blanks, as Java's `trim` takes them. A bytea is what it is.
+    /// Returns whether the payload is NULL, or text that Java's `String.trim` would leave empty. A binary payload is blank only
+    /// if it is NULL.
     fn has_blank_payload(&self, row: &Row<'_>) -> Result<bool, Obstacle> {
         Ok(match row.text(&self.payload)? {
             None => true,

@@ -1,4 +1,5 @@
-//! Why an event cannot be routed, and what an operator reads about it.
+//! Lists the reasons why an event cannot be routed. The router converts each into an error code, and a failure with a
+//! message and a fix for the operator.
 
 use super::row::{subject, table_name};
 use crate::config::NameRules;
@@ -9,67 +10,76 @@ use crate::schema::{ProvisionalVerdict, Rejection, RejectionCause};
 /// The error code of an event that no route matches.
 pub const UNMATCHED: &str = "unmatched";
 
-/// The error codes of events that another schema may accept.
+/// The error codes of events that may become deliverable when another version of their schema is loaded.
 pub const SCHEMA_CODES: [&str; 3] = ["schema_violation", "no_schema", "validation_limit"];
 
+/// How much of an invalid destination name an error message quotes.
+const MAX_QUOTED_NAME_CHARS: usize = 300;
+
+/// Why no message can be built for an event.
 #[derive(Debug)]
 pub(super) enum Obstacle {
+    /// The event's ID is NULL.
     NoId,
-    /// Only a logical message can lack one.
+    /// The event has no payload column, which is possible only for a logical message.
     NoPayload,
+    /// No route matches the event.
     NoRoute,
-    /// What the source found wrong with the row.
+    /// The source has found the row malformed, and gives this explanation.
     Malformed(String),
-    /// A NULL where the destination needs a value.
+    /// A column that is part of the destination's name is NULL.
     Null {
         column: String,
+        /// The kind of name that needs the column, such as `topic` or `routing key`.
         wants: &'static str,
     },
-    /// A value that was read and discarded.
-    TooLarge {
-        column: String,
-        size: u32,
-    },
+    /// The source has discarded a value of `size` bytes, because the event exceeds `max_event_size`.
+    TooLarge { column: String, size: u32 },
+    /// The sink's rules do not allow this name for a destination.
     IllegalName(&'static NameRules, String),
-    /// An exchange or a routing key that no frame can carry, with its length.
+    /// A name exceeds AMQP's limit. The fields are its kind (`exchange` or `routing key`) and its length in bytes.
     TooLong(&'static str, usize),
-    /// An exchange or a routing key that is not text.
+    /// This part of the message (`exchange`, `routing key` or `value`) is not UTF-8.
     NotText(&'static str),
-    /// A bytea in another form than the session asked for.
+    /// The `bytea` column of this name is not in the hexadecimal format that the SQL session has requested.
     NotHex(String),
-    /// A value that a filter, named second, cannot take.
+    /// A value is not valid input for a template's filter. The fields are the names of the column and the filter.
     Unfiltered(String, &'static str),
-    /// A value that its Kafka Connect type cannot represent.
+    /// The column of this name has a value that its Kafka Connect type cannot represent.
     Unconverted(String),
-    /// A column for `headers_from` with something else in it.
+    /// The column of this name should hold headers, as for `headers_from`, but its content is invalid.
     NotHeaders(String),
-    /// A text that should be JSON.
+    /// The column of this name should hold JSON, but does not.
     NotJson(String),
-    /// A column that has no partition's number.
+    /// The column of this name does not hold a valid partition number.
     NoPartition(String),
-    /// A CloudEvent without this attribute.
+    /// The required CloudEvents attribute of this name is NULL or empty.
     NoAttribute(String),
-    /// A value that the server did not send.
+    /// The server did not send the value of the column of this name, as for an unchanged TOAST value.
     NotSent(String),
-    /// A column that rows of this shape lack.
+    /// The row has no column of this name.
     Missing(String),
-    /// A part of the event, and the kind of schema that does not accept it.
+    /// A schema does not accept the event. The fields are the part that was checked (`key`, `value` or `payload`), the kind of
+    /// schema (`JSON Schema` or `Avro schema`), and the details.
     Schema(&'static str, &'static str, Box<Rejection>),
 }
 
 impl Obstacle {
-    /// Keeps only the beginning of a long name.
+    /// Creates an `IllegalName` error. The name is truncated, because it comes from a row and may have any length.
     pub(super) fn illegal_name(rules: &'static NameRules, name: &str) -> Self {
-        Self::IllegalName(rules, name.chars().take(300).collect())
+        Self::IllegalName(rules, name.chars().take(MAX_QUOTED_NAME_CHARS).collect())
     }
 
+    /// Returns the handle for requesting a refresh from the schema registry, if this is a rejection that a newer schema version
+    /// could reverse.
     pub(super) fn provisional(&self) -> Option<ProvisionalVerdict> {
         if let Self::Schema(.., rejection) = self { rejection.provisional.clone() } else { None }
     }
 
-    /// A word for metrics, and the reason why an event of this `shape` is not delivered.
+    /// Returns the error code, which also labels metrics, and the failure to show to the operator. `shape` and `max_event_size`
+    /// are only used in the message. The failure is poison, except for a missing column and some schema errors.
     pub(super) fn explain(&self, shape: &Shape, max_event_size: usize) -> (&'static str, Failure) {
-        let (word, wrong, fix) = match self {
+        let (code, problem, fix) = match self {
             Self::NoId => ("no_id", "its id is NULL".to_owned(), None),
             Self::NoPayload => {
                 ("no_payload", "its content is not a JSON object with a payload".to_owned(), None)
@@ -80,10 +90,10 @@ impl Obstacle {
                 "no route matches it".to_owned(),
                 Some("add a route for it or set `on_unmatched: drop`".to_owned()),
             ),
-            Self::Null { column, wants } => (
+            Self::Null { column, wants: needed_by } => (
                 "null",
-                format!("`{column}` is NULL, and the {wants} needs it"),
-                Some(format!("route events without `{column}` to another {wants}")),
+                format!("`{column}` is NULL, and the {needed_by} needs it"),
+                Some(format!("route events without `{column}` to another {needed_by}")),
             ),
             Self::TooLarge { column, size } => (
                 "too_large",
@@ -93,17 +103,19 @@ impl Obstacle {
                 ),
                 Some("raise `source.postgres.max_event_size`".to_owned()),
             ),
-            Self::IllegalName(NameRules { word, requirement, .. }, name) => (
+            Self::IllegalName(NameRules { word: destination_kind, requirement, .. }, name) => (
                 "illegal_topic",
-                format!("`{name}` is not a legal {word} name"),
-                Some(format!("route the event to a {word} whose name is {requirement}")),
+                format!("`{name}` is not a legal {destination_kind} name"),
+                Some(format!(
+                    "route the event to a {destination_kind} whose name is {requirement}"
+                )),
             ),
-            Self::TooLong(what, length) => (
+            Self::TooLong(part, length) => (
                 "too_long",
-                format!("its {what} is {length} bytes long; the AMQP limit is 255"),
-                Some(format!("change the route to use a shorter {what}")),
+                format!("its {part} is {length} bytes long; the AMQP limit is 255"),
+                Some(format!("change the route to use a shorter {part}")),
             ),
-            Self::NotText(what) => ("not_text", format!("its {what} is not UTF-8"), None),
+            Self::NotText(part) => ("not_text", format!("its {part} is not UTF-8"), None),
             Self::NotHex(column) => {
                 ("not_hex", format!("`{column}` is a bytea that is not in hex form"), None)
             }
@@ -138,27 +150,32 @@ impl Obstacle {
             Self::NotSent(column) => {
                 ("not_sent", format!("`{column}` was not sent by the server"), None)
             }
-            Self::Schema(part, schema, rejection) => {
-                return rejected(shape, part, schema, rejection);
+            Self::Schema(part, schema_kind, rejection) => {
+                return rejected(shape, part, schema_kind, rejection);
             }
             Self::Missing(column) => return ("missing_column", missing(shape, column)),
         };
-        let reason = Failure::new(Class::Poison, format!("{}: {wrong}", subject(shape)));
-        (word, if let Some(fix) = fix { reason.fix(fix) } else { reason })
+
+        let mut failure = Failure::new(Class::Poison, format!("{}: {problem}", subject(shape)));
+        if let Some(fix) = fix {
+            failure = failure.fix(fix);
+        }
+        (code, failure)
     }
 }
 
+/// Returns the error code and the failure for the fields of [`RoutingError::Schema`].
 fn rejected(
     shape: &Shape,
     part: &str,
-    schema: &str,
+    schema_kind: &str,
     rejection: &Rejection,
 ) -> (&'static str, Failure) {
     match &rejection.cause {
-        // Not poison: the event may be valid.
+        // The validator reached one of its limits. The event may be valid, so it is not poison.
         RejectionCause::Violation(violation) if violation.is_inconclusive => {
             let message = format!(
-                "{}: the {part} cannot be checked against its {schema}: {violation}",
+                "{}: the {part} cannot be checked against its {schema_kind}: {violation}",
                 subject(shape)
             );
             let fix = "simplify the schema's patterns with lookaround or backreferences, or its large `oneOf` and `anyOf`";
@@ -166,14 +183,15 @@ fn rejected(
         }
         RejectionCause::Violation(violation) => {
             let message =
-                format!("{}: the {part} violates its {schema}: {violation}", subject(shape));
+                format!("{}: the {part} violates its {schema_kind}: {violation}", subject(shape));
+            // A rejection is provisional if the schema comes from a registry, where a new version can appear.
             let fix = match rejection.provisional {
                 Some(_) => "register a version that accepts the event, or skip it",
                 None => "correct the schema and reload the relay, or skip the event",
             };
             ("schema_violation", Failure::new(Class::Poison, message).fix(fix))
         }
-        // Not poison: no policy may discard the event.
+        // No version of the schema is loaded. The event is not poison, because a rejection policy must not discard it.
         RejectionCause::NoVersion(reason) => {
             let fix = reason.known_fix().unwrap_or("restore access to the schema registry");
             ("no_schema", Failure::fixable(reason.to_string()).fix(fix))
@@ -182,13 +200,13 @@ fn rejected(
 }
 
 fn missing(shape: &Shape, column: &str) -> Failure {
-    let route =
+    let route_fix =
         "correct the route that refers to it (without `key`, a route refers to `aggregate_id`)";
-    // Logical messages have no schema.
+    // An empty schema name means a logical message, which has no table to add the column to.
     let fix = if shape.schema.is_empty() {
-        route.to_owned()
+        route_fix.to_owned()
     } else {
-        format!("add `{column}` to `{}` and to its publication, or {route}", table_name(shape))
+        format!("add `{column}` to `{}` and to its publication, or {route_fix}", table_name(shape))
     };
     Failure::fixable(format!("{} has no column `{column}`", subject(shape))).fix(fix)
 }

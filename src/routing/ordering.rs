@@ -1,7 +1,8 @@
-//! The ordering key of an event (guarantee 5): its parts as text, and their hash.
+//! Extracts an event's ordering key from its row, and hashes it.
 //!
-//! Two keys with one hash only keep an order that nobody asked for. The hash is the same in every
-//! process, so that what it decides can be repeated.
+//! A key consists of the table and a list of *parts*: the values of the table's `order_by` columns, or by default the
+//! aggregate type and ID. The core identifies a key by its hash. A collision is harmless, because it only orders two keys
+//! that could have been independent. The hash is the same in every process, so decisions based on it are reproducible.
 
 use std::borrow::Cow;
 use std::hash::{BuildHasher, Hasher};
@@ -13,64 +14,77 @@ use super::obstacle::Obstacle;
 use super::row::{Row, ValueSource};
 use crate::outbox::{OutboxEvent, Role, Shape, Transaction};
 
-/// Any number; changing it changes every hash.
+/// An arbitrary seed. Changing it changes every hash.
 const SEED: u64 = 0x7067_6f75_7462_6f78;
 
-/// Where the ordering key is in rows of one shape.
+/// Extracts the ordering key from the rows of one shape.
 #[derive(Debug)]
 pub struct Ordering {
     hasher: FixedState,
     table: u64,
-    /// Where each part is, `None` if the table lacks it and may; and whether there is an ordering key
-    /// as soon as the part is not NULL.
-    parts: Vec<(Option<ValueSource>, bool)>,
+    parts: Vec<PartSource>,
+}
+
+/// Where one part of the ordering key comes from.
+#[derive(Debug)]
+struct PartSource {
+    /// `None` if the table does not provide this role. The part is then always NULL.
+    source: Option<ValueSource>,
+    /// Whether a value in this part suffices to give the row an ordering key. If all such parts are NULL, it has none.
+    is_sufficient: bool,
 }
 
 impl Ordering {
-    /// By the columns `order_by`, or by aggregate if there are none: a table without a type has one
-    /// type, and without an id there is no key.
+    /// Creates an extractor for the columns `order_by`, or for the aggregate type and ID if that list is empty. In the second
+    /// case, the type is optional, but a row without an aggregate ID has no ordering key.
     pub fn new(shape: &Shape, order_by: &[String]) -> Self {
-        let role = |role: Role, makes_key| {
-            let source = Some(ValueSource::of(role.name(), shape));
-            (
-                source.filter(|source| {
-                    !matches!(source, ValueSource::Missing(_) | ValueSource::Null(_))
-                }),
-                makes_key,
-            )
+        let role_source = |role: Role| match ValueSource::of(role.name(), shape) {
+            ValueSource::Missing(_) | ValueSource::Null(_) => None,
+            source => Some(source),
         };
-        let column = |name: &String| (Some(ValueSource::of(name, shape)), true);
+        let column_part = |name: &String| PartSource {
+            source: Some(ValueSource::of(name, shape)),
+            is_sufficient: true,
+        };
         let parts = match order_by {
-            [] => vec![role(Role::AggregateType, false), role(Role::AggregateId, true)],
-            columns => columns.iter().map(column).collect(),
+            [] => vec![
+                PartSource { source: role_source(Role::AggregateType), is_sufficient: false },
+                PartSource { source: role_source(Role::AggregateId), is_sufficient: true },
+            ],
+            columns => columns.iter().map(column_part).collect(),
         };
+
         let hasher = FixedState::with_seed(SEED);
-        let table = table(&hasher, &shape.schema, &shape.table);
-        Self { hasher, table, parts }
+        let table_hash = table(&hasher, &shape.schema, &shape.table);
+        Self { hasher, table: table_hash, parts }
     }
 
-    /// The hash of the row's ordering key; `None` if it has none.
+    /// Returns the hash of the row's ordering key, or `None` if it has none. Fails if a part cannot be read.
     pub(super) fn of(&self, row: &Row<'_>) -> Result<Option<u64>, Obstacle> {
         let mut hasher = self.hasher.build_hasher();
         hasher.write_u64(self.table);
         let mut has_key = false;
-        for (source, makes_key) in &self.parts {
+        for PartSource { source, is_sufficient } in &self.parts {
             let value = part(row, source)?;
             write(&mut hasher, value.as_deref());
-            has_key |= makes_key & value.is_some();
+            if *is_sufficient && value.is_some() {
+                has_key = true;
+            }
         }
         Ok(has_key.then(|| hasher.finish()))
     }
 
-    /// The same, but also `None` if the key cannot be read.
+    /// Returns the hash of the event's ordering key, or `None` if it has none or a part cannot be read.
     pub fn of_event(&self, event: &OutboxEvent) -> Option<u64> {
+        // A key never depends on the transaction.
         self.of(&Row::new(event, &Transaction::default())).unwrap_or_default()
     }
 
+    /// Describes the key in terms of columns, for code that has to compute it in SQL. Constant parts are left out.
     pub fn columns(&self) -> KeyColumns {
         let mut parts = Vec::new();
-        let mut needed = Some(Vec::new());
-        for (source, makes_key) in &self.parts {
+        let mut sufficient_parts = Some(Vec::new());
+        for PartSource { source, is_sufficient } in &self.parts {
             let part = match source {
                 None | Some(ValueSource::Null(_)) => continue,
                 Some(ValueSource::Column { index, .. }) => {
@@ -79,25 +93,31 @@ impl Ordering {
                 Some(ValueSource::JsonMember(index, path)) => {
                     KeyPart { column: *index, path: path.clone() }
                 }
-                // A constant.
+                // Any other source counts as a constant. If it is sufficient, every row has a key.
                 Some(_) => {
-                    needed = needed.filter(|_| !makes_key);
+                    if *is_sufficient {
+                        sufficient_parts = None;
+                    }
                     continue;
                 }
             };
-            needed.iter_mut().filter(|_| *makes_key).for_each(|it| it.push(part.clone()));
+            if *is_sufficient && let Some(sufficient_parts) = &mut sufficient_parts {
+                sufficient_parts.push(part.clone());
+            }
             parts.push(part);
         }
-        KeyColumns { parts, needed }
+        KeyColumns { parts, needed: sufficient_parts }
     }
 
-    /// What [`Ordering::of`] is the hash of: the parts in order, each `None` if it is NULL.
+    /// Returns the values of the key's parts in order, with `None` for a NULL. Returns `Ok(None)` if the row has no key.
     pub(super) fn parts(&self, row: &Row<'_>) -> Result<Option<Vec<Option<Bytes>>>, Obstacle> {
         let mut parts = Vec::new();
         let mut has_key = false;
-        for (source, makes_key) in &self.parts {
+        for PartSource { source, is_sufficient } in &self.parts {
             let value = part(row, source)?;
-            has_key |= makes_key & value.is_some();
+            if *is_sufficient && value.is_some() {
+                has_key = true;
+            }
             parts.push(value.map(|value| Bytes::from(value.into_owned())));
         }
         Ok(has_key.then_some(parts))
@@ -108,19 +128,24 @@ impl Ordering {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyColumns {
     pub parts: Vec<KeyPart>,
-    /// A row has no ordering key if all of these are NULL; `None` if every row has one.
+    /// A row has an ordering key if at least one of these parts is not NULL. `None` means that every row has one.
     pub needed: Option<Vec<KeyPart>>,
 }
 
-/// A column by its index, or the member at `path` of its JSON.
+/// A column, or a member of the JSON object in a column.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyPart {
+    /// The column's index in the shape.
     pub column: usize,
+    /// The names that lead to the JSON member. It is empty for the whole column.
     pub path: Vec<String>,
 }
 
 impl KeyColumns {
-    /// A text for the column at `index` that gives a row the key whose parts are `values`.
+    /// Reconstructs the column at `index` for a synthetic row whose key parts are `values`, one for each of `self.parts`.
+    ///
+    /// If the key uses JSON members of the column, the result is an object with only those members. Returns `None`, for NULL,
+    /// if the key does not use the column.
     pub fn value(&self, index: usize, values: &[Option<String>]) -> Option<String> {
         let parts = self.parts.iter().zip(values).filter(|(part, _)| part.column == index);
         let mut object = serde_json::Value::Null;
@@ -128,25 +153,31 @@ impl KeyColumns {
             if part.path.is_empty() {
                 return value.clone();
             }
-            let member = part.path.iter().try_fold(&mut object, |parent, name| {
-                if parent.is_null() {
-                    *parent = serde_json::Map::new().into();
+
+            // Descend to the member, and create the objects on the way.
+            let mut member = &mut object;
+            for name in &part.path {
+                if member.is_null() {
+                    *member = serde_json::Map::new().into();
                 }
-                Some(parent.as_object_mut()?.entry(name).or_insert(serde_json::Value::Null))
-            });
-            *member? = value.clone().into();
+                member = member.as_object_mut()?.entry(name).or_insert(serde_json::Value::Null);
+            }
+            *member = value.clone().into();
         }
         (!object.is_null()).then(|| object.to_string())
     }
 }
 
-/// [`RoutedEvent::ordering_key`](super::RoutedEvent::ordering_key) of events of this table whose ordering key has
-/// these parts. No parts at all give a number that no event has: it stands for the table.
+/// Computes the same hash as [`KeyExtractor::key_hash`], from a table's name and the values of the key's parts.
+///
+/// An empty `parts` gives a hash that no event has, and that stands for the whole table.
 pub fn ordering_hash(schema: &str, table: &str, parts: &[Option<Bytes>]) -> u64 {
     let state = FixedState::with_seed(SEED);
     let mut hasher = state.build_hasher();
     hasher.write_u64(self::table(&state, schema, table));
-    parts.iter().for_each(|part| write(&mut hasher, part.as_deref()));
+    for part in parts {
+        write(&mut hasher, part.as_deref());
+    }
     hasher.finish()
 }
 
@@ -154,6 +185,7 @@ fn table(state: &FixedState, schema: &str, table: &str) -> u64 {
     state.hash_one((schema, table))
 }
 
+/// Returns the value of one key part in `row`, or `None` if it is NULL or has no source.
 fn part<'r>(
     row: &'r Row<'_>,
     source: &'r Option<ValueSource>,
@@ -161,8 +193,12 @@ fn part<'r>(
     source.as_ref().map_or(Ok(None), |source| row.text(source))
 }
 
+/// Feeds one key part to `hasher`, after a tag that is 0 for NULL and 1 for a value.
 fn write(hasher: &mut impl Hasher, value: Option<&[u8]>) {
-    let Some(value) = value else { return hasher.write_u8(0) };
+    let Some(value) = value else {
+        hasher.write_u8(0);
+        return;
+    };
     // The length keeps `("a", "bc")` and `("ab", "c")` apart.
     hasher.write_u8(1);
     hasher.write_usize(value.len());

@@ -1,4 +1,5 @@
-//! An event that is sent again because an operator wants it.
+//! Prepares a routed event for a resend. The event gets a header that identifies it as resent, and goes to another
+//! destination if the operator has chosen one.
 
 use std::sync::Arc;
 
@@ -8,16 +9,16 @@ use super::dead_letter::with;
 use super::event::{Destination, RoutedEvent};
 use crate::config::{RouteConfig, TargetConfig};
 
-/// The header that tells such a record from the first one. Its value is when that was asked for, so that a copy of the
-/// copy is the same.
+/// The header that distinguishes a resent message from the original. Its value is the time at which the resend was
+/// requested, and not the time of sending, so that a redelivery of the resent message is identical to it.
 pub const RESENT: &str = "pgoutbox-resent";
 
-/// Where events are sent in place of where they belong.
+/// The destination that a resend uses in place of each event's routed destination.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ResendTarget {
     Topic(String),
-    /// Without a routing key of its own, the event keeps its.
+    /// A RabbitMQ exchange and a routing key. With `None`, each event keeps its own routing key.
     Exchange(String, Option<String>),
 }
 
@@ -36,17 +37,18 @@ impl ResendTarget {
         })
     }
 
-    /// Where an event goes that is routed to `own`. Returns `None` if its sink has no such kind of destination.
-    pub fn instead_of(&self, own: &Destination) -> Option<Destination> {
-        match (self, own) {
+    /// Returns the destination for an event that is normally routed to `original`. Returns `None` if one of the two is a topic
+    /// and the other an exchange.
+    pub fn instead_of(&self, original: &Destination) -> Option<Destination> {
+        match (self, original) {
             (Self::Topic(topic), Destination::Topic(_)) => {
                 Some(Destination::Topic(topic.as_str().into()))
             }
             (Self::Exchange(exchange, key), Destination::Exchange { routing_key, .. }) => {
-                let own_key = || Arc::clone(routing_key);
+                let original_key = || Arc::clone(routing_key);
                 Some(Destination::Exchange {
                     exchange: exchange.as_str().into(),
-                    routing_key: key.as_deref().map_or_else(own_key, Into::into),
+                    routing_key: key.as_deref().map_or_else(original_key, Into::into),
                 })
             }
             _ => None,
@@ -55,14 +57,15 @@ impl ResendTarget {
 }
 
 impl RoutedEvent {
-    /// The same to be sent again, as it was asked for `at` this time. `None` if its sink cannot send it `to` that place.
-    pub fn again(self, at: &str, to: Option<&ResendTarget>) -> Option<Self> {
-        let headers = with(&self.headers, &[(RESENT, Some(at.to_owned()))]);
-        let Some(to) = to else { return Some(Self { headers, ..self }) };
-        // Another topic may have fewer partitions.
+    /// Adds the resend header with the time `requested_at`, and redirects the event to `target` if that is given. Returns `None`
+    /// if `target` is the wrong kind of destination for the event's sink.
+    pub fn again(self, requested_at: &str, target: Option<&ResendTarget>) -> Option<Self> {
+        let headers = with(&self.headers, &[(RESENT, Some(requested_at.to_owned()))]);
+        let Some(target) = target else { return Some(Self { headers, ..self }) };
         Some(Self {
-            destination: to.instead_of(&self.destination)?,
+            destination: target.instead_of(&self.destination)?,
             headers,
+            // The other topic may have fewer partitions.
             partition: None,
             ..self
         })

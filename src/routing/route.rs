@@ -1,4 +1,9 @@
-//! Routes of the configuration, bound to rows of one shape.
+//! Implements one route: its conditions, its headers and its schemas. The router calls it for each step of building a message.
+//!
+//! A route is *bound* once per shape, which resolves its column names to indexes. A row may have been written before a
+//! column was added, so a header whose column the shape lacks is omitted.
+//!
+//! Two of the header sources are columns of *pairs*, which are names and binary values as in a Cassandra map.
 
 use std::sync::Arc;
 
@@ -20,24 +25,29 @@ use crate::config::{Filter, Location, MatchConfig, RouteConfig, TemplateText};
 use crate::outbox::{Role, Shape, types};
 use crate::schema::RecordPart;
 
+/// A configured route that is bound to one shape.
 #[derive(Debug)]
 pub(super) struct Route {
     pub(super) index: RouteIndex,
+    /// The conditions of `match`, each with the value that it tests and the values that it accepts. All must hold.
     pub(super) conditions: Vec<(ValueSource, MatchConfig)>,
     pub(super) sink: SinkIndex,
-    /// `None` where its events are dropped.
+    /// Provides the destination and the message key. It is `None` if the route drops its events.
     pub(super) target: Option<Target>,
+    /// The names of the configured headers, followed by those for CloudEvents, Avro schema IDs and the trace context. An
+    /// event refers to them by index.
     header_names: Arc<[Box<str>]>,
     headers: Vec<Header>,
-    /// The event ID as its header has it.
+    /// Encodes the event ID as it appears in the ID header, by which `verify` recognizes the event's record.
     pub(super) header_id: Encoder,
+    /// The column with additional headers, as a JSON object or as pairs.
     headers_from: Option<ValueSource>,
-    /// The indexes of the default headers, which a row's own pairs replace.
+    /// The indexes of the default headers, such as `id`. A pair of the same name in `headers_from` replaces them.
     defaults: Vec<u8>,
-    /// The [`types::SOURCE_HEADERS`] column.
+    /// The index of the column of pairs that the source adds to every message, if the shape has one.
     source_headers: Option<usize>,
     pub(super) message: MessageParts,
-    /// What goes in front of values; mostly nothing.
+    /// The bytes with the schema ID that precede each value. It is empty unless the route has the setting `schema`.
     prefix: Bytes,
     pub(super) schemas: RouteSchemas,
     trace_context: Option<TraceContext>,
@@ -45,57 +55,73 @@ pub(super) struct Route {
 
 #[derive(Debug)]
 struct Header {
-    /// Index of its name.
+    /// The index of the header's name in `Route::header_names`.
     index: u8,
     value: Encoder,
-    /// Set for a trace context. The header is omitted if this is empty: tracing libraries take that for a broken context.
+    /// The header's template, if it ends with the filter `traceparent`. The header is omitted if that gives no text, because
+    /// tracing libraries treat an empty header as a broken context.
     trace: Option<Template>,
 }
 
 impl Route {
-    /// `config` must accept the shape's table. The result does not depend on the table's name.
+    /// Binds `config` to `shape`. The caller must have checked the conditions on `@table`. They are left out here, so that
+    /// tables with the same columns can share the result.
     pub(super) fn bind(index: RouteIndex, config: &RouteConfig, shape: &Shape) -> Self {
         let conditions = config.matches.iter().filter(|condition| !condition.is_for_table());
-        let conditions = conditions.map(|it| {
-            let source = ValueSource::of(&it.column, shape);
+        let conditions = conditions.map(|condition| {
+            let source = ValueSource::of(&condition.column, shape);
             match source {
+                // A condition can spell a boolean in several ways, which are normalized to `true` and `false`.
                 ValueSource::Column { type_oid: types::BOOL, .. } => {
-                    (source, it.accepts.for_boolean())
+                    (source, condition.accepts.for_boolean())
                 }
-                _ => (source, it.accepts.clone()),
+                _ => (source, condition.accepts.clone()),
             }
         });
+
         let headers = (0..=u8::MAX).zip(&config.headers);
         let converters = &config.message.converters;
         let headers = headers.filter_map(|(index, (_, text))| {
-            // A row can be older than a column that only a header shows.
-            let template = Some(Template::bind(text, shape)).filter(|it| !it.lacks_a_column())?;
-            let trace = (template.last_filter() == Some(Filter::Traceparent)).then_some(template);
+            let template = Template::bind(text, shape);
+            if template.lacks_a_column() {
+                return None;
+            }
+            let traceparent =
+                (template.last_filter() == Some(Filter::Traceparent)).then_some(template);
             let value = Encoder::bind(text, converters.headers, converters, shape);
-            Some(Header { index, value, trace })
+            Some(Header { index, value, trace: traceparent })
         });
+        // A setting that names a column is a template with a single placeholder.
         let headers_from = config.headers_from.as_ref().and_then(|column| column.parts.first());
         let headers_from = headers_from.map(|part| ValueSource::of_part(part, shape));
+
         let id = TemplateText::placeholder(Role::Id.name());
-        let id_converter = converters.headers.filter(|_| config.id_header() != Some("ce_id"));
-        let own_headers = u8::try_from(config.headers.len()).unwrap_or(u8::MAX);
-        let mut message = config.message.clone();
-        // The Avro encoder removes these members, unless the schema has a place for them.
-        if let Some(it) = message
-            .converters
-            .expand_payload
-            .as_mut()
-            .filter(|_| config.avro(RecordPart::Value).is_some())
+        // The CloudEvents header `ce_id` is always plain text.
+        let id_converter =
+            if config.id_header() == Some("ce_id") { None } else { converters.headers };
+
+        let header_count = u8::try_from(config.headers.len()).unwrap_or(u8::MAX);
+        let mut message_config = config.message.clone();
+        // `expand_payload` can remove the JSON members that are null or empty arrays. With Avro, that is left to the Avro
+        // encoder, which keeps the members that its schema has a field for.
+        if let Some(expansion) = &mut message_config.converters.expand_payload
+            && config.avro(RecordPart::Value).is_some()
         {
-            it.keeps_nulls = true;
-            it.keeps_empty_arrays = true;
+            expansion.keeps_nulls = true;
+            expansion.keeps_empty_arrays = true;
         }
-        let mut message = MessageParts::bind(&message, shape, own_headers);
+        let mut message = MessageParts::bind(&message_config, shape, header_count);
+
         let names = config.headers.iter().map(|(name, _)| name.as_str().into());
-        let more_names = message.cloudevents.iter().flat_map(CloudEvents::header_names);
-        let mut header_names = names.chain(more_names).collect();
+        let cloudevents_names = message.cloudevents.iter().flat_map(CloudEvents::header_names);
+
+        let mut header_names = names.chain(cloudevents_names).collect();
         let schemas = RouteSchemas::bind(config, &mut header_names);
-        message.is_binary |= schemas.value.is_some();
+        let has_avro_value = schemas.value.is_some();
+        if has_avro_value {
+            message.is_binary = true;
+        }
+
         let trace_context = config.trace_context.as_ref().and_then(|column| column.parts.first());
         let trace_context = trace_context
             .map(|part| ValueSource::of_part(part, shape))
@@ -103,7 +129,7 @@ impl Route {
         Self {
             index,
             conditions: conditions.collect(),
-            // The configuration has no more sinks than a byte can number.
+            // The configuration limits the number of sinks, so the index fits into a `u8`.
             sink: SinkIndex(u8::try_from(config.sink).unwrap_or(u8::MAX)),
             target: Target::bind(&config.target, converters, shape),
             trace_context: trace_context.map(|it| TraceContext::bind(it, &mut header_names)),
@@ -115,7 +141,9 @@ impl Route {
             defaults: (0..=u8::MAX)
                 .zip(&config.headers)
                 .filter_map(|(index, (_, text))| {
-                    (text.location == Location::default()).then_some(index)
+                    // Only a default header has no location in the configuration file.
+                    let is_default = text.location == Location::default();
+                    is_default.then_some(index)
                 })
                 .collect(),
             source_headers: shape.column_of_type(types::SOURCE_HEADERS),
@@ -124,25 +152,34 @@ impl Route {
         }
     }
 
-    /// Whether it takes `row`; the column `settled` is known to meet its conditions. A NULL meets none.
+    /// Returns whether `row` meets all conditions. A NULL meets no condition. The conditions on the column with the index
+    /// `checked_column` are skipped, because the caller knows that they hold.
     ///
-    /// What cannot be read is an obstacle only if no other condition has refused the row.
-    pub(super) fn takes(&self, row: &Row<'_>, settled: Option<usize>) -> Result<bool, Obstacle> {
-        let mut unread = None;
-        for (source, accepted) in &self.conditions {
-            if settled.is_some() && source.column() == settled {
+    /// A value that cannot be read is an error only if all readable values meet their conditions.
+    pub(super) fn takes(
+        &self,
+        row: &Row<'_>,
+        checked_column: Option<usize>,
+    ) -> Result<bool, Obstacle> {
+        let mut first_error = None;
+        for (source, condition) in &self.conditions {
+            if checked_column.is_some() && source.column() == checked_column {
                 continue;
             }
             match row.text(source) {
-                Ok(Some(value)) if accepted.accepts(&value) => {}
+                Ok(Some(value)) if condition.accepts(&value) => {}
                 Ok(_) => return Ok(false),
-                Err(obstacle) => unread = unread.or(Some(obstacle)),
+                Err(error) => first_error = first_error.or(Some(error)),
             }
         }
-        unread.map_or(Ok(true), Err)
+        match first_error {
+            Some(error) => Err(error),
+            None => Ok(true),
+        }
     }
 
-    /// Validates the payload, and encodes the key and the value. A tombstone is not validated.
+    /// Validates the payload against the route's JSON Schema, and encodes `key` and `value` in Avro, as far as the route has
+    /// those schemas. A tombstone is not validated. Avro may add schema IDs to `headers`.
     pub(super) fn apply_schemas(
         &self,
         row: &Row<'_>,
@@ -150,20 +187,32 @@ impl Route {
         [key, value]: [&mut Option<Bytes>; 2],
         headers: &mut Headers,
     ) -> Result<(), Obstacle> {
-        if let Some(subjects) = self.schemas.json.as_ref().filter(|_| value.is_some()) {
+        if value.is_some()
+            && let Some(subjects) = &self.schemas.json
+        {
             let payload = row.content(&self.message.payload)?;
             let payload = payload.as_deref().unwrap_or(b"null");
-            subjects
-                .select("", |version| version.json().map_or(Ok(()), |it| it.validate(payload)))
-                .map_err(|it| Obstacle::Schema("payload", "JSON Schema", it.into()))?;
+            // `select` tries the versions of a topic's schema until one accepts the payload. A JSON Schema is the same for
+            // all topics, so none is named.
+            let validation = subjects.select("", |version| match version.json() {
+                Some(schema) => schema.validate(payload),
+                None => Ok(()),
+            });
+            validation.map_err(|rejection| {
+                Obstacle::Schema("payload", "JSON Schema", rejection.into())
+            })?;
         }
+
         for (avro, bytes) in [(&self.schemas.key, key), (&self.schemas.value, value)] {
-            avro.iter().try_for_each(|it| it.encode(bytes, destination, Some(headers)))?;
+            if let Some(avro) = avro {
+                avro.encode(bytes, destination, Some(&mut *headers))?;
+            }
         }
         Ok(())
     }
 
-    /// The value as it is sent, and what it is then: behind the id of its schema, if the route has one.
+    /// Prepends the route's schema ID to `value`, which makes it binary, and returns the new value and content kind. Both are
+    /// unchanged if the value is null, or if the route has no schema ID.
     pub(super) fn framed(
         &self,
         value: Option<Bytes>,
@@ -177,21 +226,24 @@ impl Route {
         }
     }
 
+    /// Builds the headers of `row`: the configured ones, the trace context, the source's, and those of `headers_from`.
     pub(super) fn headers(&self, row: &Row<'_>) -> Result<Headers, Obstacle> {
         let mut values = SmallVec::new();
-        for Header { index, value, trace } in &self.headers {
-            if let Some(trace) = trace
-                && trace.share(row)?.as_ref().is_none_or(Bytes::is_empty)
+        for Header { index, value, trace: traceparent } in &self.headers {
+            if let Some(traceparent) = traceparent
+                && traceparent.share(row)?.as_ref().is_none_or(Bytes::is_empty)
             {
                 continue;
             }
             values.push((*index, value.encode(row)?));
         }
         let mut headers = Headers { names: Arc::clone(&self.header_names), values };
+
         if let Some(context) = &self.trace_context {
             context.add_headers(row, &mut headers);
         }
         if let Some(index) = self.source_headers {
+            // The empty list means that the source's headers replace no existing ones.
             headers_from::add_pairs(row, index, &[], &mut headers)?;
         }
         match &self.headers_from {
