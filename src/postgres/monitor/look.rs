@@ -1,8 +1,8 @@
-//! One look at the server: one statement, one round trip.
+//! Takes the slot monitor's *samples*: readings of the server's slots, WAL and long transactions at one moment.
 //!
-//! It reads only views, so it waits for no lock and holds none that others wait for. The answer is one JSON document,
-//! so that columns which only newer servers have can be asked for too: a missing one is NULL. What the role
-//! may not see is NULL as well, never an error.
+//! A sample takes one statement and one round trip. It reads only views, so it waits for no lock and holds none that
+//! others wait for. The result is one JSON document, in which a column that an older server lacks is NULL. A value that
+//! the role may not see is NULL as well, never an error. Separate functions measure `pg_wal` and the free disk space.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -19,15 +19,20 @@ use crate::postgres::replication::walsender::IS_BUSY;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 
-/// For error messages.
+/// Names the operation in error messages.
 const DOING: &str = "querying slot status";
 
-/// A look never keeps the server busy for long.
+/// These timeouts keep a sample from occupying the server for long.
 const LIMITS: Limits =
     Limits::INHERITED.with_statement(Duration::from_secs(5)).with_lock(Duration::from_secs(1));
 
-// A position may be past that of the WAL, which was read a moment earlier. Transactions without an xid do
-// not hold a slot back, and those of a moment are not worth naming. A tagged position stands for the next aligned one.
+/// Returns a [`ServerSample`] as JSON. `$1` is the name of the relay's slot, and `$2` includes the other slots.
+///
+/// - `wal` is the end of the WAL. Positions that are read a moment later may be past it, hence `greatest`.
+/// - `slot` restores the true confirmed position. The relay may confirm a position 1 or 2 bytes before the 8-byte
+///   aligned one, as a tag that the next process can recognize.
+/// - `shown` has the statistics of the reported slots. It reads the columns of newer servers through JSON.
+/// - `holding` omits transactions without an xid, which do not hold a slot back, and those younger than a second.
 const LOOK: &str = "\
 WITH wal AS MATERIALIZED (
     SELECT CASE WHEN pg_is_in_recovery() THEN coalesce(pg_last_wal_replay_lsn(), '0/0')
@@ -126,15 +131,18 @@ SELECT json_build_object(
     ) AS holder)
 )::text";
 
-/// No row if there is no inbox.
+/// Counts the duplicates that the *inbox*, the consumers' deduplication table, has detected. Returns no row if this
+/// database has no inbox.
 const INBOX_DUPLICATES: &str = "\
 SELECT coalesce(pg_sequence_last_value(class.oid), 0)
 FROM pg_class AS class JOIN pg_namespace AS schema ON schema.oid = class.relnamespace
 WHERE schema.nspname = 'pgoutbox' AND class.relname = 'inbox_duplicates'
   AND has_sequence_privilege(class.oid, 'SELECT')";
 
-// Segments past the current one are spare: WAL to come takes them before it takes more of the disk. The server drops
-// the fraction of the second when a file was written.
+/// Returns [`WalFiles`] as JSON, with the age of the segment that contains the LSN `$1`.
+///
+/// Segments past the current one do not count as used, because new WAL fills them before it takes more disk space. The
+/// age is reduced by a second, because the server truncates modification times to whole seconds.
 const WAL_FILES: &str = "\
 SELECT json_build_object(
     'used_bytes', sum(size) FILTER (WHERE name <= pg_walfile_name(pg_current_wal_lsn())),
@@ -144,28 +152,30 @@ SELECT json_build_object(
 FROM pg_ls_waldir()
 WHERE name ~ '^[0-9A-F]{24}$'";
 
-/// What one look gives.
+/// The result of one sample. The monitor fills in the fields that serde skips.
 #[derive(Debug, Deserialize)]
 pub(super) struct Look {
-    /// As far as one look can fill it in.
+    /// The report, without the values that need earlier samples, such as rates and forecasts.
     #[serde(flatten)]
     pub(super) report: SlotReport,
     /// `server_version_num`.
     pub(super) version: i32,
-    /// The role may list the WAL's files (`pg_monitor`), and this is no standby.
+    /// Whether the role may list `pg_wal` (`pg_monitor`), and the server is a primary.
     pub(super) lists_wal: bool,
-    /// The role may list the spill files (`pg_monitor`).
+    /// Whether the role may list the slot's spill files (`pg_monitor`).
     #[serde(default)]
     pub(super) lists_spill: bool,
     /// `synchronous_standby_names`.
     #[serde(default)]
     pub(super) standby_names: String,
+    /// The server setting, in bytes.
     pub(super) max_wal_size: u64,
-    /// Its name and `restart_lsn`.
+    /// The name and `restart_lsn` of the slot that retains the most WAL, apart from the relay's own.
     pub(super) oldest_other_slot: Option<(String, Lsn)>,
     /// `None` with `archive_mode = off`.
     pub(super) archiver: Option<Archiver>,
-    /// `wal_budget` in bytes, which the other replicas and shards are assumed to share.
+    /// The lag in bytes beyond which the relay parks waiting events (`wal_budget`). The other instances and shards are
+    /// assumed to have the same budget.
     #[serde(skip)]
     pub(super) wal_budget: Option<u64>,
     /// The oldest other slot belongs to a shard of the same set.
@@ -173,75 +183,78 @@ pub(super) struct Look {
     pub(super) is_other_slot_a_shard: bool,
 }
 
-/// What the files of `pg_wal` show.
+/// Measurements of the files in `pg_wal`.
 #[derive(Clone, Copy, Debug, Deserialize)]
 pub(super) struct WalFiles {
-    /// Bytes of WAL that is written.
+    /// The total size of the segments up to and including the current one.
     pub(super) used_bytes: Option<u64>,
-    /// Seconds since the segment of the asked position was last written: that position's WAL is at
-    /// least as old. `None` if the segment is gone.
+    /// The time since the last write to the segment that contains the position given to [`wal_files`]. The WAL at that
+    /// position is at least this old. `None` if the segment has been removed.
     pub(super) segment_age_seconds: Option<f64>,
 }
 
-/// The prepared statement of a look. It is valid only on the connection that prepared it.
+/// Takes samples with a prepared statement, so it is valid only on the connection that prepared it.
 #[derive(Debug)]
 pub(super) struct Looker {
     look: Statement,
+    /// The managed service that hosts the server, such as Amazon RDS, if any.
     managed: Option<Managed>,
 }
 
 impl Looker {
     pub(super) async fn prepare(session: &SqlSession) -> Result<Self, Failure> {
         session.set_limits(DOING, LIMITS).await?;
-        let look =
+        let sql =
             LOOK.replace("$inbox_duplicates$", INBOX_DUPLICATES).replace("$is_busy$", IS_BUSY);
-        let look = session.prepare(DOING, &look).await?;
+        let statement = session.prepare(DOING, &sql).await?;
         let managed = Managed::find(session).await?;
-        Ok(Self { look, managed })
+        Ok(Self { look: statement, managed })
     }
 
-    /// Looks at the slot, if its name is known, and with `all` at the others.
+    /// Takes a sample. `slot` is the name of the relay's slot, if it has one yet.
     pub(super) async fn look(
         &self,
         session: &SqlSession,
         slot: Option<&str>,
-        all: bool,
+        include_other_slots: bool,
     ) -> Result<Look, Failure> {
-        let mut look: Look = ask(session, DOING, &self.look, &[&slot, &all]).await?;
-        look.report.managed.clone_from(&self.managed);
-        Ok(look)
+        let mut sample: Look =
+            ask(session, DOING, &self.look, &[&slot, &include_other_slots]).await?;
+        sample.report.managed.clone_from(&self.managed);
+        Ok(sample)
     }
 }
 
-/// What `pg_wal` holds, if [`Look::lists_wal`]; it costs a look at every file there.
+/// Measures the size of `pg_wal`, and the age of the segment that contains `position`. This requires
+/// [`ServerSample::lists_wal`], and makes the server stat every file in the directory.
 pub(super) async fn wal_files(session: &SqlSession, position: Lsn) -> Result<WalFiles, Failure> {
     ask(session, "listing WAL files", WAL_FILES, &[&position.to_string()]).await
 }
 
-/// Reads the one document that `statement` gives.
+/// Runs `statement`, which returns one JSON document, and deserializes the document.
 async fn ask<T: DeserializeOwned>(
     session: &SqlSession,
-    doing: &str,
+    error_context: &str,
     statement: &(impl ToStatement + ?Sized),
     parameters: &[&(dyn ToSql + Sync)],
 ) -> Result<T, Failure> {
-    let row = session.query_prepared(doing, statement, parameters).await?;
-    let text = row.try_get(0).map_err(|error| client::failure(doing, &error))?;
-    serde_json::from_str(text).map_err(|error| Failure::transient(doing).cause(error))
+    let row = session.query_prepared(error_context, statement, parameters).await?;
+    let text = row.try_get(0).map_err(|error| client::failure(error_context, &error))?;
+    serde_json::from_str(text).map_err(|error| Failure::transient(error_context).cause(error))
 }
 
-/// How many copies the consumers' inbox has known, for a relay that has no slot to look at.
+/// Returns the number of duplicates that the inbox has detected, or `None` without an inbox. A polling relay calls
+/// this, because it takes no samples of a slot.
 pub(super) async fn inbox_duplicates(session: &SqlSession) -> Result<Option<u64>, Failure> {
     let row = session.query_opt("querying inbox statistics", INBOX_DUPLICATES, &[]).await?;
     Ok(row.and_then(|row| u64::try_from(row.get::<_, i64>(0)).ok()))
 }
 
-/// Bytes that a process without privileges may still take on the volume of `path`, or why that cannot be
-/// read.
+/// Returns the bytes that are available to an unprivileged process on the volume of `path`, or an error message.
 pub(super) async fn free_bytes(path: PathBuf) -> Result<u64, String> {
-    // A file system over a network may keep its caller waiting.
-    let asked = tokio::task::spawn_blocking(move || free_at(&path)).await;
-    asked.unwrap_or_else(|error| Err(error.to_string()))
+    // A network file system may block for a long time.
+    let joined = tokio::task::spawn_blocking(move || free_at(&path)).await;
+    joined.unwrap_or_else(|error| Err(error.to_string()))
 }
 
 fn free_at(path: &Path) -> Result<u64, String> {

@@ -1,6 +1,7 @@
-//! What the monitor found at its last look.
+//! Defines the report that the slot monitor produces from each sample of the server. The status, the metrics and the
+//! alerts read it, and its field names are part of the JSON status.
 //!
-//! A figure that is not available is `None`, never a guess; `missing` says why.
+//! A value that is unavailable is `None`, never a guess. [`SlotReport::missing`] gives the reason.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +22,7 @@ use crate::primitives::timestamp::Timestamp;
 use crate::report::finding::Remedy;
 use crate::report::lag::LagReport;
 
-/// The relay's slot, and the server it is on.
+/// The state of the relay's slot, its tables and the server at the latest sample.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct SlotReport {
@@ -29,11 +30,11 @@ pub struct SlotReport {
     pub lag: LagReport,
     /// The server's WAL position (`pg_current_wal_lsn()`).
     pub wal_position: Lsn,
-    /// How fast the WAL grows, in bytes a second, smoothed; `None` before the second look.
+    /// The smoothed growth rate of the WAL. `None` before the second sample.
     pub wal_bytes_per_second: Option<f64>,
-    /// In bytes; `None`: nothing limits what slots keep.
+    /// The server setting in bytes, or `None` if slots may retain unlimited WAL.
     pub max_slot_wal_keep_size: Option<u64>,
-    /// The relay's own; `None` if it does not exist, or the relay has none yet.
+    /// The relay's slot. `None` if it does not exist, or the relay has none yet.
     pub slot: Option<SlotFigures>,
     /// The server's other replication slots, if `monitor.all_slots` asks for them.
     pub other_slots: Vec<SlotFigures>,
@@ -48,20 +49,21 @@ pub struct SlotReport {
     /// The size of the slot's spill files; `None` without `pg_monitor`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub spill_file_bytes: Option<u64>,
+    /// Whether `large_transactions: stream` is configured.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub streams_large_transactions: bool,
-    /// `on_slot_lost: recover`.
+    /// Whether `on_slot_lost: recover` is configured.
     #[serde(skip)]
     pub recovers_lost_slot: bool,
-    /// Transactions that hold the slot back, the oldest first; a bounded number of them.
+    /// The few oldest open transactions that hold the slot back, oldest first.
     pub holding: Vec<HoldingTransaction>,
-    /// The relay's role may see what others do (`pg_read_all_stats`, part of `pg_monitor`); if not, nothing
-    /// is known of their transactions.
+    /// Whether the relay's role may see the activity of other roles (`pg_read_all_stats`, part of `pg_monitor`).
+    /// Otherwise, their transactions are unknown.
     #[serde(skip_serializing)]
     pub sees_others: bool,
     /// WAL bytes past the confirmed position that the relay has not read yet.
     pub unread_wal_bytes: Option<u64>,
-    /// Rows that are not sent yet, where tables are polled; there is no slot then.
+    /// The number of unprocessed rows. Only a polling relay, which has no slot, reports it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unsent_events: Option<u64>,
     /// The relay is a read-only preview, which has neither a slot nor a stored position.
@@ -71,71 +73,80 @@ pub struct SlotReport {
     pub gaps: Vec<TableGap>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backfill: Option<BackfillProgress>,
-    /// `None` while no row needs a receipt and none is unaccounted for.
+    /// The results of the audit. `None` while no row needs a receipt and the audit has found none missing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub receipts: Option<ReceiptStatus>,
     #[serde(skip_serializing_if = "IncompleteStatus::is_empty")]
     pub incomplete_keys: IncompleteStatus,
+    /// The status of each schedule table, in which events wait until they are due.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub schedules: Vec<ScheduleStatus>,
-    /// `None` for an ordinary relay without a reshard.
+    /// The status of the set of shards. `None` for an unsharded relay that is not being resharded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shards: Option<SetStatus>,
-    /// Copies that the consumers' inbox in this database has known; `None` if there is no inbox.
+    /// The number of duplicates that the consumers' deduplication table (the inbox) has detected. `None` if this
+    /// database has no inbox.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub inbox_duplicates: Option<u64>,
-    /// Seconds until `safe_wal_size` is used up, and the slot may be lost. `None`: unknown, or it
-    /// does not shrink.
+    /// The forecast time until `safe_wal_size` is used up, and the slot may be lost. `None` if that size is unknown or
+    /// is not shrinking.
     pub seconds_to_exhaustion: Option<f64>,
-    /// Bytes that still fit on the WAL's volume, if `monitor.wal_volume_*` tells.
+    /// The free space on the WAL's volume. It requires `monitor.wal_volume_size` or `monitor.wal_volume_path`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub free_bytes: Option<u64>,
-    /// Seconds until the WAL has filled its volume. `None`: unknown, or it does not grow.
+    /// The forecast time until the WAL fills its volume. `None` if it is unknown, or the retained WAL is not growing.
     pub seconds_to_full_disk: Option<f64>,
+    /// The cause of the growth that `seconds_to_full_disk` forecasts.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub disk_filled_by: Option<WalHolder>,
-    /// Only during an outage in which parking can release the slot.
+    /// The forecast time until the parking table reaches its limit. It is set only during an outage in which parking
+    /// lets the slot advance.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub seconds_to_full_parking: Option<f64>,
-    /// Figures that are not available, and what it takes to get them, a line each.
+    /// Lines for the operator that say which metrics are unavailable, and how to get them.
     pub missing: Vec<String>,
-    /// The lines of `missing` that qualify a forecast, for the relay's own alerts.
+    /// The lines of `missing` that name a factor that the forecasts ignore. The relay's alerts quote them.
     #[serde(skip)]
     pub forecast_omissions: Vec<String>,
-    /// What endangers the slot or the server, a line each, with what to type.
+    /// One line for each danger to the slot or the server, with its fix.
     pub warnings: Vec<String>,
-    /// Who manages the server, if not its users.
+    /// The managed service that hosts the server, such as Amazon RDS, if any.
     #[serde(skip)]
     pub managed: Option<Managed>,
 }
 
 impl SlotReport {
-    /// What endangers the slot or the server.
+    /// Returns the conditions that currently endanger the slot or the server.
     pub(super) fn dangers(&self) -> impl Iterator<Item = Danger> {
         [self.synchronous(), self.of_wal_status(), self.unlimited()].into_iter().flatten()
     }
 
-    /// For each standby that a promotion would leave without the slot: the problem and its fix.
+    /// Returns the problem and its fix for each standby server that a promotion would leave without the slot.
     pub fn unsynchronized(&self) -> Vec<Advice> {
         let name = self.slot.as_ref().map_or("", |slot| &slot.name);
         self.standbys.iter().filter_map(|standby| standby.problem(name)).collect()
     }
 
-    /// For each other host that is a primary too: the problem and its fix.
+    /// Returns the problem and its fix for each other host that is a primary too.
     pub fn other_primaries(&self) -> Vec<Advice> {
         self.standbys.iter().filter_map(StandbySlot::split_brain).collect()
     }
 
     /// Whether the relay counts as a synchronous standby; `None` if that is unknown.
     pub fn counts_as_synchronous(&self) -> Option<bool> {
-        Some(self.is_synchronous || self.walsender.as_ref()?.sync_state.as_deref()? != "async")
+        if self.is_synchronous {
+            return Some(true);
+        }
+        let sync_state = self.walsender.as_ref()?.sync_state.as_deref()?;
+        Some(sync_state != "async")
     }
 
+    /// Returns a danger if the server treats the relay as a synchronous standby.
     pub fn synchronous(&self) -> Option<Danger> {
         self.counts_as_synchronous()?.then(Danger::synchronous)
     }
 
-    /// The slot may lose WAL that it needs, or has lost it.
+    /// Returns a danger if the slot may lose WAL that it needs, or has lost it.
     pub fn of_wal_status(&self) -> Option<Danger> {
         let SlotFigures { name, wal_status, invalidation_reason, .. } = self.slot.as_ref()?;
         let mut danger =
@@ -148,9 +159,12 @@ impl SlotReport {
         Some(danger)
     }
 
-    /// A relay that stays away fills the disk.
+    /// Returns a danger if the slot may retain unlimited WAL, so that a stopped relay would fill the disk.
     fn unlimited(&self) -> Option<Danger> {
-        let slot = self.slot.as_ref().filter(|_| self.max_slot_wal_keep_size.is_none())?;
+        if self.max_slot_wal_keep_size.is_some() {
+            return None;
+        }
+        let slot = self.slot.as_ref()?;
         Some(Danger::unlimited(&slot.name))
     }
 }
@@ -159,7 +173,9 @@ impl SlotReport {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum WalHolder {
+    /// The relay's own slot.
     Slot,
+    /// The slot with this name.
     OtherSlot(String),
     Archiver,
 }
@@ -173,11 +189,11 @@ pub struct SlotFigures {
     pub restart_lsn: Option<Lsn>,
     #[serde(skip_serializing)]
     pub confirmed_flush_lsn: Option<Lsn>,
-    /// WAL bytes from `restart_lsn` to the server's position: what the server keeps for it.
+    /// The distance from `restart_lsn` to the end of the WAL.
     pub retained_wal_bytes: Option<u64>,
     /// WAL bytes from `confirmed_flush_lsn` to the server's position.
     pub confirmed_lag_bytes: Option<u64>,
-    /// It is being read.
+    /// Whether a client is reading the slot.
     pub active: bool,
     pub active_pid: Option<i32>,
     /// `reserved`, `extended`, `unreserved` or `lost`; `None` while nothing is reserved.
@@ -185,29 +201,29 @@ pub struct SlotFigures {
     /// Bytes that can still be written before the slot may be lost; may be negative. `None` if
     /// nothing limits that, or it is lost.
     pub safe_wal_size: Option<i64>,
-    /// Transactions since the oldest one whose catalogue rows the server keeps for it: vacuum removes
-    /// nothing of the catalogues that is younger. `None` if it is lost, because it holds nothing back then.
+    /// The age of `catalog_xmin` in transactions. Vacuum cannot remove catalog rows that were deleted since then.
+    /// `None` for a lost slot, which holds nothing back.
     pub catalog_xmin_age: Option<i32>,
-    /// Since when it has not been read (17 on).
+    /// When the slot became inactive (PostgreSQL 17 and later).
     pub inactive_since: Option<Timestamp>,
-    /// How long it has not been read, in seconds: since `inactive_since`, or before 17 since the monitor
-    /// first saw it so; 0 while it is read.
+    /// How long the slot has been inactive, or 0 while it is active. Before PostgreSQL 17, this counts from the first
+    /// sample that showed it inactive.
     pub inactive_seconds: f64,
-    /// Why it cannot be used any more (17 on).
+    /// Why the server invalidated the slot (PostgreSQL 17 and later).
     pub invalidation_reason: Option<String>,
-    /// It conflicted with recovery (16 on).
+    /// Whether the slot conflicted with recovery (PostgreSQL 16 and later).
     pub conflicting: Option<bool>,
-    /// It is copied to standbys (17 on).
+    /// Whether the slot is enabled for synchronization to standbys (PostgreSQL 17 and later).
     pub failover: Option<bool>,
-    /// It is such a copy (17 on).
+    /// Whether the slot was synchronized from a primary (PostgreSQL 17 and later).
     pub synced: Option<bool>,
-    /// The cost of decoding since the server's counters were last reset (`pg_stat_replication_slots`), by
-    /// counter; `None` before anything was decoded.
+    /// The counters of `pg_stat_replication_slots` since their last reset, by names such as `spilled_bytes`. `None`
+    /// before anything was decoded.
     pub decoding: Option<BTreeMap<String, u64>>,
 }
 
 impl SlotFigures {
-    /// WAL that it needs is gone.
+    /// Whether the server has removed WAL that the slot needs.
     pub fn is_lost(&self) -> bool {
         self.wal_status.as_deref() == Some("lost")
     }
@@ -222,11 +238,12 @@ pub struct Walsender {
     pub sent_lag_bytes: Option<u64>,
     /// WAL bytes past what the relay has reported as written.
     pub write_lag_bytes: Option<u64>,
-    /// WAL bytes past what the relay has reported as flushed: confirmed.
+    /// WAL bytes past what the relay has reported as flushed, which is its confirmed position.
     pub flush_lag_bytes: Option<u64>,
     /// Anything but `async` makes commits wait for the relay.
     pub sync_state: Option<String>,
     pub wait_event: Option<String>,
+    /// Whether the walsender is decoding, as opposed to waiting for WAL, the relay or a standby.
     #[serde(skip_serializing)]
     pub is_busy: bool,
     /// For how long it has been decoding without sending anything.
@@ -234,12 +251,12 @@ pub struct Walsender {
     pub busy_seconds: Option<f64>,
 }
 
-/// A transaction that keeps a slot from moving on.
+/// An open transaction that keeps a slot from advancing.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 pub struct HoldingTransaction {
-    /// `None` for a prepared one.
+    /// `None` for a prepared transaction.
     pub pid: Option<i32>,
-    /// The name of a prepared one.
+    /// The identifier of a prepared transaction.
     pub gid: Option<String>,
     pub database: Option<String>,
     pub application_name: Option<String>,

@@ -1,4 +1,6 @@
-//! Measures a slot's spill files. There is one for each subtransaction and WAL segment, so a listing can take seconds.
+//! Measures, for the slot monitor, the files to which logical decoding spills large transactions.
+//!
+//! There is one file for each subtransaction and WAL segment, so a listing can take seconds. Its result is cached.
 
 use tokio::time::Instant;
 
@@ -7,17 +9,20 @@ use crate::postgres::client::SqlSession;
 
 const SIZE: &str = "SELECT coalesce(sum(size), 0)::bigint FROM pg_ls_replslotdir($1::text) WHERE name LIKE '%.spill'";
 
-/// The pause after a listing, as a multiple of its duration.
+/// The minimum interval between two listings, as a multiple of the time that the first one took.
 const PAUSE_FACTOR: u32 = 20;
 
+/// Caches the total size of a slot's spill files.
 #[derive(Debug, Default)]
 pub(super) struct SpillFiles {
     bytes: Option<u64>,
+    /// When `bytes` expires. `None` before the first listing.
     next_listing: Option<Instant>,
 }
 
 impl SpillFiles {
-    /// `None` if the listing fails, which must not hide the slot's other figures.
+    /// Returns the total size of the spill files. A failed listing gives `None` instead of an error, because it must not
+    /// hide the slot's other statistics.
     pub(super) async fn bytes(&mut self, session: &SqlSession, slot: &SlotFigures) -> Option<u64> {
         let began = Instant::now();
         if self.next_listing.is_none_or(|at| at <= began) {

@@ -1,4 +1,7 @@
-//! Counts the unpublished rows of pinned and polled tables, from the stored state, and reads the results of the audit.
+//! Samples the outbox tables and the relay's stored state for the slot monitor.
+//!
+//! It counts the unprocessed rows of pinned tables (the gaps) and of polled tables (the *backlog*). It also reads the
+//! status of the audit, resends, scheduled events and the backfill. Counting is expensive, so its results are cached.
 
 use std::collections::BTreeMap;
 
@@ -19,27 +22,36 @@ use crate::postgres::store::state::{Registry, Source, State};
 use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 
-/// Counting gaps takes at most this fraction of the time, as its inverse.
+/// Counted gaps are cached for this multiple of the time that counting took, which limits it to 5% of the time.
 const DUTY: u32 = 20;
 
+/// Holds the caches between samples. The `pub(super)` fields are results of the latest sample.
 #[derive(Debug, Default)]
 pub(super) struct TableMonitor {
-    /// With the OIDs that it was read for.
+    /// The cached table descriptions, and the table OIDs that the stored state had when they were read.
     catalog: Option<(Catalog, Vec<u32>)>,
     counter: BacklogCounter,
-    /// The last gaps, valid for this registry until then.
-    gaps: Option<(Vec<TableGap>, Registry, Instant)>,
-    /// As of the last look.
+    gaps: Option<CachedGaps>,
     pub(super) receipts: Option<ReceiptStatus>,
     pub(super) incomplete_keys: IncompleteStatus,
     pub(super) schedules: Vec<ScheduleStatus>,
+    /// Determines the lag beyond which the relay parks waiting events.
     pub(super) budget: Option<SlotBudget>,
     meter: BackfillMeter,
     pub(super) backfill: Option<BackfillProgress>,
 }
 
+#[derive(Debug)]
+struct CachedGaps {
+    gaps: Vec<TableGap>,
+    /// The stored list of tables and their pins at the time of the count. Any change to it invalidates the count.
+    registry: Registry,
+    expires_at: Instant,
+}
+
 impl TableMonitor {
-    /// The gaps, and the backlog if the tables are polled.
+    /// Updates the result fields. Returns the gaps, and the backlog if the tables are polled. `role` is the relay's
+    /// database role, which fixes may name.
     pub(super) async fn look(
         &mut self,
         session: &SqlSession,
@@ -47,72 +59,93 @@ impl TableMonitor {
         role: &str,
     ) -> Result<(Vec<TableGap>, Option<Backlog>), Failure> {
         let source = &config.source;
-        let polls = config.source.mode == SourceMode::Table;
+        let is_polling = config.source.mode == SourceMode::Table;
         let Some(slot) = &source.slot else { return Ok((Vec::new(), None)) };
         self.schedules = ScheduleStatus::read_all(session, source, &self.schedules).await;
         let Some(stored) = Stored::read(session, slot).await? else {
             self.backfill = None;
             return Ok((Vec::new(), None));
         };
+
         self.budget = Some(SlotBudget::new(config, Some(&stored)));
         self.read_receipts(session, &stored).await;
         self.incomplete_keys =
             IncompleteStatus::of(&incomplete::read(session, stored.set()).await?);
+
+        // State that was restored from a dump is not trusted.
         let may_have_gaps = stored.is_trusted && stored.current().is_some_and(State::may_have_gaps);
-        let awaits_slot =
-            !polls && stored.current().is_some_and(|it| it.checkpoint.source == Source::Tables);
+        // A relay in WAL mode that is catching up from its tables creates its slot afterwards.
+        let awaits_slot = !is_polling
+            && stored.current().is_some_and(|it| it.checkpoint.source == Source::Tables);
         if !may_have_gaps {
-            self.backfill = self.meter.update(BTreeMap::new(), awaits_slot, Instant::now());
+            let no_backfills = BTreeMap::new();
+            self.backfill = self.meter.update(no_backfills, awaits_slot, Instant::now());
         }
-        if !may_have_gaps && (!polls || self.counter.is_idle(session, &stored).await?) {
-            return Ok((Vec::new(), polls.then_some(Backlog::EMPTY)));
+        if !may_have_gaps && (!is_polling || self.counter.is_idle(session, &stored).await?) {
+            return Ok((Vec::new(), is_polling.then_some(Backlog::EMPTY)));
         }
+
         let (catalog, _) = match self.catalog.take() {
-            Some(known)
-                if known.1 == stored.oids() && !known.0.is_stale(session, source).await? =>
+            Some((catalog, oids))
+                if oids == stored.oids() && !catalog.is_stale(session, source).await? =>
             {
-                self.catalog.insert(known)
+                self.catalog.insert((catalog, oids))
             }
-            _ => self
-                .catalog
-                .insert((Catalog::read(session, source, stored.oids()).await?, stored.oids())),
+            _ => {
+                let catalog = Catalog::read(session, source, stored.oids()).await?;
+                self.catalog.insert((catalog, stored.oids()))
+            }
         };
         let state = stored.state(catalog, Some(source));
         if may_have_gaps {
             self.backfill =
                 self.meter.update(backfills(&state, source, catalog), awaits_slot, Instant::now());
         }
-        self.gaps.take_if(|(_, registry, until)| {
-            !may_have_gaps || *registry != *state.registry || *until <= Instant::now()
-        });
+
+        if let Some(cached) = &self.gaps
+            && (!may_have_gaps
+                || cached.registry != *state.registry
+                || cached.expires_at <= Instant::now())
+        {
+            self.gaps = None;
+        }
         if may_have_gaps && self.gaps.is_none() {
             let began = Instant::now();
             let gaps = state.gaps(session, source, catalog, role).await;
-            self.gaps =
-                Some((gaps, Registry::clone(&state.registry), began + began.elapsed() * DUTY));
+            let registry = Registry::clone(&state.registry);
+            let expires_at = began + began.elapsed() * DUTY;
+            self.gaps = Some(CachedGaps { gaps, registry, expires_at });
         }
-        let backlog = match polls {
-            true => Some(self.counter.count(session, &stored, &state, catalog).await?),
-            false => None,
+
+        let backlog = if is_polling {
+            Some(self.counter.count(session, &stored, &state, catalog).await?)
+        } else {
+            None
         };
-        Ok((self.gaps.as_ref().map(|(gaps, ..)| gaps.clone()).unwrap_or_default(), backlog))
+        let gaps = self.gaps.as_ref().map(|cached| cached.gaps.clone()).unwrap_or_default();
+        Ok((gaps, backlog))
     }
 
-    /// Keeps the previous result after a failure: the relay reports unusable receipt tables itself.
+    /// Reads the audit's results into `self.receipts`, while receipts are enabled or some rows are known to lack one.
+    /// A failure keeps the previous result, because the relay reports unusable receipt tables itself.
     async fn read_receipts(&mut self, session: &SqlSession, stored: &Stored) {
         let has_unaccounted = self.receipts.as_ref().is_some_and(|it| it.unaccounted_rows > 0);
-        let Some(state) =
-            stored.current().filter(|it| has_unaccounted || it.registry.receipts.is_some())
-        else {
-            return self.receipts = None;
+        let state = match stored.current() {
+            Some(state) if has_unaccounted || state.registry.receipts.is_some() => state,
+            _ => {
+                self.receipts = None;
+                return;
+            }
         };
-        let status = Findings { session, relay: stored.set() }.status(state).await;
+
+        let audit_findings = Findings { session, relay: stored.set() };
+        let status = audit_findings.status(state).await;
         let previous = self.receipts.take().unwrap_or_default();
         self.receipts = Some(status.unwrap_or_else(|_| previous.with_state(state)));
     }
 }
 
-/// The tables that the relay backfills without an operator.
+/// Returns the progress of each table that the relay backfills without an operator, by table OID.
 fn backfills(
     state: &State,
     source: &PostgresConfig,
@@ -122,13 +155,9 @@ fn backfills(
     let running = tables.filter_map(|table| {
         let pin = state.pin_of(table.oid).filter(|pin| pin.error.is_none())?;
         let cursor = state.checkpoint.backfill.as_ref().filter(|it| it.oid == table.oid);
-        Some((
-            table.oid,
-            (
-                cursor.and_then(|it| it.rows).unwrap_or(0),
-                pin.target.as_ref().and_then(|it| it.rows),
-            ),
-        ))
+        let rows_done = cursor.and_then(|cursor| cursor.rows).unwrap_or(0);
+        let rows_total = pin.target.as_ref().and_then(|target| target.rows);
+        Some((table.oid, (rows_done, rows_total)))
     });
     running.collect()
 }

@@ -1,4 +1,8 @@
-//! Makes a report of a look and of what was seen before. Pure but for the report's time.
+//! Builds a [`SlotReport`] from the latest sample of the server and the earlier ones, which lag and forecasts need.
+//!
+//! For each sample, the slot monitor calls [`Watcher::record_sample`], measures the disk if necessary, and then calls
+//! [`Watcher::report`]. The module does no I/O, apart from reading the wall clock. `now` and the other points in time
+//! are durations since a fixed moment of the caller's choice.
 
 use std::time::Duration;
 
@@ -13,25 +17,27 @@ use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::report::state::{RelayStatus, State};
 
-/// Before there are samples, the WAL's files show an age; they are not looked at more often for that.
+/// The minimum interval between listings of `pg_wal` that serve to date WAL from before the first sample.
 const FILES_AGAIN: Duration = Duration::from_secs(30);
 
-/// What is remembered from look to look.
+/// Keeps the history of the samples.
 #[derive(Debug)]
 pub(super) struct Watcher {
     pub(super) config: MonitorConfig,
-    /// The relay's own, for what it must be granted.
+    /// The relay's database role, which the suggested `GRANT` statements name.
     pub(super) role: String,
+    /// Records when the WAL reached each position.
     ages: Ages,
+    /// Forecasts when the slot is lost and when the disk or the parking table is full.
     exhaustion: Exhaustion,
     file_age: Option<FileAge>,
     /// Since when the slot has been seen without a reader.
     inactive_since: Option<Duration>,
-    /// The relay's position, and since when every sample has shown the walsender at work there.
+    /// The position that the relay has received, and since when the walsender has been busy without advancing it.
     busy_since: Option<(Lsn, Duration)>,
 }
 
-/// How old the WAL's files say that a position is.
+/// The minimum age of the WAL at `position`, according to the modification time of its segment file.
 #[derive(Clone, Copy, Debug)]
 struct FileAge {
     position: Lsn,
@@ -39,7 +45,7 @@ struct FileAge {
     age: Duration,
 }
 
-/// What was read besides the server's views.
+/// The measurements of the disk that accompany a sample. A field is `None` if it was not measured.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Disk {
     pub(super) files: Option<WalFiles>,
@@ -49,7 +55,7 @@ pub(super) struct Disk {
 
 /// What a report lacks, and why.
 struct ReportOmissions {
-    /// One line for each reason that figures are unavailable.
+    /// One line for each reason that metrics are unavailable.
     figures: Vec<String>,
     /// One line for each factor that the forecast ignores.
     forecast: Vec<String>,
@@ -68,47 +74,54 @@ impl Watcher {
         }
     }
 
-    /// Remembers the look's positions. Gives one if the WAL's files must be looked at too, for the age of
-    /// that position.
-    pub(super) fn remember(&mut self, now: Duration, look: &Look) -> Option<Lsn> {
-        let position = look.report.wal_position;
-        let slot = look.report.slot.as_ref();
+    /// Adds the sample's positions to the history. If the report also needs a listing of `pg_wal`, returns the position
+    /// whose segment the listing should date.
+    pub(super) fn remember(&mut self, now: Duration, sample: &Look) -> Option<Lsn> {
+        let position = sample.report.wal_position;
+        let slot = sample.report.slot.as_ref();
         let confirmed = slot.and_then(|slot| slot.confirmed_flush_lsn);
         self.ages.look(now, position);
-        self.exhaustion.add_sample(now, look);
-        let is_for_size = matches!(self.config.wal_volume, Some(WalVolume::Size(_)));
-        let is_for_age = confirmed.is_some_and(|confirmed| {
-            matches!(self.ages.of(now, confirmed), Age::AtLeast(_))
-                && self.file_age.is_none_or(|known| {
-                    known.position != confirmed && now >= known.asked_at + FILES_AGAIN
+        self.exhaustion.add_sample(now, sample);
+
+        let needs_wal_size = matches!(self.config.wal_volume, Some(WalVolume::Size(_)));
+        let needs_file_age = confirmed.is_some_and(|confirmed| {
+            let predates_samples = matches!(self.ages.of(now, confirmed), Age::AtLeast(_));
+            predates_samples
+                && self.file_age.is_none_or(|previous| {
+                    previous.position != confirmed && now >= previous.asked_at + FILES_AGAIN
                 })
         });
-        (look.lists_wal && (is_for_size || is_for_age)).then(|| confirmed.unwrap_or_default())
+        let should_list_wal = sample.lists_wal && (needs_wal_size || needs_file_age);
+        should_list_wal.then(|| confirmed.unwrap_or_default())
     }
 
-    /// The report of a look whose positions are remembered.
+    /// Builds the report of a sample that was already passed to [`Self::record_sample`].
     pub(super) fn report(
         &mut self,
         now: Duration,
-        mut look: Look,
+        mut sample: Look,
         disk: &Disk,
         relay: &RelayStatus,
     ) -> SlotReport {
-        let missing = self.missing(&look, disk, relay);
-        let volume = self.volume(&look, disk);
+        let missing = self.missing(&sample, disk, relay);
+        let volume = self.volume(&sample, disk);
         let has_outage_just_ended = self.exhaustion.has_outage_just_ended(now, relay.wal_budget);
-        let expects_release = has_outage_just_ended || leaves_slot_to_others(relay);
-        self.exhaustion.forecast(&mut look, volume, relay.wal_budget, expects_release);
-        let mut report = look.report;
+        // In both cases, the slot is expected to advance although its recent trend does not show that.
+        let expects_slot_to_advance = has_outage_just_ended || leaves_slot_to_others(relay);
+        self.exhaustion.forecast(&mut sample, volume, relay.wal_budget, expects_slot_to_advance);
+
+        let mut report = sample.report;
         report.lag.looked_at = Some(Timestamp::now());
         if let Some(slot) = &mut report.slot {
             self.note_reader(now, slot);
-            // WAL that is not read yet: all that is not confirmed, if the relay has read nothing.
-            let unheard = report.wal_position.bytes_since(relay.received.lsn());
-            report.unread_wal_bytes = slot.confirmed_lag_bytes.map(|lag| lag.min(unheard));
+            // A relay that has received nothing is at position zero, so the unconfirmed WAL is the upper bound.
+            let bytes_past_received = report.wal_position.bytes_since(relay.received.lsn());
+            report.unread_wal_bytes =
+                slot.confirmed_lag_bytes.map(|lag| lag.min(bytes_past_received));
             report.lag.lag_seconds = self.lag(now, slot, disk, relay);
         }
         self.note_work(now, report.walsender.as_mut(), relay.received.lsn());
+
         report.missing = [missing.figures, missing.forecast.clone()].concat();
         report.forecast_omissions = missing.forecast;
         report.warnings =
@@ -116,17 +129,21 @@ impl Watcher {
         report
     }
 
+    /// Sets `walsender.busy_seconds` to how long it has been decoding while the relay stayed at `received`.
     fn note_work(&mut self, now: Duration, walsender: Option<&mut Walsender>, received: Lsn) {
         let earlier = self.busy_since.take().filter(|(position, _)| *position == received);
-        // A standby relay receives nothing.
-        if let Some(walsender) = walsender.filter(|it| it.is_busy && received != Lsn::ZERO) {
+        // A standby instance receives nothing, so its position says nothing about the walsender.
+        if let Some(walsender) = walsender
+            && walsender.is_busy
+            && received != Lsn::ZERO
+        {
             walsender.busy_seconds =
                 earlier.map(|(_, since)| now.saturating_sub(since).as_secs_f64());
             self.busy_since = earlier.or(Some((received, now)));
         }
     }
 
-    /// Servers before 17 do not say since when a slot has not been read.
+    /// Derives `slot.inactive_seconds` from the samples, for servers before PostgreSQL 17, which do not report it.
     fn note_reader(&mut self, now: Duration, slot: &mut SlotFigures) {
         if slot.active {
             self.inactive_since = None;
@@ -136,7 +153,7 @@ impl Watcher {
         }
     }
 
-    /// Age of the oldest WAL that is not confirmed.
+    /// Returns the age of the oldest unconfirmed WAL, or `None` if the slot has no confirmed position.
     fn lag(
         &mut self,
         now: Duration,
@@ -149,27 +166,26 @@ impl Watcher {
             let age = Duration::try_from_secs_f64(age).unwrap_or_default();
             self.file_age = Some(FileAge { position: confirmed, asked_at: now, age });
         }
-        let least = match self.ages.of(now, confirmed) {
+        let observed_age = match self.ages.of(now, confirmed) {
             Age::Known(age) => return Some(age.as_secs_f64()),
             Age::AtLeast(age) => age,
         };
-        let of_file = self
+
+        // The WAL predates the first sample, so the best estimate is the greatest of three lower bounds.
+        let segment_age = self
             .file_age
             .map_or(Duration::ZERO, |known| known.age + now.saturating_sub(known.asked_at));
-        // An event that was read has the time of its commit.
-        let of_event = relay
+        let event_age_seconds = relay
             .oldest_unacknowledged
             .map_or(0.0, |commit| Timestamp::now().seconds_since(commit));
-        Some(least.max(of_file).as_secs_f64().max(of_event))
+        Some(observed_age.max(segment_age).as_secs_f64().max(event_age_seconds))
     }
 
-    fn volume(&self, look: &Look, disk: &Disk) -> Option<VolumeUsage> {
-        let retained = look
-            .retained_from()
-            .into_iter()
-            .flatten()
-            .min()
-            .map(|it| look.report.wal_position.bytes_since(it));
+    /// Returns the size of the WAL and the free space on its volume, or `None` if the free space is unknown.
+    fn volume(&self, sample: &Look, disk: &Disk) -> Option<VolumeUsage> {
+        // Without a listing of `pg_wal`, its size is estimated from what the slots and the archiver retain.
+        let oldest_retained = sample.retained_from().into_iter().flatten().min();
+        let retained = oldest_retained.map(|lsn| sample.report.wal_position.bytes_since(lsn));
         let wal = disk.files.and_then(|files| files.used_bytes).or(retained);
         let free = match (&self.config.wal_volume, &disk.free) {
             (Some(WalVolume::Size(size)), _) => size.saturating_sub(wal?),
@@ -179,25 +195,25 @@ impl Watcher {
         Some(VolumeUsage { wal: wal.unwrap_or_default(), free })
     }
 
-    /// A line for the figures that are not available for one reason, with what to do about it.
-    fn missing(&self, look: &Look, disk: &Disk, relay: &RelayStatus) -> ReportOmissions {
+    /// Explains which metrics are unavailable and how to get them, and which factors the forecast ignores.
+    fn missing(&self, sample: &Look, disk: &Disk, relay: &RelayStatus) -> ReportOmissions {
         let mut lines = Vec::new();
         let grant = format!("GRANT pg_monitor TO {}", escape_identifier(&self.role));
-        if !look.report.sees_others {
+        if !sample.report.sees_others {
             lines.push(format!(
                 "the walsender's positions and `sync_state`, and the open transactions of other \
                  roles: `{grant}`"
             ));
         }
-        if !look.lists_wal {
+        if !sample.lists_wal {
             lines.push(format!("the size and age of WAL files (`pg_ls_waldir`): `{grant}`"));
         }
-        if look.version < 170_000 {
+        if sample.version < 170_000 {
             let newer = "`inactive_since`, `invalidation_reason`, `failover` and `synced`";
             lines.push(format!("{newer}: only PostgreSQL 17 and later report them"));
         }
         lines.extend(match &relay.slot {
-            Some(_) if look.report.slot.is_some() || look.report.backfill.is_some() => None,
+            Some(_) if sample.report.slot.is_some() || sample.report.backfill.is_some() => None,
             Some(name) => Some(format!("slot metrics: slot `{name}` does not exist")),
             None => Some(
                 "slot metrics: the temporary slot does not exist until the relay starts \
@@ -205,29 +221,31 @@ impl Watcher {
                     .to_owned(),
             ),
         });
+
         let mut forecast = Vec::new();
         let until_full = "the time until the disk is full is unknown";
         if let Some(Err(why)) = &disk.free {
             lines.push(format!("{until_full}: `monitor.wal_volume_path` {why}"));
         } else if self.config.wal_volume.is_none()
-            && (look.report.max_slot_wal_keep_size.is_none() || look.archiver.is_some())
+            && (sample.report.max_slot_wal_keep_size.is_none() || sample.archiver.is_some())
         {
             lines.push(format!(
                 "{until_full}: set `monitor.wal_volume_size` or `monitor.wal_volume_path`"
             ));
-        } else if look.archiver.as_ref().is_some_and(|it| it.position().is_none()) {
+        } else if sample.archiver.as_ref().is_some_and(|it| it.position().is_none()) {
             forecast.push(
                 "the forecast omits the archiver until `pg_stat_archiver` names a WAL segment"
                     .to_owned(),
             );
         }
-        if leaves_slot_to_others(relay) && look.wal_budget.is_some() && lacks_broker(relay) {
+        if leaves_slot_to_others(relay) && sample.wal_budget.is_some() && lacks_broker(relay) {
             forecast.push("the forecast omits the limits of parking, because this relay does not read the slot".to_owned());
         }
         ReportOmissions { figures: lines, forecast }
     }
 }
 
+/// Whether another instance may be reading the slot, because this one stands by or waits for a broker to start.
 fn leaves_slot_to_others(relay: &RelayStatus) -> bool {
     match relay.state {
         State::Standby { .. } => true,

@@ -1,4 +1,7 @@
-//! Forecasts over made-up servers: what they write, and how their slot moves, is given look by look.
+//! Tests the forecast of how many seconds remain until a slot exceeds its WAL limit.
+//!
+//! Each test drives a simulated server, which writes WAL and advances its slot one sample at a time. The forecast needs
+//! six samples, averages over the last 90 s, and is `None` while the slot keeps up.
 
 use proptest::prelude::*;
 
@@ -7,19 +10,21 @@ use super::*;
 const INTERVAL: Duration = Duration::from_secs(5);
 const MIB: u64 = 1 << 20;
 
-/// A server with a slot that may keep `limit` bytes.
+/// A simulated server with one slot, which may retain `limit` bytes of WAL.
 struct Server {
+    /// The forecaster under test.
     growth: Growth,
     now: Duration,
     position: u64,
     kept_from: u64,
-    /// `None`: it is as good as read.
+    /// The slot's `confirmed_flush_lsn`. With `None`, the forecast assumes that a client reads the slot.
     confirmed: Option<u64>,
     limit: u64,
 }
 
 impl Server {
     fn new(limit: u64) -> Self {
+        // The WAL starts far above zero, so that a test can move it backwards.
         let start = 10 * limit;
         Self {
             growth: Growth::new(INTERVAL),
@@ -35,17 +40,17 @@ impl Server {
         self.limit as i64 - (self.position - self.kept_from) as i64
     }
 
-    /// Writes `bytes` within one interval and looks.
+    /// Writes `bytes` of WAL during one interval, takes a sample, and returns the forecast in seconds.
     fn write(&mut self, bytes: u64) -> Option<f64> {
         self.now += self.growth.interval;
         self.position += bytes;
-        let kept_from = Some(Lsn::new(self.kept_from));
+        let restart_lsn = Some(Lsn::new(self.kept_from));
         let confirmed = self.confirmed.map(Lsn::new);
-        self.growth.look(self.now, Lsn::new(self.position), kept_from, confirmed);
+        self.growth.look(self.now, Lsn::new(self.position), restart_lsn, confirmed);
         self.growth.seconds_until_full(self.room())
     }
 
-    /// The slot has caught up.
+    /// Advances the slot to the end of the WAL.
     fn catch_up(&mut self) {
         self.kept_from = self.position;
     }
@@ -56,7 +61,7 @@ fn steady_growth_is_forecast_to_the_second() {
     let mut server = Server::new(1000 * MIB);
     let forecast: Vec<_> = (0..10).map(|_| server.write(5 * MIB)).collect();
     assert_eq!(forecast[..5], [None; 5], "too early");
-    // 1 MiB a second.
+    // The WAL grows by 1 MiB/s, and 970 MiB remain after the sixth sample.
     assert_eq!(forecast[5], Some(970.0));
     assert_eq!(forecast[9], Some(950.0));
 }
@@ -75,26 +80,29 @@ fn growth_that_stops_moves_the_end_away_and_then_has_none() {
         server.write(5 * MIB);
     }
     let forecast: Vec<_> = (0..30).map(|_| server.write(0)).collect();
-    let gone = forecast.iter().position(Option::is_none).expect("an end to the forecast");
-    assert!(gone <= 18, "after {gone} looks");
-    assert!(forecast[..gone].is_sorted(), "{forecast:?}");
-    assert!(forecast[gone..].iter().all(Option::is_none), "{forecast:?}");
+    let first_without_forecast =
+        forecast.iter().position(Option::is_none).expect("an end to the forecast");
+    // 18 samples span the 90 s over which the rate is averaged.
+    assert!(first_without_forecast <= 18, "after {first_without_forecast} looks");
+    assert!(forecast[..first_without_forecast].is_sorted(), "{forecast:?}");
+    assert!(forecast[first_without_forecast..].iter().all(Option::is_none), "{forecast:?}");
 }
 
-/// With looks every second, the first step of `restart_lsn` takes many of them.
+/// A healthy slot's `restart_lsn` advances only about every 15 s, so many samples at 1 s intervals show no movement.
 #[test]
 fn a_slot_that_is_read_is_not_judged_before_its_first_step() {
     let mut server = Server::new(1000 * MIB);
     server.growth = Growth::new(Duration::from_secs(1));
     server.confirmed = Some(server.position);
-    for look in 1..200 {
-        if look % 15 == 0 {
+    for sample in 1..200 {
+        if sample % 15 == 0 {
             server.catch_up();
         }
         server.confirmed = Some(server.position);
-        assert_eq!(server.write(MIB), None, "look {look}");
+        assert_eq!(server.write(MIB), None, "look {sample}");
     }
 
+    // In contrast, a slot that confirms nothing gets a forecast at the sixth sample.
     let mut stuck = Server::new(1000 * MIB);
     stuck.growth = Growth::new(Duration::from_secs(1));
     stuck.confirmed = Some(stuck.position);
@@ -109,49 +117,54 @@ fn a_trickle_is_no_danger() {
     assert!((0..100).all(|_| server.write(100).is_none()));
 }
 
-/// `restart_lsn` follows in steps of fifteen seconds, and now and then of thirty.
+/// `restart_lsn` advances every 15 s (three samples), but skips every fourth of these steps.
 #[test]
 fn a_slot_that_keeps_up_in_steps_has_no_end() {
     let mut server = Server::new(1000 * MIB);
-    for look in 0..200 {
-        if look % 3 == 0 && look % 4 != 0 {
+    for sample in 0..200 {
+        if sample % 3 == 0 && sample % 4 != 0 {
             server.catch_up();
         }
-        assert_eq!(server.write(5 * MIB), None, "look {look}");
+        assert_eq!(server.write(5 * MIB), None, "look {sample}");
     }
 }
 
 #[test]
 fn a_slot_that_stands_still_after_it_kept_up_is_noticed_within_a_minute() {
     let mut server = Server::new(1000 * MIB);
-    for look in 0..40 {
-        if look % 3 == 0 {
+    for sample in 0..40 {
+        if sample % 3 == 0 {
             server.catch_up();
         }
         server.write(5 * MIB);
     }
+    // The slot stalls for a minute. Every forecast must be within 20% of the true time.
     let forecast: Vec<_> = (0..12).map(|_| server.write(5 * MIB)).collect();
     let first = forecast.iter().position(Option::is_some).expect("a forecast");
-    for (look, seconds) in forecast.iter().enumerate().skip(first) {
-        let truth = (server.room() as f64 / MIB as f64) + 5.0 * (11 - look) as f64;
-        assert!((seconds.unwrap() / truth - 1.0).abs() < 0.2, "{seconds:?}, not {truth}");
+    for (sample, seconds) in forecast.iter().enumerate().skip(first) {
+        // At 1 MiB/s, each remaining MiB lasts one second.
+        let seconds_left_at_end = server.room() as f64 / MIB as f64;
+        let later_samples = forecast.len() - 1 - sample;
+        let expected = seconds_left_at_end + INTERVAL.as_secs_f64() * later_samples as f64;
+        assert!((seconds.unwrap() / expected - 1.0).abs() < 0.2, "{seconds:?}, not {expected}");
     }
 }
 
-/// It is read, but more slowly than WAL is written.
+/// The slot advances at half the rate at which WAL is written.
 #[test]
 fn a_slot_that_falls_behind_slowly_is_judged_by_what_it_lacks() {
     let mut server = Server::new(10_000 * MIB);
     let mut forecast = None;
-    for look in 0..60 {
+    for sample in 0..60 {
         forecast = server.write(5 * MIB);
-        if look % 3 == 2 {
-            // Half of what three looks write.
+        if sample % 3 == 2 {
+            // The slot advances by half of the 15 MiB that were written in these three intervals.
             server.kept_from += 15 * MIB / 2;
         }
     }
-    let truth = (server.room() as f64 - 7.5 * MIB as f64) / (MIB as f64 / 2.0);
-    assert!((forecast.unwrap() / truth - 1.0).abs() < 0.2, "{forecast:?}, not {truth}");
+    // The last forecast preceded the last advance of 7.5 MiB. The retained WAL grows by 0.5 MiB/s.
+    let expected = (server.room() as f64 - 7.5 * MIB as f64) / (MIB as f64 / 2.0);
+    assert!((forecast.unwrap() / expected - 1.0).abs() < 0.2, "{forecast:?}, not {expected}");
 }
 
 #[test]
@@ -169,6 +182,7 @@ fn another_servers_positions_start_again() {
     for _ in 0..30 {
         server.write(5 * MIB);
     }
+    // After a failover, the new primary can be behind the old one.
     server.position -= 100 * MIB;
     assert_eq!(server.write(0), None);
     assert_eq!(server.growth.bytes_per_second(), None);
@@ -179,8 +193,10 @@ fn another_servers_positions_start_again() {
 #[test]
 fn a_slot_that_keeps_nothing_has_no_end() {
     let mut growth = Growth::new(INTERVAL);
-    for look in 1..50_u32 {
-        growth.look(INTERVAL * look, Lsn::new(u64::from(look) * MIB), None, None);
+    let restart_lsn = None;
+    let confirmed = None;
+    for sample in 1..50_u32 {
+        growth.look(INTERVAL * sample, Lsn::new(u64::from(sample) * MIB), restart_lsn, confirmed);
         assert_eq!(growth.seconds_until_full(1000), None);
     }
 }
@@ -188,40 +204,51 @@ fn a_slot_that_keeps_nothing_has_no_end() {
 #[test]
 fn samples_are_bounded_however_short_the_interval() {
     let mut growth = Growth::new(Duration::from_millis(100));
-    for look in 1..5000_u32 {
-        growth.look(Duration::from_millis(100) * look, Lsn::new(look.into()), None, None);
+    let restart_lsn = None;
+    let confirmed = None;
+    for sample in 1..5000_u32 {
+        growth.look(
+            Duration::from_millis(100) * sample,
+            Lsn::new(sample.into()),
+            restart_lsn,
+            confirmed,
+        );
     }
+    // 90 s hold 900 intervals, and one more sample is allowed at each edge.
     assert!(growth.samples.len() <= 902, "{}", growth.samples.len());
 }
 
 proptest! {
-    /// Whatever rate, with looks between which as little as half of it is written, and the rest later.
+    /// `rate` is in bytes per interval. An interval deviates from it by up to 50%, and the next one compensates.
     #[test]
     fn steady_growth_with_noise_is_forecast_within_a_fifth(
         rate in MIB..500 * MIB,
         noise in prop::collection::vec(-0.5_f64..0.5, 20..60),
     ) {
         let mut server = Server::new(rate * 200);
-        let looks = noise.iter().flat_map(|noise| [1.0 + noise, 1.0 - noise]);
-        for (look, factor) in looks.enumerate() {
+        let rate_factors = noise.iter().flat_map(|noise| [1.0 + noise, 1.0 - noise]);
+        for (sample, factor) in rate_factors.enumerate() {
             let forecast = server.write((rate as f64 * factor) as u64);
-            prop_assert_eq!(forecast.is_some(), look >= 5, "look {}", look);
+            prop_assert_eq!(forecast.is_some(), sample >= 5, "look {}", sample);
             let Some(forecast) = forecast else { continue };
-            let truth = server.room() as f64 / (rate as f64 / INTERVAL.as_secs_f64());
-            prop_assert!((forecast / truth - 1.0).abs() < 0.2, "look {look}: {forecast}, not {truth}");
+            let expected = server.room() as f64 / (rate as f64 / INTERVAL.as_secs_f64());
+            prop_assert!((forecast / expected - 1.0).abs() < 0.2, "look {sample}: {forecast}, not {expected}");
         }
     }
 
-    /// Any history at all, servers that go back included.
+    /// Each step writes WAL. Before that, the slot may catch up, or the WAL may move backwards as after a failover.
     #[test]
-    fn no_forecast_is_negative_or_beyond_all_sense(
+    fn every_forecast_is_between_zero_and_the_maximum(
         steps in prop::collection::vec((0..100 * MIB, 0_u8..4), 1..200),
     ) {
+        const CATCH_UP: u8 = 0;
+        const MOVE_BACKWARDS: u8 = 1;
+
         let mut server = Server::new(1000 * MIB);
-        for (bytes, what) in steps {
-            match what {
-                0 => server.catch_up(),
-                1 => {
+        for (bytes, action) in steps {
+            match action {
+                CATCH_UP => server.catch_up(),
+                MOVE_BACKWARDS => {
                     server.position = server.position.saturating_sub(bytes);
                     server.kept_from = server.kept_from.min(server.position);
                 }
@@ -237,9 +264,9 @@ proptest! {
         }
     }
 
-    /// Once it is gone it stays gone, and before that it only moves away.
+    /// After the writes stop, the forecast only rises. Once it has disappeared, it does not return.
     #[test]
-    fn growth_that_stops_never_makes_it_flap(
+    fn the_forecast_does_not_flap_after_writes_stop(
         written in prop::collection::vec(MIB..20 * MIB, 6..60),
     ) {
         let mut server = Server::new(100_000 * MIB);
