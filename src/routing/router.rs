@@ -1,10 +1,12 @@
-//! The routes, and what they make of an event.
+//! Implements the [`Router`], which finds an event's route and builds its message, or explains why that is impossible.
+//!
+//! The core routes every event with it. Checks and commands also ask it which columns the routes need. For each shape, the
+//! router caches a *plan*: the routes and the ordering key, with their column names resolved to indexes.
 
 mod plans;
 mod placed;
 mod schema_updates;
 
-use std::ops::ControlFlow::{self, Break, Continue};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -30,54 +32,62 @@ use crate::primitives::failure::{Class, Failure};
 use crate::primitives::sabotage::{self, Fault};
 use crate::schema::ProvisionalVerdict;
 
+/// The outcome of routing one event.
 #[derive(Debug)]
 pub enum Routed {
     Deliver(RoutedEvent),
-    /// Its route drops it.
+    /// The event matches this route, which has `drop: true`.
     Dropped(OutboxEvent, RouteIndex),
-    /// No route matches it, and `on_unmatched: drop` says that this is right.
+    /// No route matches the event, and it is dropped under `on_unmatched: drop`.
     Unmatched(OutboxEvent),
     Undeliverable(Undeliverable),
 }
 
-/// The route that drops an event; `None` if no route matches it.
-type Unwanted = Option<RouteIndex>;
+/// The outcome of routing a row that is only borrowed from its event.
+enum RowOutcome<F> {
+    /// The message is built. The closure takes ownership of the event, and returns the complete [`RoutedEvent`].
+    Deliver(F),
+    Dropped(RouteIndex),
+    Unmatched,
+}
 
-/// An event that can never be delivered, or only after something outside has been fixed.
+/// An event for which no message can be built, either ever or until an operator fixes the cause.
 #[derive(Debug)]
 pub struct Undeliverable {
     /// The row's id as text; empty if it is NULL.
     pub id: String,
-    /// With the table's name.
+    /// The failure to show to the operator. A routing error's message includes the table's name.
     pub reason: Failure,
-    /// The reason in a word, of a bounded set: for metrics, and as its code.
+    /// The error code. It comes from a bounded set, so it can label metrics.
     pub word: &'static str,
     pub event: OutboxEvent,
-    /// The route that takes it; `None` if there is none, or if only what cannot be read would tell.
+    /// The matching route. It is `None` if no route matches, or if a condition needs a value that cannot be read.
     pub route: Option<RouteIndex>,
     /// The route's sink.
     pub sink: Option<SinkIndex>,
-    /// As [`Destination::name`] gives it; empty if it is unknown.
+    /// The name of the event's destination, or an empty string if that is unknown.
     pub destination: String,
-    /// What must not overtake it.
+    /// The hash of the event's ordering key, if it has a readable one. The later events of that key must not overtake it.
     pub ordering_key: Option<u64>,
-    /// It is a logical message that cannot be read: its ordering key may be that of any other of its prefix.
+    /// Whether this is a logical message whose content cannot be read. Its ordering key is unknown, so it could be that of
+    /// any other message with the same prefix.
     pub is_unread: bool,
-    /// Set if a refresh of its schemas may make it deliverable.
+    /// Is set if a newer schema version could make the event deliverable. The core uses it to request a schema refresh.
     pub provisional: Option<ProvisionalVerdict>,
 }
 
-/// Routes events; one for each relay.
+/// Routes the events of one relay.
 ///
-/// It remembers the shapes and destinations that it has met, and so must be `mut`; what it answers is a
-/// function of the event, its transaction and the loaded schemas alone.
+/// Its methods take `&mut self` only to update the caches of plans and destination names. A result depends on nothing but
+/// the event, its transaction and the loaded schemas.
 #[derive(Debug)]
 pub struct Router {
     routes: Vec<RouteConfig>,
     source: SourceConfig,
+    /// The path of the configuration file, for error messages.
     file: Option<PathBuf>,
     on_unmatched: OnUnmatched,
-    /// For events that no route takes.
+    /// The policy for undeliverable events that have no route.
     unmatched: Refused,
     plans: Plans,
     names: Names,
@@ -92,7 +102,8 @@ impl Router {
             on_unmatched: config.on_unmatched,
             unmatched: match config.on_unmatched {
                 OnUnmatched::Halt => Refused::Halt,
-                // What has no route although unmatched events are dropped could not be read: it may be wanted.
+                // With `drop`, this policy applies only to events that could not be read. A route might match them, so they are
+                // parked.
                 OnUnmatched::Park | OnUnmatched::Drop => Refused::Park,
             },
             plans: Plans::default(),
@@ -100,29 +111,35 @@ impl Router {
         }
     }
 
+    /// Finds the first route that matches `event`, and builds its message.
     pub fn route(&mut self, event: OutboxEvent, transaction: &Transaction) -> Routed {
         let mut plan = self.plans.of(&event.shape, &self.routes, &self.source);
-        let names = &mut self.names;
+        let name_cache = &mut self.names;
         let max_size = self.source.limits().max_event_size;
         let row = Row::new(&event, transaction);
-        let made = make(&mut plan, &row, self.on_unmatched, names);
-        let made = match (made, row.omitted()) {
-            (Ok(Continue(complete)), None) => Continue(complete),
-            (Ok(Break(Some(route))), _) => Break(Routed::Dropped(event.clone(), route)),
-            (Ok(Break(None)), _) => Break(Routed::Unmatched(event.clone())),
-            (Ok(Continue(_)) | Err(Obstacle::TooLarge { .. }), Some(obstacle))
-            | (Err(obstacle), _) => Break(refuse(&mut plan, &row, &obstacle, max_size, names)),
+
+        let outcome = make(&mut plan, &row, self.on_unmatched, name_cache);
+        let size_error = row.omitted();
+        let error = match (outcome, size_error) {
+            (Ok(RowOutcome::Deliver(into_routed_event)), None) => {
+                drop(row);
+                return Routed::Deliver(into_routed_event(event));
+            }
+            (Ok(RowOutcome::Dropped(route)), _) => return Routed::Dropped(event.clone(), route),
+            (Ok(RowOutcome::Unmatched), _) => return Routed::Unmatched(event.clone()),
+            // An oversized row is never delivered. `size_error` names its largest value, and so explains the cause best.
+            (Ok(RowOutcome::Deliver(_)) | Err(Obstacle::TooLarge { .. }), Some(size_error)) => {
+                size_error
+            }
+            (Err(error), _) => error,
         };
-        drop(row);
-        match made {
-            Continue(complete) => Routed::Deliver(complete(event)),
-            Break(other) => other,
-        }
+        refuse(&mut plan, &row, &error, max_size, name_cache)
     }
 
-    /// What becomes of an event that the destination of this route does not take, or that no route takes.
+    /// Returns the policy for the rejected events of `route`, or with `None`, for events that have no route.
     pub fn refused(&self, route: Option<RouteIndex>) -> &Refused {
         match route {
+            // A dead letter that is rejected in turn has no further destination, and is kept in the store.
             Some(RouteIndex::DEAD_LETTER) => &Refused::DeadLetter(None),
             Some(route) => {
                 let route = self.routes.get(usize::from(route.0));
@@ -137,9 +154,9 @@ impl Router {
         self.routes.get(usize::from(route.0)).is_some_and(|route| route.drops_unroutable)
     }
 
-    /// The dead letter for a permanently rejected event.
+    /// Builds the dead letter for a permanently rejected event.
     ///
-    /// `None` if the route has no dead-letter destination, or if the row gives no legal name for it.
+    /// Returns `None` if the route has no dead-letter destination, or if its template gives no valid name for this row.
     pub fn dead_letter(
         &mut self,
         event: &RoutedEvent,
@@ -149,28 +166,36 @@ impl Router {
         dead_letter(event, target, &mut self.names, cause)
     }
 
-    /// Routes a waiting event again. One that has become a `letter` never returns to its route, because its key has continued.
+    /// Routes a held or parked event again.
+    ///
+    /// `dead_letter_cause` is set if the event has become a dead letter. It then goes to the dead-letter destination, and
+    /// never to the original one, because the later events of its key may already be there.
     pub fn reroute(
         &mut self,
         event: OutboxEvent,
         transaction: &Transaction,
-        letter: Option<&DeadLetterCause>,
+        dead_letter_cause: Option<&DeadLetterCause>,
     ) -> Routed {
         let routed = self.route(event, transaction);
-        let Some(cause) = letter.filter(|_| !sabotage::active(Fault::RerouteLetter)) else {
+        let Some(cause) = dead_letter_cause else { return routed };
+        if sabotage::active(Fault::RerouteLetter) {
             return routed;
-        };
+        }
+
+        // If no dead letter can be built, keep what is known about the event, and report it as undeliverable.
         let (id, event, sink, destination) = match routed {
-            Routed::Deliver(it) => match self.dead_letter(&it, cause) {
+            Routed::Deliver(original) => match self.dead_letter(&original, cause) {
                 Some(letter) => return Routed::Deliver(letter),
                 None => (
-                    String::from_utf8_lossy(&it.id).into(),
-                    it.event,
-                    Some(it.sink),
-                    it.destination.name().into(),
+                    String::from_utf8_lossy(&original.id).into(),
+                    original.event,
+                    Some(original.sink),
+                    original.destination.name().into(),
                 ),
             },
-            Routed::Undeliverable(it) => (it.id, it.event, it.sink, it.destination),
+            Routed::Undeliverable(failed) => {
+                (failed.id, failed.event, failed.sink, failed.destination)
+            }
             dropped => return dropped,
         };
         let message = format!("{}; no route delivers its dead letter", cause.reason);
@@ -188,8 +213,9 @@ impl Router {
         })
     }
 
-    /// The parts of the event's ordering key as text, each `None` if it is NULL; `None` for an event without one.
-    /// No parts at all stand for every event of its table, as for [`Undeliverable::is_unread`].
+    /// Returns the values that form the event's ordering key, with `None` for a NULL. Returns `None` if the event has no key.
+    ///
+    /// An unreadable logical message gives an empty list, which stands for every key of its prefix.
     pub fn key_parts(
         &mut self,
         event: &OutboxEvent,
@@ -200,45 +226,52 @@ impl Router {
         if parts.is_none() && is_unread(&event.shape) { Some(Vec::new()) } else { parts }
     }
 
-    /// As in [`RoutedEvent::ordering_key`], whatever the event's route.
+    /// Returns the hash of the event's ordering key without routing the event, or `None` if it has no readable key.
     pub fn ordering_key(&mut self, event: &OutboxEvent) -> Option<u64> {
-        self.plans.of(&event.shape, &self.routes, &self.source).ordering.of_event(event)
+        let plan = self.plans.of(&event.shape, &self.routes, &self.source);
+        plan.ordering.of_event(event)
     }
 
-    /// Where the ordering key of rows of this shape is.
+    /// Returns the columns that form the ordering key in rows of this shape.
     pub fn key_columns(&mut self, shape: &Arc<Shape>) -> KeyColumns {
         self.plans.of(shape, &self.routes, &self.source).ordering.columns()
     }
 
-    /// The columns that events of the shape's table are made from: what a publication must publish.
+    /// Returns the columns that the roles, routes and ordering key of this table use. A publication must include them.
     pub fn columns_needed(&self, shape: &Shape) -> Vec<String> {
         let roles = Role::ALL.map(Role::name).into_iter();
         columns(shape, roles.chain(self.needed_names(shape).map(|(name, _)| name)))
     }
 
-    /// The columns that decide where events of the shape's table go; missing ones are left out.
+    /// Returns the columns that determine an event's route and destination. Those that the shape lacks are left out.
     pub fn deciding_columns(&self, shape: &Shape) -> Vec<String> {
-        let names = self.routes_of(shape).flat_map(RouteConfig::names);
-        columns(shape, names.filter(|(.., decides)| *decides).map(|(name, ..)| name))
+        let references = self.routes_of(shape).flat_map(RouteConfig::names);
+        let relevant =
+            references.filter(|(_name, _location, affects_destination)| *affects_destination);
+        columns(shape, relevant.map(|(name, ..)| name))
     }
 
-    /// Fails at the first column that the configuration refers to and the shape's table lacks.
+    /// Checks that the table has every column that the configuration refers to, and that the columns for message timestamps
+    /// have suitable types. Returns the first error.
     pub fn check_columns(&self, shape: &Shape) -> Result<(), ConfigError> {
         let roles = self.table(shape).into_iter().flat_map(|table| table.columns.values());
-        let columns = roles.filter_map(|column| match column {
+        let role_columns = roles.filter_map(|column| match column {
             ColumnConfig::Name(name) => Some((name.as_str(), Location::default())),
             ColumnConfig::Value(_) | ColumnConfig::Null => None,
         });
-        let missing = columns.filter(|(name, _)| shape.column(name).is_none());
+        let missing_for_roles = role_columns.filter(|(name, _)| shape.column(name).is_none());
         let is_missing =
             |name: &str| matches!(ValueSource::of(name, shape), ValueSource::Missing(_));
-        let needed = self.needed_names(shape).filter(|(name, _)| is_missing(name));
-        let Some((column, location)) = missing.chain(needed).next() else {
+        let missing_for_routing = self.needed_names(shape).filter(|(name, _)| is_missing(name));
+        let Some((column, location)) = missing_for_roles.chain(missing_for_routing).next() else {
             return self.check_times(shape);
         };
+
         let known = shape.columns.iter().map(|column| column.name.as_str());
-        let meant = did_you_mean(nearest(column, known));
-        let fix = match (column, location == Location::default()) {
+        let suggestion = did_you_mean(nearest(column, known));
+        // A reference without a location in the file comes from a default, such as the default key or topic.
+        let is_implicit = location == Location::default();
+        let fix = match (column, is_implicit) {
             ("aggregate_id", true) => {
                 ": map the key's column with `columns: {aggregate_id: NAME}`, or send events \
                  without a key with `columns: {aggregate_id: null}`"
@@ -249,11 +282,11 @@ impl Router {
             }
             _ => "",
         };
-        let message = format!("{} has no column `{column}`{fix}{meant}", subject(shape));
+        let message = format!("{} has no column `{column}`{fix}{suggestion}", subject(shape));
         Err(ConfigError::invalid(location, message).in_file(self.file.as_deref()))
     }
 
-    /// Fails at the first column that is to give the time of messages, and cannot.
+    /// Checks that each column that a route uses as the message timestamp has a suitable type.
     fn check_times(&self, shape: &Shape) -> Result<(), ConfigError> {
         for route in self.routes_of(shape) {
             let TimestampConfig::Column { column, unit } = &route.message.timestamp else {
@@ -261,9 +294,9 @@ impl Router {
             };
             let source = column.parts.first().map(|part| ValueSource::of_part(part, shape));
             let Some(ValueSource::Column { index, type_oid }) = source else { continue };
-            if let Err(wrong) = time::check(type_oid, *unit) {
+            if let Err(problem) = time::check(type_oid, *unit) {
                 let name = shape.columns.get(index).map_or("", |column| &column.name);
-                let message = format!("column `{name}` of table `{}` {wrong}", table_name(shape));
+                let message = format!("column `{name}` of table `{}` {problem}", table_name(shape));
                 let error = ConfigError::invalid(column.location, message);
                 return Err(error.in_file(self.file.as_deref()));
             }
@@ -271,7 +304,8 @@ impl Router {
         Ok(())
     }
 
-    /// The roles and columns that routes and ordering of the shape's table cannot do without.
+    /// Returns the role and column names that the table's routes and `order_by` require, each with the location of the
+    /// reference in the configuration file. The default location means that it is unknown.
     fn needed_names<'a>(&'a self, shape: &'a Shape) -> impl Iterator<Item = (&'a str, Location)> {
         let ordering = self.table(shape).into_iter().flat_map(|table| &table.order_by);
         let ordering = ordering.map(|name| (name.as_str(), Location::default()));
@@ -279,44 +313,52 @@ impl Router {
         names.map(|(name, location, _)| (name, location)).chain(ordering)
     }
 
+    /// Returns the routes whose conditions on the table name, if any, accept the shape's table.
     fn routes_of(&self, shape: &Shape) -> impl Iterator<Item = &RouteConfig> {
         let table = table_name(shape);
         self.routes.iter().filter(move |route| route.takes_table(&table))
     }
 
+    /// Returns the configuration of the shape's table or logical message prefix.
     fn table(&self, shape: &Shape) -> Option<&TableConfig> {
         self.source.kind(&shape.schema, &shape.table)
     }
 }
 
-/// Everything but the event itself, which `row` borrows; or what an event comes to that nobody wants.
+/// Finds the route of `row`, and builds its message. The caller adds the event afterwards, because `row` still borrows it.
 fn make(
     plan: &mut Plan<'_>,
     row: &Row<'_>,
     on_unmatched: OnUnmatched,
-    names: &mut Names,
-) -> Result<ControlFlow<Unwanted, impl FnOnce(OutboxEvent) -> RoutedEvent + use<>>, Obstacle> {
-    // First, because a route could drop the row for lack of a value that cannot be read.
-    plan.defect.map_or(Ok(()), |index| row.check_defect(index))?;
-    // An event that nobody wants need not have anything.
-    let taker = match plan.routes.first(row) {
-        Ok(Some(Route { target: None, index, .. })) => return Ok(Break(Some(*index))),
-        Ok(None) if on_unmatched == OnUnmatched::Drop => {
-            return Ok(Break(None));
-        }
-        Ok(taker) => taker.ok_or(Obstacle::NoRoute),
-        Err(obstacle) => Err(obstacle),
+    name_cache: &mut Names,
+) -> Result<RowOutcome<impl FnOnce(OutboxEvent) -> RoutedEvent + use<>>, Obstacle> {
+    // A row that the source has found malformed fails first. Otherwise it could be dropped merely because a value that a
+    // condition needs is unreadable.
+    if let Some(defect_column) = plan.defect {
+        row.check_defect(defect_column)?;
+    }
+
+    // An event that is dropped needs no ID or payload. For any other event, their absence takes precedence over an error in
+    // matching, so that error is returned only further down.
+    let matched_route = match plan.routes.first(row) {
+        Ok(Some(Route { target: None, index, .. })) => return Ok(RowOutcome::Dropped(*index)),
+        Ok(None) if on_unmatched == OnUnmatched::Drop => return Ok(RowOutcome::Unmatched),
+        Ok(route) => route.ok_or(Obstacle::NoRoute),
+        Err(error) => Err(error),
     };
+
+    // The ID or payload may be absent because the row was too large, in which case the size is reported.
     let Some(id) = row.id() else { return Err(row.omitted().unwrap_or(Obstacle::NoId)) };
     if *row.event.shape.role(Role::Payload) == RoleSource::Missing {
         return Err(row.omitted().unwrap_or(Obstacle::NoPayload));
     }
-    let route = taker?;
-    let Some(target) = &route.target else { return Ok(Break(Some(route.index))) };
+    let route = matched_route?;
+    let Some(target) = &route.target else { return Ok(RowOutcome::Dropped(route.index)) };
+
     let index = route.index;
     let sink = route.sink;
     let transaction = *row.transaction;
-    let destination = target.destination(row, names)?;
+    let destination = target.destination(row, name_cache)?;
     let mut key = target.key(row)?;
     let mut headers = route.headers(row)?;
     let Made { mut value, content, timestamp_micros, partition } =
@@ -324,7 +366,8 @@ fn make(
     route.apply_schemas(row, &destination, [&mut key, &mut value], &mut headers)?;
     let (value, content) = route.framed(value, content);
     let ordering_key = plan.ordering.of(row)?;
-    Ok(Continue(move |event| RoutedEvent {
+
+    Ok(RowOutcome::Deliver(move |event| RoutedEvent {
         id,
         route: index,
         sink,
@@ -341,46 +384,52 @@ fn make(
     }))
 }
 
+/// Reports `row` as undeliverable because of `error`, with its route, destination and ordering key as far as they can
+/// still be determined.
 fn refuse(
     plan: &mut Plan<'_>,
     row: &Row<'_>,
-    obstacle: &Obstacle,
+    error: &Obstacle,
     max_event_size: usize,
-    names: &mut Names,
+    name_cache: &mut Names,
 ) -> Routed {
     let event = row.event.clone();
     let shape = &event.shape;
-    let (word, reason) = obstacle.explain(shape, max_event_size);
+    let (code, reason) = error.explain(shape, max_event_size);
     let ordering_key = plan.ordering.of(row).unwrap_or_default();
     let route = plan.routes.first(row).ok().flatten();
     let target = route.and_then(|route| route.target.as_ref());
-    let destination = target.and_then(|it| it.destination(row, names).ok());
+    let destination = target.and_then(|it| it.destination(row, name_cache).ok());
     Routed::Undeliverable(Undeliverable {
         id: String::from_utf8_lossy(&row.id().unwrap_or_default()).into_owned(),
         reason,
-        word,
+        word: code,
         route: route.map(|route| route.index),
         sink: route.map(|route| route.sink),
         destination: destination.as_ref().map(Destination::name).unwrap_or_default().into(),
         ordering_key,
         is_unread: ordering_key.is_none() && is_unread(shape),
-        provisional: obstacle.provisional(),
+        provisional: error.provisional(),
         event,
     })
 }
 
-/// Whether events of the shape are logical messages whose content cannot be read.
+/// Returns whether the shape is that of logical messages with unreadable content. Only those can lack a payload column.
 fn is_unread(shape: &Shape) -> bool {
     *shape.role(Role::Payload) == RoleSource::Missing
 }
 
-/// The columns that `names` lead to, each once.
+/// Resolves the names of roles, columns and JSON members to the names of their columns, without duplicates. A name that
+/// has no column in `shape` is skipped.
 fn columns<'a>(shape: &Shape, names: impl Iterator<Item = &'a str>) -> Vec<String> {
     let mut found: Vec<String> = Vec::new();
     for name in names {
         let Some(index) = ValueSource::of(name, shape).base_column() else { continue };
-        let column = shape.columns.get(index).map(|column| &column.name);
-        found.extend(column.filter(|name| !found.contains(name)).cloned());
+        if let Some(column) = shape.columns.get(index)
+            && !found.contains(&column.name)
+        {
+            found.push(column.name.clone());
+        }
     }
     found
 }

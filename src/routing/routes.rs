@@ -1,7 +1,8 @@
-//! The routes for rows of one shape, and the first of them that takes a row.
+//! Finds the first route that matches a row, for the router.
 //!
-//! Many routes ask mostly for one column, such as the event's type. Its values repeat: which routes a value
-//! leaves is worked out once, and only those are asked about a row.
+//! In a configuration with many routes, most conditions usually test the same column, such as the event type, and its
+//! values repeat. An index therefore maps each value of that column to its *candidates*: the routes whose conditions on
+//! that column accept the value. Only the candidates are tested against a row, with the same result as testing all routes.
 
 use foldhash::HashMap;
 
@@ -10,19 +11,21 @@ use super::route::Route;
 use super::row::{Row, ValueSource};
 use crate::config::MatchConfig;
 
-/// Asking fewer conditions about a column costs less than remembering its values.
+/// A column is indexed only if it has this many conditions. Testing fewer is cheaper than a lookup.
 const MIN_CONDITIONS: usize = 4;
 
-/// Values that are remembered where a regular expression looks at each. When there are more, all are
-/// forgotten.
+/// With regular expressions, the index caches the values that occur in rows. It is cleared when it has this many.
 const MAX_VALUES: usize = 4096;
 
-/// Longer values are not remembered.
+/// A longer value is not cached, and is tested against all routes.
 const MAX_LENGTH: usize = 256;
 
+/// The routes for the rows of one shape.
 #[derive(Debug)]
 pub(super) struct Routes {
+    /// The routes in the order of the configuration.
     all: Vec<Route>,
+    /// `None` if no column has enough conditions to be worth indexing.
     index: Option<Index>,
 }
 
@@ -31,75 +34,93 @@ impl Routes {
         Self { index: Index::new(&all), all }
     }
 
-    /// The first route that takes `row`.
+    /// Returns the first route that matches `row`. Fails if that depends on a value that cannot be read.
     pub(super) fn first(&mut self, row: &Row<'_>) -> Result<Option<&Route>, Obstacle> {
         let Self { all, index } = self;
         if let Some(index) = index {
             let column = index.column;
-            if let Some(left) = index.left(all, row) {
-                return first(left.iter().filter_map(|it| all.get(*it)), row, Some(column));
+            if let Some(positions) = index.left(all, row) {
+                let candidates = positions.iter().filter_map(|position| all.get(*position));
+                return first(candidates, row, Some(column));
             }
         }
         first(all.iter(), row, None)
     }
 }
 
-/// The first of `routes` that takes `row`; the column `settled` meets the conditions of all.
+/// Returns the first of `routes` that matches `row`. The conditions on `checked_column`, if it is given, are known to hold
+/// and are skipped.
 fn first<'r>(
-    mut routes: impl Iterator<Item = &'r Route>,
+    routes: impl Iterator<Item = &'r Route>,
     row: &Row<'_>,
-    settled: Option<usize>,
+    checked_column: Option<usize>,
 ) -> Result<Option<&'r Route>, Obstacle> {
-    let taker = routes.find_map(|route| match route.takes(row, settled) {
-        Ok(false) => None,
-        Ok(true) => Some(Ok(route)),
-        Err(obstacle) => Some(Err(obstacle)),
-    });
-    taker.transpose()
+    for route in routes {
+        if route.takes(row, checked_column)? {
+            return Ok(Some(route));
+        }
+    }
+    Ok(None)
 }
 
-/// Which routes each value of one column leaves, as indexes in their order.
+/// Maps the values of one column to their candidates, which are ascending positions in `Routes::all`.
 #[derive(Debug)]
 struct Index {
+    /// The position of the indexed column in the shape.
     column: usize,
+    /// Reads that column from a row.
     source: ValueSource,
     by_value: HashMap<Box<[u8]>, Box<[usize]>>,
-    /// The routes without a condition on the column: what NULL leaves, and a value that no route names.
+    /// The routes without a condition on the column. They are the candidates for NULL, and for a value that no route accepts.
     others: Box<[usize]>,
-    /// Whether values that no route names must be looked at, too.
+    /// Whether a condition on the column is a regular expression. If so, the accepted values cannot be listed in advance, and
+    /// each value is added to `by_value` when it first occurs.
     has_regex: bool,
 }
 
 impl Index {
-    /// By the column that most conditions look at; `None` if those are few.
+    /// Indexes the column that has the most conditions. Returns `None` if even that column has too few.
     fn new(routes: &[Route]) -> Option<Self> {
         let conditions = || routes.iter().flat_map(|route| &route.conditions);
-        let on = |column| conditions().filter(move |(source, _)| source.column() == Some(column));
+        let conditions_on =
+            |column| conditions().filter(move |(source, _)| source.column() == Some(column));
         let columns = conditions().filter_map(|(source, _)| source.column());
-        let column = columns.max_by_key(|column| on(*column).count())?;
-        if on(column).count() < MIN_CONDITIONS {
+        let column = columns.max_by_key(|column| conditions_on(*column).count())?;
+        if conditions_on(column).count() < MIN_CONDITIONS {
             return None;
         }
-        let (source, _) = on(column).next()?;
+
+        let (source, _) = conditions_on(column).next()?;
         let mut by_value = HashMap::default();
         let mut has_regex = false;
-        for (_, accepted) in on(column) {
-            match accepted {
-                MatchConfig::Texts(texts) => by_value.extend(texts.iter().map(|text| {
-                    let text = text.as_bytes();
-                    (text.into(), left(routes, column, Some(text)))
-                })),
+        for (_, condition) in conditions_on(column) {
+            match condition {
+                MatchConfig::Texts(texts) => {
+                    for text in texts {
+                        let value = text.as_bytes();
+                        by_value.insert(value.into(), left(routes, column, Some(value)));
+                    }
+                }
                 MatchConfig::Regex(_) => has_regex = true,
             }
         }
-        let others = left(routes, column, None);
-        Some(Self { column, source: source.clone(), by_value, others, has_regex })
+
+        let unconditional_routes = left(routes, column, None);
+        Some(Self {
+            column,
+            source: source.clone(),
+            by_value,
+            others: unconditional_routes,
+            has_regex,
+        })
     }
 
-    /// The routes that the column's value in `row` leaves; `None` if only asking all can tell.
+    /// Returns the candidates for `row`. Returns `None` if the index cannot tell, so that all routes must be tested.
     fn left(&mut self, routes: &[Route], row: &Row<'_>) -> Option<&[usize]> {
-        // A value that cannot be read is an obstacle only to a route that needs it.
-        let Some(value) = row.text(&self.source).ok()? else { return Some(&self.others) };
+        // An unreadable value is an error only if a route needs it, which testing all routes will show.
+        let nullable_value = row.text(&self.source).ok()?;
+        let Some(value) = nullable_value else { return Some(&self.others) };
+
         if self.has_regex && !self.by_value.contains_key(&*value) {
             if value.len() > MAX_LENGTH {
                 return None;
@@ -113,11 +134,18 @@ impl Index {
     }
 }
 
-/// The routes whose conditions on `column` this value meets.
+/// Returns the positions of the routes whose conditions on `column` all accept `value`. `None` is NULL, which no condition
+/// accepts.
 fn left(routes: &[Route], column: usize, value: Option<&[u8]>) -> Box<[usize]> {
-    let meets = |route: &Route| {
-        let mut on = route.conditions.iter().filter(|(it, _)| it.column() == Some(column));
-        on.all(|(_, accepted)| value.is_some_and(|value| accepted.accepts(value)))
+    let is_candidate = |route: &Route| {
+        let mut conditions =
+            route.conditions.iter().filter(|(source, _)| source.column() == Some(column));
+        conditions.all(|(_, condition)| value.is_some_and(|value| condition.accepts(value)))
     };
-    routes.iter().enumerate().filter(|(_, route)| meets(route)).map(|(index, _)| index).collect()
+    routes
+        .iter()
+        .enumerate()
+        .filter(|(_, route)| is_candidate(route))
+        .map(|(index, _)| index)
+        .collect()
 }

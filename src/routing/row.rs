@@ -1,4 +1,15 @@
-//! One row's values, found in one walk, and what a route's names mean in it.
+//! Resolves the names in a route to values of a row, for conditions, templates and ordering keys.
+//!
+//! A name is resolved once per shape into a [`ValueSource`]. A [`Row`] splits an event's tuple once, and then reads values
+//! in one of three formats. In each, `Ok(None)` stands for NULL.
+//!
+//! | Method | Format | Main use |
+//! |---|---|---|
+//! | [`Row::raw_column`] | Exactly what the source sent | Kafka Connect's converters |
+//! | [`Row::text`] | Also trims a `char(n)`, spells out a boolean, and writes pairs as JSON | Conditions and ordering keys |
+//! | [`Row::message_bytes`] | Also decodes a `bytea`, and writes a `timestamptz` in ISO 8601 | Messages |
+//!
+//! A column of *pairs* holds names with binary values, as in a Cassandra map.
 
 use std::borrow::Cow;
 
@@ -12,34 +23,38 @@ use crate::outbox::{OutboxEvent, Role, RoleSource, Shape, Transaction, Value, pa
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::parse_hex;
 
+/// An OID that no type has. A column with this type is read without any conversion.
+const OPAQUE_TYPE: u32 = 0;
+
 /// Where a value comes from in rows of one shape.
 #[derive(Clone, Debug)]
 pub(super) enum ValueSource {
-    /// The column at this index. Its type says what its text is.
-    Column {
-        index: usize,
-        type_oid: u32,
-    },
-    /// The value of this name in the [`types::PAIRS`] column at this index.
+    /// The column at this index. Its type determines how its text is converted.
+    Column { index: usize, type_oid: u32 },
+    /// One value in a column of pairs, given by the column's index and the pair's name.
     Member(usize, String),
-    /// The member at this path in the JSON text of the column at this index.
+    /// A member of a JSON column, given by the column's index and the names that lead to the member.
     JsonMember(usize, Vec<String>),
-    /// Always the same.
+    /// The literal text in a template, or a role's fixed value from the configuration.
     Constant(Bytes),
     /// A role that the configuration sets to `null`.
     Null(Role),
+    /// `${@table}`, the qualified name of the row's table.
     Table,
+    /// `${@lsn}`, the LSN of the row's commit.
     Lsn,
+    /// `${@commit_time}`, the time of the row's commit.
     CommitTime,
+    /// `${@xid}`, the ID of the row's transaction.
     Xid,
     /// Rows of this shape have no column of this name.
     Missing(String),
-    /// Another one's value, after these.
+    /// The value of another source, after these filters are applied in order.
     Filtered(Box<Self>, Vec<Filter>),
 }
 
 impl ValueSource {
-    /// One part of a template.
+    /// Resolves one part of a template: literal text, or a placeholder with its filters.
     pub(super) fn of_part(part: &TemplatePart, shape: &Shape) -> Self {
         match part {
             TemplatePart::Literal(text) => Self::Constant(Bytes::copy_from_slice(text.as_bytes())),
@@ -50,7 +65,7 @@ impl ValueSource {
         }
     }
 
-    /// `${name}` of a template.
+    /// Resolves the name in `${name}`, which may also be metadata such as `@lsn`.
     pub(super) fn of_placeholder(name: &str, shape: &Shape) -> Self {
         match name {
             "@lsn" => Self::Lsn,
@@ -61,23 +76,25 @@ impl ValueSource {
         }
     }
 
-    /// What `name` means in rows of `shape`: a role first, else a column by its exact name. A name in double
-    /// quotes is never a role.
+    /// Resolves `name` as a role, or else as a column's exact name, or else as `column.member`. A name in double quotes is
+    /// never a role.
     pub(super) fn of(name: &str, shape: &Shape) -> Self {
         let role = Role::ALL.into_iter().find(|role| role.name() == name);
-        let quoted = || shape.column(name.strip_prefix('"')?.strip_suffix('"')?);
+        let quoted_column = || shape.column(name.strip_prefix('"')?.strip_suffix('"')?);
         match role.map(|role| (role, shape.role(role))) {
             Some((_, RoleSource::Column(index))) => Self::at(*index, shape),
             Some((_, RoleSource::Literal(value))) => Self::Constant(value.clone()),
             Some((role, RoleSource::Null)) => Self::Null(role),
-            Some((_, RoleSource::Missing)) | None => match shape.column(name).or_else(quoted) {
-                Some(index) => Self::at(index, shape),
-                None => Self::member(name, shape).unwrap_or_else(|| Self::Missing(name.into())),
-            },
+            Some((_, RoleSource::Missing)) | None => {
+                match shape.column(name).or_else(quoted_column) {
+                    Some(index) => Self::at(index, shape),
+                    None => Self::member(name, shape).unwrap_or_else(|| Self::Missing(name.into())),
+                }
+            }
         }
     }
 
-    /// `column.name`.
+    /// Resolves a `path` of the form `column.member`. Returns `None` unless the column exists and can hold pairs or JSON.
     fn member(path: &str, shape: &Shape) -> Option<Self> {
         let (column, name) = path.split_once('.')?;
         match Self::of(column, shape) {
@@ -93,10 +110,11 @@ impl ValueSource {
     }
 
     fn at(index: usize, shape: &Shape) -> Self {
-        Self::Column { index, type_oid: shape.columns.get(index).map_or(0, |it| it.type_oid) }
+        let type_oid = shape.columns.get(index).map_or(OPAQUE_TYPE, |column| column.type_oid);
+        Self::Column { index, type_oid }
     }
 
-    /// Whether rows of the shape lack it.
+    /// Returns whether this refers to a column that the shape lacks.
     pub(super) fn is_missing(&self) -> bool {
         match self {
             Self::Missing(_) => true,
@@ -105,28 +123,29 @@ impl ValueSource {
         }
     }
 
-    /// The index of the column that it is.
+    /// Returns the column's index, if this is a whole column without filters.
     pub(super) fn column(&self) -> Option<usize> {
         if let Self::Column { index, .. } = self { Some(*index) } else { None }
     }
 
-    /// The index of the column that it is, or is a member of.
+    /// Returns the column's index, if this is a whole column or one of its JSON members.
     pub(super) fn base_column(&self) -> Option<usize> {
         if let Self::JsonMember(index, _) = self { Some(*index) } else { self.column() }
     }
 
-    /// The payload: opaque, so its text stays as it is. Only a bytea is its bytes.
+    /// Disables the conversions that depend on the column's type, because a payload is sent unchanged. Only a `bytea` is
+    /// still decoded.
     pub(super) fn into_payload(self) -> Self {
         match self {
             Self::Column { index, type_oid } if type_oid != types::BYTEA => {
-                Self::Column { index, type_oid: 0 }
+                Self::Column { index, type_oid: OPAQUE_TYPE }
             }
             source => source,
         }
     }
 }
 
-/// A row and its transaction, ready to be read.
+/// An event and its transaction, with the tuple split into values for access by index.
 pub(super) struct Row<'e> {
     pub(super) event: &'e OutboxEvent,
     pub(super) transaction: &'e Transaction,
@@ -138,27 +157,29 @@ impl<'e> Row<'e> {
         Self { event, transaction, values: event.tuple.values().collect() }
     }
 
-    /// The largest value that was not kept: smaller ones may have been dropped with it.
+    /// Returns a `TooLarge` error if the source has discarded any value because of `max_event_size`. The error names the
+    /// largest such value, because smaller ones may have been discarded along with it.
     pub(super) fn omitted(&self) -> Option<Obstacle> {
         let sizes = self.values.iter().enumerate().filter_map(|(index, value)| match value {
             Value::Omitted(size) => Some((*size, index)),
             _ => None,
         });
         let (_, index) = sizes.max()?;
+        // Reading a discarded value produces the error.
         self.column(index).err()
     }
 
-    /// The value as PostgreSQL wrote it, without a copy if there is something to refer to.
+    /// Returns the value of `source` as text, which is borrowed where possible.
     pub(super) fn text<'s>(
         &'s self,
         source: &'s ValueSource,
     ) -> Result<Option<Cow<'s, [u8]>>, Obstacle> {
-        let made = match source {
-            // Trailing blanks of a `char(n)` mean nothing.
+        let formatted = match source {
+            // The trailing spaces of a `char(n)` are only padding.
             ValueSource::Column { index, type_oid: types::BPCHAR } => {
                 return Ok(self.column(*index)?.map(unpadded).map(Cow::Borrowed));
             }
-            // PostgreSQL prints `t` and `f`; everybody else means these.
+            // PostgreSQL prints `t` and `f`, but conditions and consumers expect `true` and `false`.
             ValueSource::Column { index, type_oid: types::BOOL } => match self.column(*index)? {
                 Some(b"t") => "true".to_owned(),
                 Some(_) => "false".to_owned(),
@@ -169,7 +190,8 @@ impl<'e> Row<'e> {
                 None => return Ok(None),
             },
             ValueSource::Member(index, name) => {
-                let found = self.pairs(*index)?.into_iter().find(|(other, _)| other == name);
+                let found =
+                    self.pairs(*index)?.into_iter().find(|(pair_name, _)| pair_name == name);
                 return Ok(found.and_then(|(_, value)| value).map(Cow::Borrowed));
             }
             ValueSource::JsonMember(index, path) => {
@@ -191,11 +213,11 @@ impl<'e> Row<'e> {
             ValueSource::Xid => self.transaction.xid.to_string(),
             ValueSource::Filtered(..) => return self.content(source),
         };
-        Ok(Some(Cow::Owned(made.into_bytes())))
+        Ok(Some(Cow::Owned(formatted.into_bytes())))
     }
 
-    /// The value as it goes to a broker: as [`Row::text`], but a bytea's bytes themselves, and times as
-    /// ISO 8601.
+    /// Returns the value of `source` as it is sent to a broker. Unlike [`Row::text`], it decodes a `bytea`, and writes a
+    /// `timestamptz` in ISO 8601.
     pub(super) fn content<'s>(
         &'s self,
         source: &'s ValueSource,
@@ -210,13 +232,14 @@ impl<'e> Row<'e> {
             }
             ValueSource::Filtered(..) => {
                 let mut text = Vec::new();
-                Ok(self.write(source, &mut text)?.then_some(Cow::Owned(text)))
+                let has_value = self.write(source, &mut text)?;
+                Ok(has_value.then_some(Cow::Owned(text)))
             }
             _ => self.text(source),
         }
     }
 
-    /// Appends [`Row::content`]; false if it is NULL.
+    /// Appends [`Row::message_bytes`] with any filters applied, and returns `true`. For a NULL, it returns `false`.
     pub(super) fn write(&self, source: &ValueSource, into: &mut Vec<u8>) -> Result<bool, Obstacle> {
         let (source, filters) = match source {
             ValueSource::Filtered(source, filters) => (&**source, &**filters),
@@ -233,18 +256,18 @@ impl<'e> Row<'e> {
         Ok(true)
     }
 
-    /// [`Row::content`] as a counted reference into the row, if it stands there as it is.
+    /// Returns [`Row::message_bytes`] as `Bytes`, which share the row's buffer if the value needs no conversion.
     pub(super) fn share(&self, source: &ValueSource) -> Result<Option<Bytes>, Obstacle> {
         if let ValueSource::Constant(value) = source {
             return Ok(Some(value.clone()));
         }
         Ok(self.content(source)?.map(|content| match content {
             Cow::Borrowed(text) => self.event.tuple.share(text),
-            Cow::Owned(made) => Bytes::from(made),
+            Cow::Owned(converted) => Bytes::from(converted),
         }))
     }
 
-    /// The text of the row's id, if it has one.
+    /// Returns the row's ID as text, or `None` if it is NULL or cannot be read.
     pub(super) fn id(&self) -> Option<Bytes> {
         match self.event.shape.role(Role::Id) {
             RoleSource::Column(index) => {
@@ -255,7 +278,7 @@ impl<'e> Row<'e> {
         }
     }
 
-    /// The name of its column, for messages.
+    /// Returns the name of the column, member or role that `source` reads, for error messages.
     pub(super) fn name(&self, source: &ValueSource) -> String {
         match source {
             ValueSource::Column { index, .. } => self.column_name(*index),
@@ -265,29 +288,31 @@ impl<'e> Row<'e> {
             }
             ValueSource::Null(role) => role.name().to_owned(),
             ValueSource::Filtered(source, _) => self.name(source),
-            // Never NULL, or never found.
+            // Constants and metadata are never NULL, and a missing column has its own error, which includes the name.
             _ => String::new(),
         }
     }
 
-    /// The pairs in the column at `index`; NULL has none.
+    /// Decodes the column of pairs at `index`. A NULL gives an empty list.
     pub(super) fn pairs(&self, index: usize) -> Result<Vec<pairs::Pair<'e>>, Obstacle> {
         let Some(bytes) = self.column(index)? else { return Ok(Vec::new()) };
         pairs::parse(bytes).ok_or_else(|| Obstacle::NotHeaders(self.column_name(index)))
     }
 
-    /// A counted reference to part of one of the row's values.
+    /// Returns `part`, which must be a slice of one of the row's values, as `Bytes` that share the row's buffer.
     pub(super) fn share_part(&self, part: &[u8]) -> Bytes {
         self.event.tuple.share(part)
     }
 
-    /// Fails if the source has found the row malformed. `index` is its [`types::DEFECT`] column.
+    /// Fails if the source has found the row malformed. `index` is the column in which the source explains the defect.
     pub(super) fn check_defect(&self, index: usize) -> Result<(), Obstacle> {
-        let defect = self.column(index)?.map(|text| String::from_utf8_lossy(text).into_owned());
-        defect.map_or(Ok(()), |defect| Err(Obstacle::Malformed(defect)))
+        match self.column(index)? {
+            Some(defect) => Err(Obstacle::Malformed(String::from_utf8_lossy(defect).into_owned())),
+            None => Ok(()),
+        }
     }
 
-    /// The text of the column at `index`, exactly as PostgreSQL sent it.
+    /// Returns the column at `index` exactly as the source sent it. Fails if the value was discarded or not sent.
     pub(super) fn column(&self, index: usize) -> Result<Option<&'e [u8]>, Obstacle> {
         match self.values.get(index) {
             Some(Value::Text(text)) => Ok(Some(text)),
@@ -304,38 +329,48 @@ impl<'e> Row<'e> {
         column.map_or_else(|| format!("#{index}"), |column| column.name.clone())
     }
 
-    /// PostgreSQL manual, "bytea Hex Format": `\x`, then two digits a byte. The sessions pin
-    /// `bytea_output`, so there is no other form.
+    /// Decodes `text`, the value of the `bytea` column at `index`, from `\x` followed by two hexadecimal digits per byte. The
+    /// relay's SQL sessions set `bytea_output`, so no other format occurs.
     fn unhex(&self, index: usize, text: &[u8]) -> Result<Vec<u8>, Obstacle> {
-        let bytes = || {
-            let (pairs, rest) = text.strip_prefix(b"\\x")?.as_chunks::<2>();
-            if rest.is_empty() { pairs.iter().copied().map(parse_hex).collect() } else { None }
+        let decode = || {
+            let (digit_pairs, rest) = text.strip_prefix(b"\\x")?.as_chunks::<2>();
+            if rest.is_empty() {
+                digit_pairs.iter().copied().map(parse_hex).collect()
+            } else {
+                None
+            }
         };
-        bytes().ok_or_else(|| Obstacle::NotHex(self.column_name(index)))
+        decode().ok_or_else(|| Obstacle::NotHex(self.column_name(index)))
     }
 }
 
+/// Removes the trailing spaces with which PostgreSQL pads a `char(n)`.
 pub(super) fn unpadded(text: &[u8]) -> &[u8] {
     let end = text.iter().rposition(|byte| *byte != b' ').map_or(0, |last| last + 1);
     text.get(..end).unwrap_or(text)
 }
 
-/// `2026-01-02 01:04:05.678901+00`, as the sessions' settings have PostgreSQL print a `timestamptz`, becomes
-/// `2026-01-02T01:04:05.678901Z`, always with six digits, as Debezium has them; anything else (`infinity`, a year
-/// BC) stays as it is.
+/// Converts a `timestamptz` from `2026-01-02 01:04:05.678901+00`, its format in the relay's SQL sessions, to
+/// `2026-01-02T01:04:05.678901Z`. As in Debezium, the fraction always has six digits. Any other text, such as `infinity` or
+/// a year BC, is returned unchanged.
 fn iso_8601(text: &[u8]) -> Vec<u8> {
-    const NO_FRACTION: &[u8] = b".000000";
-    let time = text.strip_suffix(b"+00").and_then(|time| time.split_at_checked(10));
-    match time {
-        Some((date, [b' ', clock @ ..])) => {
-            let missing = NO_FRACTION.get(clock.len().saturating_sub(8)..).unwrap_or_default();
-            [date, b"T", clock, missing, b"Z"].concat()
+    const DATE_BYTES: usize = 10; // YYYY-MM-DD
+    const TIME_BYTES: usize = 8; // HH:MM:SS
+    const ZERO_FRACTION: &[u8] = b".000000";
+
+    let date_and_time =
+        text.strip_suffix(b"+00").and_then(|text| text.split_at_checked(DATE_BYTES));
+    match date_and_time {
+        Some((date, [b' ', time @ ..])) => {
+            let fraction_bytes = time.len().saturating_sub(TIME_BYTES);
+            let padding = ZERO_FRACTION.get(fraction_bytes..).unwrap_or_default();
+            [date, b"T", time, padding, b"Z"].concat()
         }
         _ => text.to_vec(),
     }
 }
 
-/// `schema.table` as `${@table}` gives it: exact, without quotes. For a logical message it is its prefix.
+/// Returns the value of `${@table}`: `schema.table` without quotes, or the prefix of a logical message, which has no schema.
 pub(super) fn table_name(shape: &Shape) -> String {
     match shape.schema.as_str() {
         "" => shape.table.clone(),
@@ -343,7 +378,7 @@ pub(super) fn table_name(shape: &Shape) -> String {
     }
 }
 
-/// What an event comes from, for messages.
+/// Names the table or logical message prefix that an event comes from, for error messages.
 pub(super) fn subject(shape: &Shape) -> String {
     let kind = if shape.schema.is_empty() { "logical message" } else { "table" };
     format!("{kind} `{}`", table_name(shape))

@@ -1,7 +1,10 @@
-//! Applies a route's `json_schema` and `avro` to an event.
+//! Holds a route's `json_schema` and `avro` settings, and encodes keys and values in Avro.
 //!
-//! A registered schema that is not loaded is skipped. That serves the commands that only need destinations: a relay loads all
-//! schemas before it builds its router.
+//! A `Subjects` has the loaded versions of a schema, which may differ by topic. The *framing* says how a message carries
+//! the ID of its version: in a prefix of the encoded bytes, or in headers.
+//!
+//! A schema that has not been loaded from its registry is skipped. That serves the commands that only need destinations.
+//! A relay loads all schemas before it builds its router.
 
 use std::sync::Arc;
 
@@ -12,25 +15,30 @@ use super::obstacle::Obstacle;
 use crate::config::{AvroConfig, Converter, RouteConfig};
 use crate::schema::{Framing, OptionalMembers, RecordPart, Subjects};
 
+/// The schemas of one route. A field is `None` if the route has no such schema.
 #[derive(Debug)]
 pub(super) struct RouteSchemas {
+    /// The versions of the JSON Schema that validates the payload.
     pub(super) json: Option<Arc<Subjects>>,
     pub(super) key: Option<AvroPart>,
     pub(super) value: Option<AvroPart>,
 }
 
+/// Encodes either the key or the value of a route's messages in Avro.
 #[derive(Debug)]
 pub(super) struct AvroPart {
     config: AvroConfig,
-    /// A converter has turned the column into JSON.
+    /// Whether the input is JSON from a Kafka Connect converter. Otherwise it is plain text.
     is_json: bool,
-    /// What `expand_payload` would have removed.
+    /// Whether JSON members that are null or empty arrays may be dropped if the schema has no field for them. Without Avro,
+    /// the route's `expand_payload` setting would have removed them.
     optional: OptionalMembers,
+    /// The index of the framing's first header in the route's list of header names, if the framing uses headers.
     first_header: u8,
 }
 
 impl RouteSchemas {
-    /// Appends the framing's headers to `header_names`.
+    /// Collects the schemas of `route`. If a framing uses headers, their names are appended to `header_names`.
     pub(super) fn bind(route: &RouteConfig, header_names: &mut Vec<Box<str>>) -> Self {
         let [key, value] = [RecordPart::Key, RecordPart::Value].map(|part| {
             let config = route.avro(part)?.clone();
@@ -38,13 +46,16 @@ impl RouteSchemas {
             if config.framing == Framing::ApicurioHeaders {
                 header_names.extend(part.header_names(config.id_type).map(Box::from));
             }
-            let expansion =
-                route.message.converters.expand_payload.filter(|_| part == RecordPart::Value);
+
+            let optional_members = match route.message.converters.expand_payload {
+                Some(expansion) if part == RecordPart::Value => OptionalMembers {
+                    nulls: !expansion.keeps_nulls,
+                    empty_arrays: !expansion.keeps_empty_arrays,
+                },
+                _ => OptionalMembers::default(),
+            };
             Some(AvroPart {
-                optional: expansion.map_or_else(OptionalMembers::default, |it| OptionalMembers {
-                    nulls: !it.keeps_nulls,
-                    empty_arrays: !it.keeps_empty_arrays,
-                }),
+                optional: optional_members,
                 config,
                 is_json: route.message.converters.of(part).is_some_and(Converter::is_json),
                 first_header,
@@ -55,47 +66,66 @@ impl RouteSchemas {
 }
 
 impl AvroPart {
-    /// Encodes `bytes` in place. Null stays null, and needs no schema.
+    /// Replaces `bytes` with their Avro encoding. A null stays null, and needs no schema. If the framing uses headers, they are
+    /// added to `headers`, unless the caller passes `None`.
     pub(super) fn encode(
         &self,
         bytes: &mut Option<Bytes>,
         destination: &Destination,
         headers: Option<&mut Headers>,
     ) -> Result<(), Obstacle> {
-        bytes.take_if(|it| self.is_json && **it == *b"null");
-        let Some((bytes, subjects)) = bytes.as_mut().zip(self.config.subjects.as_ref()) else {
-            return Ok(());
-        };
+        // A converter writes a null as the JSON text `null`.
+        if self.is_json && bytes.as_ref().is_some_and(|json| **json == *b"null") {
+            *bytes = None;
+        }
+        let Some(bytes) = bytes.as_mut() else { return Ok(()) };
+        let Some(subjects) = &self.config.subjects else { return Ok(()) };
+
+        // Try the topic's schema versions until one can encode the input.
         let selected = subjects.select(topic(destination), |version| {
-            let encoded = version.avro().map(|schema| match self.is_json {
-                true => schema.encode_json(&version.prefix, bytes, self.optional),
-                false => schema.encode_text(&version.prefix, bytes),
+            let encoded = version.avro().map(|schema| {
+                if self.is_json {
+                    schema.encode_json(&version.prefix, bytes, self.optional)
+                } else {
+                    schema.encode_text(&version.prefix, bytes)
+                }
             });
             Ok((encoded.transpose()?, version.headers.clone()))
         });
-        let (encoded, id_headers) = selected
-            .map_err(|it| Obstacle::Schema(self.config.part.name(), "Avro schema", it.into()))?;
+        let (encoded, id_headers) = selected.map_err(|rejection| {
+            Obstacle::Schema(self.config.part.name(), "Avro schema", rejection.into())
+        })?;
+
         *bytes = encoded.unwrap_or_default().into();
-        if let Some((headers, values)) = headers.zip(id_headers) {
-            headers.values.extend((self.first_header..=u8::MAX).zip(values.map(Some)));
+        if let Some(headers) = headers
+            && let Some(values) = id_headers
+        {
+            let name_indexes = self.first_header..=u8::MAX;
+            headers.values.extend(name_indexes.zip(values.map(Some)));
         }
         Ok(())
     }
 }
 
 impl RoutedEvent {
-    /// The key or value as JSON, if its route among `routes` encodes it in Avro.
+    /// Decodes the message's key or value from Avro into JSON, for display. `routes` are all configured routes. Returns `None`
+    /// if the event's route does not encode that part in Avro, or if the part is null or cannot be decoded.
     pub fn decoded(&self, routes: &[RouteConfig], part: RecordPart) -> Option<String> {
         let config = routes.get(usize::from(self.route.0))?.avro(part)?;
         let bytes = if part == RecordPart::Key { &self.key } else { &self.value };
-        let [id_header, _] = part.header_names(config.id_type);
-        let id_header = self.headers.iter().filter(|(name, _)| *name == id_header).last();
-        let (id, data) =
-            config.framing.split(bytes.as_ref()?, id_header.and_then(|it| Some(&**it.1?)))?;
-        config.decode(topic(&self.destination), id, data)
+
+        let [id_header_name, _encoding_header_name] = part.header_names(config.id_type);
+        let id_header = self.headers.iter().filter(|(name, _)| *name == id_header_name).last();
+        let id_header_value: Option<&[u8]> = match id_header {
+            Some((_, Some(value))) => Some(value),
+            _ => None,
+        };
+        let (schema_id, data) = config.framing.split(bytes.as_ref()?, id_header_value)?;
+        config.decode(topic(&self.destination), schema_id, data)
     }
 }
 
+/// Returns the topic by which a schema is looked up. A RabbitMQ exchange has none, and gives an empty string.
 fn topic(destination: &Destination) -> &str {
     if let Destination::Topic(topic) = destination { topic } else { "" }
 }

@@ -1,4 +1,7 @@
-//! Where a route leads: a topic with a message key, or an exchange with a routing key.
+//! Computes an event's destination and message key from its route's *target*, which has the templates for a topic and a
+//! key, or for a RabbitMQ exchange and a routing key. A NATS subject or an HTTP path also counts as a topic here.
+//!
+//! A name that depends on the row is validated and then cached, so that the events of a destination share one allocation.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -16,11 +19,10 @@ use crate::config::{
 use crate::outbox::Shape;
 use crate::schema::RecordPart;
 
-/// Names of one alphabet that are kept. When there are more, all are forgotten: a route that makes
-/// names without end gains nothing from remembering them.
+/// The name cache is cleared when it reaches this size. A route that keeps producing new names gains nothing from a cache.
 const MAX_CACHED: usize = 4096;
 
-/// A route's target for rows of one shape.
+/// A route's target, with its columns resolved for one shape. A topic without a `key` gets messages with a null key.
 #[derive(Debug)]
 pub(super) enum Target {
     Topic { topic: Name, key: Option<Encoder> },
@@ -28,7 +30,7 @@ pub(super) enum Target {
 }
 
 impl Target {
-    /// `None` for a route that drops its events.
+    /// Resolves the columns that `config` refers to in `shape`. Returns `None` for a route that drops its events.
     pub(super) fn bind(
         config: &TargetConfig,
         converters: &ConvertersConfig,
@@ -38,8 +40,9 @@ impl Target {
             TargetConfig::Topic { topic, key, rules } => Some(Self::Topic {
                 topic: Name::bind(NameOf::Topic(rules), topic, shape),
                 key: key.as_ref().map(|key| {
+                    let bytes_bypass_converter = converters.raw_bytes.contains(&RecordPart::Key);
                     Encoder::bind(key, converters.key, converters, shape)
-                        .with_raw_bytes(converters.raw_bytes.contains(&RecordPart::Key))
+                        .with_raw_bytes(bytes_bypass_converter)
                 }),
             }),
             TargetConfig::Exchange { exchange, routing_key } => Some(Self::Exchange {
@@ -50,21 +53,22 @@ impl Target {
         }
     }
 
+    /// Returns the destination of `row`. Fails if a name is invalid, or needs a value that is NULL or unreadable.
     pub(super) fn destination(
         &self,
         row: &Row<'_>,
-        names: &mut Names,
+        name_cache: &mut Names,
     ) -> Result<Destination, Obstacle> {
         match self {
-            Self::Topic { topic, .. } => Ok(Destination::Topic(names.of(topic, row)?)),
+            Self::Topic { topic, .. } => Ok(Destination::Topic(name_cache.of(topic, row)?)),
             Self::Exchange { exchange, routing_key } => Ok(Destination::Exchange {
-                exchange: names.of(exchange, row)?,
-                routing_key: names.of(routing_key, row)?,
+                exchange: name_cache.of(exchange, row)?,
+                routing_key: name_cache.of(routing_key, row)?,
             }),
         }
     }
 
-    /// The message key; an exchange's messages have none.
+    /// Returns the message key of `row`, or `None` for a null key. A message for an exchange never has a key.
     pub(super) fn key(&self, row: &Row<'_>) -> Result<Option<Bytes>, Obstacle> {
         match self {
             Self::Topic { key: Some(key), .. } => key.encode(row),
@@ -73,6 +77,7 @@ impl Target {
     }
 }
 
+/// What a name is used for, which determines the rules that it must follow.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum NameOf {
     Topic(&'static NameRules),
@@ -81,6 +86,7 @@ pub(super) enum NameOf {
 }
 
 impl NameOf {
+    /// Returns the noun for this kind of name in error messages.
     fn word(self) -> &'static str {
         match self {
             Self::Topic(rules) => rules.word,
@@ -89,10 +95,14 @@ impl NameOf {
         }
     }
 
-    /// `text` as a name that a broker takes.
+    /// Applies the regular expression replacement `rename` to `text`, if there is one. Returns the result if it is a valid name
+    /// of this kind.
     fn check(self, text: &[u8], rename: Option<&Rename>) -> Result<Arc<str>, Obstacle> {
         let name = std::str::from_utf8(text);
-        let name = name.map(|name| rename.map_or(Cow::Borrowed(name), |it| it.apply(name)));
+        let name = name.map(|name| match rename {
+            Some(rename) => rename.apply(name),
+            None => Cow::Borrowed(name),
+        });
         match (self, name) {
             (Self::Topic(rules), Ok(name)) if (rules.is_valid)(&name) => Ok(name.into()),
             (Self::Topic(rules), name) => {
@@ -108,20 +118,21 @@ impl NameOf {
     }
 }
 
+/// Provides the name of a topic or an exchange, or a routing key.
 #[derive(Debug)]
 pub(super) enum Name {
-    /// The same for every event, and checked by the configuration.
+    /// The name has no placeholders, and was validated with the configuration.
     Fixed(Arc<str>),
-    /// From the row.
+    /// The name is rendered from each row, and then optionally rewritten by the regular expression in `rename`.
     Made { of: NameOf, template: Template, rename: Option<Arc<Rename>> },
 }
 
 impl Name {
-    fn bind(of: NameOf, text: &TemplateText, shape: &Shape) -> Self {
+    fn bind(kind: NameOf, text: &TemplateText, shape: &Shape) -> Self {
         match text.literal() {
             Some(name) => Self::Fixed(name.into()),
             None => Self::Made {
-                of,
+                of: kind,
                 template: Template::bind(text, shape),
                 rename: text.rename.clone(),
             },
@@ -129,43 +140,53 @@ impl Name {
     }
 }
 
-/// The names made so far, each allocated once. Only legal ones get in.
+/// Caches the valid names that were rendered so far, so that each is validated and allocated only once.
 #[derive(Debug, Default)]
 pub(super) struct Names {
-    /// By what they were made from: how, and then the text of the template.
+    /// The final names. A key is an ID of the rules that were applied, followed by the rendered template.
     known: foldhash::HashMap<Box<[u8]>, Arc<str>>,
+    /// The reused buffer in which the key of each lookup is built.
     from: Vec<u8>,
 }
 
 impl Names {
-    /// The name that `row` gives.
+    /// Renders `name` for `row`, and returns the valid name from the cache, to which it is added if it is new.
     fn of(&mut self, name: &Name, row: &Row<'_>) -> Result<Arc<str>, Obstacle> {
-        let (of, template, rename) = match name {
+        let (kind, template, rename) = match name {
             Name::Fixed(name) => return Ok(Arc::clone(name)),
-            Name::Made { of, template, rename } => (*of, template, rename.as_ref()),
+            Name::Made { of: kind, template, rename } => (*kind, template, rename.as_ref()),
         };
-        // What is a name for one broker need not be one for another. The configuration stays where it is.
-        let rules = if let NameOf::Topic(rules) = of { Some(rules) } else { None };
-        let how = rename.map_or(rules.map_or(0, |it| std::ptr::from_ref(it).addr()), |it| {
-            Arc::as_ptr(it).addr()
-        });
-        let how = how.to_ne_bytes();
+
+        // The same text can give different names under different replacements, and may be valid for only some brokers. The
+        // key therefore starts with the address of the replacement or the rules, which never move. AMQP's rules have the ID 0.
+        let rules = if let NameOf::Topic(rules) = kind { Some(rules) } else { None };
+        let rules_id = match (rename, rules) {
+            (Some(rename), _) => Arc::as_ptr(rename).addr(),
+            (None, Some(rules)) => std::ptr::from_ref(rules).addr(),
+            (None, None) => 0,
+        };
+        let key_prefix = rules_id.to_ne_bytes();
         self.from.clear();
-        self.from.extend_from_slice(&how);
-        match rules.and_then(|it| Some((it, it.escape?))) {
-            Some((rules, escape)) => template.render_escaped(row, rules, escape, &mut self.from)?,
-            None => template.render(row, of.word(), &mut self.from)?,
+        self.from.extend_from_slice(&key_prefix);
+        if let Some(rules) = rules
+            && let Some(escape) = rules.escape
+        {
+            template.render_escaped(row, rules, escape, &mut self.from)?;
+        } else {
+            template.render(row, kind.word(), &mut self.from)?;
         }
+
         if let Some(name) = self.known.get(&*self.from) {
             return Ok(Arc::clone(name));
         }
-        let text = self.from.get(how.len()..).unwrap_or_default();
-        let name = match of.check(text, rename.map(|rename| &**rename)) {
+
+        let text = self.from.get(key_prefix.len()..).unwrap_or_default();
+        let name = match kind.check(text, rename.map(|rename| &**rename)) {
             Ok(name) => name,
-            Err(obstacle) => {
-                // What is too long must not keep its memory.
+            Err(error) => {
+                // Free the buffer, because an invalid name may have made it very large.
                 self.from = Vec::new();
-                return Err(obstacle);
+                return Err(error);
             }
         };
         if self.known.len() >= MAX_CACHED {

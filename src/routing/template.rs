@@ -1,4 +1,5 @@
-//! A template of the configuration, bound to rows of one shape.
+//! Renders a route's templates, such as `orders.${tenant}`, into destination names, keys and header values. A template is a
+//! sequence of *parts*, each of which is literal text or a placeholder.
 
 use bytes::Bytes;
 
@@ -7,15 +8,17 @@ use super::row::{Row, ValueSource};
 use crate::config::{Escape, Filter, NameRules, TemplatePart, TemplateText};
 use crate::outbox::Shape;
 
-/// A template for rows of one shape: where each part comes from.
+/// A template with its placeholders resolved for one shape.
 #[derive(Debug)]
 pub(super) struct Template {
+    /// Where the text of each part comes from.
     sources: Vec<ValueSource>,
-    /// One for each source.
+    /// For each of `sources`, whether it is literal text, which is never escaped.
     is_literal: Vec<bool>,
 }
 
 impl Template {
+    /// Resolves the placeholders of `text` to the columns of `shape`.
     pub(super) fn bind(text: &TemplateText, shape: &Shape) -> Self {
         Self {
             sources: text.parts.iter().map(|part| ValueSource::of_part(part, shape)).collect(),
@@ -27,36 +30,41 @@ impl Template {
         }
     }
 
-    /// The text for `row`, without a copy if it is one value of the row. As in SQL, a NULL in it makes
-    /// it NULL.
+    /// Returns the text for `row`. As in an SQL concatenation, the result is NULL (`None`) if any part is NULL. A template
+    /// with a single placeholder shares the row's buffer where possible.
     pub(super) fn share(&self, row: &Row<'_>) -> Result<Option<Bytes>, Obstacle> {
         if let [source] = &*self.sources {
             return row.share(source);
         }
         let mut text = Vec::new();
+        // The error for a NULL is discarded, so it need not say what needed the value.
         match self.render(row, "", &mut text) {
             Ok(()) => Ok(Some(Bytes::from(text))),
             Err(Obstacle::Null { .. }) => Ok(None),
-            Err(obstacle) => Err(obstacle),
+            Err(error) => Err(error),
         }
     }
 
-    /// Appends the text for `row`; [`Obstacle::Null`], with what `wants` it, if a part is NULL.
+    /// Appends the text for `row`, and fails if a part is NULL. `needed_by` says in that error what the text is for, such as
+    /// `topic`.
     pub(super) fn render(
         &self,
         row: &Row<'_>,
-        wants: &'static str,
+        needed_by: &'static str,
         into: &mut Vec<u8>,
     ) -> Result<(), Obstacle> {
         for source in &self.sources {
             if !row.write(source, into)? {
-                return Err(Obstacle::Null { column: row.name(source), wants });
+                return Err(Obstacle::Null { column: row.name(source), wants: needed_by });
             }
         }
         Ok(())
     }
 
-    /// The same, with `escape` applied to every placeholder's value.
+    /// Appends a destination name like [`Template::render`], but passes each placeholder's value through `escape`.
+    ///
+    /// `escape` takes the preceding text and the value, and returns `None` if the value is not allowed there. `rules` are the
+    /// sink's rules for names, which the errors describe.
     pub(super) fn render_escaped(
         &self,
         row: &Row<'_>,
@@ -68,7 +76,8 @@ impl Template {
         for (source, is_literal) in self.sources.iter().zip(&self.is_literal) {
             let start = name.len();
             if !row.write(source, &mut name)? {
-                return Err(Obstacle::Null { column: row.name(source), wants: rules.word });
+                let destination_kind = rules.word;
+                return Err(Obstacle::Null { column: row.name(source), wants: destination_kind });
             }
             if !is_literal {
                 let (before, value) = name.split_at(start);
@@ -82,18 +91,18 @@ impl Template {
         Ok(())
     }
 
-    /// Its only part, if it has exactly one.
+    /// Returns the source of the template's part, if it has exactly one part.
     pub(super) fn only(&self) -> Option<&ValueSource> {
         if let [source] = &*self.sources { Some(source) } else { None }
     }
 
-    /// The last filter of its only part.
+    /// Returns the last filter, if the template is a single placeholder with filters.
     pub(super) fn last_filter(&self) -> Option<Filter> {
         let Some(ValueSource::Filtered(_, filters)) = self.only() else { return None };
         filters.last().copied()
     }
 
-    /// Whether rows of the shape lack a column that it names.
+    /// Returns whether the template refers to a column that the shape does not have.
     pub(super) fn lacks_a_column(&self) -> bool {
         self.sources.iter().any(ValueSource::is_missing)
     }

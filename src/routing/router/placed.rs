@@ -1,4 +1,5 @@
-//! Where an event goes, by what decides that alone: for looking at many rows without their payloads.
+//! Determines where an event is sent, without building its message value. Commands such as `verify` and `resend` use this
+//! to examine many rows without having to read their payloads.
 
 use std::sync::Arc;
 
@@ -11,53 +12,63 @@ use crate::routing::obstacle::Obstacle;
 use crate::routing::row::{Row, ValueSource};
 use crate::routing::{Destination, KeyPart, RouteIndex, SinkIndex};
 
+/// The result of [`Router::locate`].
 #[derive(Debug)]
 pub enum Placed {
     At(EventPlace),
-    /// Its route drops it, or nobody wants it.
+    /// The event is dropped by its route, or under `on_unmatched: drop`.
     Dropped,
-    /// No destination can be made of it.
+    /// No route matches the event, or its destination, ID, key or partition cannot be determined.
     Nowhere,
 }
 
-/// The parts of a [`RoutedEvent`](crate::routing::RoutedEvent) that say where it is found.
+/// The parts of a [`RoutedEvent`](crate::routing::RoutedEvent) that are needed to find its message in the broker.
 #[derive(Debug)]
 pub struct EventPlace {
+    /// The row's ID as text.
     pub id: Bytes,
-    /// The id as a header has it.
+    /// The ID as it is encoded in the message's ID header, where a converter may have changed it.
     pub header_id: Bytes,
     pub route: RouteIndex,
     pub sink: SinkIndex,
     pub destination: Destination,
+    /// The encoded message key, or `None` for a null key.
     pub key: Option<Bytes>,
+    /// The partition from the route's `partition` column, if any.
     pub partition: Option<u32>,
+    /// The hash of the ordering key, if the event has one.
     pub ordering_key: Option<u64>,
 }
 
 impl Router {
-    /// Of `event`, only the [`Router::placing_columns`] need to be there.
+    /// Determines where the message of `event` belongs. The event needs values only for [`Router::location_columns`].
     pub fn place(&mut self, event: &OutboxEvent, transaction: &Transaction) -> Placed {
         self.placed(&Row::new(event, transaction)).unwrap_or(Placed::Nowhere)
     }
 
-    /// Like [`Router::place`], without encoding anything.
+    /// Returns only the event's sink and destination, which needs no encoding. Returns `None` if the event is dropped, or if
+    /// they cannot be determined.
     pub fn destination(&mut self, event: &OutboxEvent) -> Option<(SinkIndex, Destination)> {
         let transaction = Transaction::default();
         let row = Row::new(event, &transaction);
-        let route =
-            self.plans.of(&event.shape, &self.routes, &self.source).routes.first(&row).ok()??;
-        Some((route.sink, route.target.as_ref()?.destination(&row, &mut self.names).ok()?))
+        let plan = self.plans.of(&event.shape, &self.routes, &self.source);
+        let Ok(Some(route)) = plan.routes.first(&row) else { return None };
+        let target = route.target.as_ref()?;
+        let destination = target.destination(&row, &mut self.names).ok()?;
+        Some((route.sink, destination))
     }
 
-    /// The columns and JSON members that [`Router::destination`] needs of rows of this shape.
+    /// Returns the columns and JSON members that [`Router::destination`] reads from rows of this shape. Each is a column
+    /// index with a JSON path, which is empty for a whole column.
     pub fn deciding_parts(&self, shape: &Shape) -> Vec<KeyPart> {
-        let names = self.routes_of(shape).flat_map(RouteConfig::names);
-        let deciding = names.filter(|(.., decides)| *decides);
-        let part = |name: &str| match ValueSource::of(name, shape) {
+        let references = self.routes_of(shape).flat_map(RouteConfig::names);
+        let relevant =
+            references.filter(|(_name, _location, affects_destination)| *affects_destination);
+        let resolve = |name: &str| match ValueSource::of(name, shape) {
             ValueSource::JsonMember(column, path) => Some(KeyPart { column, path }),
             source => source.column().map(|column| KeyPart { column, path: Vec::new() }),
         };
-        deciding.filter_map(|(name, ..)| part(name)).collect()
+        relevant.filter_map(|(name, ..)| resolve(name)).collect()
     }
 
     fn placed(&mut self, row: &Row<'_>) -> Result<Placed, Obstacle> {
@@ -68,9 +79,14 @@ impl Router {
             None => return Ok(Placed::Nowhere),
         };
         let Some(target) = &route.target else { return Ok(Placed::Dropped) };
+
         let destination = target.destination(row, &mut self.names)?;
         let mut key = target.key(row)?;
-        route.schemas.key.iter().try_for_each(|it| it.encode(&mut key, &destination, None))?;
+        if let Some(avro) = &route.schemas.key {
+            // Only the key's bytes are needed, so there are no headers to add the schema ID to.
+            avro.encode(&mut key, &destination, None)?;
+        }
+
         Ok(Placed::At(EventPlace {
             id: row.id().ok_or(Obstacle::NoId)?,
             header_id: route.header_id.encode(row)?.ok_or(Obstacle::NoId)?,
@@ -83,11 +99,12 @@ impl Router {
         }))
     }
 
-    /// The columns that [`Router::place`] needs of rows of this shape.
+    /// Returns the columns that [`Router::locate`] reads from rows of this shape: those of the ID and the ordering key, and
+    /// those that the routes use to choose the destination, key and partition.
     pub fn placing_columns(&self, shape: &Arc<Shape>) -> Vec<String> {
         let roles = [Role::Id, Role::AggregateType, Role::AggregateId].map(Role::name);
         let order_by = self.table(shape).into_iter().flat_map(|table| &table.order_by);
-        let routes = self.routes_of(shape).flat_map(RouteConfig::placing_names);
-        columns(shape, roles.into_iter().chain(order_by.map(String::as_str)).chain(routes))
+        let used_by_routes = self.routes_of(shape).flat_map(RouteConfig::placing_names);
+        columns(shape, roles.into_iter().chain(order_by.map(String::as_str)).chain(used_by_routes))
     }
 }

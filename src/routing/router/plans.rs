@@ -1,7 +1,8 @@
-//! The routes bound to each shape of row.
+//! Caches the router's *plan* for each shape. A plan has the routes and the ordering key *bound* to the shape, which means
+//! that their column names are resolved to indexes.
 //!
-//! Binding is expensive with many routes, so tables with the same layout share the result. A shape keeps its plan for as
-//! long as anything else refers to it.
+//! Binding is expensive with many routes, so tables with the same [`Layout`] share their bound routes. The cache is kept
+//! small by evicting the plans of shapes that nothing else refers to any more.
 
 use std::sync::Arc;
 
@@ -15,15 +16,16 @@ use crate::routing::route::Route;
 use crate::routing::routes::Routes;
 use crate::routing::row::table_name;
 
-/// Unused plans that are tolerated in addition to one for each plan in use.
+/// The cache may grow to twice the number of plans in use, plus this many, before the next eviction.
 const SLACK: usize = 64;
 
 #[derive(Debug, Default)]
 pub(super) struct Plans {
-    /// By the address of their shape.
+    /// The plans, by the memory address of their shape.
     tables: HashMap<usize, TablePlan>,
-    /// Indexes into `routes`.
+    /// For each layout, the index of its entry in `routes`.
     layouts: HashMap<Layout, usize>,
+    /// The bound routes of each layout.
     routes: Vec<Routes>,
     /// The number of `tables` at which unused ones are evicted.
     limit: usize,
@@ -33,23 +35,26 @@ pub(super) struct Plans {
 pub(super) struct Plan<'a> {
     pub(super) routes: &'a mut Routes,
     pub(super) ordering: &'a Ordering,
-    /// The [`types::DEFECT`] column.
+    /// The index of the column in which the source reports a malformed row, if the shape has one.
     pub(super) defect: Option<usize>,
 }
 
+/// The cache entry from which a [`Plan`] is borrowed.
 #[derive(Debug)]
 struct TablePlan {
-    /// Held, so that no other shape can have its address.
+    /// Keeps the shape alive, so that no other shape can reuse its address while that is a key of the cache.
     shape: Arc<Shape>,
+    /// An index into `PlanCache::routes`.
     routes: usize,
     ordering: Ordering,
     defect: Option<usize>,
 }
 
-/// Everything that bound routes depend on.
+/// Everything that bound routes depend on. The table's name is not part of it.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Layout {
     columns: Vec<Column>,
+    /// The columns' catalog details, such as defaults. It is empty if no route needs them, so that more tables are equal.
     declarations: Vec<Declaration>,
     roles: [RoleSource; 5],
     /// The routes that accept the table.
@@ -57,6 +62,7 @@ struct Layout {
 }
 
 impl Plans {
+    /// Returns the plan for `shape`, and creates it if it is not cached.
     pub(super) fn of(
         &mut self,
         shape: &Arc<Shape>,
@@ -66,30 +72,35 @@ impl Plans {
         if self.tables.len() >= self.limit {
             self.evict();
         }
+
         let table = self.tables.entry(Arc::as_ptr(shape).addr()).or_insert_with(|| {
-            let (layout, accepting) = Layout::of(shape, routes);
-            let routes = *self.layouts.entry(layout).or_insert_with(|| {
+            let (layout, table_routes) = Layout::of(shape, routes);
+            let routes_index = *self.layouts.entry(layout).or_insert_with(|| {
                 let bound =
-                    accepting.iter().map(|(index, route)| Route::bind(*index, route, shape));
+                    table_routes.iter().map(|(index, route)| Route::bind(*index, route, shape));
                 self.routes.push(Routes::new(bound.collect()));
                 self.routes.len() - 1
             });
-            let config = source.kind(&shape.schema, &shape.table);
+            let table_config = source.kind(&shape.schema, &shape.table);
+            let order_by = table_config.map_or(&[][..], |table| &table.order_by);
             TablePlan {
                 shape: Arc::clone(shape),
-                routes,
-                ordering: Ordering::new(shape, config.map_or(&[][..], |it| &it.order_by)),
+                routes: routes_index,
+                ordering: Ordering::new(shape, order_by),
                 defect: shape.column_of_type(types::DEFECT),
             }
         });
+
         #[expect(clippy::indexing_slicing, reason = "`routes` shrinks only when `tables` is empty")]
         let routes = &mut self.routes[table.routes];
         Plan { routes, ordering: &table.ordering, defect: table.defect }
     }
 
+    /// Removes the plans of the shapes that only this cache still refers to, and sets the next threshold.
     fn evict(&mut self) {
         self.tables.retain(|_, plan| Arc::strong_count(&plan.shape) > 1);
         self.limit = 2 * self.tables.len() + SLACK;
+        // Plans refer to bound routes by index, so those cannot be removed singly. If there are too many, start over.
         if self.routes.len() > self.limit {
             *self = Self { limit: self.limit, ..Self::default() };
         }
@@ -97,22 +108,24 @@ impl Plans {
 }
 
 impl Layout {
+    /// Returns the layout of `shape`, and those of `routes` that accept its table, each with its index.
     fn of<'r>(
         shape: &Shape,
         routes: &'r [RouteConfig],
     ) -> (Self, Vec<(RouteIndex, &'r RouteConfig)>) {
         let name = table_name(shape);
         let routes = (0..u16::MAX).map(RouteIndex).zip(routes);
-        let accepting: Vec<_> = routes.filter(|(_, route)| route.takes_table(&name)).collect();
-        // Only converters use declarations.
-        let is_declared = accepting.iter().any(|(_, route)| route.message.converters.is_used());
+        let table_routes: Vec<_> = routes.filter(|(_, route)| route.takes_table(&name)).collect();
+        // Only Kafka Connect's converters use declarations.
+        let needs_declarations =
+            table_routes.iter().any(|(_, route)| route.message.converters.is_used());
         let layout = Self {
             columns: shape.columns.clone(),
-            declarations: if is_declared { shape.declarations.clone() } else { Vec::new() },
+            declarations: if needs_declarations { shape.declarations.clone() } else { Vec::new() },
             roles: shape.roles.clone(),
-            routes: accepting.iter().map(|(index, _)| *index).collect(),
+            routes: table_routes.iter().map(|(index, _)| *index).collect(),
         };
-        (layout, accepting)
+        (layout, table_routes)
     }
 }
 
@@ -121,10 +134,12 @@ mod tests {
     use super::*;
     use crate::config::{Config, TableConfig};
 
-    fn shape(table: usize, extra: &str) -> Arc<Shape> {
-        let config = TableConfig { table: format!("outbox_{table}"), ..TableConfig::default() };
+    /// Returns the shape of the table `outbox_{table_number}`, with the columns `id`, `payload` and `extra_column`.
+    fn shape(table_number: usize, extra_column: &str) -> Arc<Shape> {
+        let config =
+            TableConfig { table: format!("outbox_{table_number}"), ..TableConfig::default() };
         let column = |name: &str| Column { name: name.to_owned(), type_oid: types::TEXT };
-        Arc::new(Shape::of(&config, vec![column("id"), column("payload"), column(extra)]))
+        Arc::new(Shape::of(&config, vec![column("id"), column("payload"), column(extra_column)]))
     }
 
     fn plan_all(plans: &mut Plans, shapes: impl IntoIterator<Item = Arc<Shape>>) {
@@ -145,6 +160,7 @@ mod tests {
     #[test]
     fn plans_of_unused_shapes_are_evicted() {
         let mut plans = Plans::default();
+        // Each shape has a different layout, and is dropped after use. The bound is generous, but far below 1,000.
         plan_all(&mut plans, (0..1000).map(|number| shape(0, &format!("extra_{number}"))));
         assert!(plans.tables.len() <= 3 * SLACK && plans.routes.len() <= 3 * SLACK);
     }

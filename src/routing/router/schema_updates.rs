@@ -1,4 +1,5 @@
-//! What the refreshes of all routes' schemas have changed.
+//! Collects the results of the background refreshes from schema registries, for all routes. The core uses them to retry
+//! the events that wait for a refresh, or that an older schema version has rejected.
 
 use super::Router;
 use crate::config::TargetConfig;
@@ -7,9 +8,10 @@ use crate::schema::Subjects;
 
 #[derive(Debug, Default)]
 pub struct SchemaUpdates {
-    /// A refresh was answered or has timed out.
+    /// Whether a refresh was answered or has timed out, so that the events that wait for one can be routed again.
     pub ends_wait: bool,
-    /// The sinks and destinations that have a new version. `None` stands for all destinations.
+    /// The sink index and destination name for each schema that has a new version. `None` stands for all of the sink's
+    /// destinations.
     extended: Vec<(usize, Option<String>)>,
 }
 
@@ -18,29 +20,36 @@ impl SchemaUpdates {
         !self.extended.is_empty()
     }
 
-    /// An empty `destination` is unknown.
+    /// Returns whether a new schema version may apply to `destination` of `sink`. An empty `destination` means that it is
+    /// unknown, and matches any new version for that sink.
     pub fn extends(&self, sink: SinkIndex, destination: &str) -> bool {
-        self.extended.iter().any(|(index, name)| {
-            *index == usize::from(sink.0)
-                && (destination.is_empty() || name.as_ref().is_none_or(|it| it == destination))
+        self.extended.iter().any(|(updated_sink, updated_destination)| {
+            let matches_destination = destination.is_empty()
+                || updated_destination.as_ref().is_none_or(|name| name == destination);
+            *updated_sink == usize::from(sink.0) && matches_destination
         })
     }
 }
 
 impl Router {
-    /// Since the last call. Only one router of a configuration may take them.
+    /// Returns and clears the updates since the last call. All routers of a configuration share its schemas, so only one of
+    /// them may call this.
     pub fn take_schema_updates(&self) -> SchemaUpdates {
         let mut updates = SchemaUpdates::default();
         for route in &self.routes {
-            let only_topic = || match &route.target {
+            // The route's topic, if its template has no placeholders.
+            let fixed_topic = || match &route.target {
                 TargetConfig::Topic { topic, .. } => topic.literal(),
                 _ => None,
             };
             for changes in route.subjects().map(Subjects::take_changes) {
-                updates.ends_wait |= changes.ends_wait;
-                updates.extended.extend(
-                    changes.extended.into_iter().map(|it| (route.sink, it.or_else(only_topic))),
-                );
+                if changes.ends_wait {
+                    updates.ends_wait = true;
+                }
+                // Each entry is a topic whose schema has a new version, or `None` if the schema serves the whole route.
+                for topic in changes.extended {
+                    updates.extended.push((route.sink, topic.or_else(fixed_topic)));
+                }
             }
         }
         updates
