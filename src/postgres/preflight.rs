@@ -1,4 +1,6 @@
-//! What `run` checks of PostgreSQL before it reads. `check` reports the same findings, and more.
+//! Checks PostgreSQL before a relay starts: the server, the tables, the publication, the slot and the stored state.
+//!
+//! `run` does not start while a finding is an error. `check` reports the same findings, and adds further checks.
 
 pub mod danger;
 pub mod recovery;
@@ -29,7 +31,7 @@ use crate::primitives::failure::Failure;
 use crate::report::finding::{Finding, Level};
 use crate::routing::Router;
 
-/// What every question to PostgreSQL may use.
+/// The configuration, connection settings and SQL session that every check uses.
 #[derive(Clone, Copy)]
 pub struct Context<'a> {
     pub config: &'a Config<PostgresConfig>,
@@ -37,29 +39,31 @@ pub struct Context<'a> {
     pub session: &'a SqlSession,
 }
 
-/// What `run` knows of PostgreSQL before it starts.
+/// The findings of the checks, and the facts that they collected for the start of the relay.
 #[derive(Debug, Default)]
 pub struct Preflight {
-    /// One line each, in the order in which they were asked.
+    /// The findings, in the order of the checks.
     pub findings: Vec<Finding>,
-    /// Columns that each table must publish; tables are missing where an error keeps that from being known.
+    /// The columns that the publication must include for each table. It is incomplete after an error.
     pub needed: HashMap<TableName, Vec<String>>,
-    /// What the publication gives; `None` where that could not be asked.
+    /// How well the publication covers the tables. `None` if that was not checked.
     pub coverage: Option<Coverage>,
-    /// Those of the findings that say what is left out of a table on purpose.
+    /// The findings that describe a deliberate row filter or column list. They are also in `findings`.
     pub restricted: Vec<Finding>,
-    /// The slot, where it is configured and exists.
+    /// The slot, if one is configured and exists.
     pub slot: Option<SlotInfo>,
+    /// The relay's stored state with the descriptions of its tables. `None` if there is no readable state.
     pub view: Option<View>,
+    /// The shards of the relay's set.
     pub members: Members,
-    /// The configuration names a shard that does not relay the outbox, or not yet.
+    /// Whether the configured shard is not an active member of its set, or not yet.
     pub is_outside_set: bool,
-    /// The other process that reads the tables.
+    /// The other instance that currently holds the lease for polling the tables, if any.
     pub lease_holder: Option<String>,
-    /// What slot and marker mean together; `None` without a configured slot, or where they could
-    /// not be read.
+    /// Whether and how the relay can start, given its slot and stored state. `None` if no slot is configured, or they
+    /// could not be read.
     pub decision: Option<Decision>,
-    /// The slot is invalid, and `on_slot_lost: recover` applies.
+    /// Whether the slot is invalidated and the relay will replace it (`on_slot_lost: recover`).
     pub recovers_slot: bool,
 }
 
@@ -74,16 +78,17 @@ impl Preflight {
         self.members.get(source.sharding.own).is_some_and(Member::is_pending)
     }
 
-    /// What `run` starts with all the same.
+    /// Returns the warnings, which do not keep `run` from starting.
     pub fn warnings(&self) -> impl Iterator<Item = &Finding> {
         self.findings.iter().filter(|finding| finding.severity == Level::Warning)
     }
 
+    /// Runs the checks for the configured mode. Stops early if a result makes the remaining checks meaningless.
     async fn ask(
         &mut self,
         context: &Context<'_>,
         router: &Router,
-        reading: Reading,
+        purpose: Reading,
     ) -> Result<(), Failure> {
         let mode = context.config.source.mode;
         let server = suitable_server(context.session, context.settings, mode).await?;
@@ -93,6 +98,7 @@ impl Preflight {
         if !is_suitable {
             return Ok(());
         }
+
         let source = &context.config.source;
         match shards::verify_member(context.session, source).await {
             Ok(members) => self.members = members,
@@ -108,20 +114,23 @@ impl Preflight {
             self.findings.push(Finding::ok("shards", message));
             return Ok(());
         }
+
         if mode == SourceMode::Table {
             polling::ask(context, router, self).await?;
             self.ask_payloads(context).await?;
-            return self.ask_state(context, reading).await;
+            return self.ask_state(context, purpose).await;
         }
-        table::ask(context, router, reading, self).await?;
+
+        table::ask(context, router, purpose, self).await?;
         if let Some(name) = &context.config.source.slot {
             slot::ask(context, name, self).await?;
         }
         self.findings.extend(server::settings(context, self.slot.as_ref()).await?);
         self.ask_payloads(context).await?;
-        self.ask_state(context, reading).await
+        self.ask_state(context, purpose).await
     }
 
+    /// Warns about payload columns that refer to large objects.
     async fn ask_payloads(&mut self, context: &Context<'_>) -> Result<(), Failure> {
         let catalog = match &self.view {
             Some(view) => &view.catalog,
@@ -131,7 +140,9 @@ impl Preflight {
         Ok(())
     }
 
-    async fn ask_state(&mut self, context: &Context<'_>, reading: Reading) -> Result<(), Failure> {
+    /// Finds the lease holder and reports the gaps. It skips state that is not trusted, because it was restored from a
+    /// dump, and state in the oldest format.
+    async fn ask_state(&mut self, context: &Context<'_>, purpose: Reading) -> Result<(), Failure> {
         let Context { config, settings, session } = context;
         let Some(View { stored, state, catalog, .. }) =
             self.view.as_ref().filter(|it| it.stored.is_trusted)
@@ -142,8 +153,8 @@ impl Preflight {
             return Ok(());
         }
         self.lease_holder = lease::other_holder(session, &stored.row.slot).await?;
-        // A starting relay leaves the counting to its monitor.
-        if reading == Reading::New {
+        // A starting relay leaves it to its monitor to count the rows of the gaps.
+        if purpose == Reading::New {
             let gaps = state.gaps(session, &config.source, catalog, &settings.user).await;
             self.findings.extend(gaps.into_iter().map(|gap| slot::gap(&stored.row.slot, gap)));
         }
@@ -151,12 +162,12 @@ impl Preflight {
     }
 }
 
-/// Everything that `run` needs of PostgreSQL, asked over one ordinary session, which is given back for more
-/// questions. Fails only where a route cannot be compiled.
+/// Runs all checks on a new SQL session. Returns their results, and the session for further checks unless connecting
+/// failed. Every failure is reported as a finding.
 pub async fn preflight(
     config: &Config<PostgresConfig>,
     settings: &Settings,
-    reading: Reading,
+    purpose: Reading,
 ) -> Result<(Preflight, Option<SqlSession>), Failure> {
     let router = Router::new(config);
     let mut preflight = Preflight::default();
@@ -164,7 +175,7 @@ pub async fn preflight(
     let session = match client::connect(settings, "pgoutbox check").await {
         Ok(session) => {
             let context = Context { config, settings, session: &session };
-            if let Err(failure) = preflight.ask(&context, &router, reading).await {
+            if let Err(failure) = preflight.ask(&context, &router, purpose).await {
                 preflight.findings.push(Finding::from_failure("server", &failure));
             }
             Some(session)
@@ -181,12 +192,13 @@ pub async fn preflight(
     Ok((preflight, session))
 }
 
-/// Says each fix in the words of whoever manages the server.
+/// Rewrites the fixes for the managed service that hosts the server, such as Amazon RDS. Only a finding with a
+/// `remedy`, the structured form of a fix, can be rewritten.
 pub async fn reword(findings: &mut [Finding], session: &SqlSession) {
     if findings.iter().all(|it| it.remedy.is_none()) {
         return;
     }
-    // Without an answer, the usual words have to do.
+    // If the provider cannot be determined, the generic fixes remain.
     let Ok(Some(managed)) = Managed::find(session).await else { return };
     for finding in findings {
         if let Some(remedy) = finding.remedy.take() {
@@ -195,6 +207,7 @@ pub async fn reword(findings: &mut [Finding], session: &SqlSession) {
     }
 }
 
+/// Converts a failure to connect into a finding, and adds a fix for the common login errors.
 fn connection_failed(settings: &Settings, failure: &Failure) -> Finding {
     let Settings { user, dbname, .. } = settings;
     let finding = Finding::from_failure("connection", failure);

@@ -1,17 +1,19 @@
-//! What endangers a slot, or its server because of the slot: one sentence and one fix each, which `check`,
-//! the slot monitor, the alerts and `status` all quote.
+//! Describes the conditions that endanger a slot, or the server because of the slot.
+//!
+//! Each has one message and one fix, so that `check`, the slot monitor, the alerts and `status` use the same words.
 
 use std::fmt;
 
 use crate::postgres::client::Managed;
 use crate::report::finding::{Finding, Remedy};
 
+/// A dangerous condition. `subject` and `message` together form a sentence.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Danger {
-    /// What it is about: "slot `orders`".
+    /// The affected object or setting, such as "slot `orders`".
     pub subject: String,
     pub message: String,
-    /// What to type.
+    /// The fix, in a structured form that can be rendered for a self-hosted server or for a managed service.
     pub remedy: Remedy,
 }
 
@@ -57,6 +59,7 @@ impl From<Danger> for Finding {
 }
 
 impl Danger {
+    /// The server treats the relay as a synchronous standby.
     pub fn synchronous() -> Self {
         Self {
             subject: "`synchronous_standby_names`".to_owned(),
@@ -65,6 +68,7 @@ impl Danger {
         }
     }
 
+    /// The server lets the slot retain unlimited WAL.
     pub fn unlimited(slot: &str) -> Self {
         Self {
             subject: "`max_slot_wal_keep_size`".to_owned(),
@@ -75,7 +79,8 @@ impl Danger {
         }
     }
 
-    /// The slot may lose WAL that it needs, or has lost it; `None` if its `wal_status` is `reserved`.
+    /// Returns a danger if the slot may lose WAL that it needs, or has lost it, and `None` if `wal_status` is
+    /// `reserved`. `reason` is the slot's `invalidation_reason`.
     pub fn of_wal_status(slot: &str, wal_status: &str, reason: Option<&str>) -> Option<Self> {
         let (meaning, remedy) = match wal_status {
             "extended" => ("retains more WAL than `max_wal_size`", retain_more_wal()),
@@ -90,6 +95,7 @@ impl Danger {
         Some(Self { subject: format!("slot `{slot}`"), message, remedy })
     }
 
+    /// Formats the danger and its fix as one line. `managed` is the service that hosts the server, if any.
     pub fn with_fix(&self, managed: Option<&Managed>) -> String {
         format!("{self}; fix: {}", self.remedy.render(managed))
     }

@@ -7,15 +7,17 @@ use crate::postgres::replication::quote::TableName;
 use crate::postgres::table::{Catalog, Table};
 use crate::report::finding::Finding;
 
+/// Returns a warning for each outbox table whose payload column has the type `oid`.
 pub fn payloads(catalog: &Catalog) -> Vec<Finding> {
-    let of_table = |table: &Table| {
+    let check_table = |table: &Table| {
         let RoleSource::Column(index) = table.shape.role(Role::Payload) else { return None };
         let column = table.shape.columns.get(*index).filter(|it| it.type_oid == types::OID)?;
         Some(warning(&table.name, &column.name))
     };
-    catalog.tables.values().filter_map(|table| of_table(table)).collect()
+    catalog.tables.values().filter_map(|table| check_table(table)).collect()
 }
 
+/// Builds the warning for the payload column `column`, with the statement that converts it to text.
 pub fn warning(table: &TableName, column: &str) -> Finding {
     let message = format!(
         "has payload column `{column}` of type `oid`: consumers receive the number of a large \

@@ -1,4 +1,8 @@
-//! What a relay needs that polls the outbox tables.
+//! Checks the requirements of a relay that polls its outbox tables: privileges, indexes, ordering and stored state.
+//!
+//! A table is polled either by its status column or by its transaction ID column. Its *order column* is the identity or
+//! serial column that orders the events. The preflight calls [`check`]. The commands `check` and `init` also use the
+//! checks of status columns and of the *wakeup trigger*, which notifies the relay of new rows.
 
 use std::sync::Arc;
 
@@ -16,6 +20,7 @@ use crate::routing::Router;
 
 const MAY_MARK: &str = "SELECT has_column_privilege($1, $2, 'UPDATE') IS NOT FALSE";
 
+/// Checks the outbox tables and the stored state, and records in `preflight` whether the relay can start.
 pub async fn ask(
     context: &Context<'_>,
     router: &Router,
@@ -25,44 +30,53 @@ pub async fn ask(
     let source = &config.source;
     let name = config.source.slot.as_deref().unwrap_or_default();
     StateFormat::require_current(session, name).await?;
-    let unusable = slot::own_tables(context).await?;
+    let state_table_error = slot::own_tables(context).await?;
     let mut relays = Vec::new();
-    if unusable.is_none() {
+    if state_table_error.is_none() {
         preflight.view = View::read(session, source).await?;
-        // A relay of a newer format does not keep this one from starting.
+        // Another relay's state may have a newer, unreadable format, which must not keep this relay from starting.
         relays = Stored::all(session).await.unwrap_or_default();
     }
     let catalog = match &preflight.view {
         Some(view) => view.catalog.clone(),
         None => Catalog::read(session, source, Vec::new()).await?,
     };
-    for missing in source
-        .tables
-        .iter()
-        .map(TableName::from)
-        .filter(|name| catalog.tables.values().all(|it| it.name != *name))
-    {
-        preflight.findings.push(Finding::of(&relays::missing_table(session, &missing).await?));
+
+    for configured in source.tables.iter().map(TableName::from) {
+        let exists = catalog.tables.values().any(|table| table.name == configured);
+        if !exists {
+            preflight
+                .findings
+                .push(Finding::of(&relays::missing_table(session, &configured).await?));
+        }
     }
+
     for table in catalog.tables.values() {
+        // The row filter in the stored state takes precedence over the publication's current one.
         let entry = preflight.view.as_ref().and_then(|view| view.state.entry(table.oid));
         let filter = entry.map_or(&table.filter, |entry| &entry.filter).as_ref();
-        // One tenant keeps no relay from starting.
-        let mild = |it: Finding| match it.severity {
-            Level::Error if !table.is_named => Finding { severity: Level::Warning, ..it },
-            _ => it,
-        };
-        preflight
-            .findings
-            .extend(of_table(context, router, table, filter, &relays).await?.into_iter().map(mild));
-        let restricted = filter
-            .filter(|_| table.shard_key.is_none())
-            .map(|filter| row_filter(table, filter, &source.publication));
-        preflight.findings.extend(restricted.clone());
-        preflight.restricted.extend(restricted.filter(|it| it.severity == Level::Ok));
+        for mut finding in of_table(context, router, table, filter, &relays).await? {
+            // A table that only matches a pattern, such as one tenant's, must not keep the relay from starting.
+            if finding.severity == Level::Error && !table.is_named {
+                finding.severity = Level::Warning;
+            }
+            preflight.findings.push(finding);
+        }
+
+        // A shard's row filter is generated, and needs no mention.
+        if table.shard_key.is_none()
+            && let Some(filter) = filter
+        {
+            let finding = row_filter(table, filter, &source.publication);
+            preflight.findings.push(finding.clone());
+            if finding.severity == Level::Ok {
+                preflight.restricted.push(finding);
+            }
+        }
     }
-    if let Some(unusable) = unusable {
-        preflight.findings.push(unusable);
+
+    if let Some(state_table_error) = state_table_error {
+        preflight.findings.push(state_table_error);
         return Ok(());
     }
     preflight.slot = preflight.view.as_ref().and_then(|view| view.slot.clone());
@@ -75,6 +89,7 @@ pub async fn ask(
     Ok(())
 }
 
+/// Checks that one table can be polled. `filter` is its row filter, and `relays` are all relays of the database.
 async fn of_table(
     context: &Context<'_>,
     router: &Router,
@@ -84,11 +99,12 @@ async fn of_table(
 ) -> Result<Vec<Finding>, Failure> {
     let subject = table::subject(&table.config);
     let role = &context.settings.user;
-    let mark = match table
-        .polling_mark()
-        .and_then(|mark| Ok(router.check_columns(&table.shape).map(|()| mark)?))
-    {
-        Ok(mark) => mark,
+    let checked_columns = table.polling_mark().and_then(|status_column| {
+        router.check_columns(&table.shape)?;
+        Ok(status_column)
+    });
+    let status_column = match checked_columns {
+        Ok(status_column) => status_column,
         Err(failure) => return Ok(vec![Finding::from_failure(subject, &failure)]),
     };
     if !table.may_select() {
@@ -100,11 +116,13 @@ async fn of_table(
             return Ok(vec![Finding::error(subject, message).fix(table.select_fix(role))]);
         }
     }
-    let mut findings = Vec::from_iter(without_index(context.session, table, mark.as_ref()).await?);
-    let way = match &mark {
-        Some(mark) => {
-            findings.extend(may_mark(context, table, filter, mark, relays).await?);
-            format!("by status column `{}`, which the relay updates", mark.column)
+
+    let mut findings =
+        Vec::from_iter(without_index(context.session, table, status_column.as_ref()).await?);
+    let polling_method = match &status_column {
+        Some(status_column) => {
+            findings.extend(may_mark(context, table, filter, status_column, relays).await?);
+            format!("by status column `{}`, which the relay updates", status_column.column)
         }
         None => format!(
             "by `{}`, ordered by `{}`",
@@ -112,10 +130,13 @@ async fn of_table(
             table.order.as_deref().unwrap_or_default()
         ),
     };
+
     if findings.is_empty() {
-        findings.push(Finding::ok(subject, format!("is polled {way}")));
+        findings.push(Finding::ok(subject, format!("is polled {polling_method}")));
     }
-    findings.extend(table.order.is_none().then(|| unordered(table)));
+    if table.order.is_none() {
+        findings.push(unordered(table));
+    }
     findings.extend(unordered_sequence(table, "events"));
     Ok(findings)
 }
@@ -131,7 +152,8 @@ fn unordered(table: &Table) -> Finding {
     ))
 }
 
-/// `events` names those that are sent by the order column.
+/// Warns if the sequence of the order column may hand out values out of insertion order. `events` is the message's
+/// phrase for the affected events, such as "backfilled events".
 pub fn unordered_sequence(table: &Table, events: &str) -> Option<Finding> {
     let sequence = table.unordered_sequence.as_ref()?;
     let (cause, fix) = sequence.problem(&table.name, table.has_column("seq"));
@@ -139,6 +161,7 @@ pub fn unordered_sequence(table: &Table, events: &str) -> Option<Finding> {
     Some(Finding::warning(table::subject(&table.config), message).fix(fix))
 }
 
+/// Reports that only the rows matching `filter` are read. That is a warning if the publication has lost the filter.
 fn row_filter(table: &Table, filter: &str, publication: &str) -> Finding {
     let subject = table::subject(&table.config);
     if table.filter.is_some() {
@@ -151,44 +174,45 @@ fn row_filter(table: &Table, filter: &str, publication: &str) -> Finding {
         .fix(format!("to send all new rows: `{INIT} --prune`, then restart the relay"))
 }
 
-/// Whether the relay may set the status column, and no other relay depends on it.
+/// Returns an error finding if another relay depends on the status column, or the role may not update it.
 async fn may_mark(
     context: &Context<'_>,
     table: &Table,
     filter: Option<&String>,
-    mark: &Mark,
+    status_column: &Mark,
     relays: &[Stored],
 ) -> Result<Option<Finding>, Failure> {
     let subject = table::subject(&table.config);
     let role = &context.settings.user;
     let slot = context.config.source.slot.as_deref().unwrap_or_default();
-    if let Some(conflict) = relays::mark_conflict(relays, slot, table, filter, mark) {
+    if let Some(conflict) = relays::mark_conflict(relays, slot, table, filter, status_column) {
         return Ok(Some(Finding::from_failure(subject, &conflict)));
     }
     let row = context
         .session
-        .query_one("checking privileges", MAY_MARK, &[&table.oid, &mark.column])
+        .query_one("checking privileges", MAY_MARK, &[&table.oid, &status_column.column])
         .await?;
+    let may_update: bool = row.get(0);
+    if may_update {
+        return Ok(None);
+    }
+
     let denied = Finding::error(
         subject,
-        format!("role `{role}` lacks the UPDATE privilege on column `{}`", mark.column),
+        format!("role `{role}` lacks the UPDATE privilege on column `{}`", status_column.column),
     );
-    Ok((!row.get::<_, bool>(0))
-        .then(|| denied.fix(format!("`{}`", mark_grant_sql(&table.name, &mark.column, role)))))
+    Ok(Some(denied.fix(format!("`{}`", mark_grant_sql(&table.name, &status_column.column, role)))))
 }
 
-/// What keeps the relay from marking the rows of tables that it reads from the WAL. Their events are sent all the same.
+/// Checks that a relay in WAL mode can set its status columns. All findings are warnings, because the events are
+/// delivered even if their rows cannot be marked.
 pub async fn marks(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
     let session = context.session;
     let source = &context.config.source;
     let mut findings = Vec::new();
     let relays = Stored::all(session).await.unwrap_or_default();
-    for table in Catalog::read(session, source, Vec::new())
-        .await?
-        .tables
-        .values()
-        .filter(|it| it.config.mark.is_some())
-    {
+    let catalog = Catalog::read(session, source, Vec::new()).await?;
+    for table in catalog.tables.values().filter(|table| table.config.mark.is_some()) {
         let subject = table::subject(&table.config);
         match Mark::of(table) {
             _ if source.slot.is_none() => {
@@ -199,10 +223,12 @@ pub async fn marks(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
                         .fix("set a slot name, for example `slot: orders`"),
                 );
             }
-            Ok(Some(mark)) => {
-                findings
-                    .extend(may_mark(context, table, table.filter.as_ref(), &mark, &relays).await?);
-                findings.extend(without_index(session, table, Some(&mark)).await?);
+            Ok(Some(status_column)) => {
+                findings.extend(
+                    may_mark(context, table, table.filter.as_ref(), &status_column, &relays)
+                        .await?,
+                );
+                findings.extend(without_index(session, table, Some(&status_column)).await?);
             }
             Ok(None) => {}
             Err(failure) => findings.push(Finding::from_failure(subject, &failure)),
@@ -211,12 +237,13 @@ pub async fn marks(context: &Context<'_>) -> Result<Vec<Finding>, Failure> {
     Ok(findings.into_iter().map(|it| Finding { severity: Level::Warning, ..it }).collect())
 }
 
+/// Warns if the table lacks the index for polling by `status_column`, or by transaction ID if that is `None`.
 async fn without_index(
     session: &SqlSession,
     table: &Table,
-    mark: Option<&Mark>,
+    status_column: Option<&Mark>,
 ) -> Result<Option<Finding>, Failure> {
-    let Some(index) = table.index(mark) else { return Ok(None) };
+    let Some(index) = table.index(status_column) else { return Ok(None) };
     if table.has_index(session, &index.column).await? {
         return Ok(None);
     }
@@ -229,35 +256,42 @@ async fn without_index(
     Ok(Some(Finding::warning(table::subject(&table.config), message).fix(fix)))
 }
 
-/// Whether the relay hears of new rows, if a trigger tells of them.
+/// Checks the wakeup trigger, if it is installed: that it wakes the relay, and does not break two-phase commit.
 pub async fn wakeup(context: &Context<'_>) -> Vec<Finding> {
     let trigger =
         WakeupTrigger::of(context.config.source.sharding.set.as_deref().unwrap_or_default());
     let subject = format!("trigger {}", trigger.name());
-    let found = hears(context, &trigger, &subject).await;
+    let notifications = hears(context, &trigger, &subject).await;
     let two_phase = breaks_two_phase_commit(context.session, &trigger).await;
-    let failed = |failure| Some(Finding::from_failure(subject.clone(), &failure));
-    [found, two_phase].into_iter().filter_map(|it| it.unwrap_or_else(failed)).collect()
+    let failure_to_finding = |failure| Some(Finding::from_failure(subject.clone(), &failure));
+    [notifications, two_phase]
+        .into_iter()
+        .filter_map(|it| it.unwrap_or_else(failure_to_finding))
+        .collect()
 }
 
+/// Checks that every table has the trigger, and that the connection can receive notifications. Returns `None` if no
+/// table has the trigger.
 async fn hears(
     context: &Context<'_>,
     trigger: &WakeupTrigger,
     subject: &str,
 ) -> Result<Option<Finding>, Failure> {
     let Context { config, settings, session } = context;
-    let told = trigger.tables(session).await?;
-    let Some(first) = told.first() else { return Ok(None) };
+    let tables_with_trigger = trigger.tables(session).await?;
+    let Some(first) = tables_with_trigger.first() else { return Ok(None) };
     let tables = publication::tables(session, &config.source).await?;
-    if let Some(other) = tables.iter().map(TableName::from).find(|it| !told.contains(it)) {
+    if let Some(other) =
+        tables.iter().map(TableName::from).find(|it| !tables_with_trigger.contains(it))
+    {
         let message = format!(
             "is missing on table `{other}`, so new rows may wait for up to `poll_interval`"
         );
         let fix = format!("`{INIT} --notify`");
         return Ok(Some(Finding::warning(subject, message).fix(fix)));
     }
-    let session = listen(settings, "pgoutbox check", trigger.name(), Arc::default()).await?;
-    Ok(Some(match session {
+    let listener = listen(settings, "pgoutbox check", trigger.name(), Arc::default()).await?;
+    Ok(Some(match listener {
         Some(_) => Finding::ok(subject, "wakes the relay for new rows"),
         None => {
             let message = "has no effect: a connection pooler does not forward NOTIFY, so the \
@@ -268,7 +302,8 @@ async fn hears(
     }))
 }
 
-/// PostgreSQL refuses to prepare a transaction that has executed NOTIFY.
+/// Warns if the trigger is installed on a server that allows two-phase commit. PostgreSQL refuses to prepare a
+/// transaction that has executed NOTIFY.
 pub async fn breaks_two_phase_commit(
     session: &SqlSession,
     trigger: &WakeupTrigger,
@@ -276,7 +311,11 @@ pub async fn breaks_two_phase_commit(
     let tables = trigger.tables(session).await?;
     let sql = "SELECT current_setting('max_prepared_transactions') <> '0'";
     let may_prepare: bool = session.query_one("reading server settings", sql, &[]).await?.get(0);
-    let Some(first) = tables.first().filter(|_| may_prepare) else { return Ok(None) };
+    if !may_prepare {
+        return Ok(None);
+    }
+    let Some(first) = tables.first() else { return Ok(None) };
+
     let message = "makes PREPARE TRANSACTION fail for transactions that write an event, and this server \
                    allows two-phase commit (`max_prepared_transactions` is above 0)";
     let others = if tables.len() > 1 { ", and the same for the other tables" } else { "" };

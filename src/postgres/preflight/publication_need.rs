@@ -1,4 +1,6 @@
-//! Finds out, without changing anything, what a trial would have to do to its publication.
+//! Determines whether a trial (`run --url`) must create or extend its publication, and whether it may do so.
+//!
+//! The trial uses the result to plan its setup. This module changes nothing in the database.
 
 use std::collections::BTreeSet;
 
@@ -10,6 +12,7 @@ use crate::postgres::store::Stored;
 use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 
+/// Whether the role owns the publication `$1`, or may create it if it is missing, and owns all tables with the OIDs `$2`.
 const MAY_PUBLISH: &str = "\
 SELECT coalesce((SELECT pg_has_role(pubowner, 'USAGE') FROM pg_publication WHERE pubname = $1::text::name),
                 has_database_privilege(current_database(), 'CREATE'))
@@ -22,10 +25,11 @@ WHERE plugin = 'pgoutput' AND database = current_database() AND NOT temporary";
 /// What `init` would have to do before the configured publication can be read.
 #[derive(Debug)]
 pub enum PublicationNeed {
+    /// The publication already covers the tables.
     Nothing,
-    /// It must create the publication or add to it, and nothing speaks against that.
+    /// The publication must be created or extended, which is permitted and affects no other client.
     Change,
-    /// It must add to a publication that another client may be reading.
+    /// The publication must be extended, but another client may be reading it. The failure names that client.
     SharedChange(Failure),
     /// The role lacks the privileges for the change.
     Denied(Failure),
@@ -39,12 +43,14 @@ impl PublicationNeed {
         }
         let source = &config.source;
         let name = &source.publication;
-        let doing = format!("inspecting publication `{name}`");
+        let error_context = format!("inspecting publication `{name}`");
         let exists = publication::exists(session, name).await?;
 
         let catalog = Catalog::read(session, source, Vec::new()).await?;
         let oids: Vec<i64> = catalog.tables.keys().copied().map(i64::from).collect();
-        if !session.query_one(&doing, MAY_PUBLISH, &[name, &oids]).await?.get::<_, bool>(0) {
+        let may_publish: bool =
+            session.query_one(&error_context, MAY_PUBLISH, &[name, &oids]).await?.get(0);
+        if !may_publish {
             let role = &settings.user;
             if exists {
                 let message =
@@ -53,7 +59,7 @@ impl PublicationNeed {
                 return Ok(Self::Denied(Failure::fixable(message).fix(fix)));
             }
             let tables = publication::tables(session, source).await?;
-            let sql = publication::create_sql(source, &tables, &Default::default());
+            let sql = publication::create_sql(source, &tables, &publication::RowFilters::new());
             let message = format!("role `{role}` may not create publication `{name}`");
             let fix = publication::create_as_administrator(&sql);
             return Ok(Self::Denied(Failure::fixable(message).fix(fix)));
@@ -71,8 +77,8 @@ impl PublicationNeed {
     }
 }
 
-/// The name of another slot or relay in the database. The server does not record which publication
-/// a slot is read with, and a relay has no slot during its first backfill.
+/// Returns the name of any other slot or relay in the database. Every slot counts, because the server does not record
+/// which publication it is read with. Relays count too, because a relay has no slot during its first backfill.
 async fn other_possible_reader(
     session: &SqlSession,
     source: &PostgresConfig,

@@ -1,4 +1,7 @@
-//! `on_slot_lost: recover`: replaces a slot that PostgreSQL has invalidated, as a plain `recover` would.
+//! Implements `on_slot_lost: recover`, which replaces an invalidated slot as `pgoutbox recover` would.
+//!
+//! The preflight looks for an *obstacle*: a reason why that is unsafe without an operator. If there is none, the backend
+//! calls [`recover`]. A [`View`] is the relay's stored state together with its slot and table descriptions.
 
 use crate::config::PostgresConfig;
 use crate::postgres::client::{Settings, SqlSession, functions};
@@ -13,7 +16,8 @@ use crate::primitives::advice::Advice;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 
-/// Whether the relay's own slot exists and is invalid. A missing one may have been dropped on purpose.
+/// Whether the relay reads from a slot that exists but is invalidated. A missing slot does not count, because it may
+/// have been dropped on purpose. Nor does untrusted state, which was restored from a dump.
 pub fn is_invalidated(view: &View) -> bool {
     view.stored.is_trusted
         && view.stored.current().is_some()
@@ -21,31 +25,35 @@ pub fn is_invalidated(view: &View) -> bool {
         && view.slot.as_ref().is_some_and(SlotInfo::is_lost)
 }
 
-/// Why a backfill of this table would be incomplete or unordered, or could not precede the new slot, and the fix.
+/// Returns a cause and its fix if a backfill of `table` would be incomplete or unordered, or could not run before the new
+/// slot is created. `role` is the relay's database role.
 pub fn table_obstacle(table: &Table, role: &str) -> Option<Advice> {
     let (problem, fix) = if !table.may_select() {
         (format!("is not fully readable by role `{role}`"), table.select_fix(role))
     } else if table.transaction_columns().is_none() {
         let fix = "while the relay is delivering, add the columns that polling by transaction needs (docs/polling.md), or set `on_slot_lost: halt`";
         ("lacks an identity column or a transaction ID column".to_owned(), fix.to_owned())
-    } else {
-        table.unordered_sequence.as_ref()?;
+    } else if table.unordered_sequence.is_some() {
         let fix = "use an ascending sequence with `CACHE 1`, or set `on_slot_lost: halt`";
         ("has a sequence that may not follow the insertion order".to_owned(), fix.to_owned())
+    } else {
+        return None;
     };
     let cause = format!("table `{}` {problem}", table.name);
     Some(Advice { cause, fix })
 }
 
-/// The first table that keeps the invalidated slot from being recovered automatically.
+/// Describes the obstacle of the first table that has one.
 pub fn obstacle_of_tables(view: &View, role: &str) -> Option<String> {
     view.catalog.tables.values().find_map(|table| {
-        // Adding such a column rewrites the table, after which every old row can count as unpublished.
-        let has_new_columns =
-            view.stored.current().and_then(|it| it.entry(table.oid)).is_some_and(|it| {
-                it.order != table.order_number()
-                    || it.xid_column.is_some_and(|xid| xid != table.xid_number())
-            });
+        // Adding an identity or transaction ID column rewrites the table, after which every old row can count as
+        // unprocessed. A new column is recognized by its attribute number.
+        let stored_entry = view.stored.current().and_then(|state| state.entry(table.oid));
+        let has_new_columns = stored_entry.is_some_and(|entry| {
+            let has_new_identity_column = entry.order != table.order_number();
+            has_new_identity_column
+                || entry.xid_column.is_some_and(|number| number != table.xid_number())
+        });
         let changed = has_new_columns.then(|| {
             format!(
                 "table `{}` got its identity or transaction ID column after the slot was last read",
@@ -56,38 +64,42 @@ pub fn obstacle_of_tables(view: &View, role: &str) -> Option<String> {
     })
 }
 
-/// Why an operator must recover the invalidated slot.
+/// Describes the first obstacle: a second primary, an unfinished reshard or an unsuitable table. `None` means that the
+/// slot can be recovered automatically.
 pub async fn obstacle(
     session: &SqlSession,
     settings: &Settings,
     view: &View,
 ) -> Result<Option<String>, Failure> {
-    let reshard = Members::read(session, view.stored.set())
-        .await?
-        .status()
-        .and_then(|it| it.unfinished_reshard());
-    let primary =
+    let shards = Members::read(session, view.stored.set()).await?;
+    let unfinished_reshard = shards.status().and_then(|status| status.unfinished_reshard());
+    let second_primary =
         other_primaries(session, settings).await?.iter().find_map(StandbySlot::split_brain);
-    Ok(primary
-        .or(reshard)
-        .map(|advice| advice.cause)
-        .or_else(|| obstacle_of_tables(view, &settings.user)))
+    if let Some(advice) = second_primary.or(unfinished_reshard) {
+        return Ok(Some(advice.cause));
+    }
+    Ok(obstacle_of_tables(view, &settings.user))
 }
 
-/// Returns `false` if another replica was first, or the slot was dropped meanwhile.
+/// Records in the stored state that the relay must backfill its tables and replace the slot. Returns `false`, and changes
+/// nothing, if another instance has already done so or the slot was dropped meanwhile.
 pub async fn recover(
     session: &SqlSession,
     source: &PostgresConfig,
     slot: &str,
 ) -> Result<bool, Failure> {
-    let mut edit = Edit::begin(session, slot).await?;
+    let mut transaction = Edit::begin(session, slot).await?;
     let view = View::require(session, source).await?;
     if !is_invalidated(&view) {
         return Ok(false);
     }
+
     let View { mut state, catalog, .. } = view;
+    // Tables that have no receipt horizon yet get the current one.
     state.set_missing_horizons(current_horizon(session).await?, &catalog);
     state.recover_invalidated_slot(functions::wal_end(session).await?, Timestamp::now());
-    edit.take(&mut state, &catalog).await?;
-    edit.commit(&state).await.map(|()| true)
+    // This fences any session that is still running.
+    transaction.take(&mut state, &catalog).await?;
+    transaction.commit(&state).await?;
+    Ok(true)
 }

@@ -1,4 +1,6 @@
-//! The server: version, role, and the settings that matter to every relay.
+//! Checks the server for the preflight: its version, whether it is a primary, and its replication settings.
+//!
+//! Versions are values of `server_version_num`.
 
 use super::Context;
 use crate::config::{Origin, PostgresConfig, SourceMode};
@@ -10,15 +12,15 @@ use crate::primitives::failure::{Class, Failure};
 use crate::report::finding::Finding;
 use crate::report::finding::Remedy;
 
-/// The oldest server that pgoutput and our catalogue queries work on.
+/// The oldest version on which the relay's pgoutput options and catalog queries work.
 const OLDEST: i32 = 140_000;
-/// The oldest version that its makers still support, and so do we.
+/// The oldest version that both the PostgreSQL project and pgoutbox support.
 const OLDEST_SUPPORTED: i32 = 150_000;
-/// From here on pgoutput has the option `origin`.
+/// The first version in which pgoutput has the option `origin`.
 const ORIGINS: i32 = 160_000;
 /// The first version that this release was not tested with.
 const UNTRIED: i32 = 200_000;
-/// From here on `wal_level = replica`, the default, will do: the first logical slot makes the server write more.
+/// The first version in which the default `wal_level = replica` suffices, because a logical slot raises the level.
 const LOGICAL_ON_DEMAND: i32 = 190_000;
 
 const SERVER: &str = "\
@@ -38,7 +40,7 @@ SELECT current_setting('max_wal_senders')::bigint,
        coalesce(current_setting('synchronized_standby_slots', true), ''),
        current_setting('server_version_num')::integer";
 
-/// Whether a relay can work here at all; an error says why not.
+/// Checks that the server is a primary with a suitable version and `wal_level`. If not, the finding is an error.
 pub async fn suitable_server(
     session: &SqlSession,
     settings: &Settings,
@@ -46,11 +48,16 @@ pub async fn suitable_server(
 ) -> Result<Finding, Failure> {
     let row = session.query_one("reading the server's state", SERVER, &[]).await?;
     let subject = format!("server `{settings}`");
-    Ok(suitability(row.get(0), row.get(1), row.get(2), row.get(3), mode, &subject))
+    let version_number = row.get(0);
+    let version = row.get(1);
+    let in_recovery = row.get(2);
+    let wal_level = row.get(3);
+    Ok(suitability(version_number, version, in_recovery, wal_level, mode, &subject))
 }
 
+/// Returns the finding for the server's most serious problem, or an OK finding if it has none.
 fn suitability(
-    number: i32,
+    version_number: i32,
     version: &str,
     in_recovery: bool,
     wal_level: &str,
@@ -58,7 +65,7 @@ fn suitability(
     subject: &str,
 ) -> Finding {
     if in_recovery {
-        // It may be about to be promoted: after a failover its address is often there first.
+        // This is transient: in a failover, the address often points to the standby before it is promoted.
         return Finding::error(
             subject,
             "is a standby (in recovery); the relay requires the primary",
@@ -66,24 +73,28 @@ fn suitability(
         .fix("connect to the primary")
         .class(Class::Transient);
     }
-    if number < OLDEST {
+    if version_number < OLDEST {
         return Finding::error(subject, format!("PostgreSQL {version} is too old"))
             .fix("upgrade to PostgreSQL 15 or newer")
             .class(Class::Definite);
     }
-    let needed = if number >= LOGICAL_ON_DEMAND { "replica" } else { "logical" };
+
+    let needed = if version_number >= LOGICAL_ON_DEMAND { "replica" } else { "logical" };
     if mode == SourceMode::Wal && ![needed, "logical"].contains(&wal_level) {
         let message = format!("`wal_level` is `{wal_level}`; the relay requires `{needed}`");
         // With `minimal` a server has no walsenders, and would not start with any.
         let mut changes = vec![("wal_level", needed)];
-        changes.extend((wal_level == "minimal").then_some(("max_wal_senders", "10")));
+        if wal_level == "minimal" {
+            changes.push(("max_wal_senders", "10"));
+        }
         return Finding::error(subject, message).remedy(Remedy::Restart(changes));
     }
-    if number < OLDEST_SUPPORTED {
+
+    if version_number < OLDEST_SUPPORTED {
         let message = format!("PostgreSQL {version} is out of support and not tested");
         return Finding::warning(subject, message).fix("upgrade to PostgreSQL 15 or newer");
     }
-    if number >= UNTRIED {
+    if version_number >= UNTRIED {
         let message =
             format!("PostgreSQL {version} is newer than the versions tested with this release");
         return Finding::warning(subject, message);
@@ -91,25 +102,29 @@ fn suitability(
     Finding::ok(subject, format!("PostgreSQL {version}, wal_level {wal_level}"))
 }
 
-/// Room for one more walsender and slot, how long the server keeps WAL for a stopped relay, and whether
-/// the relay and the standbys hold each other up.
+/// Checks that a walsender and a slot are available, how long the server keeps WAL for a stopped relay, and that the relay
+/// and the standby servers do not block each other. `slot` is the relay's slot, if it exists.
 pub async fn settings(
     context: &Context<'_>,
     slot: Option<&SlotInfo>,
 ) -> Result<Vec<Finding>, Failure> {
     let Context { config, session, .. } = context;
     let row = session.query_one("reading the server's settings", SETTINGS, &[]).await?;
+
     let mut findings = Vec::new();
-    // The holder of our own slot makes room when it goes.
+    // If a client holds the relay's slot, its walsender becomes free when it releases the slot.
     if slot.is_none_or(|slot| slot.holder.is_none()) {
-        findings.extend(used_up("max_wal_senders", row.get(0), row.get(1), "pg_stat_replication"));
+        let limit = row.get(0);
+        let used = row.get(1);
+        findings.extend(used_up("max_wal_senders", limit, used, "pg_stat_replication"));
     }
-    // A temporary slot, or one that `init` would create.
+    // A slot has yet to be created: a temporary one by the relay, or a persistent one by `init`.
     if slot.is_none() {
         let limit = row.get(2);
         let used = row.get(3);
         findings.extend(used_up("max_replication_slots", limit, used, "pg_replication_slots"));
     }
+
     if let Some(name) = &config.source.slot {
         let timeout: &str = row.get(5);
         if timeout != "0" {
@@ -119,13 +134,21 @@ pub async fn settings(
             let subject = "`idle_replication_slot_timeout`";
             findings.push(Finding::warning(subject, message).remedy(remedy));
         }
-        findings.extend(row.get::<_, bool>(4).then(|| Danger::unlimited(name).into()));
+        let retains_unlimited_wal: bool = row.get(4);
+        if retains_unlimited_wal {
+            findings.push(Danger::unlimited(name).into());
+        }
     }
-    findings.extend(synchronous(row.get(6), &format!("pgoutbox:{}", config.name)));
-    findings.extend(without_origins(config.source.origin, row.get(8)));
-    findings.extend(without_streaming(&config.source, row.get(8)));
+
+    let synchronous_standby_names: &str = row.get(6);
+    let version: i32 = row.get(8);
+    findings.extend(synchronous(synchronous_standby_names, &format!("pgoutbox:{}", config.name)));
+    findings.extend(without_origins(config.source.origin, version));
+    findings.extend(without_streaming(&config.source, version));
+
     if slot.is_some_and(|slot| slot.failover) {
-        let names = list(row.get(7));
+        let synchronized_standby_slots: &str = row.get(7);
+        let names = list(synchronized_standby_slots);
         for name in &names {
             let found = slot::describe(session, name).await?;
             let others: Vec<&str> =
@@ -136,7 +159,7 @@ pub async fn settings(
     Ok(findings)
 }
 
-/// A server that cannot do what `origin: none` says.
+/// Returns an error if `origin: none` is configured, but the server is too old to filter by origin.
 fn without_origins(origin: Origin, version: i32) -> Option<Finding> {
     let message =
         "requires PostgreSQL 16 or newer: this server cannot filter out replicated changes";
@@ -145,6 +168,7 @@ fn without_origins(origin: Origin, version: i32) -> Option<Finding> {
     (origin == Origin::None && version < ORIGINS).then(|| finding.class(Class::Definite))
 }
 
+/// Warns if `large_transactions: stream` is configured, but is unsafe on this version.
 fn without_streaming(source: &PostgresConfig, version: i32) -> Option<Finding> {
     let message = "is ignored: this PostgreSQL release can omit rows from a streamed transaction after concurrent DDL";
     (source.streams_large_transactions && !can_stream(version)).then(|| {
@@ -153,6 +177,7 @@ fn without_streaming(source: &PostgresConfig, version: i32) -> Option<Finding> {
     })
 }
 
+/// Returns an error if the `limit` that `setting` imposes is reached. `view` is the system view that lists the users.
 fn used_up(setting: &str, limit: i64, used: i64, view: &str) -> Option<Finding> {
     let fix = format!(
         "review `SELECT * FROM {view}` and free unused entries, or increase `{setting}` and \
@@ -162,18 +187,19 @@ fn used_up(setting: &str, limit: i64, used: i64, view: &str) -> Option<Finding> 
     (used >= limit).then(|| finding.fix(fix).class(Class::Transient))
 }
 
-/// A walsender of ours that counts as a synchronous standby makes every commit of the database wait
+/// Returns an error if `setting`, the value of `synchronous_standby_names`, matches the relay. Every commit would then wait
 /// for the broker.
 fn synchronous(setting: &str, application_name: &str) -> Option<Finding> {
+    let matching_name = matching_standby_name(setting, application_name)?;
     let message = format!(
-        "`{}` in `{setting}` matches the relay's `{application_name}`: commits would wait for its \
-         confirmations",
-        matching_standby_name(setting, application_name)?
+        "`{matching_name}` in `{setting}` matches the relay's `{application_name}`: commits would wait for its \
+         confirmations"
     );
     Some(Finding::error("`synchronous_standby_names`", message).remedy(name_standbys()))
 }
 
-/// The server holds a failover slot back until each of these standbys has what it would send.
+/// Returns an error if the slot `name` from `synchronized_standby_slots` is missing or inactive. The server streams from a
+/// failover slot only what that standby has received. `others` is the setting without `name`, for the fix.
 fn standby_slot(name: &str, found: Option<&SlotInfo>, others: &str) -> Option<Finding> {
     let (problem, class) = match found {
         None => ("does not exist", Class::Fixable),
@@ -195,11 +221,18 @@ mod tests {
     use crate::report::finding::Level;
 
     #[track_caller]
-    fn check(number: i32, in_recovery: bool, wal_level: &str, severity: Level, part: &str) {
+    fn check(
+        version_number: i32,
+        in_recovery: bool,
+        wal_level: &str,
+        severity: Level,
+        message_part: &str,
+    ) {
         let mode = SourceMode::Wal;
-        let finding = suitability(number, "x.y", in_recovery, wal_level, mode, "server `db`");
+        let finding =
+            suitability(version_number, "x.y", in_recovery, wal_level, mode, "server `db`");
         assert_eq!(finding.severity, severity);
-        assert!(finding.message.contains(part), "{}", finding.message);
+        assert!(finding.message.contains(message_part), "{}", finding.message);
     }
 
     #[test]

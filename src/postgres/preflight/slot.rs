@@ -1,4 +1,7 @@
-//! The configured slot and its marker.
+//! Checks the configured slot, the relay's stored state, and the *state tables* in the schema `pgoutbox` that hold it.
+//!
+//! The preflight and `init` use this module. Slot and state together yield a [`Decision`]: whether and how the relay can
+//! start. A [`View`] is the stored state together with the descriptions of the outbox tables.
 
 use postgres_protocol::escape::escape_identifier;
 
@@ -17,7 +20,8 @@ const MAY_PARK: &str = "\
 SELECT bool_and(has_table_privilege('pgoutbox.parked', privilege))
 FROM unnest(ARRAY['SELECT', 'INSERT', 'UPDATE', 'DELETE']) AS privilege";
 
-/// Looks at slot and marker. The decision stays open where the marker's table is not as it should be.
+/// Checks the slot `name` and the stored state, and records the results in `preflight`. Its `decision` stays `None` if
+/// the state tables are unusable.
 pub async fn ask(
     context: &Context<'_>,
     name: &str,
@@ -25,7 +29,7 @@ pub async fn ask(
 ) -> Result<(), Failure> {
     let Preflight { findings, slot, view, decision, recovers_slot, .. } = preflight;
     *slot = slot::describe(context.session, name).await?;
-    let unusable = match StateFormat::read(context.session, name).await? {
+    let state_table_error = match StateFormat::read(context.session, name).await? {
         StateFormat::V0 => {
             let finding = Finding::of(&StateFormat::migration_needed());
             findings.push(Finding { severity: Level::Warning, ..finding });
@@ -33,10 +37,12 @@ pub async fn ask(
         }
         StateFormat::Current => own_tables(context).await?,
     };
-    let refused = match unusable {
-        Some(unusable) => {
-            findings.push(unusable);
-            never_usable(context, name, slot.as_ref(), None).await?
+
+    let start_failure = match state_table_error {
+        Some(state_table_error) => {
+            findings.push(state_table_error);
+            let no_view = None;
+            never_usable(context, name, slot.as_ref(), no_view).await?
         }
         None => {
             *view = View::read(context.session, &context.config.source).await?;
@@ -44,13 +50,16 @@ pub async fn ask(
             if slot.as_ref().is_none_or(SlotInfo::is_lost) {
                 *slot = slot::describe(context.session, name).await?;
             }
-            let judged = judge(context, name, slot.as_ref(), view.as_ref()).await?;
-            *decision = Some(judged.0);
-            judged.1
+            let (decided, failure) = judge(context, name, slot.as_ref(), view.as_ref()).await?;
+            *decision = Some(decided);
+            failure
         }
     };
+
+    // An invalidated slot is only a warning if the relay will recover it automatically.
     let Context { config, settings, session } = context;
-    if let Some((lost, view)) = refused.as_ref().zip(view.as_ref())
+    if let Some(lost) = start_failure.as_ref()
+        && let Some(view) = view.as_ref()
         && config.source.recovers_lost_slot
         && recovery::is_invalidated(view)
         && slot.as_ref().is_some_and(|it| wrong_kind(name, it, &settings.dbname).is_none())
@@ -68,7 +77,8 @@ pub async fn ask(
         });
         return Ok(());
     }
-    match (refused, slot) {
+
+    match (start_failure, slot) {
         (Some(failure), _) => findings.push(Finding::of(&failure)),
         (None, Some(slot)) if !matches!(decision, Some(Decision::RunFromTables)) => {
             findings.push(state(&context.config.name, name, slot));
@@ -79,7 +89,7 @@ pub async fn ask(
                 findings.push(finding.fix(format!("`{INIT}`")));
             }
         }
-        // What `init` has to make first is named already.
+        // The error about the state tables already says what to do first.
         (None, None) if decision.is_none() => {}
         (None, _) => {
             let message = "`run` creates it once the backfill has caught up";
@@ -89,8 +99,8 @@ pub async fn ask(
     Ok(())
 }
 
-/// What the slot `name` means together with its marker, and what keeps a relay of this configuration from
-/// reading it, if anything; `found` is the slot, where it exists.
+/// Decides how the relay starts, from the slot `name` and the stored state. Also returns the failure that prevents the
+/// start, if any. `found` and `view` are `None` if the slot or the state does not exist.
 pub async fn judge(
     context: &Context<'_>,
     name: &str,
@@ -99,18 +109,18 @@ pub async fn judge(
 ) -> Result<(Decision, Option<Failure>), Failure> {
     let source = &context.config.source;
     let decision = store::judge(context.session, source, view, found.is_some()).await?;
-    let refused = match &decision {
+    let start_failure = match &decision {
         Decision::NeverMade(failure) | Decision::Stop(failure) => Some(failure.clone()),
-        // That one is replaced, whatever has become of it.
+        // The relay replaces the slot after its backfill, so it does not matter whether the slot is lost.
         Decision::RunFromTables => {
             found.and_then(|slot| wrong_kind(name, slot, &context.settings.dbname))
         }
         _ => never_usable(context, name, found, view).await?,
     };
-    Ok((decision, refused))
+    Ok((decision, start_failure))
 }
 
-/// A gap that the relay repairs automatically is no warning.
+/// Converts a gap into a finding, which is a warning only if an operator must act.
 pub fn gap(slot: &str, TableGap { table, rows, reason, fix }: TableGap) -> Finding {
     let rows = rows.map_or("an unknown number of unpublished rows".to_owned(), |rows| {
         counted(rows, "unpublished row")
@@ -125,7 +135,7 @@ pub fn gap(slot: &str, TableGap { table, rows, reason, fix }: TableGap) -> Findi
     }
 }
 
-/// What is wrong with the relay's own tables, if anything.
+/// Returns an error finding if a state table is missing or outdated, or the role lacks privileges on it.
 pub async fn own_tables(context: &Context<'_>) -> Result<Option<Finding>, Failure> {
     let session = context.session;
     for (name, state) in store::table_states(session).await? {
@@ -139,14 +149,15 @@ pub async fn own_tables(context: &Context<'_>) -> Result<Option<Finding>, Failur
         let fix = format!("`{INIT}`, or `{INIT} --url ADMIN` as an administrator");
         return Ok(Some(Finding::error(format!("table `pgoutbox.{name}`"), problem).fix(fix)));
     }
+
     let written = store::check_writable(session).await;
     let role = escape_identifier(&context.settings.user);
     if let Err(failure) = written {
         let failure = store::state_failure(failure, &context.settings.user);
         return Ok(Some(Finding::from_failure("table `pgoutbox.relay`", &failure)));
     }
-    let doing = "checking privileges";
-    let may_park: bool = session.query_one(doing, MAY_PARK, &[]).await?.get(0);
+
+    let may_park: bool = session.query_one("checking privileges", MAY_PARK, &[]).await?.get(0);
     let denied = || {
         let message =
             format!("role `{}` lacks read or write privileges on it", context.settings.user);
@@ -156,7 +167,7 @@ pub async fn own_tables(context: &Context<'_>) -> Result<Option<Finding>, Failur
     Ok((!may_park).then(denied))
 }
 
-/// Why no relay of this configuration can ever read the slot, if that is so.
+/// Returns a failure if the slot exists but can never be read, because it is incompatible or lost.
 async fn never_usable(
     context: &Context<'_>,
     name: &str,
@@ -165,22 +176,23 @@ async fn never_usable(
 ) -> Result<Option<Failure>, Failure> {
     let Some(slot) = slot else { return Ok(None) };
     let Context { config, settings, session } = context;
-    let wrong = wrong_kind(name, slot, &settings.dbname);
-    if wrong.is_some() || !slot.is_lost() {
-        return Ok(wrong);
+    let incompatibility = wrong_kind(name, slot, &settings.dbname);
+    if incompatibility.is_some() || !slot.is_lost() {
+        return Ok(incompatibility);
     }
-    let unsent = Unsent::count(session, &config.source, view).await?;
+
+    let unprocessed = Unsent::count(session, &config.source, view).await?;
     let reason = slot.invalidation_reason.as_deref().unwrap_or("required WAL was removed");
     let position = slot.confirmed_flush_lsn.unwrap_or_default();
     let status = slot.wal_status.as_deref().unwrap_or("unknown");
     let lost = Failure::definite(format!(
         "slot `{name}` is lost ({reason}; wal_status {status}): it was confirmed up to \
-         {position}; {unsent}"
+         {position}; {unprocessed}"
     ));
-    Ok(Some(lost.fix(unsent.fix())))
+    Ok(Some(lost.fix(unprocessed.fix())))
 }
 
-/// Why the slot can never have been that of a relay of this database, if so.
+/// Returns a failure unless the slot is a persistent pgoutput slot of `database`, without two-phase decoding.
 pub fn wrong_kind(name: &str, slot: &SlotInfo, database: &str) -> Option<Failure> {
     let problem = match (&slot.plugin, &slot.database) {
         (None, _) => "is a physical slot".to_owned(),
@@ -201,7 +213,7 @@ pub fn wrong_kind(name: &str, slot: &SlotInfo, database: &str) -> Option<Failure
     )))
 }
 
-/// The state of a slot that the relay named `relay` can read, now or once it is free.
+/// Describes the usable slot `name`. The finding is a warning if a client other than the relay `relay` holds the slot.
 fn state(relay: &str, name: &str, slot: &SlotInfo) -> Finding {
     let subject = format!("slot `{name}`");
     let failover = if slot.failover { ", failover" } else { "" };
