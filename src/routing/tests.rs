@@ -1,4 +1,8 @@
-//! Events in, routed events out.
+//! Tests the router as a whole: each test parses a configuration, routes rows, and checks the messages or errors.
+//!
+//! This file covers the defaults, conditions, templates, ordering keys, column checks and RabbitMQ destinations. It also has
+//! the helper functions that the submodules share. By default, an event goes to the topic `outbox.event.${aggregate_type}`,
+//! with its aggregate ID as the key, and with the headers `id` and `eventType`.
 
 mod messages;
 mod names;
@@ -11,14 +15,20 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::config::{Config, ConfigError, TableConfig};
+use crate::outbox::types::{self, BYTEA, TEXT};
 use crate::outbox::{Column, OutboxEvent, Shape, Transaction, Tuple, Value};
 use crate::primitives::failure::Class;
 use crate::primitives::lsn::Lsn;
 
-const TEXT: u32 = 25;
-const BYTEA: u32 = 17;
+// The indexes of the columns in the standard shape.
+const ID: usize = 0;
+const AGGREGATE_TYPE: usize = 1;
+const AGGREGATE_ID: usize = 2;
+const EVENT_TYPE: usize = 3;
+const PAYLOAD: usize = 4;
+const TENANT: usize = 5;
 
-/// A configuration of `public.outbox` with these routes.
+/// Parses a configuration for the table `public.outbox`, in which the YAML `routes` starts on line 2.
 fn parse(routes: &str) -> Result<Config, ConfigError> {
     let text = format!("source: {{postgres: {{url: x}}}}\n{routes}");
     Config::parse(&text, Some("pgoutbox.yaml".into()), &|_| None)
@@ -28,24 +38,26 @@ fn router(routes: &str) -> Router {
     Router::new(&parse(routes).unwrap())
 }
 
+/// Returns a shape of `public.outbox` with these column names and type OIDs.
 fn shape(columns: &[(&str, u32)]) -> Arc<Shape> {
     let columns =
         columns.iter().map(|(name, oid)| Column { name: (*name).to_owned(), type_oid: *oid });
     Arc::new(Shape::resolve(&TableConfig::default(), columns.collect()).unwrap())
 }
 
-/// id, aggregate_type, aggregate_id, event_type, payload, tenant.
+/// Returns the shape that most tests use, which has a text column for each role, and the column `tenant`.
 fn usual() -> Arc<Shape> {
     let names = ["id", "aggregate_type", "aggregate_id", "event_type", "payload", "tenant"];
     shape(&names.map(|name| (name, TEXT)))
 }
 
+/// Returns an event with these column values, where `None` is NULL.
 fn event<const N: usize>(shape: &Arc<Shape>, values: [Option<&str>; N]) -> OutboxEvent {
     let values = values.map(|text| text.map_or(Value::Null, |text| Value::Text(text.as_bytes())));
     OutboxEvent { shape: Arc::clone(shape), tuple: Tuple::from_values(values) }
 }
 
-/// A row of the usual shape, all columns filled but those given.
+/// Returns a sample event of the standard shape, after `change` has modified its values.
 fn order<'v>(change: impl FnOnce(&mut [Option<&'v str>; 6])) -> OutboxEvent {
     let mut values =
         [Some("e1"), Some("order"), Some("o-7"), Some("created"), Some("{}"), Some("t1")];
@@ -53,6 +65,7 @@ fn order<'v>(change: impl FnOnce(&mut [Option<&'v str>; 6])) -> OutboxEvent {
     event(&usual(), values)
 }
 
+/// Returns the transaction of all sample events, which committed at 2026-11-30T09:05:00.000250Z.
 fn transaction() -> Transaction {
     Transaction {
         xid: 741,
@@ -104,9 +117,18 @@ fn without_routes_events_go_where_event_router_sends_them() {
 #[test]
 fn null_and_empty_are_two_things() {
     let mut router = router("");
-    let null = deliver(&mut router, order(|values| (values[2], values[4]) = (None, None)));
+    let null = deliver(
+        &mut router,
+        order(|values| {
+            values[AGGREGATE_ID] = None;
+            values[PAYLOAD] = None;
+        }),
+    );
     assert_eq!((null.key, null.value, null.ordering_key), (None, None, None));
-    let empty = order(|values| (values[2], values[4]) = (Some(""), Some("")));
+    let empty = order(|values| {
+        values[AGGREGATE_ID] = Some("");
+        values[PAYLOAD] = Some("");
+    });
     let empty = deliver(&mut router, empty);
     assert_eq!((text(empty.key.as_ref()), text(empty.value.as_ref())), (Some(""), Some("")));
     assert!(empty.ordering_key.is_some());
@@ -114,7 +136,7 @@ fn null_and_empty_are_two_things() {
 
 #[test]
 fn an_event_type_that_is_null_is_a_header_without_value() {
-    let routed = deliver(&mut router(""), order(|values| values[3] = None));
+    let routed = deliver(&mut router(""), order(|values| values[EVENT_TYPE] = None));
     assert_eq!(headers(&routed), [("id", Some("e1")), ("eventType", None)]);
 }
 
@@ -129,7 +151,7 @@ fn a_table_without_event_type_has_no_such_header() {
 
 #[test]
 fn a_null_in_the_topic_is_poison_that_names_the_column() {
-    let poison = poison(&mut router(""), order(|values| values[1] = None));
+    let poison = poison(&mut router(""), order(|values| values[AGGREGATE_TYPE] = None));
     assert_eq!(poison.id, "e1");
     insta::assert_snapshot!(poison.reason, @"table `public.outbox`: `aggregate_type` is NULL, and the topic needs it");
     insta::assert_snapshot!(poison.reason.known_fix().unwrap(), @"route events without `aggregate_type` to another topic");
@@ -138,25 +160,30 @@ fn a_null_in_the_topic_is_poison_that_names_the_column() {
 #[test]
 fn a_topic_name_that_no_broker_takes_is_poison() {
     let mut router = router("");
+    // With the prefix `outbox.event.`, this exceeds Kafka's limit of 249 characters.
     let long = "x".repeat(240);
-    for kind in ["Dont care", "order/line", "Größe", "a\nb", &long] {
-        let poison = poison(&mut router, order(|values| values[1] = Some(kind)));
+    for aggregate_type in ["Dont care", "order/line", "Größe", "a\nb", &long] {
+        let poison =
+            poison(&mut router, order(|values| values[AGGREGATE_TYPE] = Some(aggregate_type)));
         let reason = poison.reason.to_string();
         assert!(reason.starts_with("table `public.outbox`: "), "{reason}");
-        assert!(reason.contains(&format!("`outbox.event.{kind}` is not a legal topic name")));
+        assert!(
+            reason.contains(&format!("`outbox.event.{aggregate_type}` is not a legal topic name"))
+        );
     }
-    let mut bare = self::router("routes: [{topic: '${aggregate_type}'}]");
-    for kind in ["", ".", ".."] {
-        poison(&mut bare, order(|values| values[1] = Some(kind)));
+    let mut without_prefix = self::router("routes: [{topic: '${aggregate_type}'}]");
+    for aggregate_type in ["", ".", ".."] {
+        poison(&mut without_prefix, order(|values| values[AGGREGATE_TYPE] = Some(aggregate_type)));
     }
 }
 
 #[test]
 fn the_case_of_a_topic_is_kept() {
     let mut router = router("");
-    for kind in ["Order", "order", "a.b", "a_b", "..."] {
-        let routed = deliver(&mut router, order(|values| values[1] = Some(kind)));
-        assert_eq!(routed.destination.name(), format!("outbox.event.{kind}"));
+    for aggregate_type in ["Order", "order", "a.b", "a_b", "..."] {
+        let routed =
+            deliver(&mut router, order(|values| values[AGGREGATE_TYPE] = Some(aggregate_type)));
+        assert_eq!(routed.destination.name(), format!("outbox.event.{aggregate_type}"));
     }
 }
 
@@ -192,26 +219,28 @@ fn a_value_that_was_too_large_to_read_is_poison_with_its_size() {
         Value::Omitted(100_000_000),
         Value::Null,
     ];
-    let mut fewer = values;
-    // Small enough, and dropped with the payload.
-    fewer[3] = Value::Omitted(10_000);
-    let fewer = OutboxEvent { shape: Arc::clone(&shape), tuple: Tuple::from_values(fewer) };
+    let mut two_omitted = values;
+    // The source may discard a small value along with the payload. The error must still name the payload.
+    two_omitted[EVENT_TYPE] = Value::Omitted(10_000);
+    let two_omitted =
+        OutboxEvent { shape: Arc::clone(&shape), tuple: Tuple::from_values(two_omitted) };
     let row = OutboxEvent { shape, tuple: Tuple::from_values(values) };
-    let without_type = poison(&mut router(""), fewer);
+    let without_type = poison(&mut router(""), two_omitted);
     let poison = poison(&mut router(""), row.clone());
     assert_eq!(without_type.reason.to_string(), poison.reason.to_string());
     assert_eq!(poison.id, "e1");
     insta::assert_snapshot!(poison.reason, @"table `public.outbox`: `payload` is 100000000 bytes, which puts the event over `max_event_size` (16777216)");
     insta::assert_snapshot!(poison.reason.known_fix().unwrap(), @"raise `source.postgres.max_event_size`");
 
-    let mut drops = router("on_unmatched: drop\nroutes: [{match: {tenant: t9}}]");
-    assert!(matches!(drops.route(row, &transaction()), Routed::Unmatched(_)));
+    // An oversized event that matches no route can still be dropped.
+    let mut dropping_router = router("on_unmatched: drop\nroutes: [{match: {tenant: t9}}]");
+    assert!(matches!(dropping_router.route(row, &transaction()), Routed::Unmatched(_)));
 }
 
 #[test]
 fn what_has_no_destination_still_has_its_ordering_key() {
     let mut router = router("routes: [{topic: '${event_type}'}]");
-    let illegal = poison(&mut router, order(|values| values[3] = Some("not legal")));
+    let illegal = poison(&mut router, order(|values| values[EVENT_TYPE] = Some("not legal")));
     let next = deliver(&mut router, order(|_| {}));
     assert!(illegal.destination.is_empty() && illegal.ordering_key.is_some());
     assert_eq!(illegal.ordering_key, next.ordering_key);
@@ -219,7 +248,7 @@ fn what_has_no_destination_still_has_its_ordering_key() {
 
 #[test]
 fn an_event_without_id_is_poison() {
-    let poison = poison(&mut router(""), order(|values| values[0] = None));
+    let poison = poison(&mut router(""), order(|values| values[ID] = None));
     assert_eq!(poison.id, "");
     insta::assert_snapshot!(poison.reason, @"table `public.outbox`: its id is NULL");
 }
@@ -237,8 +266,11 @@ routes:
 #[test]
 fn the_first_route_whose_columns_all_match_wins() {
     let mut router = router(MATCHES);
-    let mut topic = |kind, tenant| {
-        let row = order(|values| (values[1], values[5]) = (Some(kind), Some(tenant)));
+    let mut topic = |aggregate_type, tenant| {
+        let row = order(|values| {
+            values[AGGREGATE_TYPE] = Some(aggregate_type);
+            values[TENANT] = Some(tenant);
+        });
         deliver(&mut router, row).destination.name().into_owned()
     };
     assert_eq!(topic("payment", "t1"), "both");
@@ -249,19 +281,27 @@ fn the_first_route_whose_columns_all_match_wins() {
 
 #[test]
 fn what_no_route_matches_halts_or_is_dropped() {
-    let unmatched = || order(|values| (values[1], values[5]) = (Some("order"), None));
+    let unmatched = || {
+        order(|values| {
+            values[AGGREGATE_TYPE] = Some("order");
+            values[TENANT] = None;
+        })
+    };
     let poison = poison(&mut router(MATCHES), unmatched());
     insta::assert_snapshot!(poison.reason, @"table `public.outbox`: no route matches it");
     insta::assert_snapshot!(poison.reason.known_fix().unwrap(), @"add a route for it or set `on_unmatched: drop`");
-    let mut drops = router(&format!("{MATCHES}on_unmatched: drop\n"));
-    assert!(matches!(drops.route(unmatched(), &transaction()), Routed::Unmatched(_)));
+    let mut dropping_router = router(&format!("{MATCHES}on_unmatched: drop\n"));
+    assert!(matches!(dropping_router.route(unmatched(), &transaction()), Routed::Unmatched(_)));
 }
 
 #[test]
 fn null_matches_nothing_and_empty_matches_empty() {
     let mut router = router("routes: [{match: {tenant: ''}, topic: empty}, {topic: other}]");
     let mut topic = |tenant| {
-        deliver(&mut router, order(|values| values[5] = tenant)).destination.name().into_owned()
+        deliver(&mut router, order(|values| values[TENANT] = tenant))
+            .destination
+            .name()
+            .into_owned()
     };
     assert_eq!(topic(Some("")), "empty");
     assert_eq!(topic(None), "other");
@@ -269,6 +309,7 @@ fn null_matches_nothing_and_empty_matches_empty() {
 
 #[test]
 fn a_route_can_ask_for_the_table() {
+    // The first route is for another table, so it does not matter that its column `nothing` is missing.
     let routes = "routes: [{match: {'@table': other.outbox, nothing: x}}, {topic: '${@table}'}]";
     let routed = deliver(&mut router(routes), order(|_| {}));
     assert_eq!(routed.destination.name(), "public.outbox");
@@ -303,13 +344,14 @@ routes:
         ],
         "a header whose column the row does not have is left out"
     );
+    // Overriding the `id` header does not change the event's ID.
     assert_eq!(routed.id, "e1", "the header is another thing than the id");
 }
 
 #[test]
 fn a_null_makes_a_key_or_header_null_as_in_sql() {
     let routes = "routes: [{key: '${tenant}/${aggregate_id}', headers: {t: 'x${tenant}'}}]";
-    let routed = deliver(&mut router(routes), order(|values| values[5] = None));
+    let routed = deliver(&mut router(routes), order(|values| values[TENANT] = None));
     assert_eq!(routed.key, None);
     assert_eq!(headers(&routed).last(), Some(&("t", None)));
 }
@@ -332,8 +374,13 @@ fn without_an_aggregate_id_the_route_must_say_what_the_key_is() {
         let names = ["id", "payload"].map(|name| (name, TEXT));
         event(&shape(&names), [Some("e1"), Some("{}")])
     };
-    let silent = undeliverable(&mut router("routes: [{topic: a}]"), row());
-    assert_eq!(silent.reason.class(), Class::Fixable, "no order would be kept, unnoticed");
+    // Falling back to a null key would silently give up the order of events, so the default key fails.
+    let with_default_key = undeliverable(&mut router("routes: [{topic: a}]"), row());
+    assert_eq!(
+        with_default_key.reason.class(),
+        Class::Fixable,
+        "no order would be kept, unnoticed"
+    );
     let routed = deliver(&mut router("routes: [{topic: a, key: '${id}'}]"), row());
     assert_eq!((text(routed.key.as_ref()), routed.ordering_key), (Some("e1"), None));
 }
@@ -355,8 +402,12 @@ fn a_value_from_the_configuration_stands_in_for_a_column() {
 #[test]
 fn the_ordering_key_is_table_type_and_id() {
     let mut router = router("routes: [{topic: a}]");
-    let mut key = |kind, id, payload| {
-        let row = order(|v| (v[1], v[2], v[4]) = (Some(kind), Some(id), Some(payload)));
+    let mut key = |aggregate_type, id, payload| {
+        let row = order(|values| {
+            values[AGGREGATE_TYPE] = Some(aggregate_type);
+            values[AGGREGATE_ID] = Some(id);
+            values[PAYLOAD] = Some(payload);
+        });
         deliver(&mut router, row).ordering_key
     };
     let first = key("order", "7", "a");
@@ -364,7 +415,12 @@ fn the_ordering_key_is_table_type_and_id() {
     assert_ne!(first, key("order", "8", "a"));
     assert_ne!(first, key("payment", "7", "a"));
     assert_ne!(key("a", "bc", ""), key("ab", "c", ""));
-    let again = order(|v| (v[1], v[2]) = (Some("order"), Some("7")));
+
+    // Another router computes the same hash, as one in another process would.
+    let again = order(|values| {
+        values[AGGREGATE_TYPE] = Some("order");
+        values[AGGREGATE_ID] = Some("7");
+    });
     assert_eq!(first, deliver(&mut self::router(""), again).ordering_key, "in every process");
 }
 
@@ -385,8 +441,12 @@ fn order_by_makes_the_ordering_key() {
     let text = "source: {postgres: {url: x, tables: [{table: public.outbox, order_by: [tenant, event_type]}]}}";
     let config = Config::parse(text, None, &|_| None).unwrap();
     let mut router = Router::new(&config);
-    let mut key = |tenant, kind, id| {
-        let row = order(|v| (v[5], v[3], v[2]) = (tenant, kind, Some(id)));
+    let mut key = |tenant, event_type, id| {
+        let row = order(|values| {
+            values[TENANT] = tenant;
+            values[EVENT_TYPE] = event_type;
+            values[AGGREGATE_ID] = Some(id);
+        });
         deliver(&mut router, row).ordering_key
     };
     assert_eq!(key(Some("t1"), Some("x"), "1"), key(Some("t1"), Some("x"), "2"));
@@ -399,7 +459,7 @@ fn order_by_makes_the_ordering_key() {
 fn nothing_of_the_row_is_copied_and_no_topic_allocated_twice() {
     let mut router = router("");
     let row = order(|_| {});
-    let Some(Value::Text(payload)) = row.tuple.value(4) else { panic!("a payload") };
+    let Some(Value::Text(payload)) = row.tuple.value(PAYLOAD) else { panic!("a payload") };
     let payload = payload.as_ptr();
     let first = deliver(&mut router, row);
     assert_eq!(first.value.as_ref().unwrap().as_ptr(), payload);
@@ -415,11 +475,12 @@ fn nothing_of_the_row_is_copied_and_no_topic_allocated_twice() {
 #[test]
 fn more_topics_and_shapes_than_are_kept_are_no_harm() {
     let mut router = router("");
+    // Each event has a new topic and a newly allocated shape, and neither cache keeps 10,000 of them.
     for number in 0..10_000 {
-        let kind = number.to_string();
-        let row = order(|values| values[1] = Some(&kind));
+        let aggregate_type = number.to_string();
+        let row = order(|values| values[AGGREGATE_TYPE] = Some(&aggregate_type));
         let routed = deliver(&mut router, row);
-        assert_eq!(routed.destination.name(), format!("outbox.event.{kind}"));
+        assert_eq!(routed.destination.name(), format!("outbox.event.{aggregate_type}"));
     }
 }
 
@@ -451,7 +512,7 @@ fn a_template_that_cannot_work_is_an_error_with_its_place() {
     }
 }
 
-/// `public.outbox` with columns of these names.
+/// Returns a shape of `public.outbox` with text columns of these names.
 fn named(names: &[&str]) -> Arc<Shape> {
     shape(&names.iter().map(|name| (*name, TEXT)).collect::<Vec<_>>())
 }
@@ -467,6 +528,7 @@ fn a_column_that_the_table_lacks_is_named_with_its_place_and_the_nearest() {
     insta::assert_snapshot!(error, @"pgoutbox.yaml:2:19: table `public.outbox` has no column `tennant`, did you mean `tenant`?");
     let error = check("routes: [{headers: {x: 'a${Tenant}'}}]").unwrap_err();
     insta::assert_snapshot!(error, @"pgoutbox.yaml:2:24: table `public.outbox` has no column `Tenant`, did you mean `tenant`?");
+    // The default `eventType` header is optional, and a route for another table is not checked.
     assert_eq!(check(""), Ok(()), "an event type that nobody asked for may be missing");
     assert_eq!(check("routes: [{match: {'@table': a.b, nope: x}}, {topic: a}]"), Ok(()));
 }
@@ -488,7 +550,7 @@ fn a_publication_must_have_what_events_are_made_from() {
     assert_eq!(needed, ["id", "aggregatetype", "aggregateid", "type", "payload", "tenant"]);
 }
 
-/// Values of every kind, text of any bytes.
+/// Generates a column value: NULL, a possibly malformed `bytea`, a short name, or arbitrary bytes.
 fn any_value() -> impl Strategy<Value = Option<Vec<u8>>> {
     let hex = "\\\\x[0-9a-f]{0,9}".prop_map(|text| Some(text.into_bytes()));
     let name = "[a-z._-]{0,5}".prop_map(|text| Some(text.into_bytes()));
@@ -498,16 +560,16 @@ fn any_value() -> impl Strategy<Value = Option<Vec<u8>>> {
 
 proptest! {
     #[test]
-    fn any_row_is_routed_without_panic_and_always_the_same(
+    fn routing_any_row_is_deterministic_and_never_panics(
         values in proptest::collection::vec((any_value(), any::<bool>()), 0..9),
         xid: u32,
         micros: i64,
-        bytea in any::<[bool; 6]>(),
+        is_bytea in any::<[bool; 6]>(),
     ) {
         let names = ["id", "aggregate_type", "aggregate_id", "event_type", "payload", "tenant"];
-        let oid = |(name, bytea)| (name, if bytea { BYTEA } else { TEXT });
-        let columns: Vec<_> = names.into_iter().zip(bytea).map(oid).collect();
-        // More and fewer values than columns, too.
+        let with_type = |(name, is_bytea)| (name, if is_bytea { BYTEA } else { TEXT });
+        let columns: Vec<_> = names.into_iter().zip(is_bytea).map(with_type).collect();
+        // The row may have more or fewer values than the shape has columns. The size of an omitted value is arbitrary.
         let values = values.iter().map(|(value, omit)| match value {
             Some(_) if *omit => Value::Omitted(7),
             Some(text) => Value::Text(text),
@@ -531,7 +593,7 @@ routes:
     }
 }
 
-/// A configuration of one RabbitMQ sink with this route.
+/// Returns a router for one RabbitMQ sink named `tasks`, and one route with the YAML settings `route`.
 fn to_exchange(route: &str) -> Result<Router, ConfigError> {
     let text = format!(
         "source: {{postgres: {{url: x, slot: x}}}}\nsinks: {{tasks: {{rabbitmq: {{url: amqp://h}}}}}}\n\
@@ -556,6 +618,7 @@ fn an_exchange_and_its_routing_key_come_from_the_row() {
     let (exchange, routing_key) = exchange(&routed);
     assert_eq!((&**exchange, &**routing_key), ("t1.events", "created.741"));
     assert_eq!(routed.destination.name(), "exchange t1.events, routing key created.741");
+    // AMQP has no counterpart of Kafka's message key.
     assert_eq!(routed.key, None, "what Kafka calls a key is none of AMQP's");
     assert_eq!(headers(&routed), [("id", Some("e1")), ("eventType", Some("created"))]);
 }
@@ -583,16 +646,19 @@ fn a_known_exchange_and_routing_key_are_not_allocated_again() {
 fn a_name_that_amqp_cannot_carry_is_poison() {
     let mut router = to_exchange(r#"exchange: x, routing_key: "${tenant}.${event_type}""#).unwrap();
     let long = "a".repeat(300);
-    let long = poison(&mut router, order(|values| values[5] = Some(&long)));
+    let long = poison(&mut router, order(|values| values[TENANT] = Some(&long)));
     assert_eq!(long.word, "too_long");
     insta::assert_snapshot!(long.reason, @"table `public.outbox`: its routing key is 308 bytes long; the AMQP limit is 255");
-    let null = poison(&mut router, order(|values| values[5] = None));
+    let null = poison(&mut router, order(|values| values[TENANT] = None));
     insta::assert_snapshot!(null.reason, @"table `public.outbox`: `tenant` is NULL, and the routing key needs it");
-    let just = "a".repeat(247);
-    deliver(&mut router, order(|values| values[5] = Some(&just)));
-    // A topic's rules are not an exchange's.
-    let odd = deliver(&mut router, order(|values| values[5] = Some("a/b c:d")));
-    assert_eq!(&**exchange(&odd).1, "a/b c:d.created");
+
+    // With the 8 bytes of `.created`, the routing key has exactly the 255 bytes that AMQP allows.
+    let longest_tenant = "a".repeat(247);
+    deliver(&mut router, order(|values| values[TENANT] = Some(&longest_tenant)));
+
+    // A routing key may contain characters that a Kafka topic may not.
+    let routed = deliver(&mut router, order(|values| values[TENANT] = Some("a/b c:d")));
+    assert_eq!(&**exchange(&routed).1, "a/b c:d.created");
 }
 
 #[test]
@@ -626,8 +692,8 @@ fn a_destination_is_decided_by_few_columns() {
            headers: {x: "${tenant}"}"#,
     );
     let shape = named(&["id", "aggregate_type", "type", "payload", "tenant", "region"]);
-    let deciding = router.unwrap().deciding_columns(&shape);
-    assert_eq!(deciding, ["type", "aggregate_type", "region"]);
+    let columns = router.unwrap().deciding_columns(&shape);
+    assert_eq!(columns, ["type", "aggregate_type", "region"]);
 }
 
 #[test]
@@ -637,7 +703,7 @@ fn the_payloads_column_tells_what_it_is() {
         let shape = shape(&[("id", TEXT), ("payload", oid)]);
         deliver(router, event(&shape, [Some("e1"), Some(text)])).content
     };
-    for json in [114, 3802] {
+    for json in [types::JSON, types::JSONB] {
         assert_eq!(content(&mut router, json, "{}"), Content::Json);
     }
     assert_eq!(content(&mut router, BYTEA, "\\x00"), Content::Binary);
@@ -650,6 +716,6 @@ fn the_event_type_is_the_rows_whatever_its_header_says() {
     let routed = deliver(&mut router, order(|_| {}));
     assert_eq!(routed.event_type(), Some(&b"created"[..]));
     assert_eq!(headers(&routed)[1], ("eventType", Some("other")));
-    let routed = deliver(&mut router, order(|values| values[3] = None));
+    let routed = deliver(&mut router, order(|values| values[EVENT_TYPE] = None));
     assert_eq!(routed.event_type(), None);
 }

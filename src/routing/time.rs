@@ -1,54 +1,68 @@
-//! A message's time.
+//! Implements a route's `timestamp` setting, which takes a message's timestamp from the commit or from a column, or leaves
+//! it to the broker.
 
 use super::obstacle::Obstacle;
 use super::row::{Row, ValueSource};
 use crate::config::{TimeUnit, TimestampConfig};
 use crate::outbox::{Shape, Transaction, time_micros, types};
 
-/// Where the time is in rows of one shape.
+/// The earliest timestamp that is taken from a column, 1 ms after the Unix epoch. Brokers do not accept negative
+/// timestamps, and librdkafka replaces 0 ms with the current time.
+const MIN_TIMESTAMP_MICROS: i64 = 1000;
+
+/// Where the message timestamp comes from, for the rows of one shape.
 #[derive(Debug)]
 pub(super) enum Time {
     Commit,
-    /// Not in the row: the broker gives it.
+    /// The relay sets no timestamp, and the broker assigns one.
     Broker,
+    /// A column with the Unix time in this unit, or a timestamp column if there is no unit.
     Column(ValueSource, Option<TimeUnit>),
 }
 
 impl Time {
+    /// Resolves the column that `config` names, if any, in `shape`.
     pub(super) fn bind(config: &TimestampConfig, shape: &Shape) -> Self {
         match config {
             TimestampConfig::Commit => Self::Commit,
             TimestampConfig::Broker => Self::Broker,
             TimestampConfig::Column { column, unit } => {
+                // The column is configured as a template with a single placeholder.
                 let source = column.parts.first().map(|part| ValueSource::of_part(part, shape));
                 match source {
                     Some(source @ ValueSource::Column { .. }) => Self::Column(source, *unit),
-                    // The row is older than the column.
+                    // The row was written before the column was added.
                     _ => Self::Commit,
                 }
             }
         }
     }
 
-    /// In microseconds since 1970; `None` leaves it to the broker. The time of the commit stands in for a NULL
-    /// and for what no broker takes: `infinity`, or a time before 1970. To librdkafka, 0 is "now".
+    /// Returns the timestamp in microseconds since the Unix epoch, or `None` to leave it to the broker.
+    ///
+    /// The commit time replaces a column value that is NULL, too early, or cannot be parsed, such as `infinity`.
     pub(super) fn micros(
         &self,
         row: &Row<'_>,
         transaction: &Transaction,
     ) -> Result<Option<i64>, Obstacle> {
-        let time = match self {
+        let column_micros = match self {
             Self::Broker => return Ok(None),
             Self::Commit => None,
             Self::Column(source, unit) => row.text(source)?.and_then(|text| match unit {
-                Some(unit) => micros(std::str::from_utf8(&text).ok()?.parse().ok()?, *unit),
+                Some(unit) => {
+                    let unix_time = std::str::from_utf8(&text).ok()?.parse().ok()?;
+                    micros(unix_time, *unit)
+                }
                 None => time_micros(&text),
             }),
         };
-        Ok(Some(time.filter(|time| *time >= 1000).unwrap_or(transaction.commit_time_micros)))
+        let valid_micros = column_micros.filter(|time| *time >= MIN_TIMESTAMP_MICROS);
+        Ok(Some(valid_micros.unwrap_or(transaction.commit_time_micros)))
     }
 }
 
+/// Converts `number` from `unit` to microseconds. Returns `None` on overflow.
 fn micros(number: i64, unit: TimeUnit) -> Option<i64> {
     match unit {
         TimeUnit::Seconds => number.checked_mul(1_000_000),
@@ -58,12 +72,12 @@ fn micros(number: i64, unit: TimeUnit) -> Option<i64> {
     }
 }
 
-/// What is wrong with `timestamp: {column: …}` for a table whose column has this type. A type of the
-/// database's own may be a domain, and passes.
+/// Checks that a column of this type can provide timestamps with the configured `unit`. The error is the rest of a sentence
+/// that begins with the column's name. A user-defined type always passes, because it may be a domain over a suitable type.
 pub(super) fn check(type_oid: u32, unit: Option<TimeUnit>) -> Result<(), &'static str> {
-    const FIRST_OWN: u32 = 16_384;
+    const FIRST_USER_DEFINED_OID: u32 = 16_384;
     match (type_oid, unit) {
-        (types::TIMESTAMP | types::TIMESTAMPTZ, None) | (FIRST_OWN.., _) => Ok(()),
+        (types::TIMESTAMP | types::TIMESTAMPTZ, None) | (FIRST_USER_DEFINED_OID.., _) => Ok(()),
         (types::TIMESTAMP | types::TIMESTAMPTZ, Some(_)) => Err("is not numeric: remove `unit`"),
         (types::INT2 | types::INT4 | types::INT8, Some(_)) => Ok(()),
         (types::INT2 | types::INT4 | types::INT8, None) => {

@@ -1,21 +1,29 @@
-//! What a route makes of a row besides its destination: value, time, partition, CloudEvents.
+//! Tests how a route builds a message's value, timestamp, partition and CloudEvents attributes.
+//!
+//! Most tests route one row, and choose the type and value of two of its columns: `payload`, and an extra column `x`. The
+//! column `gone` never exists. The row commits at the LSN `16/B374D848` and at 2026-11-30T09:05:00.000250Z, which is
+//! 1,796,029,500 s in Unix time. Every message starts with the two default headers, `id` and `eventType`.
 
 use super::*;
+use crate::outbox::types::{BOOL, FLOAT8, INT8, JSONB, NUMERIC, TIMESTAMPTZ};
 
-const JSONB: u32 = 3802;
-const INT8: u32 = 20;
-const TIMESTAMPTZ: u32 = 1184;
+/// A column's type OID and its value, where `None` is NULL.
+type TypedValue<'a> = (u32, Option<&'a str>);
 
-/// The message for a row with this payload, and of one more column, `x`.
-fn made(route: &str, payload: (u32, Option<&str>), x: (u32, Option<&str>)) -> Routed {
+const NULL_TEXT: TypedValue<'static> = (TEXT, None);
+
+/// Routes a row with these values in the columns `payload` and `x`. `route` has the YAML settings of the only route.
+fn made(route: &str, payload: TypedValue<'_>, x: TypedValue<'_>) -> Routed {
+    let (payload_type, payload_value) = payload;
+    let (x_type, x_value) = x;
     let names = ["id", "aggregate_type", "aggregate_id", "event_type"].map(|name| (name, TEXT));
-    let shape = shape(&[&names[..], &[("payload", payload.0), ("x", x.0)]].concat());
-    let row = [Some("e1"), Some("order"), Some("o-7"), Some("Paid"), payload.1, x.1];
+    let shape = shape(&[&names[..], &[("payload", payload_type), ("x", x_type)]].concat());
+    let row = [Some("e1"), Some("order"), Some("o-7"), Some("Paid"), payload_value, x_value];
     router(&format!("routes: [{{topic: t, {route}}}]")).route(event(&shape, row), &transaction())
 }
 
 #[track_caller]
-fn delivered(route: &str, payload: (u32, Option<&str>), x: (u32, Option<&str>)) -> RoutedEvent {
+fn delivered(route: &str, payload: TypedValue<'_>, x: TypedValue<'_>) -> RoutedEvent {
     match made(route, payload, x) {
         Routed::Deliver(routed) => routed,
         other => panic!("{other:?}"),
@@ -23,7 +31,7 @@ fn delivered(route: &str, payload: (u32, Option<&str>), x: (u32, Option<&str>)) 
 }
 
 #[track_caller]
-fn refused(route: &str, payload: (u32, Option<&str>), x: (u32, Option<&str>)) -> String {
+fn refused(route: &str, payload: TypedValue<'_>, x: TypedValue<'_>) -> String {
     match made(route, payload, x) {
         Routed::Undeliverable(event) => event.reason.to_string(),
         other => panic!("{other:?}"),
@@ -31,21 +39,21 @@ fn refused(route: &str, payload: (u32, Option<&str>), x: (u32, Option<&str>)) ->
 }
 
 #[track_caller]
-fn value(route: &str, payload: (u32, Option<&str>), x: (u32, Option<&str>)) -> String {
+fn value(route: &str, payload: TypedValue<'_>, x: TypedValue<'_>) -> String {
     text(delivered(route, payload, x).value.as_ref()).unwrap().to_owned()
 }
 
 #[test]
 fn a_column_keeps_its_type_in_json() {
-    let json = |type_oid, text| value("value: {x: '${x}'}", (TEXT, None), (type_oid, text));
+    let json = |type_oid, text| value("value: {x: '${x}'}", NULL_TEXT, (type_oid, text));
     for (type_oid, text, expected) in [
-        (16, "t", "true"),
-        (16, "f", "false"),
+        (BOOL, "t", "true"),
+        (BOOL, "f", "false"),
         (INT8, "-9223372036854775808", "-9223372036854775808"),
-        (1700, "18446744073709551623.10", "18446744073709551623.10"),
-        (701, "1e+300", "1e+300"),
-        (701, "-Infinity", r#""-Infinity""#),
-        (1700, "NaN", r#""NaN""#),
+        (NUMERIC, "18446744073709551623.10", "18446744073709551623.10"),
+        (FLOAT8, "1e+300", "1e+300"),
+        (FLOAT8, "-Infinity", r#""-Infinity""#),
+        (NUMERIC, "NaN", r#""NaN""#),
         (JSONB, r#"{"n": 1.10, "n": [null, 1E400]}"#, r#"{"n": 1.10, "n": [null, 1E400]}"#),
         (BYTEA, "\\x00ff41", r#""AP9B""#),
         (TIMESTAMPTZ, "2026-01-02 01:04:05+00", r#""2026-01-02T01:04:05.000000Z""#),
@@ -60,25 +68,28 @@ fn a_column_keeps_its_type_in_json() {
 #[test]
 fn a_value_is_made_of_objects_texts_and_the_payload() {
     let route = r#"value: {payload: "${payload}", "a\"b": {kind: "<${event_type}>", none: "<${x}>", lsn: "${@lsn}"}, old: "${gone}", string: "${payload|text}", at: "${@commit_time|epoch_ms}"}"#;
-    let json = value(route, (JSONB, Some(r#"{"a": 1}"#)), (TEXT, None));
+    let json = value(route, (JSONB, Some(r#"{"a": 1}"#)), NULL_TEXT);
     insta::assert_snapshot!(json, @r#"{"payload":{"a": 1},"a\"b":{"kind":"<Paid>","none":null,"lsn":"16/B374D848"},"string":"{\"a\": 1}","at":1796029500000}"#);
-    let routed = delivered("value: {}", (BYTEA, Some("\\x00")), (TEXT, None));
+    let routed = delivered("value: {}", (BYTEA, Some("\\x00")), NULL_TEXT);
     assert_eq!((text(routed.value.as_ref()), routed.content), (Some("{}"), Content::Json));
 }
 
 #[test]
 fn a_value_can_be_the_payload_as_a_string_or_text_as_json() {
-    let string = |payload| value("value: '${payload|text}'", (JSONB, payload), (TEXT, None));
+    let string = |payload| value("value: '${payload|text}'", (JSONB, payload), NULL_TEXT);
     assert_eq!(string(Some(r#"{"a": 1}"#)), r#""{\"a\": 1}""#);
     assert_eq!(string(None), "null");
-    let reason = refused("value: '${gone}'", (TEXT, Some("x")), (TEXT, None));
+
+    // A value whose column is missing is an error, and does not fall back to the payload.
+    let reason = refused("value: '${gone}'", (TEXT, Some("x")), NULL_TEXT);
     assert_eq!(
         reason, "table `public.outbox` has no column `gone`",
         "not the payload in its place"
     );
+
     let expanded = "value: {p: '${payload|json}'}";
-    assert_eq!(value(expanded, (TEXT, Some("[1, 2.0]")), (TEXT, None)), r#"{"p":[1, 2.0]}"#);
-    insta::assert_snapshot!(refused(expanded, (TEXT, Some("{")), (TEXT, None)), @"table `public.outbox`: `payload` is not valid input for the filter `|json`");
+    assert_eq!(value(expanded, (TEXT, Some("[1, 2.0]")), NULL_TEXT), r#"{"p":[1, 2.0]}"#);
+    insta::assert_snapshot!(refused(expanded, (TEXT, Some("{")), NULL_TEXT), @"table `public.outbox`: `payload` is not valid input for the filter `|json`");
 }
 
 #[test]
@@ -86,23 +97,27 @@ fn a_blank_payload_is_a_tombstone_where_that_is_asked_for() {
     for route in ["headers: {a: b}", "value: {p: '${payload}'}", STRUCTURED] {
         let tombstone = format!("{route}, empty_payload: tombstone");
         for payload in [None, Some(""), Some(" \t\n ")] {
-            let routed = delivered(&tombstone, (TEXT, payload), (TEXT, None));
+            let routed = delivered(&tombstone, (TEXT, payload), NULL_TEXT);
             assert_eq!((routed.value, text(routed.key.as_ref())), (None, Some("o-7")), "{route}");
             assert!(!routed.headers.values.is_empty());
         }
-        for full in [(TEXT, Some("{}")), (TEXT, Some("null")), (BYTEA, Some("\\x"))] {
-            assert!(delivered(&tombstone, full, (TEXT, None)).value.is_some(), "{full:?}");
+        for not_blank in [(TEXT, Some("{}")), (TEXT, Some("null")), (BYTEA, Some("\\x"))] {
+            assert!(delivered(&tombstone, not_blank, NULL_TEXT).value.is_some(), "{not_blank:?}");
         }
     }
-    assert_eq!(value("key: k", (TEXT, Some(" ")), (TEXT, None)), " ");
+
+    // Without `empty_payload`, a blank payload is sent unchanged.
+    assert_eq!(value("key: k", (TEXT, Some(" ")), NULL_TEXT), " ");
 }
 
 #[test]
 fn a_time_is_the_commits_the_columns_or_the_brokers() {
     let commit = transaction().commit_time_micros;
-    let micros = |route: &str, x| delivered(route, (TEXT, None), x).timestamp_micros;
-    assert_eq!(micros("timestamp: commit", (TEXT, None)), Some(commit));
-    assert_eq!(micros("timestamp: broker", (TEXT, None)), None);
+    let micros = |route: &str, x| delivered(route, NULL_TEXT, x).timestamp_micros;
+    assert_eq!(micros("timestamp: commit", NULL_TEXT), Some(commit));
+    assert_eq!(micros("timestamp: broker", NULL_TEXT), None);
+
+    // The commit time replaces a value that is NULL, infinite, or not after the Unix epoch.
     let column = "timestamp: {column: x}";
     for (time, expected) in [
         (Some("2026-11-30 09:05:00.00025+00"), 1_796_029_500_000_250),
@@ -113,6 +128,7 @@ fn a_time_is_the_commits_the_columns_or_the_brokers() {
     ] {
         assert_eq!(micros(column, (TIMESTAMPTZ, time)), Some(expected), "{time:?}");
     }
+
     for (unit, number) in [
         ("s", "1796029500"),
         ("ms", "1796029500000"),
@@ -122,21 +138,25 @@ fn a_time_is_the_commits_the_columns_or_the_brokers() {
         let column = format!("timestamp: {{column: x, unit: {unit}}}");
         assert_eq!(micros(&column, (INT8, Some(number))), Some(1_796_029_500_000_000), "{unit}");
     }
-    let old = delivered("timestamp: {column: gone}", (TEXT, None), (TEXT, None));
+
+    // It also applies to a row that was written before the column was added.
+    let old = delivered("timestamp: {column: gone}", NULL_TEXT, NULL_TEXT);
     assert_eq!(old.timestamp_micros, Some(commit), "a row from before the column");
 }
 
 #[test]
 fn a_column_that_has_no_time_is_an_error_at_the_start() {
-    let check = |route: &str, type_oid| {
+    let check = |unit_setting: &str, type_oid| {
         let shape = shape(&[("id", TEXT), ("payload", TEXT), ("x", type_oid)]);
-        let router =
-            router(&format!("routes: [{{topic: t, key: k, timestamp: {{column: x{route}}}}}]"));
+        let router = router(&format!(
+            "routes: [{{topic: t, key: k, timestamp: {{column: x{unit_setting}}}}}]"
+        ));
         router.check_columns(&shape).map_err(|error| error.to_string())
     };
     assert_eq!(check("", TIMESTAMPTZ), Ok(()));
     assert_eq!(check(", unit: ms", INT8), Ok(()));
-    assert_eq!(check("", 20_000), Ok(()), "perhaps a domain");
+    let user_defined_type = 20_000;
+    assert_eq!(check("", user_defined_type), Ok(()), "perhaps a domain");
     insta::assert_snapshot!(check("", INT8).unwrap_err(), @"pgoutbox.yaml:2:49: column `x` of table `public.outbox` is numeric: specify its Unix time unit, as in `unit: ms`");
     insta::assert_snapshot!(check(", unit: s", TIMESTAMPTZ).unwrap_err(), @"pgoutbox.yaml:2:49: column `x` of table `public.outbox` is not numeric: remove `unit`");
     insta::assert_snapshot!(check("", TEXT).unwrap_err(), @"pgoutbox.yaml:2:49: column `x` of table `public.outbox` is not a timestamp: its type must be `timestamptz`, `timestamp` or `bigint`");
@@ -144,10 +164,10 @@ fn a_column_that_has_no_time_is_an_error_at_the_start() {
 
 #[test]
 fn a_partition_is_the_columns_or_left_to_the_key() {
-    let partition = |x| delivered("partition: x", (TEXT, None), (INT8, x)).partition;
+    let partition = |x| delivered("partition: x", NULL_TEXT, (INT8, x)).partition;
     assert_eq!((partition(Some("7")), partition(None)), (Some(7), None));
     for wrong in ["-1", "2147483648", "x", ""] {
-        let reason = refused("partition: x", (TEXT, None), (TEXT, Some(wrong)));
+        let reason = refused("partition: x", NULL_TEXT, (TEXT, Some(wrong)));
         assert_eq!(reason, "table `public.outbox`: `x` is not a valid partition number");
     }
 }
@@ -157,13 +177,14 @@ fn a_trace_context_is_passed_through_or_left_out() {
     let context = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
     let route = "headers: {traceparent: '${x|traceparent}'}";
     let stored = format!("traceparent={context}\n");
-    let routed = delivered(route, (TEXT, None), (TEXT, Some(&stored)));
+    let routed = delivered(route, NULL_TEXT, (TEXT, Some(&stored)));
     assert_eq!(headers(&routed).last(), Some(&("traceparent", Some(context))));
-    for none in [None, Some("")] {
-        assert_eq!(headers(&delivered(route, (TEXT, None), (TEXT, none))).len(), 2);
+    for null_or_empty in [None, Some("")] {
+        assert_eq!(headers(&delivered(route, NULL_TEXT, (TEXT, null_or_empty))).len(), 2);
     }
 }
 
+// The route settings for the two CloudEvents modes.
 const BINARY: &str = "cloudevents: {source: /shop, extensions: {tenant: '${x}', old: '${gone}'}}";
 const STRUCTURED: &str =
     "cloudevents: {mode: structured, source: /shop, extensions: {tenant: '${x}'}}";
@@ -185,15 +206,16 @@ fn a_binary_cloudevent_has_its_attributes_in_headers() {
             ("ce_time", Some("2026-11-30T09:05:00.000250Z")),
         ]
     );
-    let without = delivered(BINARY, (TEXT, Some("")), (TEXT, None));
-    assert!(headers(&without).iter().all(|(name, _)| *name != "ce_tenant"));
+
+    let without_tenant = delivered(BINARY, (TEXT, Some("")), NULL_TEXT);
+    assert!(headers(&without_tenant).iter().all(|(name, _)| *name != "ce_tenant"));
     let avro = "cloudevents: {source: /shop, datacontenttype: application/avro}";
-    assert_eq!(delivered(avro, (BYTEA, None), (TEXT, None)).content_type(), b"application/avro");
+    assert_eq!(delivered(avro, (BYTEA, None), NULL_TEXT).content_type(), b"application/avro");
 }
 
 #[test]
 fn a_structured_cloudevent_is_one_json_object() {
-    let json = |payload| value(STRUCTURED, payload, (TEXT, None));
+    let json = |payload| value(STRUCTURED, payload, NULL_TEXT);
     let begin = r#"{"specversion":"1.0","id":"e1","source":"/shop","type":"Paid","subject":"o-7","time":"2026-11-30T09:05:00.000250Z","datacontenttype":"#;
     for (payload, end) in [
         ((JSONB, Some(r#"{"n": 1.10}"#)), r#""application/json","data":{"n": 1.10}}"#),
@@ -204,23 +226,26 @@ fn a_structured_cloudevent_is_one_json_object() {
     ] {
         assert_eq!(json(payload), format!("{begin}{end}"));
     }
-    let routed = delivered(STRUCTURED, (TEXT, Some("x")), (TEXT, None));
+    let routed = delivered(STRUCTURED, (TEXT, Some("x")), NULL_TEXT);
     assert_eq!(routed.content_type(), b"application/cloudevents+json; charset=UTF-8");
 
-    let json =
+    // With a JSON content type, a text payload is embedded as JSON, and must be valid.
+    let json_route =
         "cloudevents: {mode: structured, source: /s, datacontenttype: application/vnd.a+json}";
-    assert!(value(json, (TEXT, Some("[1.0]")), (TEXT, None)).ends_with(r#""data":[1.0]}"#));
-    insta::assert_snapshot!(refused(json, (TEXT, Some("x")), (TEXT, None)), @"table `public.outbox`: `payload` is not JSON");
-    let both = format!("value: {{a: '${{x}}'}}, {STRUCTURED}");
-    assert!(value(&both, (TEXT, None), (INT8, Some("7"))).ends_with(r#""data":{"a":7}}"#));
+    assert!(value(json_route, (TEXT, Some("[1.0]")), NULL_TEXT).ends_with(r#""data":[1.0]}"#));
+    insta::assert_snapshot!(refused(json_route, (TEXT, Some("x")), NULL_TEXT), @"table `public.outbox`: `payload` is not JSON");
+
+    // The route's `value` replaces the payload as the data.
+    let route_with_value = format!("value: {{a: '${{x}}'}}, {STRUCTURED}");
+    assert!(value(&route_with_value, NULL_TEXT, (INT8, Some("7"))).ends_with(r#""data":{"a":7}}"#));
 }
 
 #[test]
 fn an_event_without_a_needed_attribute_is_no_cloudevent() {
     let route = "cloudevents: {source: /shop, type: '${x}'}";
-    for none in [None, Some("")] {
+    for null_or_empty in [None, Some("")] {
         insta::allow_duplicates! {
-            insta::assert_snapshot!(refused(route, (TEXT, None), (TEXT, none)), @"table `public.outbox`: the required CloudEvents attribute `type` is empty");
+            insta::assert_snapshot!(refused(route, NULL_TEXT, (TEXT, null_or_empty)), @"table `public.outbox`: the required CloudEvents attribute `type` is empty");
         }
     }
 }

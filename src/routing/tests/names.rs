@@ -1,4 +1,7 @@
-//! What templates and expressions make of a row's values.
+//! Tests how filters, regular expressions and `headers_from` build destination names and headers, and routes that drop events.
+//!
+//! `order_event` returns a row of `public.outbox` after a closure has changed its values. It starts with the ID `e1`, the
+//! event type `created` and the tenant `t1`. By default, a message has the two headers `id` and `eventType`.
 
 use super::*;
 
@@ -13,11 +16,12 @@ routes:
 "#,
     );
     let names = ["id", "aggregate_type", "aggregate_id", "payload"].map(|name| (name, TEXT));
-    let shape = shape(&[&names[..], &[("created_at", 1184)]].concat());
+    let shape = shape(&[&names[..], &[("created_at", types::TIMESTAMPTZ)]].concat());
     let mut route = |created_at| {
         let row = [Some("e1"), Some("Order"), Some("o-7"), Some("{}"), created_at];
         router.route(event(&shape, row), &transaction())
     };
+
     let Routed::Deliver(routed) = route(Some("2026-11-30 09:05:00.00025+00")) else { panic!() };
     assert_eq!(routed.destination.name(), "order.PUBLIC.OUTBOX");
     assert_eq!(text(routed.key.as_ref()), Some("O-7"));
@@ -27,11 +31,13 @@ routes:
         ("at", Some("at 1796029500000250")),
     ];
     assert_eq!(headers(&routed), expected);
+
     let Routed::Deliver(null) = route(None) else { panic!() };
     assert_eq!(headers(&null)[1..], [("written", None), ("at", None)]);
-    let Routed::Undeliverable(refused) = route(Some("infinity")) else { panic!() };
-    insta::assert_snapshot!(refused.reason, @"table `public.outbox`: `created_at` is not valid input for the filter `|epoch_ms`");
-    insta::assert_snapshot!(refused.reason.known_fix().unwrap(), @"remove `|epoch_ms` from `created_at` in the route, or route the event elsewhere");
+
+    let Routed::Undeliverable(failed) = route(Some("infinity")) else { panic!() };
+    insta::assert_snapshot!(failed.reason, @"table `public.outbox`: `created_at` is not valid input for the filter `|epoch_ms`");
+    insta::assert_snapshot!(failed.reason.known_fix().unwrap(), @"remove `|epoch_ms` from `created_at` in the route, or route the event elsewhere");
 }
 
 #[test]
@@ -42,7 +48,13 @@ fn an_unknown_filter_is_named_with_the_nearest() {
 
 #[test]
 fn a_name_is_made_by_a_regular_expression() {
-    let order = |kind, tenant| order(|values| (values[1], values[5]) = (Some(kind), tenant));
+    let event_with = |aggregate_type, tenant| {
+        order(|values| {
+            values[AGGREGATE_TYPE] = Some(aggregate_type);
+            values[TENANT] = tenant;
+        })
+    };
+    // Without `from`, the regular expression is applied to the aggregate type.
     let mut router = router(
         r#"
 routes:
@@ -53,30 +65,32 @@ routes:
   - topic: ${aggregate_type}
 "#,
     );
-    // The second time, they are known.
+    // The second pass takes the names from the router's cache.
     for _ in 0..2 {
-        for (kind, tenant, topic) in [
+        for (aggregate_type, tenant, topic) in [
             ("OrderEvent", "t1", "events.Order"),
             ("Order", "t1", "Order"),
             ("OrderEvent", "t2", "orders"),
             ("OrderEvent", "t3", "OrderEvent"),
         ] {
-            let routed = deliver(&mut router, order(kind, Some(tenant)));
+            let routed = deliver(&mut router, event_with(aggregate_type, Some(tenant)));
             assert_eq!(routed.destination.name(), topic);
         }
     }
-    let illegal = poison(&mut router, order("a/bEvent", Some("t1")));
+    let illegal = poison(&mut router, event_with("a/bEvent", Some("t1")));
     insta::assert_snapshot!(illegal.reason, @"table `public.outbox`: `events.a/b` is not a legal topic name");
 }
 
 #[test]
 fn exchange_and_routing_key_may_be_made_so_too() {
-    let name =
+    // The event type is split at its dot. Capture group 1 is the exchange, and group 2 the routing key.
+    let name_from_group =
         |group| format!("{{from: '${{event_type}}', regex: '(.*)[.](.*)', replace: ${group}}}");
-    let route = format!("exchange: {}, routing_key: {}", name(1), name(2));
+    let route = format!("exchange: {}, routing_key: {}", name_from_group(1), name_from_group(2));
     let mut router = to_exchange(&route).unwrap();
-    let routed = deliver(&mut router, order(|values| values[3] = Some("orders.paid")));
-    assert_eq!((&**exchange(&routed).0, &**exchange(&routed).1), ("orders", "paid"));
+    let routed = deliver(&mut router, order(|values| values[EVENT_TYPE] = Some("orders.paid")));
+    let (exchange_name, routing_key) = exchange(&routed);
+    assert_eq!((&**exchange_name, &**routing_key), ("orders", "paid"));
 }
 
 #[test]
@@ -89,7 +103,7 @@ fn a_default_header_can_be_left_out() {
 #[test]
 fn the_members_of_a_column_are_headers() {
     let mut router = router("routes: [{headers: {source: shop}, headers_from: tenant}]");
-    let mut route = |json| router.route(order(|values| values[5] = json), &transaction());
+    let mut route = |json| router.route(order(|values| values[TENANT] = json), &transaction());
     let json = r#" {"trace": "a\"b", "n": 12345678901234567890.10, "gone": null, "list": [1, {}],
         "yes": true, "source": "mine", "id": 7} "#;
     let Routed::Deliver(routed) = route(Some(json)) else { panic!() };
@@ -104,16 +118,20 @@ fn the_members_of_a_column_are_headers() {
         ("yes", Some("true")),
     ];
     assert_eq!(headers(&routed), expected, "a route's own headers stay");
-    for none in [None, Some("null"), Some("{}")] {
-        let Routed::Deliver(routed) = route(none) else { panic!() };
+
+    // A column without members leaves only `id`, `eventType` and `source`.
+    for no_members in [None, Some("null"), Some("{}")] {
+        let Routed::Deliver(routed) = route(no_members) else { panic!() };
         assert_eq!(headers(&routed).len(), 3);
     }
-    let many: Vec<String> = (0..300).map(|number| format!("\"{number}\": 1")).collect();
-    let many = format!("{{{}}}", many.join(", "));
-    for wrong in ["", "x", "[]", "7", r#"{"a": "\ud800"}"#, r#"{"a\u0000": 1}"#, &many] {
-        let Routed::Undeliverable(refused) = route(Some(wrong)) else { panic!("{wrong}") };
+
+    // The column must be an object with valid Unicode, no zero byte in a name, and at most 256 headers in all.
+    let too_many: Vec<String> = (0..300).map(|number| format!("\"{number}\": 1")).collect();
+    let too_many = format!("{{{}}}", too_many.join(", "));
+    for wrong in ["", "x", "[]", "7", r#"{"a": "\ud800"}"#, r#"{"a\u0000": 1}"#, &too_many] {
+        let Routed::Undeliverable(failed) = route(Some(wrong)) else { panic!("{wrong}") };
         assert_eq!(
-            refused.reason.to_string(),
+            failed.reason.to_string(),
             "table `public.outbox`: `tenant` is not a JSON object of valid headers"
         );
     }
@@ -131,7 +149,8 @@ fn a_table_may_be_older_than_its_column_of_headers() {
 fn what_a_route_drops_goes_nowhere() {
     let routes = "routes: [{match: {tenant: t1}, drop: true}, {topic: a}]";
     let mut router = router(routes);
-    let mut route = |tenant| router.route(order(|values| values[5] = Some(tenant)), &transaction());
+    let mut route =
+        |tenant| router.route(order(|values| values[TENANT] = Some(tenant)), &transaction());
     assert!(matches!(route("t1"), Routed::Dropped(..)));
     assert!(matches!(route("t2"), Routed::Deliver(_)));
 }

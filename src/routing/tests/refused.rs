@@ -1,4 +1,8 @@
-//! Events that are not delivered: what is known of them all the same, and where they go instead.
+//! Tests what the router provides for events that are not delivered: their rejection policy, their dead letter, and the
+//! details that are needed to hold or park them.
+//!
+//! `order_event` returns a row of `public.outbox` after a closure has changed its values. It starts with the ID `e1`, the
+//! aggregate type `order`, the aggregate ID `o-7`, the event type `created` and the tenant `t1`. It commits at `16/B374D848`.
 
 use super::*;
 use crate::config::Refused;
@@ -6,6 +10,7 @@ use crate::outbox::{LogicalMessage, LogicalMessages};
 use crate::primitives::failure::Failure;
 use crate::routing::DeadLetterCause;
 
+/// One route for each rejection policy: halt, drop, park (the default) and dead letter.
 const ROUTES: &str = "
 routes:
   - match: {event_type: halts}
@@ -25,17 +30,18 @@ routes:
 #[test]
 fn each_route_says_what_becomes_of_what_is_refused() {
     let mut router = router(ROUTES);
-    let mut refused = |event_type| {
-        let route = deliver(&mut router, order(|values| values[3] = Some(event_type))).route;
+    let mut policy_for = |event_type| {
+        let route =
+            deliver(&mut router, order(|values| values[EVENT_TYPE] = Some(event_type))).route;
         format!("{:?}", router.refused(Some(route)))
     };
-    assert_eq!(["halts", "drops", "waits"].map(&mut refused), ["Halt", "Drop", "Park"]);
-    assert!(refused("else").starts_with("DeadLetter(Some(Topic"));
+    assert_eq!(["halts", "drops", "waits"].map(&mut policy_for), ["Halt", "Drop", "Park"]);
+    assert!(policy_for("else").starts_with("DeadLetter(Some(Topic"));
 }
 
 #[test]
 fn what_no_route_takes_is_parked_or_halts() {
-    let unmatched = || order(|values| values[5] = None);
+    let unmatched = || order(|values| values[TENANT] = None);
     for (on_unmatched, expected) in [("park", "Park"), ("halt", "Halt")] {
         let mut router = router(&format!("on_unmatched: {on_unmatched}{ROUTES}"));
         let event = poison(&mut router, unmatched());
@@ -46,6 +52,7 @@ fn what_no_route_takes_is_parked_or_halts() {
 
 #[test]
 fn an_event_that_cannot_be_routed_is_known_as_far_as_it_can_be() {
+    // The tenant `t1` is not a partition number.
     let mut router = router("routes: [{topic: '${event_type}', partition: tenant}]");
     let row = order(|_| {});
     let poison = poison(&mut router, row.clone());
@@ -58,11 +65,11 @@ fn an_event_that_cannot_be_routed_is_known_as_far_as_it_can_be() {
 
 #[test]
 fn an_event_that_nobody_wants_need_not_have_an_id() {
-    let nameless = || order(|values| values[0] = None);
-    let mut drops = router("routes: [{match: {tenant: t1}, drop: true}, {topic: a}]");
-    assert!(matches!(drops.route(nameless(), &transaction()), Routed::Dropped(..)));
-    let mut drops = router("on_unmatched: drop\nroutes: [{match: {tenant: t9}}]");
-    assert!(matches!(drops.route(nameless(), &transaction()), Routed::Unmatched(_)));
+    let without_id = || order(|values| values[ID] = None);
+    let mut dropping_router = router("routes: [{match: {tenant: t1}, drop: true}, {topic: a}]");
+    assert!(matches!(dropping_router.route(without_id(), &transaction()), Routed::Dropped(..)));
+    let mut dropping_router = router("on_unmatched: drop\nroutes: [{match: {tenant: t9}}]");
+    assert!(matches!(dropping_router.route(without_id(), &transaction()), Routed::Unmatched(_)));
 }
 
 #[test]
@@ -70,7 +77,8 @@ fn a_dead_letter_is_the_same_message_with_the_reason() {
     let mut router = router(ROUTES);
     let event = deliver(&mut router, order(|_| {}));
     let failure = Failure::new(Class::Poison, "too large").code("MSG_SIZE_TOO_LARGE");
-    let dead = router.dead_letter(&event, &DeadLetterCause::new(&failure, 3)).unwrap();
+    let attempts = 3;
+    let dead = router.dead_letter(&event, &DeadLetterCause::new(&failure, attempts)).unwrap();
     assert_eq!(dead.destination.name(), "t1.dead");
     assert_eq!((&dead.id, &dead.key, &dead.value), (&event.id, &event.key, &event.value));
     assert_eq!(
@@ -85,6 +93,8 @@ fn a_dead_letter_is_the_same_message_with_the_reason() {
             ("pgoutbox-attempts", Some("3")),
         ]
     );
+
+    // No later event waits for a dead letter. If it is rejected too, it has no further dead-letter destination.
     assert_eq!(dead.ordering_key, None, "its key goes on without it");
     assert!(matches!(router.refused(Some(dead.route)), Refused::DeadLetter(None)));
     assert!(
@@ -93,52 +103,61 @@ fn a_dead_letter_is_the_same_message_with_the_reason() {
     );
 }
 
+/// Returns a cause for the tests in which its content does not matter.
+fn any_cause() -> DeadLetterCause {
+    let attempts = 1;
+    DeadLetterCause::new(&Failure::transient("no"), attempts)
+}
+
 #[test]
 fn without_a_legal_name_there_is_no_dead_letter() {
     let mut router = router("routes: [{topic: a, dead_letter: {topic: '${tenant}'}}]");
-    let event = deliver(&mut router, order(|values| values[5] = None));
-    assert!(
-        router.dead_letter(&event, &DeadLetterCause::new(&Failure::transient("no"), 1)).is_none()
-    );
+    let event = deliver(&mut router, order(|values| values[TENANT] = None));
+    assert!(router.dead_letter(&event, &any_cause()).is_none());
 }
 
 #[test]
 fn a_dead_letter_for_rabbitmq_keeps_its_routing_key() {
-    let to = |dead_letter: &str| {
+    let destination_for = |dead_letter: &str| {
         let text = format!(
             "source: {{postgres: {{url: x, slot: s}}}}\nsinks: {{a: {{rabbitmq: {{url: amqp://h}}}}}}\n\
              routes: [{{exchange: a, routing_key: '${{event_type}}', dead_letter: {dead_letter}}}]"
         );
         let mut router = Router::new(&Config::parse(&text, None, &|_| None).unwrap());
         let event = deliver(&mut router, order(|_| {}));
-        let dead = router
-            .dead_letter(&event, &DeadLetterCause::new(&Failure::transient("no"), 1))
-            .unwrap();
+        let dead = router.dead_letter(&event, &any_cause()).unwrap();
         dead.destination.name().into_owned()
     };
-    assert_eq!(to("{exchange: dead}"), "exchange dead, routing key created");
-    let queue = to("{exchange: '', routing_key: dead}");
+    assert_eq!(destination_for("{exchange: dead}"), "exchange dead, routing key created");
+    let queue = destination_for("{exchange: '', routing_key: dead}");
     assert_eq!(queue, "default exchange, routing key dead");
 }
 
-/// Of each row, the hash of its key's parts is its ordering key.
 #[test]
 fn the_parts_of_an_ordering_key_have_its_hash() {
+    // `expected` lists the values that form the row's ordering key, or is `None` if the row has no key.
     let check = |router: &mut Router, row: OutboxEvent, expected: Option<&[Option<&str>]>| {
         let parts = router.key_parts(&row, &transaction());
-        let texts = parts.iter().flatten().map(|part| text(part.as_ref())).collect::<Vec<_>>();
-        assert_eq!(parts.as_ref().map(|_| &*texts), expected);
+        let texts: Option<Vec<_>> =
+            parts.as_ref().map(|parts| parts.iter().map(|part| text(part.as_ref())).collect());
+        assert_eq!(texts.as_deref(), expected);
         let hash = parts.map(|parts| ordering_hash("public", "outbox", &parts));
         assert_eq!(deliver(router, row).ordering_key, hash);
     };
-    let mut usual = router("routes: [{topic: a}]");
-    check(&mut usual, order(|_| {}), Some(&[Some("order"), Some("o-7")]));
-    check(&mut usual, order(|values| values[1] = None), Some(&[None, Some("o-7")]));
-    check(&mut usual, order(|values| values[2] = None), None);
+
+    let mut by_aggregate = router("routes: [{topic: a}]");
+    check(&mut by_aggregate, order(|_| {}), Some(&[Some("order"), Some("o-7")]));
+    check(
+        &mut by_aggregate,
+        order(|values| values[AGGREGATE_TYPE] = None),
+        Some(&[None, Some("o-7")]),
+    );
+    check(&mut by_aggregate, order(|values| values[AGGREGATE_ID] = None), None);
+
     let tables = "tables: [{table: public.outbox, order_by: [tenant, event_type]}]";
     let text = format!("source: {{postgres: {{url: x, {tables}}}}}");
-    let mut ordered = Router::new(&Config::parse(&text, None, &|_| None).unwrap());
-    check(&mut ordered, order(|values| values[5] = None), Some(&[None, Some("created")]));
+    let mut by_columns = Router::new(&Config::parse(&text, None, &|_| None).unwrap());
+    check(&mut by_columns, order(|values| values[TENANT] = None), Some(&[None, Some("created")]));
 }
 
 #[test]
@@ -155,6 +174,7 @@ fn the_key_of_a_message_that_cannot_be_read_may_be_any() {
         .event(&message, &transaction());
     let mut router = Router::new(&config);
     let row = row.unwrap();
+    // An empty list of parts stands for every key of the message's prefix.
     assert_eq!(router.key_parts(&row, &transaction()), Some(Vec::new()));
     let poison = poison(&mut router, row);
     assert_eq!((poison.word, poison.ordering_key, poison.is_unread), ("no_payload", None, true));

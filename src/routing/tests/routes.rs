@@ -1,8 +1,12 @@
-//! Many routes beside each of them alone.
+//! Tests that the router's index of routes never changes which route matches.
+//!
+//! If many conditions test one column, the router caches the candidate routes for each value of that column. A router with
+//! a single route has no index, and so serves as the reference.
 
 use super::*;
 
-/// What a route asks of the column `name`: some texts or a regular expression, which often meet the values below.
+/// Generates the YAML of a condition on the column `name`: a list of values, or a regular expression. Both often accept
+/// what `column_value` generates.
 fn condition(name: &'static str) -> impl Strategy<Value = String> {
     let texts = proptest::sample::subsequence(vec!["a", "b", "c", "''"], 1..3);
     let texts = texts.prop_map(|texts| format!("[{}]", texts.join(", ")));
@@ -11,19 +15,20 @@ fn condition(name: &'static str) -> impl Strategy<Value = String> {
     prop_oneof![2 => texts, 1 => regex].prop_map(move |accepts| format!("{name}: {accepts}"))
 }
 
-/// The `match` of a route, of one or more columns; the rows below lack `region`.
+/// Generates the YAML of a route's `match`, with conditions on one or two columns. The test rows lack the column `region`.
 fn matches() -> impl Strategy<Value = String> {
     let columns = (condition("event_type"), condition("tenant"), condition("region"));
-    (columns, proptest::sample::subsequence(vec![0, 0, 0, 0, 1, 1, 2], 1..3)).prop_map(
-        |((kind, tenant, region), mut chosen)| {
-            chosen.dedup();
-            let conditions = [kind, tenant, region];
-            let chosen: Vec<&str> = chosen.iter().map(|it| conditions[*it].as_str()).collect();
-            chosen.join(", ")
-        },
-    )
+    // These are indexes into `columns`. Repeating an index makes its column more likely, and so gets it indexed.
+    let chosen_columns = proptest::sample::subsequence(vec![0, 0, 0, 0, 1, 1, 2], 1..3);
+    (columns, chosen_columns).prop_map(|((event_type, tenant, region), mut chosen)| {
+        chosen.dedup();
+        let conditions = [event_type, tenant, region];
+        let chosen: Vec<&str> = chosen.iter().map(|index| conditions[*index].as_str()).collect();
+        chosen.join(", ")
+    })
 }
 
+/// Generates a column's value, which is usually text, and sometimes NULL or unreadable. The omitted size is arbitrary.
 fn value() -> impl Strategy<Value = Value<'static>> {
     let texts = [&b"a"[..], b"b", b"c", b"", b"bb", b"other", b"\xff"].map(Value::Text);
     let others = [Value::Null, Value::Unchanged, Value::Omitted(7)];
@@ -37,35 +42,41 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn among_many_routes_the_first_that_takes_an_event_alone_wins(
+    fn the_index_selects_the_same_route_as_testing_each_route_in_order(
         matches in proptest::collection::vec(matches(), 1..12),
         rows in proptest::collection::vec((value(), value()), 1..12),
     ) {
-        let routes = (0..).zip(&matches).map(|(number, it)| format!("{{match: {{{it}}}, topic: t{number}}}"));
+        let routes = (0..).zip(&matches).map(|(number, conditions)| format!("{{match: {{{conditions}}}, topic: t{number}}}"));
         let routes: Vec<String> = routes.collect();
         let router = |routes: &str| self::router(&format!("on_unmatched: drop\nroutes: [{routes}]"));
-        let mut alone: Vec<Router> = routes.iter().map(|route| router(route)).collect();
-        let mut together = router(&routes.join(", "));
+        let mut single_routers: Vec<Router> = routes.iter().map(|route| router(route)).collect();
+        let mut combined_router = router(&routes.join(", "));
         let shape = named(&["id", "payload", "event_type", "tenant", "aggregate_id"]);
         let text = |text: &'static str| Value::Text(text.as_bytes());
-        for (kind, tenant) in rows {
-            let tuple = Tuple::from_values([text("e1"), text("{}"), kind, tenant, text("o-7")]);
+
+        for (event_type, tenant) in rows {
+            let tuple = Tuple::from_values([text("e1"), text("{}"), event_type, tenant, text("o-7")]);
             let row = OutboxEvent { shape: Arc::clone(&shape), tuple };
-            let mut each = (0..).zip(&mut alone).map(|(number, router)| {
+
+            let mut outcomes = (0..).zip(&mut single_routers).map(|(number, router)| {
                 at(RouteIndex(number), router.route(row.clone(), &transaction()))
             });
-            let first = each.find(|routed| !matches!(routed, Routed::Unmatched(_)));
+            let first = outcomes.find(|routed| !matches!(routed, Routed::Unmatched(_)));
             let expected = format!("{:?}", first.unwrap_or_else(|| Routed::Unmatched(row.clone())));
-            prop_assert_eq!(format!("{:?}", together.route(row.clone(), &transaction())), expected);
+            prop_assert_eq!(format!("{:?}", combined_router.route(row.clone(), &transaction())), expected);
         }
     }
 }
 
-/// The same as if its route had this index.
+/// Sets the route index in `routed`. A router with a single route reports 0, where the combined router reports `index`.
 fn at(index: RouteIndex, mut routed: Routed) -> Routed {
     match &mut routed {
         Routed::Deliver(event) => event.route = index,
-        Routed::Undeliverable(event) => event.route = event.route.map(|_| index),
+        Routed::Undeliverable(event) => {
+            if let Some(route) = &mut event.route {
+                *route = index;
+            }
+        }
         Routed::Dropped(..) | Routed::Unmatched(_) => {}
     }
     routed
@@ -73,13 +84,16 @@ fn at(index: RouteIndex, mut routed: Routed) -> Routed {
 
 #[test]
 fn more_values_than_are_remembered_are_no_harm() {
+    // A tenant that ends in the digit N goes to the topic `tN`. There is no route for the digit 9.
     let routes: Vec<String> =
         (0..9).map(|n| format!("{{match: {{tenant: {{regex: '.*{n}'}}}}, topic: t{n}}}")).collect();
     let mut router = router(&format!("routes: [{}]", routes.join(", ")));
+
+    // The 9,000 tenants exceed the cache's 4,096 entries, and some of them are too long to be cached.
     let long = "x".repeat(1000);
     for number in (0..10_000).filter(|number| number % 10 != 9) {
         let tenant = if number % 100 == 0 { format!("{long}{number}") } else { number.to_string() };
-        let routed = deliver(&mut router, order(|values| values[5] = Some(&tenant)));
+        let routed = deliver(&mut router, order(|values| values[TENANT] = Some(&tenant)));
         assert_eq!(routed.destination.name(), format!("t{}", number % 10));
     }
 }
