@@ -1,10 +1,11 @@
-//! The replication connection, and what the catalogue says about it.
+//! Implements the replication protocol, and inspects slots, publications and standby servers.
 //!
-//! *On an ordinary connection*: slot, marker and publication.
+//! `slot`, `publication`, `walsender` and `standbys` query the catalogs through ordinary SQL sessions. `quote` and `rows`
+//! build SQL fragments, and `pgoutput` decodes the streamed messages.
 //!
-//! *The connection itself*: a client of its own, since no published PostgreSQL crate speaks CopyBoth. It
-//! blocks, on an OS thread that alone writes to the socket: tokio's timer is too coarse for the pauses in
-//! which bytes gather while the relay is behind, and nothing else must ever delay a status update.
+//! The private modules form the WAL reader's replication client, which exists because no released PostgreSQL crate
+//! supports CopyBoth. The client blocks, on a dedicated thread that is the socket's only writer. No other task can then
+//! delay a status update, and it can *pace* its reads: pause so that data accumulates, more precisely than tokio's timer.
 //!
 //! ```text
 //!  socket (TCP, unix; pacing) ─▶ TLS ─▶ connection (startup, SCRAM, queries) ─▶ stream (CopyBoth)

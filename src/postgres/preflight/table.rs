@@ -1,4 +1,5 @@
-//! The outbox tables: which columns they must have, and what the publication gives of them.
+//! Checks the outbox tables of a relay in WAL mode: that they have the configured columns, that the role may read them,
+//! and that the publication covers them. The preflight and `init` use this module.
 
 use std::time::Duration;
 
@@ -17,22 +18,22 @@ use crate::primitives::failure::Failure;
 use crate::report::finding::{Finding, Level};
 use crate::routing::Router;
 
-/// Which rows are to be read.
+/// Why the preflight runs, which decides how strictly it treats a table's current columns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reading {
-    /// Those that are written from now on.
+    /// The setup is validated for future rows, as by `pgoutbox check`. A missing column is an error.
     New,
-    /// Older ones from the WAL too: that today's table lacks a column is a warning, and the first row
-    /// without it cannot be delivered.
+    /// A relay is starting. A missing column is only a warning, because older rows in the WAL may still have it. The
+    /// first row without it cannot be delivered.
     Old,
 }
 
-/// Looks at every table, then at the publication. The coverage is not asked where a table's columns
-/// do not fit the configuration, so that it is not known what must be covered.
+/// Checks every table and then the publication, and records the results in `preflight`. The publication is skipped if
+/// a table's columns do not match the configuration, because the columns that it must include are then unknown.
 pub async fn ask(
     context: &Context<'_>,
     router: &Router,
-    reading: Reading,
+    purpose: Reading,
     preflight: &mut Preflight,
 ) -> Result<(), Failure> {
     let Context { config, session, .. } = context;
@@ -40,27 +41,35 @@ pub async fn ask(
     let findings = &mut preflight.findings;
     let tables = publication::tables(session, source).await?;
     let catalog = Catalog::read(session, source, Vec::new()).await?;
+
     let mut columns_needed = Vec::new();
     for (index, table) in tables.iter().enumerate() {
-        match needed(router, table, catalog.declared_columns(table), reading) {
+        match needed(router, table, catalog.declared_columns(table), purpose) {
             Ok(columns) => columns_needed.push(columns),
             Err(failure) => findings.push(Finding::from_failure(subject(table), &failure)),
         }
         let denied = select_denied(context, table).await?;
-        // One tenant's missing grant keeps no relay from starting.
-        let severity = if index < source.tables.len() { Level::Error } else { Level::Warning };
+        // A table that only matches a pattern, such as one tenant's, must not keep the relay from starting. Such tables
+        // follow the named ones in `tables`.
+        let is_named = index < source.tables.len();
+        let severity = if is_named { Level::Error } else { Level::Warning };
         findings.extend(denied.map(|denied| Finding { severity, ..denied }));
     }
+
+    // Logical messages can be checked in advance only if their shape does not depend on their content.
     for shape in source.messages.iter().filter_map(fixed_shape) {
         if let Err(error) = router.check_columns(&shape) {
             let subject = format!("logical message `{}`", shape.table);
             findings.push(Finding::from_failure(subject, &error.into()));
         }
     }
-    if columns_needed.len() == tables.len() {
+
+    let all_tables_match_config = columns_needed.len() == tables.len();
+    if all_tables_match_config {
         let filters = catalog.shard_predicates();
         let mut coverage =
             publication::coverage(session, source, &tables, &columns_needed, &filters).await?;
+        // If a missing table was renamed, its failure should give the new name.
         relays::explain_missing(session, &mut coverage).await?;
         findings.extend(lines(source, &tables, &coverage));
         preflight.restricted = coverage.restricted.iter().map(restricted).collect();
@@ -71,38 +80,38 @@ pub async fn ask(
     Ok(())
 }
 
-/// What the configured publication gives of what the configured tables need. Fails where a table lacks
-/// columns that the configuration refers to.
+/// Determines how well the publication covers the configured tables. Fails if a table lacks a column that the
+/// configuration refers to.
 pub async fn coverage(
     session: &SqlSession,
     config: &Config<PostgresConfig>,
 ) -> Result<Coverage, Failure> {
     let router = Router::new(config);
-    let mut published = Vec::new();
+    let mut columns_needed = Vec::new();
     let tables = publication::tables(session, &config.source).await?;
     let catalog = Catalog::read(session, &config.source, Vec::new()).await?;
     for table in &tables {
         let columns = catalog.declared_columns(table);
-        published.push(needed(&router, table, columns, Reading::New)?);
+        columns_needed.push(needed(&router, table, columns, Reading::New)?);
     }
     let filters = catalog.shard_predicates();
-    publication::coverage(session, &config.source, &tables, &published, &filters).await
+    publication::coverage(session, &config.source, &tables, &columns_needed, &filters).await
 }
 
-/// The `existing` columns that events are made from, and so must be published. None of a table that
-/// does not exist: the coverage reports that.
+/// Returns the `existing` columns that events are built from, which must be published. A table that does not exist has
+/// none, and is reported by the coverage check.
 fn needed(
     router: &Router,
     table: &TableConfig,
     existing: Vec<Column>,
-    reading: Reading,
+    purpose: Reading,
 ) -> Result<Vec<String>, Failure> {
     if existing.is_empty() {
         return Ok(Vec::new());
     }
     let shape = match Shape::resolve(table, existing) {
         Ok(shape) => shape,
-        Err(failure) if reading == Reading::Old => {
+        Err(failure) if purpose == Reading::Old => {
             warn!(%failure, "new rows cannot be read");
             return Ok(Vec::new());
         }
@@ -112,18 +121,19 @@ fn needed(
     Ok(router.columns_needed(&shape))
 }
 
+/// Reports what the publication omits, or that it covers every table. Also warns about missing replica identities.
 fn lines(source: &PostgresConfig, tables: &[TableConfig], coverage: &Coverage) -> Vec<Finding> {
     let publication = &source.publication;
-    let mut lines: Vec<_> = coverage.gaps.iter().map(Finding::of).collect();
-    if lines.is_empty() {
+    let mut findings: Vec<_> = coverage.gaps.iter().map(Finding::of).collect();
+    if findings.is_empty() {
         let mut named: Vec<_> = source.tables.iter().map(subject).collect();
-        // There may be thousands of them.
+        // The tables of a pattern are only counted, because there may be thousands.
         named.extend(source.patterns.iter().map(|pattern| {
-            let fits = |it: &&TableConfig| pattern.fits(&it.schema, &it.table);
+            let matches_pattern = |it: &&TableConfig| pattern.fits(&it.schema, &it.table);
             format!(
                 "every table matching `{}` (currently {})",
                 pattern.name(),
-                tables.iter().filter(fits).count()
+                tables.iter().filter(matches_pattern).count()
             )
         }));
         let message = match named.as_slice() {
@@ -133,45 +143,48 @@ fn lines(source: &PostgresConfig, tables: &[TableConfig], coverage: &Coverage) -
                 format!("publishes {which} into {}", named.join(", "))
             }
         };
-        lines.push(Finding::ok(format!("publication `{publication}`"), message));
+        findings.push(Finding::ok(format!("publication `{publication}`"), message));
     }
-    lines.extend(coverage.endangered.iter().map(|table| endangered(source, table)));
-    lines
+
+    findings.extend(coverage.endangered.iter().map(|table| endangered(source, table)));
+    findings
 }
 
-/// Somebody wants it so.
-fn restricted((table, what): &(TableName, String)) -> Finding {
-    Finding::ok(format!("table `{table}`"), format!("is published {what}"))
+/// Reports a row filter or column list. It is assumed to be deliberate, so it is not a warning.
+fn restricted((table, restriction): &(TableName, String)) -> Finding {
+    Finding::ok(format!("table `{table}`"), format!("is published {restriction}"))
 }
 
-/// A table whose application fails, not the relay, since the publication publishes more than inserts; with what
-/// of it lacks an identity.
+/// Warns that the application's updates or deletes on `table` will fail, because the publication publishes them.
+/// `without_identity` lists the table itself, or those of its partitions, that lack a replica identity.
 pub fn endangered(
     source: &PostgresConfig,
-    (table, keyless): &(TableName, Vec<TableName>),
+    (table, without_identity): &(TableName, Vec<TableName>),
 ) -> Finding {
     let publication = &source.publication;
     let message = format!(
         "has no primary key or replica identity, but publication `{publication}` publishes \
          updates or deletes: the application's UPDATE or DELETE statements will fail"
     );
-    let needed = publication::operations(source);
-    let fix = if needed.iter().any(|operation| ["update", "delete"].contains(operation)) {
-        let alter =
-            |table: &TableName| format!("`ALTER TABLE {} REPLICA IDENTITY FULL`", table.sql());
-        keyless.iter().map(alter).collect::<Vec<_>>().join(", ")
-    } else {
-        format!(
-            "`ALTER PUBLICATION {} SET (publish = '{}')`, if the publication has no other \
+    let required_operations = publication::operations(source);
+    let fix =
+        if required_operations.iter().any(|operation| ["update", "delete"].contains(operation)) {
+            let alter =
+                |table: &TableName| format!("`ALTER TABLE {} REPLICA IDENTITY FULL`", table.sql());
+            without_identity.iter().map(alter).collect::<Vec<_>>().join(", ")
+        } else {
+            format!(
+                "`ALTER PUBLICATION {} SET (publish = '{}')`, if the publication has no other \
              subscribers",
-            escape_identifier(publication),
-            needed.join(", ")
-        )
-    };
+                escape_identifier(publication),
+                required_operations.join(", ")
+            )
+        };
     Finding::warning(format!("table `{table}`"), message).fix(fix)
 }
 
-/// Found by trying: roles are granted things in more ways than a catalogue query knows.
+/// Returns an error finding if the role may not read the table. It tries a `SELECT`, because a catalog query would miss
+/// some ways of granting privileges.
 pub async fn select_denied(
     context: &Context<'_>,
     table: &TableConfig,
@@ -201,6 +214,7 @@ pub async fn select_denied(
     ))))
 }
 
+/// Returns the subject of a finding about `table`.
 pub fn subject(table: &TableConfig) -> String {
     format!("table `{}`", TableName::from(table))
 }

@@ -1,8 +1,8 @@
-//! A blocking connection in replication mode, up to where CopyBoth begins.
+//! Opens a blocking connection in replication mode, and runs commands on it until streaming (CopyBoth) begins.
 //!
-//! Only the simple query protocol is used: a walsender has no other (PostgreSQL manual, "Streaming
-//! Replication Protocol"). Every wait is bounded by the settings' `connect_timeout`, renewed with
-//! each command. After a failure the connection is of no more use.
+//! It uses only the simple query protocol, because a walsender supports no other (PostgreSQL manual, "Streaming
+//! Replication Protocol"). By default, each command may take as long as `connect_timeout`. After a failure, the
+//! connection must be discarded. The parameter `action` completes the error message "cannot …".
 
 mod login;
 mod open;
@@ -27,61 +27,63 @@ use crate::postgres::client::{self, HasSqlState as _, ROLE, Servers, Settings, S
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 
-/// No answer before CopyBoth is near this long; a longer one is not PostgreSQL speaking.
+/// No response before CopyBoth comes near this size, so a larger one means that the peer is not PostgreSQL.
 const MAX_ANSWER: usize = 1024 * 1024;
-/// The shortest of this many round trips counts, because a busy host delays some.
+/// How many round trips to measure. The shortest counts, because a busy host delays some.
 const PINGS: usize = 8;
-/// Everything that is asked here has one or two rows.
+/// Bounds the memory for a result. The queries on this connection return one or two rows.
 const MAX_ROWS: usize = 100;
 /// `postgres-protocol` does not know a CopyBothResponse, but it has the form of a CopyOutResponse.
 const COPY_BOTH_RESPONSE_TAG: u8 = b'W';
-/// Two settings that must not be made at start-up. From PostgreSQL 17 on, decoding a large transaction is
-/// a transaction of the walsender's own and takes as long as the broker does, but an older server would
-/// refuse the unknown name. And a server with SQL_ASCII would refuse to convert, and so to send, a byte
-/// that is not UTF-8.
+/// Applies two settings that depend on the server, and so cannot be in the startup message:
+///
+/// - It disables `transaction_timeout`, a name that servers before PostgreSQL 17 would reject. The walsender decodes a
+///   large transaction in a transaction of its own, which lasts as long as the broker takes.
+/// - It turns off encoding conversion for an SQL_ASCII database, which would refuse to send bytes that are not UTF-8.
 const PIN: &str = "\
 SELECT pg_catalog.set_config(name, CASE name WHEN 'client_encoding' THEN 'SQL_ASCII' ELSE '0' END, false)
 FROM pg_catalog.pg_settings
 WHERE name = 'transaction_timeout'
    OR name = 'client_encoding' AND pg_catalog.current_setting('server_encoding') = 'SQL_ASCII'";
-/// The server's process for this connection, and the session's timeout in milliseconds; 0 for none.
+/// Returns the walsender's process ID, and its `wal_sender_timeout` in milliseconds (0 if disabled).
 const SESSION: &str = "\
 SELECT pg_catalog.pg_backend_pid(), setting
 FROM pg_catalog.pg_settings
 WHERE name = 'wal_sender_timeout'";
 
-/// A connection that is logged in and has said nothing else yet.
+/// An authenticated replication connection that is not streaming yet.
 #[derive(Debug)]
 pub struct Connection {
     pub(super) transport: Transport,
-    /// Bytes read and not yet taken.
+    /// The bytes that have been received but not parsed.
     pub(super) inbound: BytesMut,
+    /// The default time limit of a command.
     pub(super) timeout: Duration,
 }
 
-/// Which server this is, where it stands (`IDENTIFY_SYSTEM`), and how it treats this connection.
+/// The result of `IDENTIFY_SYSTEM`, with details of this connection's walsender.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Identity {
-    /// Made by `initdb`; the same on a physical standby.
+    /// The cluster's ID from `initdb`, which its physical standbys share.
     pub system_identifier: String,
     /// Changes at each promotion.
     pub timeline: u32,
     /// End of the WAL that has been flushed.
     pub xlogpos: Lsn,
-    /// The server's process for this connection.
     pub walsender: i32,
-    /// Zero for none.
+    /// The effective setting. Zero means that it is disabled.
     pub wal_sender_timeout: Duration,
 }
 
 impl Connection {
-    /// Connects to the first server that will do, encrypts as the settings say, logs in, and pins what changes
-    /// pgoutput's text. The session gets this `wal_sender_timeout`, or else the server's.
+    /// Logs in to the first suitable host of `settings`, and overrides the parameters that affect pgoutput's text format.
+    /// If `wal_sender_timeout` is `None`, the server's setting applies.
     pub fn connect(
         settings: &Settings,
         application_name: &str,
         wal_sender_timeout: Option<Duration>,
     ) -> Result<Self, Failure> {
+        // This fetches the current password, which may have been rotated.
         let settings = &settings.renewed()?;
         let mut servers = Servers::of(settings);
         loop {
@@ -91,6 +93,7 @@ impl Connection {
                     servers.accept(&server);
                     return Ok(connection);
                 }
+                // The next host is tried, unless the failure needs an operator, as a wrong password does.
                 Err(failure) => servers.pass_over(&server, failure)?,
             }
         }
@@ -106,45 +109,53 @@ impl Connection {
         Self::over(transport, settings, (application_name, wal_sender_timeout), deadline)
     }
 
-    /// Logs in to the server at the other end of `transport`, and makes the session ready.
+    /// Logs in to the server at the other end of `transport`, checks `target_session_attrs`, and configures the session.
     pub(super) fn over(
         transport: Transport,
         settings: &Settings,
-        parameters: (&str, Option<Duration>),
+        (application_name, wal_sender_timeout): (&str, Option<Duration>),
         deadline: Instant,
     ) -> Result<Self, Failure> {
         let inbound = BytesMut::with_capacity(8 * 1024);
         let mut connection = Self { transport, inbound, timeout: settings.connect_timeout };
+
+        let parameters = (application_name, wal_sender_timeout);
         connection.log_in(settings, parameters, deadline).map_err(|failure| {
             let failure = failure.while_doing(&format!("connecting to `{settings}`"));
             let failure = settings.explained(failure);
             if !failure.is(SqlState::INSUFFICIENT_PRIVILEGE) {
                 return failure;
             }
-            // Without a session, it is unknown who manages the server.
+            // The fix mentions Amazon RDS too, because the provider cannot be detected without a session.
             let role = escape_identifier(&settings.user);
             failure.fix(format!(
                 "`ALTER ROLE {role} REPLICATION` (on Amazon RDS, grant rds_replication instead)"
             ))
         })?;
+
         if settings.is_choosy() {
             let row = connection.query("query the server role", ROLE)?.concat();
             let field = |index: usize| row.get(index)?.as_deref();
-            settings.accept(field(0), field(1))?;
+            let in_recovery = field(0);
+            let is_read_only = field(1);
+            settings.accept(in_recovery, is_read_only)?;
         }
-        let pin = format!("{NEED_MARK}; {PIN}");
+
+        // The first statement fails behind a pooler, which would leak the settings to other clients.
+        let sql = format!("{NEED_MARK}; {PIN}");
         connection
-            .query("set session parameters", &pin)
+            .query("set session parameters", &sql)
             .map_err(|failure| settings.explained(failure))?;
         Ok(connection)
     }
 
     pub fn identify(&mut self) -> Result<Identity, Failure> {
-        let doing = "identify the system";
-        let mut fields = self.query(doing, "IDENTIFY_SYSTEM")?.concat();
-        // The database's name follows, which we know.
+        let action = "identify the system";
+        let mut fields = self.query(action, "IDENTIFY_SYSTEM")?.concat();
+        // The fourth column, the database name, is not needed.
         fields.truncate(3);
-        fields.extend(self.query(doing, SESSION)?.concat());
+        fields.extend(self.query(action, SESSION)?.concat());
+
         let field = |index: usize| fields.get(index)?.as_deref();
         let identity = || {
             Some(Identity {
@@ -165,7 +176,9 @@ impl Connection {
             let sent = Instant::now();
             self.query("measure the round-trip time", "")?;
             shortest = shortest.min(sent.elapsed());
-            if ping > 0 && shortest > NEARBY * 20 {
+            // Two samples suffice for a distant server, where more would only delay the start.
+            let is_clearly_distant = shortest > NEARBY * 20;
+            if ping > 0 && is_clearly_distant {
                 break;
             }
         }
@@ -173,123 +186,141 @@ impl Connection {
         Ok(())
     }
 
-    /// Where `timeline` ended for a server that is on the timeline `now`, if that descends from it: a line of the
-    /// history file says "number, end, reason" for each timeline before.
-    pub fn end_of_timeline(&mut self, timeline: u32, now: u32) -> Result<Option<Lsn>, Failure> {
-        let row =
-            self.query("read the timeline history", &format!("TIMELINE_HISTORY {now}"))?.concat();
-        let lines = row.get(1).and_then(Option::as_deref).unwrap_or_default().lines();
-        let mut ends = lines.filter_map(|line| {
+    /// Returns the LSN at which `timeline` ended, or `None` if `current_timeline` does not descend from it.
+    pub fn end_of_timeline(
+        &mut self,
+        timeline: u32,
+        current_timeline: u32,
+    ) -> Result<Option<Lsn>, Failure> {
+        let row = self
+            .query("read the timeline history", &format!("TIMELINE_HISTORY {current_timeline}"))?
+            .concat();
+        let history = row.get(1).and_then(Option::as_deref).unwrap_or_default();
+
+        // The history file has one line for each earlier timeline: its number, its end and the reason for the switch.
+        Ok(history.lines().find_map(|line| {
             let mut fields = line.split_whitespace();
             let number: u32 = fields.next()?.parse().ok()?;
-            (number == timeline).then(|| fields.next()?.parse().ok())?
-        });
-        Ok(ends.next())
+            if number != timeline {
+                return None;
+            }
+            fields.next()?.parse().ok()
+        }))
     }
 
-    /// Runs one command or query and gives its rows as text.
-    pub fn query(&mut self, doing: &str, sql: &str) -> Result<Vec<Vec<Option<String>>>, Failure> {
-        self.query_within(doing, sql, self.timeout)
+    /// Runs one command or query, and returns its rows as text. A NULL value is `None`.
+    pub fn query(&mut self, action: &str, sql: &str) -> Result<Vec<Vec<Option<String>>>, Failure> {
+        self.query_within(action, sql, self.timeout)
     }
 
-    /// The same for what may take longer than a connection's start.
+    /// Runs a command like [`Self::query`], but with its own timeout.
     pub fn query_within(
         &mut self,
-        doing: &str,
+        action: &str,
         sql: &str,
-        bound: Duration,
+        timeout: Duration,
     ) -> Result<Vec<Vec<Option<String>>>, Failure> {
-        self.send(doing, |out| frontend::query(sql, out))?;
-        self.until_ready(doing, Instant::now() + bound)
+        self.send(action, |out| frontend::query(sql, out))?;
+        self.until_ready(action, Instant::now() + timeout)
     }
 
     /// Sends START_REPLICATION (`sql`) and waits for CopyBoth. The wait is not bounded by the
     /// connect timeout alone: the server may first read much WAL.
-    pub(super) fn start_copy_both(&mut self, sql: &str, bound: Duration) -> Result<(), Failure> {
-        let doing = "start replication";
-        self.send(doing, |out| frontend::query(sql, out))?;
-        let deadline = Instant::now() + bound;
+    pub(super) fn start_copy_both(&mut self, sql: &str, timeout: Duration) -> Result<(), Failure> {
+        let action = "start replication";
+        self.send(action, |out| frontend::query(sql, out))?;
+        let deadline = Instant::now() + timeout;
         loop {
-            match self.answer(doing, deadline)? {
+            match self.answer(action, deadline)? {
+                // `read_message` presents a CopyBothResponse as this variant.
                 Message::CopyOutResponse(_) => return Ok(()),
                 Message::NoticeResponse(_) | Message::ParameterStatus(_) => {}
-                _ => return Err(unexpected(doing)),
+                _ => return Err(unexpected(action)),
             }
         }
     }
 
     fn send(
         &mut self,
-        doing: &str,
-        message: impl FnOnce(&mut BytesMut) -> io::Result<()>,
+        action: &str,
+        encode_message: impl FnOnce(&mut BytesMut) -> io::Result<()>,
     ) -> Result<(), Failure> {
         let mut out = BytesMut::new();
-        message(&mut out)
+        encode_message(&mut out)
             .and_then(|()| self.transport.write_all(&out))
             .and_then(|()| self.transport.flush())
-            .map_err(|error| lost(doing, error))
+            .map_err(|error| lost(action, error))
     }
 
-    /// The rows that come before the server is ready for the next command.
+    /// Reads messages up to ReadyForQuery, and returns the rows among them.
     fn until_ready(
         &mut self,
-        doing: &str,
+        action: &str,
         deadline: Instant,
     ) -> Result<Vec<Vec<Option<String>>>, Failure> {
         let mut rows = Vec::new();
         loop {
-            match self.answer(doing, deadline)? {
-                Message::DataRow(row) if rows.len() < MAX_ROWS => rows.push(text_row(&row, doing)?),
+            match self.answer(action, deadline)? {
+                Message::DataRow(row) if rows.len() < MAX_ROWS => {
+                    rows.push(text_row(&row, action)?)
+                }
                 Message::ReadyForQuery(_) => return Ok(rows),
-                Message::DataRow(_) | Message::CopyOutResponse(_) => return Err(unexpected(doing)),
+                Message::DataRow(_) | Message::CopyOutResponse(_) => {
+                    return Err(unexpected(action));
+                }
                 _ => {}
             }
         }
     }
 
-    /// The next message, if it is not an error.
-    fn answer(&mut self, doing: &str, deadline: Instant) -> Result<Message, Failure> {
+    /// Waits for the server's next message. An ErrorResponse is returned as a failure.
+    fn answer(&mut self, action: &str, deadline: Instant) -> Result<Message, Failure> {
         loop {
-            if let Some(tag @ &mut COPY_BOTH_RESPONSE_TAG) = self.inbound.first_mut() {
+            if let Some(tag) = self.inbound.first_mut()
+                && *tag == COPY_BOTH_RESPONSE_TAG
+            {
                 *tag = COPY_OUT_RESPONSE_TAG;
             }
-            let header = Header::parse(&self.inbound).map_err(|error| lost(doing, error))?;
+            let header = Header::parse(&self.inbound).map_err(|error| lost(action, error))?;
             let length = header.map_or(0, Header::len);
             if usize::try_from(length).is_ok_and(|length| length > MAX_ANSWER) {
-                return Err(unexpected(doing));
+                return Err(unexpected(action));
             }
-            match Message::parse(&mut self.inbound).map_err(|error| lost(doing, error))? {
+            match Message::parse(&mut self.inbound).map_err(|error| lost(action, error))? {
                 Some(Message::ErrorResponse(error)) => {
-                    return Err(server_failure(doing, error.fields()));
+                    return Err(server_failure(action, error.fields()));
                 }
                 Some(message) => return Ok(message),
-                None => self.read_some(doing, deadline)?,
+                None => self.read_some(action, deadline)?,
             }
         }
     }
 
-    fn read_some(&mut self, doing: &str, deadline: Instant) -> Result<(), Failure> {
-        let left = deadline.saturating_duration_since(Instant::now());
-        if left.is_zero() {
+    /// Reads from the socket into `inbound` once. A read that times out succeeds, and the next call checks the deadline.
+    fn read_some(&mut self, action: &str, deadline: Instant) -> Result<(), Failure> {
+        let time_left = deadline.saturating_duration_since(Instant::now());
+        if time_left.is_zero() {
             let message = format!("the server did not respond within {} s", self.timeout.as_secs());
-            let cause = io::Error::new(io::ErrorKind::TimedOut, format!("cannot {doing}"));
+            let cause = io::Error::new(io::ErrorKind::TimedOut, format!("cannot {action}"));
             return Err(Failure::transient(message).cause(cause));
         }
+
         let mut chunk = [0; 4096];
         let Self { transport, inbound, .. } = self;
-        match transport.socket.set_read_timeout(left).and_then(|()| transport.read(&mut chunk)) {
-            Ok(0) => Err(lost(doing, io::ErrorKind::UnexpectedEof.into())),
+        match transport.socket.set_read_timeout(time_left).and_then(|()| transport.read(&mut chunk))
+        {
+            Ok(0) => Err(lost(action, io::ErrorKind::UnexpectedEof.into())),
             Ok(read) => {
                 inbound.extend_from_slice(chunk.get(..read).unwrap_or_default());
                 Ok(())
             }
             Err(error) if is_timeout(&error) => Ok(()),
-            Err(error) => Err(lost(doing, error)),
+            Err(error) => Err(lost(action, error)),
         }
     }
 }
 
-/// Whether a read ended because nothing came in time.
+/// Whether a read timed out or was interrupted, so that it can be repeated.
 pub(super) fn is_timeout(error: &io::Error) -> bool {
     matches!(
         error.kind(),
@@ -297,14 +328,14 @@ pub(super) fn is_timeout(error: &io::Error) -> bool {
     )
 }
 
-/// A broken connection: retried, unless TLS was refused.
-pub(super) fn lost(doing: &str, error: io::Error) -> Failure {
+/// Converts an I/O error into a failure. It is transient, unless it is a TLS error that an operator must fix.
+pub(super) fn lost(action: &str, error: io::Error) -> Failure {
     let fix = client::tls::fix(&error);
     let what = match is_timeout(&error) {
         true => "the server did not respond in time",
         false => "the replication connection was lost",
     };
-    let message = format!("cannot {doing}: {what}");
+    let message = format!("cannot {action}: {what}");
     match fix {
         Some(fix) => Failure::fixable(message).cause(error).fix(fix),
         None => Failure::transient(message).cause(error),
@@ -312,9 +343,9 @@ pub(super) fn lost(doing: &str, error: io::Error) -> Failure {
 }
 
 /// The server's ErrorResponse or NoticeResponse as a [`Failure`].
-pub(super) fn server_failure(doing: &str, mut fields: ErrorFields<'_>) -> Failure {
+pub(super) fn server_failure(action: &str, mut fields: ErrorFields<'_>) -> Failure {
     let mut texts = HashMap::new();
-    // What cannot be parsed ends the fields; those before it stay.
+    // A malformed field ends the loop, and the fields before it are still used.
     while let Ok(Some(field)) = fields.next() {
         texts.insert(field.type_(), String::from_utf8_lossy(field.value_bytes()).into_owned());
     }
@@ -330,17 +361,17 @@ pub(super) fn server_failure(doing: &str, mut fields: ErrorFields<'_>) -> Failur
         has_position: text(b'P').is_some(),
         statement: None,
     };
-    client::from_server(doing, &error)
+    client::from_server(action, &error)
 }
 
-fn unexpected(doing: &str) -> Failure {
-    Failure::transient(format!("cannot {doing}: the response violates the PostgreSQL protocol"))
+fn unexpected(action: &str) -> Failure {
+    Failure::transient(format!("cannot {action}: the response violates the PostgreSQL protocol"))
 }
 
-fn text_row(row: &DataRowBody, doing: &str) -> Result<Vec<Option<String>>, Failure> {
+fn text_row(row: &DataRowBody, action: &str) -> Result<Vec<Option<String>>, Failure> {
     let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
     row.ranges()
         .map(|range| Ok(range.and_then(|range| row.buffer().get(range)).map(text)))
         .collect()
-        .map_err(|error| lost(doing, error))
+        .map_err(|error| lost(action, error))
 }

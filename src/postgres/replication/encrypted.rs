@@ -1,17 +1,17 @@
-//! TLS on the blocking socket.
+//! Provides TLS for the blocking socket of the replication connection.
 //!
-//! The walsender sends a record for each message, and OpenSSL reads each record's header and body separately. So OpenSSL
-//! works on memory: one read from the kernel brings many records, and one read from here decrypts all that fit.
+//! The walsender sends one TLS record per message, and OpenSSL reads each record's header and body separately. To avoid
+//! two system calls per message, OpenSSL reads from a memory buffer, which one system call fills with many records.
 
 use std::io::{self, Read, Write};
 use std::ops::Range;
 
 use openssl::ssl::{self, ErrorCode, Ssl, SslRef, SslStream};
 
-/// The most that one read takes from the kernel.
+/// The maximum size of one read from the socket.
 const INBOUND_BYTES: usize = 128 * 1024;
 
-/// The TLS state of a socket, which each call is given.
+/// The TLS state of a connection. It does not own the socket, which the caller passes to each method.
 #[derive(Debug)]
 pub(super) struct Encrypted(SslStream<Records>);
 
@@ -25,7 +25,8 @@ impl Encrypted {
         self.0.ssl()
     }
 
-    /// Continues the handshake with what has been received; `None` while it needs [`Self::receive`].
+    /// Advances the handshake with the bytes received so far. Returns its result, or `None` if the caller must call
+    /// [`Self::receive`] and try again. The outer error comes from the socket.
     pub(super) fn shake_hands(
         &mut self,
         socket: &mut impl Write,
@@ -33,13 +34,15 @@ impl Encrypted {
         let step = self.0.connect();
         let sent = self.send(socket);
         match step {
-            // Whether or not the alert reached the server.
-            Err(error) if error.code() != ErrorCode::WANT_READ => Ok(Some(Err(error))),
-            step => sent.map(|()| step.ok().map(Ok)),
+            Ok(()) => sent.map(|()| Some(Ok(()))),
+            Err(error) if error.code() == ErrorCode::WANT_READ => sent.map(|()| None),
+            // The TLS error takes precedence over a failure to send its alert to the server.
+            Err(error) => Ok(Some(Err(error))),
         }
     }
 
-    /// Reads from the socket once, when OpenSSL has taken all that came before; 0 at its end.
+    /// Reads from the socket once, and returns the number of bytes, or 0 at end of file. It overwrites the inbound buffer,
+    /// so OpenSSL must have consumed all of that.
     pub(super) fn receive(&mut self, socket: &mut impl Read) -> io::Result<usize> {
         let records = self.0.get_mut();
         let read = socket.read(&mut records.inbound)?;
@@ -47,14 +50,17 @@ impl Encrypted {
         Ok(read)
     }
 
-    /// Waits for the socket only while it has nothing to give.
+    /// Decrypts as much buffered data as fits into `buffer`. It reads from the socket only while it has decrypted nothing.
     pub(super) fn read(&mut self, socket: &mut impl Read, buffer: &mut [u8]) -> io::Result<usize> {
         let mut filled = 0;
-        while let Some(room @ [_, ..]) = buffer.get_mut(filled..) {
+        while let Some(room) = buffer.get_mut(filled..)
+            && !room.is_empty()
+        {
             match self.0.read(room) {
                 Ok(0) => break,
                 Ok(read) => filled += read,
                 Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
+                // OpenSSL has consumed the inbound buffer.
                 Err(_) => {
                     if filled > 0 || self.receive(socket)? == 0 {
                         break;
@@ -78,9 +84,10 @@ impl Encrypted {
     }
 }
 
-/// Encrypted bytes between OpenSSL and the socket.
+/// Buffers the encrypted bytes between OpenSSL and the socket. A read fails with `WouldBlock` when none are left.
 struct Records {
     inbound: Box<[u8]>,
+    /// The part of `inbound` that OpenSSL has not read yet.
     unread: Range<usize>,
     outbound: Vec<u8>,
 }
@@ -93,9 +100,10 @@ impl std::fmt::Debug for Records {
 
 impl Read for Records {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let Some(mut unread @ [_, ..]) = self.inbound.get(self.unread.clone()) else {
+        let mut unread = self.inbound.get(self.unread.clone()).unwrap_or_default();
+        if unread.is_empty() {
             return Err(io::ErrorKind::WouldBlock.into());
-        };
+        }
         let read = unread.read(buffer)?;
         self.unread.start += read;
         Ok(read)
@@ -123,28 +131,34 @@ mod tests {
 
     use super::*;
 
+    /// Completes a handshake, and returns the client's TLS state, the client's socket and the server's stream.
     fn connected() -> (Encrypted, UnixStream, SslStream<UnixStream>) {
-        let made = rcgen::generate_simple_self_signed(["db".to_owned()]).unwrap();
-        let key = PKey::private_key_from_der(&made.signing_key.serialize_der()).unwrap();
+        let self_signed = rcgen::generate_simple_self_signed(["db".to_owned()]).unwrap();
+        let key = PKey::private_key_from_der(&self_signed.signing_key.serialize_der()).unwrap();
         let mut context = SslContext::builder(SslMethod::tls()).unwrap();
-        context.set_certificate(&X509::from_der(made.cert.der()).unwrap()).unwrap();
+        context.set_certificate(&X509::from_der(self_signed.cert.der()).unwrap()).unwrap();
         context.set_private_key(&key).unwrap();
         let context = context.build();
-        let (mut ours, theirs) = UnixStream::pair().unwrap();
+
+        let (mut client_socket, server_socket) = UnixStream::pair().unwrap();
         let mut client = Encrypted::new(Ssl::new(&context).unwrap()).unwrap();
-        let server = thread::spawn(move || Ssl::new(&context).unwrap().accept(theirs).unwrap());
-        while client.shake_hands(&mut ours).unwrap().transpose().unwrap().is_none() {
-            client.receive(&mut ours).unwrap();
+        let server =
+            thread::spawn(move || Ssl::new(&context).unwrap().accept(server_socket).unwrap());
+        while client.shake_hands(&mut client_socket).unwrap().transpose().unwrap().is_none() {
+            client.receive(&mut client_socket).unwrap();
         }
-        (client, ours, server.join().unwrap())
+        (client, client_socket, server.join().unwrap())
     }
 
     #[test]
     fn one_read_brings_all_records_that_have_come() {
         let (mut client, mut socket, mut server) = connected();
-        (0..100).for_each(|number| server.write_all(&[number]).unwrap());
+        for number in 0..100 {
+            server.write_all(&[number]).unwrap();
+        }
         let mut buffer = [0; 200];
         assert_eq!(client.read(&mut socket, &mut buffer[..60]).unwrap(), 60);
+        // The other 40 records are already buffered, so no socket is needed.
         assert_eq!(client.read(&mut io::empty(), &mut buffer[60..]).unwrap(), 40);
         assert!(buffer[..100].iter().copied().eq(0..100));
         drop(server);
@@ -158,10 +172,12 @@ mod tests {
         socket.set_nonblocking(true).unwrap();
         let mut sent = Vec::new();
         let mut buffer = [0; 16];
+        // This captures the encrypted record, and ends with `WouldBlock`.
         socket.read_to_end(&mut sent).unwrap_err();
-        let (most, mut last) = sent.split_at(sent.len() - 1);
-        let late = client.read(&mut most.chain(&socket), &mut buffer).unwrap_err();
-        assert_eq!(late.kind(), io::ErrorKind::WouldBlock);
+        // The client receives all but the last byte, times out, and then receives that byte.
+        let (all_but_last, mut last) = sent.split_at(sent.len() - 1);
+        let timeout = client.read(&mut all_but_last.chain(&socket), &mut buffer).unwrap_err();
+        assert_eq!(timeout.kind(), io::ErrorKind::WouldBlock);
         let read = client.read(&mut last, &mut buffer).unwrap();
         assert_eq!(&buffer[..read], b"whole");
     }

@@ -1,4 +1,7 @@
-//! Whatever a server sends is an error or something that it may say: `fuzz/` and `tests/fuzz.rs` try it.
+//! Provides the fuzz targets of the replication client, which `fuzz/` and `tests/fuzz.rs` call.
+//!
+//! Each target treats its input as the bytes that a server sent. The client must accept them or return an error, and must
+//! never panic.
 
 use std::io::Write;
 use std::net::Shutdown;
@@ -17,81 +20,87 @@ use crate::postgres::client::Settings;
 use crate::primitives::failure::Failure;
 use crate::primitives::window::Window;
 
-/// Fits into a socket's buffer, so that nobody has to wait.
+/// The `application_name`, and no override of `wal_sender_timeout`.
+const LOGIN_PARAMETERS: (&str, Option<Duration>) = ("fuzz", None);
+/// The input is truncated to this size. It fits into a socket's buffer, so writing it never blocks.
 const MOST: usize = 64 * 1024;
-/// Stands in recorded logins for the nonce, which is another one each time.
+/// Replaces the client's SCRAM nonce in recorded logins, because the real nonce is random.
 pub const NONCE: &str = "THE-NONCE-OF-THE-CLIENT-";
 
-/// Everything is there already, and then the connection ends: nothing waits.
+/// This timeout never expires, because the whole input and its end are in the socket before the client reads.
 const NO_WAIT: Duration = Duration::from_secs(10);
 
-/// What a server says until it is known and ready to stream.
+/// Fuzzes the login and `IDENTIFY_SYSTEM`, and asserts that no error reveals the password.
 pub fn login(bytes: &[u8]) {
     let settings = Settings::parse("host=db user=relay password=hush-hush", None);
     let settings = settings.expect("a connection string");
     let (_server, transport) = said(bytes);
-    let known = Connection::over(transport, &settings, ("fuzz", None), Instant::now() + NO_WAIT)
-        .and_then(|mut connection| connection.identify());
-    if let Err(failure) = known {
+    let identity =
+        Connection::over(transport, &settings, LOGIN_PARAMETERS, Instant::now() + NO_WAIT)
+            .and_then(|mut connection| connection.identify());
+    if let Err(failure) = identity {
         let text = format!("{failure} {failure:?} {:?}", failure.known_fix());
         assert!(!text.contains("hush-hush"), "{text}");
     }
     scram(bytes);
 }
 
-/// The same exchange with the right nonce, without which it ends at once.
+/// Replays the SCRAM messages in `bytes` with the client's real nonce. In [`login`], the wrong nonce ends the exchange
+/// at its first step.
 fn scram(bytes: &[u8]) {
     let mut client = ScramSha256::new(b"hush-hush", ChannelBinding::unsupported());
-    let first = String::from_utf8_lossy(client.message()).into_owned();
-    let own = first.split_once("r=").map_or("", |(_, nonce)| nonce);
+    let client_first_message = String::from_utf8_lossy(client.message()).into_owned();
+    let client_nonce = client_first_message.split_once("r=").map_or("", |(_, nonce)| nonce);
     let Some(at) = bytes.windows(NONCE.len()).position(|part| part == NONCE.as_bytes()) else {
         return;
     };
     let mut bytes = bytes.to_vec();
-    bytes.splice(at..at + NONCE.len(), own.bytes());
+    bytes.splice(at..at + NONCE.len(), client_nonce.bytes());
     let mut bytes = BytesMut::from(&*bytes);
-    // Of what is cut, the length would be taken for what it says.
-    let is_whole = |bytes: &[u8]| {
-        let header = Header::parse(bytes).ok().flatten();
-        header.is_some_and(|it| usize::try_from(it.len()).is_ok_and(|it| it < bytes.len()))
+
+    // Only complete messages are parsed, because the parser would allocate whatever length a truncated one declares.
+    let has_complete_message = |bytes: &[u8]| {
+        let Ok(Some(header)) = Header::parse(bytes) else { return false };
+        usize::try_from(header.len()).is_ok_and(|length| length < bytes.len())
     };
-    while is_whole(&bytes) {
-        let went_on = match Message::parse(&mut bytes) {
+    while has_complete_message(&bytes) {
+        let step_result = match Message::parse(&mut bytes) {
             Ok(Some(Message::AuthenticationSaslContinue(body))) => client.update(body.data()),
             Ok(Some(Message::AuthenticationSaslFinal(body))) => client.finish(body.data()),
             Ok(Some(_)) => Ok(()),
             Ok(None) | Err(_) => return,
         };
-        if went_on.is_err() {
+        if step_result.is_err() {
             return;
         }
     }
 }
 
-/// What a server says from its consent to stream on. What is too large to be kept is read in pieces, so each
-/// stream is read with room for nothing and for everything.
+/// Fuzzes the replication stream, from the CopyBothResponse on. Oversized messages have their own parser, so the input
+/// is read twice: with a size limit that most messages exceed, and with one that all of them meet.
 pub fn replication(bytes: &[u8]) {
-    for max_message in [64, MOST] {
-        drop(read(bytes, max_message));
+    for max_message_bytes in [64, MOST] {
+        drop(read(bytes, max_message_bytes));
     }
 }
 
-fn read(bytes: &[u8], max_message: usize) -> Result<(), Failure> {
+fn read(bytes: &[u8], max_message_bytes: usize) -> Result<(), Failure> {
     let (_server, transport) = said(bytes);
     let connection = Connection { transport, inbound: BytesMut::new(), timeout: NO_WAIT };
-    let mut stream = Stream::start(connection, "", NO_WAIT, Window::new(MOST), max_message)?;
+    let mut stream = Stream::start(connection, "", NO_WAIT, Window::new(MOST), max_message_bytes)?;
     loop {
         while stream.next_frame()?.is_some() {}
         assert_eq!(stream.fill()?, Filled::Some, "nobody else holds the window");
     }
 }
 
-/// A connection to a server that has said this and no more; it lasts as long as the server's end.
+/// Returns the socket of a fake server that has sent `bytes` and an end of file, and the client's transport. The caller
+/// must keep the server's socket open, or the client's writes fail.
 fn said(bytes: &[u8]) -> (UnixStream, Transport) {
-    let (ours, mut server) = UnixStream::pair().expect("two sockets");
+    let (client, mut server) = UnixStream::pair().expect("two sockets");
     let written = server.write_all(bytes.get(..MOST).unwrap_or(bytes));
     written.and_then(|()| server.shutdown(Shutdown::Write)).expect("room in the socket");
-    let socket = Socket::new(ours.into()).expect("a socket");
+    let socket = Socket::new(client.into()).expect("a socket");
     (server, Transport::plain(socket))
 }
 
@@ -101,12 +110,13 @@ mod tests {
 
     #[test]
     fn an_answer_without_an_end_is_given_up() {
-        let ok = b"R\0\0\0\x08\0\0\0\0";
+        let authentication_ok = b"R\0\0\0\x08\0\0\0\0";
         let empty_row = b"D\0\0\0\x06\0\0";
-        let (_server, transport) = said(&[&ok[..], &empty_row.repeat(101)].concat());
+        let (_server, transport) = said(&[&authentication_ok[..], &empty_row.repeat(101)].concat());
         let settings = Settings::parse("host=db user=relay", None).unwrap();
         let deadline = Instant::now() + NO_WAIT;
-        let refused = Connection::over(transport, &settings, ("fuzz", None), deadline).unwrap_err();
-        assert!(refused.to_string().contains("violates the PostgreSQL protocol"), "{refused}");
+        let failure =
+            Connection::over(transport, &settings, LOGIN_PARAMETERS, deadline).unwrap_err();
+        assert!(failure.to_string().contains("violates the PostgreSQL protocol"), "{failure}");
     }
 }

@@ -1,8 +1,13 @@
-//! How long to pause before the next read. Pure.
+//! Decides how long the replication socket pauses before each read. It does no I/O and reads no clock.
 //!
-//! The walsender sends each pgoutput message separately. While the TCP window is open, each becomes a packet, which costs
-//! the server more than decoding the row. While the window is full, its kernel coalesces them. The reader of a nearby
-//! server's backlog therefore uses a small window and lets it fill. Any other reader only avoids a wakeup per message.
+//! In this module, *window* means the TCP receive window. The walsender sends each pgoutput message separately. While the
+//! window is open, each becomes a packet, which costs the server more than decoding the row. While the window is full,
+//! the server's kernel coalesces them. There are therefore two strategies for reading a backlog:
+//!
+//! - *Filling* uses a small window, and pauses long enough to let it fill. It suits only a nearby server.
+//! - *Short pauses* merely avoid a wakeup per message.
+//!
+//! For a nearby server, [`StrategySelector`] measures which is faster. A pause only follows a read that emptied the socket.
 
 mod trial;
 
@@ -14,37 +19,39 @@ use self::trial::Trials;
 
 /// A read of fewer bytes has emptied the socket.
 const SHORT_READ: usize = 32 * 1024;
-/// Short enough that a unix socket's buffer (208 KiB) does not fill.
+/// The short pause on a Unix socket. It ends before the socket's buffer (208 KiB) can fill.
 const UNIX_PAUSE: Duration = Duration::from_micros(200);
 const TCP_PAUSE: Duration = Duration::from_micros(500);
-/// A transaction's messages are sent one right after the other.
+/// The pause within a transaction. It is brief, because a transaction's messages are sent back to back.
 const REST_PAUSE: Duration = Duration::from_micros(50);
 const MAX_FILL_PAUSE: Duration = Duration::from_millis(20);
-/// What the walsender should produce in one pause: several windows, but less than its send buffer.
+/// How much the walsender should produce in one filling pause: several windows, but less than its send buffer.
 const FILL_BYTES: usize = 900 * 1024;
 
-/// Beyond this round-trip time, a window that sustains [`WINDOW_RATE`] would hardly fill.
+/// Beyond this round-trip time, a window that sustains [`WINDOW_BYTES_PER_MICROSECOND`] would hardly ever fill.
 pub(super) const NEARBY: Duration = Duration::from_micros(500);
-/// Bytes per microsecond that the window must allow. A walsender sends less than half of this.
+/// The throughput that the window must allow. A walsender sends less than half of this.
 const WINDOW_RATE: usize = 400;
-/// A window near [`SHORT_READ`] would make every read look like the last one.
+/// With a window near [`SHORT_READ_BYTES`], every read would appear to have emptied the socket.
 const MIN_WINDOW: usize = 96 * 1024;
-/// The default on loopback is 64 KiB. A sender whose segment does not fit into the rest of the window waits for a larger
-/// one, and a receiver announces only one that has doubled (RFC 9293, section 3.8.6.2). With few segments per window, both
-/// wait until the sender probes after 200 ms.
+/// The TCP maximum segment size to request, in place of loopback's default of 64 KiB.
+///
+/// A sender whose segment does not fit into the rest of the window waits for a larger window, and a receiver announces
+/// only a window that has doubled (RFC 9293, section 3.8.6.2). With few segments per window, both would wait until the
+/// sender probes after 200 ms.
 pub(super) const MAX_SEGMENT: u32 = 8 * 1024;
 const _: () = assert!(MIN_WINDOW >= 8 * MAX_SEGMENT as usize, "few segments stall");
 
-/// How what comes next is read.
+/// Tells the pacer what traffic the WAL reader expects next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Gathering {
-    /// As soon as something is there.
+    /// Data is read as soon as it arrives.
     Nothing,
-    /// The rest of a transaction, which is on its way.
+    /// The rest of a transaction is in flight.
     Rest,
-    /// Transactions that come often: those of this time together. Applies to one read.
+    /// Commits are frequent, so the next read waits this long to get several. The mode then reverts to `Immediate`.
     Often(Duration),
-    /// A backlog.
+    /// The relay is behind, so throughput matters more than latency.
     Backlog,
 }
 
@@ -58,9 +65,11 @@ pub(super) struct Pacer {
     fill: Option<WindowFill>,
 }
 
+/// The state of the filling strategy. A *cycle* is one pause and the reads that follow it.
 #[derive(Debug)]
 struct WindowFill {
     round_trip: Duration,
+    /// The current filling pause, which adapts to the walsender's rate.
     pause: Duration,
     /// When the last pause began, and the bytes read since.
     cycle: Option<(Instant, usize)>,
@@ -73,23 +82,27 @@ impl Pacer {
         Self { gathering: Gathering::Nothing, short_reads: 0, short_pause, fill: None }
     }
 
-    /// The socket has the [`receive_buffer`] for this round-trip time.
+    /// Enables the filling strategy. The socket must already have the [`receive_buffer`] size for this round-trip time.
     pub(super) fn fill_window(&mut self, round_trip: Duration) {
         self.fill = Some(WindowFill {
             round_trip,
+            // This is only a first guess, which every cycle adjusts.
             pause: MAX_FILL_PAUSE / 4,
             cycle: None,
             trials: Trials::default(),
         });
     }
 
-    pub(super) fn set_gathering(&mut self, gathering: Gathering) {
-        self.gathering = gathering;
-        if let Some(fill) = self.fill.as_mut().filter(|_| gathering != Gathering::Backlog) {
+    pub(super) fn set_gathering(&mut self, mode: Gathering) {
+        self.gathering = mode;
+        if mode != Gathering::Backlog
+            && let Some(fill) = &mut self.fill
+        {
             fill.cycle = None;
         }
     }
 
+    /// Records that a read returned `bytes` bytes, into a buffer of `capacity` bytes.
     pub(super) fn on_read(&mut self, bytes: usize, capacity: usize) {
         let is_short = bytes < SHORT_READ.min(capacity);
         self.short_reads = if is_short { self.short_reads.saturating_add(1) } else { 0 };
@@ -98,6 +111,7 @@ impl Pacer {
         }
     }
 
+    /// Returns how long to sleep before the next read.
     pub(super) fn pause(&mut self, now: Instant) -> Duration {
         match (self.gathering, &mut self.fill) {
             _ if self.short_reads == 0 => Duration::ZERO,
@@ -118,14 +132,15 @@ impl Pacer {
 }
 
 impl WindowFill {
-    /// The pause that fills the window, unless short pauses are in use.
+    /// Ends the current cycle and starts the next. Returns the filling pause, or `None` while short pauses are in use.
     fn next_cycle(&mut self, now: Instant) -> Option<Duration> {
         if let Some((began, bytes)) = self.cycle.replace((now, 0)) {
             let elapsed = now - began;
             if self.trials.fills() {
-                let wanted = elapsed.mul_f64(FILL_BYTES as f64 / bytes.max(1) as f64);
-                self.pause =
-                    wanted.clamp(self.pause / 2, self.pause * 2).clamp(TCP_PAUSE, MAX_FILL_PAUSE);
+                // The pause moves towards the one that would yield the target, by at most a factor of two per cycle.
+                let ideal = elapsed.mul_f64(FILL_BYTES as f64 / bytes.max(1) as f64);
+                let damped = ideal.clamp(self.pause / 2, self.pause * 2);
+                self.pause = damped.clamp(TCP_PAUSE, MAX_FILL_PAUSE);
             }
             self.trials.record(bytes, elapsed);
         }
@@ -133,7 +148,7 @@ impl WindowFill {
     }
 }
 
-/// `None` for a distant server, whose window is left to the kernel.
+/// Returns the size in bytes for the socket's receive buffer, or `None` for a distant server, where the kernel chooses it.
 pub(super) fn receive_buffer(round_trip: Duration) -> Option<usize> {
     (round_trip <= NEARBY)
         .then(|| (round_trip.subsec_micros() as usize * WINDOW_RATE).max(MIN_WINDOW))
@@ -143,35 +158,49 @@ pub(super) fn receive_buffer(round_trip: Duration) -> Option<usize> {
 mod tests {
     use super::*;
 
-    /// The bytes per microsecond of a walsender that sends 30 into an open window and 100 into `send_buffer`.
+    /// The simulated walsender's bytes per microsecond while the window is open.
+    const OPEN_WINDOW_RATE: usize = 30;
+    /// Its bytes per microsecond while the window is full, and it only appends to its send buffer.
+    const FULL_WINDOW_RATE: usize = 100;
+
+    /// Simulates 60 s of reading a backlog from a server with a send buffer of `send_buffer` bytes. Returns the average
+    /// bytes per microsecond.
     fn rate(send_buffer: usize) -> usize {
-        let mut pacer = Pacer::new(false);
+        let is_unix = false;
+        let mut pacer = Pacer::new(is_unix);
         let start = Instant::now();
         pacer.fill_window(Duration::from_micros(100));
         pacer.set_gathering(Gathering::Backlog);
+
         let mut now = start;
         let mut queued = 0;
         let mut total = 0;
         while now < start + Duration::from_secs(60) {
+            // The read itself takes one microsecond.
             let micros = pacer.pause(now).as_micros() as usize + 1;
-            let open = micros.min(MIN_WINDOW.saturating_sub(queued) / 30);
-            queued = (queued + open * 30 + (micros - open) * 100).min(MIN_WINDOW + send_buffer);
+            let open_micros = micros.min(MIN_WINDOW.saturating_sub(queued) / OPEN_WINDOW_RATE);
+            let produced =
+                open_micros * OPEN_WINDOW_RATE + (micros - open_micros) * FULL_WINDOW_RATE;
+            queued = (queued + produced).min(MIN_WINDOW + send_buffer);
+
             let read = queued.min(MIN_WINDOW);
             pacer.on_read(read, MIN_WINDOW);
-            now = now + Duration::from_micros(micros as u64);
-            queued = queued - read;
-            total = total + read;
+            now += Duration::from_micros(micros as u64);
+            queued -= read;
+            total += read;
         }
         total / 60_000_000
     }
 
     #[test]
     fn a_backlog_is_read_with_a_full_window() {
+        // With a send buffer of 2 MiB, the throughput is closer to `FULL_WINDOW_RATE` than to `OPEN_WINDOW_RATE`.
         assert!(rate(2 << 20) >= 70, "{}", rate(2 << 20));
     }
 
     #[test]
     fn a_server_with_a_small_send_buffer_is_not_throttled() {
+        // With a send buffer of 64 KiB, the throughput still almost reaches `OPEN_WINDOW_RATE`.
         assert!(rate(64 << 10) >= 28, "{}", rate(64 << 10));
     }
 

@@ -1,4 +1,5 @@
-//! Start-up and authentication (PostgreSQL manual, "Message Flow: Start-up").
+//! Logs a replication connection in: sends the startup message, and authenticates with SCRAM, MD5 or a cleartext password
+//! (PostgreSQL manual, "Message Flow: Start-up"). A cleartext password is sent only over TLS or a Unix socket.
 
 use std::time::Duration;
 
@@ -20,8 +21,7 @@ use crate::primitives::failure::Failure;
 
 const DOING: &str = "log in for replication";
 
-/// Settings that change the text pgoutput sends, or hide its warnings: they override
-/// those of the role and the database.
+/// Overrides the role's and the database's settings that could change pgoutput's text, hide its warnings or end the session.
 const PINNED: [(&str, &str); 11] = [
     ("datestyle", "ISO"),
     ("intervalstyle", "postgres"),
@@ -37,35 +37,43 @@ const PINNED: [(&str, &str); 11] = [
 ];
 
 impl Connection {
-    /// Under `sslmode=prefer` and `allow`, it may continue on a new transport.
+    /// Logs in with `parameters`, which are the `application_name` and an optional `wal_sender_timeout`.
+    ///
+    /// Under `sslmode=prefer` and `allow`, a failed login may get a *fallback*: one more attempt on a new transport, with
+    /// TLS switched off or on.
     pub(super) fn log_in(
         &mut self,
         settings: &Settings,
         parameters: (&str, Option<Duration>),
         deadline: Instant,
     ) -> Result<(), Failure> {
+        // After a failed TLS handshake, this transport is already the fallback.
         if let Some(fallback) = self.transport.fallback.take() {
-            let second = self.start_up(&fallback.settings, parameters, deadline);
-            return second.map_err(|failure| fallback.failure(failure));
+            let second_attempt = self.start_up(&fallback.settings, parameters, deadline);
+            return second_attempt.map_err(|failure| fallback.failure(failure));
         }
+
         let Err(failure) = self.start_up(settings, parameters, deadline) else { return Ok(()) };
         let fallback = Fallback::after_login(settings, self.transport.tls.is_some(), failure)?;
-        let second = open::attempt(&fallback.settings, deadline).and_then(|transport| {
+        let second_attempt = open::attempt(&fallback.settings, deadline).and_then(|transport| {
             self.transport = transport?;
             self.inbound.clear();
             self.start_up(&fallback.settings, parameters, deadline)
         });
-        second.map_err(|failure| fallback.failure(failure))
+        second_attempt.map_err(|failure| fallback.failure(failure))
     }
 
+    /// Makes one attempt to log in, and waits until the server is ready for a command.
     fn start_up(
         &mut self,
         settings: &Settings,
         (application_name, wal_sender_timeout): (&str, Option<Duration>),
         deadline: Instant,
     ) -> Result<(), Failure> {
-        // Neon passes on no other parameters of a login than these. The last one of a name holds.
+        // The settings go into `options`, because Neon's proxy forwards only the startup parameters listed below. They
+        // follow the user's own options, because the last value of a setting wins.
         let mut options = settings.options.clone().unwrap_or_default();
+        // A pooler rejects or drops this custom setting, which is how the relay detects one.
         options.push_str(&format!(" {MARK}"));
         for (name, value) in PINNED {
             options.push_str(&format!(" -c {name}={value}"));
@@ -73,6 +81,7 @@ impl Connection {
         if let Some(timeout) = wal_sender_timeout {
             options.push_str(&format!(" -c wal_sender_timeout={}ms", timeout.as_millis()));
         }
+
         let parameters = [
             ("user", settings.user.as_str()),
             ("database", settings.dbname.as_str()),
@@ -87,16 +96,16 @@ impl Connection {
     }
 
     fn authenticate(&mut self, settings: &Settings, deadline: Instant) -> Result<(), Failure> {
-        // Others on the way cannot read along.
-        let is_private = self.transport.tls.is_some() || matches!(settings.host, Host::Unix(_));
-        let must_bind = settings.encryption.channel_binding == Binding::Require;
+        let is_confidential =
+            self.transport.tls.is_some() || matches!(settings.host, Host::Unix(_));
+        let requires_channel_binding = settings.encryption.channel_binding == Binding::Require;
         let allowed = settings.require_auth;
         match self.answer(DOING, deadline)? {
             Message::AuthenticationSasl(body) => {
                 allowed.check(AuthMethod::Scram)?;
                 self.scram(&body, settings, deadline)?;
             }
-            _ if must_bind => return Err(unbound()),
+            _ if requires_channel_binding => return Err(unbound()),
             Message::AuthenticationOk => return allowed.check(AuthMethod::None),
             Message::AuthenticationMd5Password(body) => {
                 allowed.check(AuthMethod::Md5)?;
@@ -104,7 +113,7 @@ impl Connection {
                 let hash = md5_hash(settings.user.as_bytes(), password, body.salt());
                 self.send_password(hash.as_bytes())?;
             }
-            Message::AuthenticationCleartextPassword if is_private => {
+            Message::AuthenticationCleartextPassword if is_confidential => {
                 allowed.check(AuthMethod::Password)?;
                 self.send_password(password(settings)?)?;
             }
@@ -119,6 +128,7 @@ impl Connection {
                 .fix("use `scram-sha-256` for this role in pg_hba.conf"));
             }
         }
+
         match self.answer(DOING, deadline)? {
             Message::AuthenticationOk => Ok(()),
             _ => Err(unexpected(DOING)),
@@ -132,25 +142,24 @@ impl Connection {
         deadline: Instant,
     ) -> Result<(), Failure> {
         let offered: Vec<&str> = body.mechanisms().collect().map_err(broken)?;
-        let wanted = settings.encryption.channel_binding;
-        let end_point = self
-            .transport
-            .tls
-            .as_ref()
-            .and_then(|encrypted| tls::end_point(encrypted.session()))
-            .filter(|_| wanted != Binding::Disable);
-        let (mechanism, binding) = match end_point {
+        let binding_mode = settings.encryption.channel_binding;
+        // Channel binding ties the login to the hash of the server's certificate.
+        let encrypted = self.transport.tls.as_ref();
+        let certificate_hash = encrypted.and_then(|encrypted| tls::end_point(encrypted.session()));
+        let binding_data = if binding_mode == Binding::Disable { None } else { certificate_hash };
+        let (mechanism, binding) = match binding_data {
             Some(hash) if offered.contains(&SCRAM_SHA_256_PLUS) => {
                 (SCRAM_SHA_256_PLUS, ChannelBinding::tls_server_end_point(hash))
             }
-            _ if wanted == Binding::Require => return Err(unbound()),
+            _ if binding_mode == Binding::Require => return Err(unbound()),
             _ if !offered.contains(&SCRAM_SHA_256) => {
                 return Err(Failure::fixable("the server does not offer SCRAM-SHA-256"));
             }
-            // So that the server notices if somebody on the way has taken the better offer out.
+            // Declaring support for binding lets the server detect an attacker who removed its offer of SCRAM-SHA-256-PLUS.
             Some(_) => (SCRAM_SHA_256, ChannelBinding::unrequested()),
             None => (SCRAM_SHA_256, ChannelBinding::unsupported()),
         };
+
         let mut scram = ScramSha256::new(password(settings)?, binding);
         self.send(DOING, |out| frontend::sasl_initial_response(mechanism, scram.message(), out))?;
         let Message::AuthenticationSaslContinue(body) = self.answer(DOING, deadline)? else {
@@ -161,7 +170,7 @@ impl Connection {
         let Message::AuthenticationSaslFinal(body) = self.answer(DOING, deadline)? else {
             return Err(unexpected(DOING));
         };
-        // The server's own proof that it knows the password.
+        // This verifies the server's proof that it knows the password.
         scram.finish(body.data()).map_err(broken)
     }
 

@@ -1,4 +1,4 @@
-//! From an address to a transport: TCP or unix socket, with TLS or without.
+//! Opens the transport of a replication connection: connects a TCP or Unix socket, and negotiates TLS as `sslmode` requires.
 
 use std::io::{self, Read, Write};
 
@@ -14,6 +14,7 @@ use crate::postgres::client::Settings;
 use crate::postgres::client::tls::{self, Fallback};
 use crate::primitives::failure::Failure;
 
+/// Opens a transport. If the TLS handshake fails under `sslmode=prefer`, falls back to a new, unencrypted socket.
 pub(super) fn open(settings: &Settings, deadline: Instant) -> Result<Transport, Failure> {
     match attempt(settings, deadline)? {
         Ok(transport) => Ok(transport),
@@ -21,13 +22,14 @@ pub(super) fn open(settings: &Settings, deadline: Instant) -> Result<Transport, 
             let fallback = Box::new(Fallback::after_handshake(settings, failure)?);
             match Socket::connect(settings, deadline) {
                 Ok(socket) => Ok(Transport { socket, tls: None, fallback: Some(fallback) }),
-                Err(second) => Err(fallback.failure(second)),
+                Err(second_failure) => Err(fallback.failure(second_failure)),
             }
         }
     }
 }
 
-/// Without a fallback. The inner failure is that of the handshake.
+/// Makes one attempt to open a transport. The inner error is a failed TLS handshake, after which the caller may fall back
+/// to plaintext. The outer error is any other failure, including a timeout.
 pub(super) fn attempt(
     settings: &Settings,
     deadline: Instant,
@@ -49,7 +51,7 @@ pub(super) fn attempt(
     Ok(encrypted.map(|tls| Transport { socket, tls: Some(tls), fallback: None }))
 }
 
-/// Whether a handshake follows.
+/// Sends an SSLRequest, unless TLS is off or `sslnegotiation=direct` skips it. Returns whether a TLS handshake must follow.
 fn request_tls(
     settings: &Settings,
     socket: &mut Socket,
@@ -58,11 +60,11 @@ fn request_tls(
     if !tls::is_wanted(settings) || settings.encryption.is_direct {
         return Ok(settings.encryption.is_direct);
     }
+
     let mut request = BytesMut::new();
     frontend::ssl_request(&mut request);
     let mut answer = [0];
-    // One byte and no more: what a man in the middle sent after it must not be taken for the
-    // server's first encrypted words.
+    // Exactly one byte is read, so that plaintext that an attacker injected after it cannot pass as encrypted data.
     bound(socket, deadline)
         .and_then(|()| socket.write_all(&request))
         .and_then(|()| socket.read_exact(&mut answer))
@@ -71,7 +73,7 @@ fn request_tls(
     tls::is_granted(settings, answer)
 }
 
-/// The outer error is the socket's.
+/// Performs the TLS handshake and verifies the server. The outer error comes from the socket, and the inner one from TLS.
 fn handshake(
     settings: &Settings,
     session: Ssl,
@@ -80,8 +82,8 @@ fn handshake(
 ) -> io::Result<Result<Encrypted, Failure>> {
     let mut encrypted = Encrypted::new(session)?;
     loop {
-        if let Some(shaken) = encrypted.shake_hands(socket)? {
-            let accepted = shaken
+        if let Some(handshake_result) = encrypted.shake_hands(socket)? {
+            let accepted = handshake_result
                 .map_err(|error| tls::handshake_failed(settings, encrypted.session(), error))
                 .and_then(|()| tls::accept(settings, encrypted.session()));
             return Ok(accepted.map(|()| encrypted));
@@ -95,6 +97,7 @@ fn handshake(
     }
 }
 
+/// Makes the next read time out at `deadline`. Fails if that has already passed.
 fn bound(socket: &Socket, deadline: Instant) -> io::Result<()> {
     match deadline.checked_duration_since(Instant::now()) {
         Some(left) => socket.set_read_timeout(left),
