@@ -1,12 +1,13 @@
-//! The relay: moves events from a backend's ordered stream to the sinks, and confirms what is settled.
+//! The relay moves events from a backend's ordered stream to the sinks, and confirms the position up to which they are settled.
 //!
 //! ```text
 //!  supervisor   starts the sinks once; opens the backend, runs a session, backs off, reopens
-//!  └── driver   one session: channels and timers in, effects out
+//!  └── driver   runs one session: waits on channels and timers, calls the core, and carries out its effects
 //!      └── core `step(now, input, &mut effects)`: synchronous, deterministic, and simulated in tests
 //! ```
 //!
-//! The relay knows no database. [`backend`], [`source`], [`store`] and [`resend`] are the contracts that one implements.
+//! This folder depends on no particular database. A database's backend implements the contracts in [`backend`], [`source`],
+//! [`store`] and [`resend`].
 
 pub mod report;
 pub mod parked;

@@ -1,4 +1,5 @@
-//! The results of commands and monitors, in a form that every backend provides.
+//! Defines the results of checks, commands and monitors. Every backend reports them with these types, so that the command
+//! line and the status can show them without knowing the database.
 
 pub mod finding;
 pub mod parked;

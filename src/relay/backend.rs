@@ -1,4 +1,7 @@
-//! The contract between the relay and a database.
+//! Defines the contract through which the supervisor opens a database's stream of events.
+//!
+//! The supervisor first calls [`Backend::preflight`]. It then calls [`Backend::open`] for each session, which returns either
+//! the stream or the instruction to stand by. If the source fails, [`Backend::close_failed_source`] explains why.
 
 use std::sync::Arc;
 
@@ -20,22 +23,23 @@ use crate::primitives::window::Window;
 pub trait Backend {
     type Source: Source;
 
-    /// The name of the server-side cursor that the status shows, if there is one.
+    /// Returns the name under which the server tracks the read position, such as a replication slot's, for the status to show.
     fn cursor_name(&self) -> Option<String>;
 
     /// Checks everything that [`Backend::open`] needs. Returns the findings that do not prevent a start.
     async fn preflight(&self, config: &Config) -> Result<Vec<Notice>, Failure>;
 
-    /// Whether nobody reads the stream, and it retains more than its [budget](super::source::RetainedLog).
+    /// Returns whether no process is reading the stream, and the log that the server retains for it exceeds the WAL budget.
     async fn is_over_budget(&self, _config: &Config) -> Result<bool, Failure> {
         Ok(false)
     }
 
-    /// Takes ownership of the stream and fences the previous owner. May wait for it; safe to cancel.
+    /// Takes ownership of the stream, and fences the previous owner. It may wait for that owner to release the stream, and is
+    /// cancel-safe.
     async fn open(&mut self, context: OpenContext<'_>) -> Result<Opened<Self::Source>, Failure>;
 
-    /// Disposes of a source that failed. Returns the best explanation of the
-    /// failure, and a setback if it is likely to recur at the same position.
+    /// Closes a source that has ended with `failure`. Returns the best explanation of the failure, and also a
+    /// [`RecurringFailure`] if it is likely to recur at the same position.
     async fn closed(
         &mut self,
         config: &Config,
@@ -48,6 +52,7 @@ pub trait Backend {
 /// How far a session had come when its source failed.
 #[derive(Debug)]
 pub struct Settled {
+    /// All events up to this position are settled.
     pub position: Position,
     /// Receipts that must be stored before `position` is confirmed.
     pub unrecorded: Vec<ReceiptBatch>,
@@ -60,18 +65,19 @@ pub enum Notice {
     Warning { message: String, fix: Option<String> },
 }
 
-/// What the relay lends to [`Backend::open`].
+/// The relay's resources that [`Backend::open`] may use. `S` is the type of the configuration's `source` section.
 #[derive(Debug)]
 pub struct OpenContext<'a, S = SourceConfig> {
     pub config: &'a Config<S>,
     /// The source reserves memory here before it reads.
     pub window: &'a Window,
     pub metrics: &'a Arc<Metrics>,
+    /// Records the recent history that the web UI shows, such as the activity log.
     pub journal: &'a Journal,
-    /// Whether the last [`Setback`] still stands.
+    /// Whether an earlier session ended with a [`RecurringFailure`] whose position no stream has passed yet.
     pub has_setback: bool,
-    /// Takes the relay's state while `open` waits for another process to release the stream. [`State::Starting`] says that
-    /// this relay owns the stream, and is still preparing the session.
+    /// While `open` waits for another process to release the stream, it sends here the state that the status should show. It
+    /// sends [`State::Starting`] once this relay owns the stream and is preparing the session.
     pub waiting: &'a watch::Sender<State>,
 }
 
@@ -85,12 +91,14 @@ impl<S> Clone for OpenContext<'_, S> {
 }
 
 impl<'a> OpenContext<'a> {
+    /// Replaces the configuration with one that has a particular backend's source type.
     pub fn with_config<S>(self, config: &'a Config<S>) -> OpenContext<'a, S> {
         let Self { window, metrics, journal, has_setback, waiting, .. } = self;
         OpenContext { config, window, metrics, journal, has_setback, waiting }
     }
 }
 
+/// The result of [`Backend::open`]. `S` is the backend's [`Source`].
 #[derive(Debug)]
 pub enum Opened<S> {
     Stream(Box<Stream<S>>),
@@ -99,6 +107,7 @@ pub enum Opened<S> {
 }
 
 impl<S> Opened<S> {
+    /// Converts the source of an open stream with `wrap`, and keeps everything else.
     pub fn map<T>(self, wrap: impl FnOnce(S) -> T) -> Opened<T> {
         let Stream { source, batches, start, store, storage, resender } = match self {
             Self::Stream(stream) => *stream,
@@ -115,26 +124,29 @@ impl<S> Opened<S> {
     }
 }
 
-/// An open stream. Its handles are channels, so there is no dynamic call per event.
+/// An open stream. The relay exchanges batches, store jobs and resends with it through channels, which avoids dynamic
+/// dispatch for each event.
 #[derive(Debug)]
 pub struct Stream<S> {
     pub source: S,
-    /// Closes when the source fails; [`Source::ended`] then returns the reason.
+    /// The source's events, in order. The channel closes when the source fails, and [`Source::ended`] then returns the reason.
     pub batches: mpsc::Receiver<Batch>,
-    /// Everything up to here is settled.
+    /// The position at which the stream starts. All events up to it are settled.
     pub start: Position,
-    /// Present if `storage` is [`Storage::Ready`].
+    /// The handle for jobs on parked events and receipts. It is present if `storage` is [`Storage::Ready`].
     pub store: Option<Store>,
     pub storage: Storage,
+    /// The handle for resends, or `None` if this stream does not support them.
     pub resender: Option<Resender>,
 }
 
 /// Whether a stream can park events.
 #[derive(Debug)]
 pub enum Storage {
+    /// Events can be parked. The value describes what the store holds at the start of the session.
     Ready(StoreContent),
-    /// The stream ends with the process, so nothing stored could be found again. Rejected events wait in memory. The
-    /// failure answers operator requests.
+    /// The stream ends with the process, so stored events could never be found again, and rejected events are held in memory.
+    /// The failure is the error that an operator's requests about parked events receive.
     Ephemeral(Failure),
     /// The stream is durable, but its store cannot be used until an operator acts. Rejected events halt the relay.
     Unavailable(Failure),

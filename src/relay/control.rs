@@ -1,7 +1,10 @@
-//! Where an operator's requests about parked events reach the running relay.
+//! Carries an operator's requests about parked events and resends from the HTTP endpoint to the running session.
 //!
-//! Only the relay knows what waits in memory, and only the one that holds the slot may write to the table. So
-//! `pgoutbox parked` asks it, and the session answers between two batches.
+//! Only the relay knows which events are held in memory, and only the instance that owns the stream may write to the store.
+//! Commands such as `pgoutbox parked` therefore send a request, which the session handles between two batches.
+//!
+//! The session first *accepts* a request, and answers it later. A request that times out before it is accepted is never
+//! executed.
 
 use std::time::Duration;
 
@@ -13,44 +16,45 @@ use super::parked::ParkedFilter;
 use crate::primitives::advice::{PARKED_LIST, STATUS};
 use crate::primitives::failure::Failure;
 
-/// From a request to its answer. Shorter than a connection to the HTTP endpoint may last.
+/// Limits the time from sending a request to its answer. It is shorter than the HTTP endpoint's limit for a connection.
 const PATIENCE: Duration = Duration::from_secs(8);
 
-/// Requests that wait to be taken; more of them wait at their senders.
+/// The capacity of the request channel. While it is full, further senders wait.
 const WAITING: usize = 4;
 
 /// What an operator asks of the relay.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum ParkedRequest {
-    /// Write to the table what is only in memory, so that the table is the whole truth.
+    /// Write the state that is only in memory to the store, so that a command that reads the store sees all of it.
     Refresh,
-    /// Try these at once, whatever is left of their pauses.
+    /// Retry the selected events immediately, without waiting for their backoff.
     Retry(ParkedFilter),
-    /// Give these up for good.
+    /// Skip the selected events, so that they are never delivered.
     Skip {
         filter: ParkedFilter,
         reason: String,
-        /// Who asks for it, for the record.
+        /// The name of the operator, which is stored with the skipped events.
         by: String,
     },
-    /// Look for what is to be sent again.
+    /// Check the store for a resend that an operator has just submitted.
     Resend,
-    /// Count the events in memory that `ids` and `table` select. Changes nothing.
+    /// Count the events in memory that match the filter's event IDs and table. This changes nothing.
     Locate(ParkedFilter),
 }
 
-/// What a request was about.
+/// The answer to a successful request, with the numbers of affected events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct ParkedAnswer {
+    /// The number of events that the request applied to. For `Locate`, it is the number of matching events in flight.
     pub events: u64,
-    /// Their ordering keys; each event without one counts as a key.
+    /// The number of ordering keys of those events. Each event without a key counts as one.
     pub keys: u64,
-    /// Skipped events that a broker may have stored, or may still store.
+    /// For `Skip`, the number of skipped events that a broker may have stored, or may still store.
     #[serde(skip_serializing_if = "is_zero")]
     pub in_doubt: u64,
-    /// Located events that were rejected, or wait behind such an event. `events` has those in flight.
+    /// For `Locate`, the number of matching events that were rejected, or wait behind a rejected event.
     #[serde(skip_serializing_if = "is_zero")]
     pub waiting: u64,
 }
@@ -60,11 +64,11 @@ fn is_zero(count: &u64) -> bool {
     *count == 0
 }
 
-/// Why a request was not done, as JSON.
+/// The JSON body of the response to a failed request.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct ParkedError {
     pub error: String,
-    /// What to type.
+    /// The instruction with which the operator can resolve the error, if one is known.
     pub fix: Option<String>,
 }
 
@@ -83,7 +87,7 @@ impl ParkedError {
 }
 
 impl ParkedRequest {
-    /// Refuses a request that may not mean what it says: nothing chosen must not be everything.
+    /// Rejects a request with an empty filter, which must not select all events by accident, and a skip without a reason.
     fn check(&self) -> Result<(), Failure> {
         let filter = match self {
             Self::Refresh | Self::Resend => return Ok(()),
@@ -94,7 +98,7 @@ impl ParkedRequest {
                 .fix("select events with --id, --table, --key, --to or --cause, or use --all"));
         }
         match self {
-            // Our own fixes have `WHY` where the reason belongs.
+            // The commands that the relay suggests contain the placeholder `WHY`, which the operator must replace.
             Self::Skip { reason, .. } if matches!(reason.trim(), "" | "WHY") => {
                 Err(Failure::configuration("a reason is required to skip events")
                     .fix("give a reason, such as `--reason 'test order'`"))
@@ -104,25 +108,26 @@ impl ParkedRequest {
     }
 }
 
-/// One request that the relay has taken, and where its answer goes.
+/// A request that has not been answered yet, and the channel for its answer.
 #[derive(Debug)]
 pub struct Ask {
     pub request: ParkedRequest,
     pub answer: oneshot::Sender<Result<ParkedAnswer, Failure>>,
 }
 
-/// Takes requests to one relay; cheap to clone.
+/// Sends requests to one relay. It is cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Desk(mpsc::Sender<Waiting>);
 
-/// The relay's end of its [`Desk`].
+/// The end of the channel from which the relay accepts requests.
 #[derive(Debug)]
 pub struct Asks(mpsc::Receiver<Waiting>);
 
+/// A request in the channel, which the relay has not accepted yet.
 #[derive(Debug)]
 struct Waiting {
     ask: Ask,
-    /// Told when the relay takes it; closed once nobody waits for that any more.
+    /// Tells the sender that the relay has accepted the request. The sender closes this channel when it stops waiting.
     taken: oneshot::Sender<()>,
 }
 
@@ -132,35 +137,39 @@ impl Desk {
         (Self(sender), Asks(receiver))
     }
 
-    /// Has the relay do what `request` says.
+    /// Sends `request` to the relay, and waits for the answer.
     ///
     /// # Errors
     ///
-    /// The relay's own; or that it does not stream at present, and then it does nothing later either.
+    /// Fails if the request is invalid, if the relay answers with a failure, or if no answer arrives in time. A request that
+    /// the relay has not accepted by then, because it is not streaming, is never executed. An accepted one may still complete.
     pub async fn ask(&self, request: ParkedRequest) -> Result<ParkedAnswer, Failure> {
         request.check()?;
         let deadline = Instant::now() + PATIENCE;
-        let (answer, answered) = oneshot::channel();
-        let (taken, mut is_taken) = oneshot::channel();
-        let waiting = Waiting { ask: Ask { request, answer }, taken };
-        let handed = timeout_at(deadline, async {
-            self.0.send(waiting).await.ok()?;
-            (&mut is_taken).await.ok()
+        let (answer, answer_receiver) = oneshot::channel();
+        let (accepted, mut accepted_receiver) = oneshot::channel();
+        let queued = Waiting { ask: Ask { request, answer }, taken: accepted };
+
+        let acceptance = timeout_at(deadline, async {
+            self.0.send(queued).await.ok()?;
+            (&mut accepted_receiver).await.ok()
         });
-        let was_taken = matches!(handed.await, Ok(Some(())));
-        // It may be taken at this very moment.
-        is_taken.close();
-        if !was_taken && is_taken.try_recv().is_err() {
+        let was_accepted = matches!(acceptance.await, Ok(Some(())));
+        // The relay may accept the request just as the timeout expires. Closing the channel before the final check settles
+        // that race: the request either was accepted already, or can no longer be.
+        accepted_receiver.close();
+        if !was_accepted && accepted_receiver.try_recv().is_err() {
             let message = "the relay is not streaming and cannot accept requests";
             return Err(Failure::transient(message).fix(format!("check its state: `{STATUS}`")));
         }
-        match timeout_at(deadline, answered).await {
+
+        match timeout_at(deadline, answer_receiver).await {
             Ok(Ok(answer)) => answer,
-            Ok(Err(_)) => {
+            Ok(Err(_sender_dropped)) => {
                 Err(Failure::transient("the relay was interrupted before it completed the request")
                     .fix(format!("list the remaining events: `{PARKED_LIST}`")))
             }
-            Err(_) => Err(Failure::transient(
+            Err(_elapsed) => Err(Failure::transient(
                 "timed out waiting for the relay, which is still processing the request",
             )
             .fix(format!("list the remaining events: `{PARKED_LIST}`"))),
@@ -169,14 +178,14 @@ impl Desk {
 }
 
 impl Asks {
-    /// The next request that somebody still waits for. Never ends while a [`Desk`] is left; safe to drop and call
-    /// again.
+    /// Accepts the next request whose sender is still waiting. Returns `None` once every [`RequestSender`] is dropped. This
+    /// method is cancel-safe.
     pub async fn recv(&mut self) -> Option<Ask> {
         loop {
-            let Waiting { ask, taken } = self.0.recv().await?;
-            // What has been given up must not be done when nobody expects it any more.
-            if taken.send(()).is_ok() {
-                return Some(ask);
+            let Waiting { ask: pending, taken: accepted } = self.0.recv().await?;
+            // If the sender has stopped waiting, the operator no longer expects the request to run, so it is discarded.
+            if accepted.send(()).is_ok() {
+                return Some(pending);
             }
         }
     }
@@ -206,32 +215,35 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_relay_answers() {
-        let (desk, mut asks) = Desk::new();
-        let asked = tokio::spawn(async move { desk.ask(ParkedRequest::Refresh).await });
-        let ask = asks.recv().await.unwrap();
-        assert_eq!(ask.request, ParkedRequest::Refresh);
-        ask.answer.send(Ok(ANSWER)).unwrap();
-        assert_eq!(asked.await.unwrap().unwrap(), ANSWER);
+        let (sender, mut receiver) = Desk::new();
+        let response = tokio::spawn(async move { sender.ask(ParkedRequest::Refresh).await });
+        let pending = receiver.recv().await.unwrap();
+        assert_eq!(pending.request, ParkedRequest::Refresh);
+        pending.answer.send(Ok(ANSWER)).unwrap();
+        assert_eq!(response.await.unwrap().unwrap(), ANSWER);
     }
 
     #[tokio::test(start_paused = true)]
     async fn what_was_given_up_is_not_done_later() {
-        let (desk, mut asks) = Desk::new();
-        let failure = desk.ask(skip(everything(), "not needed")).await.unwrap_err();
+        let (sender, mut receiver) = Desk::new();
+        // Nothing receives the skip, so it times out in the channel.
+        let failure = sender.ask(skip(everything(), "not needed")).await.unwrap_err();
         assert!(failure.to_string().contains("is not streaming"), "{failure}");
-        let next = tokio::spawn(async move { desk.ask(ParkedRequest::Refresh).await });
-        assert_eq!(asks.recv().await.unwrap().request, ParkedRequest::Refresh);
+
+        // The receiver passes over the skip. It accepts the next request, and drops it without an answer.
+        let next = tokio::spawn(async move { sender.ask(ParkedRequest::Refresh).await });
+        assert_eq!(receiver.recv().await.unwrap().request, ParkedRequest::Refresh);
         let failure = next.await.unwrap().unwrap_err();
         assert!(failure.to_string().contains("interrupted"), "{failure}");
-        assert!(asks.recv().await.is_none());
+        assert!(receiver.recv().await.is_none());
     }
 
     #[tokio::test(start_paused = true)]
     async fn what_takes_long_goes_on() {
-        let (desk, mut asks) = Desk::new();
-        let asked = tokio::spawn(async move { desk.ask(ParkedRequest::Refresh).await });
-        let _ask = asks.recv().await.unwrap();
-        let failure = asked.await.unwrap().unwrap_err();
+        let (sender, mut receiver) = Desk::new();
+        let response = tokio::spawn(async move { sender.ask(ParkedRequest::Refresh).await });
+        let _unanswered = receiver.recv().await.unwrap();
+        let failure = response.await.unwrap().unwrap_err();
         assert!(failure.to_string().contains("still processing"), "{failure}");
     }
 }

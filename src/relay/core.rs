@@ -1,22 +1,33 @@
-//! The relay's state machine for one session over one ordered stream.
+//! Implements the core: the relay's state machine for one session over one ordered stream.
 //!
 //! [`Core::step`] takes the time and one [`Input`], and records in [`Effects`] what the driver has to do. Nothing here
 //! waits, reads a clock or uses unseeded randomness, so the same inputs always give the same effects. Sink calls, counters
 //! and logs never block, and are made directly.
 //!
-//! | part | owns |
+//! ```text
+//!  running ── stop, reopen or lost source ──▶ draining ── no work left, or grace period over ──▶ ended
+//!     └────────────────────────── a halt under `on_halt: exit` ──────────────────────────────────▶ ended
+//! ```
+//!
+//! A *draining* session stops reading, and waits for the work in flight. To *reopen* is to end the session, so that the next
+//! one reads again from the confirmed position.
+//!
+//! During an *outage*, no sink accepts events. If the window fills, a *lookahead* reads on without keeping the events, and
+//! sends a few as *probes* to find a destination that works. A *live* event is one from the stream, and not from a resend.
+//!
+//! | Module | Responsibility |
 //! |---|---|
-//! | [`intake`] | the open transaction; numbers and routes new events |
-//! | [`dispatch`] | events queued for a sink or in flight, in [`order`] per lane |
-//! | [`parking`] | events that must wait, in [`queues`]; store jobs and operator requests |
-//! | [`overlap`] | the keys that the stream repeats after a backfill |
-//! | [`lookahead`] | what was read past a full window during an outage |
-//! | [`pressure`] | whether an outage parks events to release the source's log, and how many |
-//! | [`resend`] | events being resent, and live events that wait for them |
-//! | [`shutdown`] | the phase of the session and its deadline |
-//! | [`doubts`] | unacknowledged events that a broker may have |
-//! | [`ack`] | which position is settled |
-//! | [`recorder`] | receipts that are not stored yet, which delay its confirmation |
+//! | [`intake`] | Tracks the open transaction, and numbers and routes new events |
+//! | [`dispatch`] | Holds the events that are queued for a sink or in flight, which [`order`] keeps in order per lane |
+//! | [`parking`] | Keeps held and parked events in [`queues`], issues store jobs, and handles operator requests |
+//! | [`overlap`] | Tracks the keys whose events the stream repeats after a backfill |
+//! | [`lookahead`] | Reads past a full window during an outage |
+//! | [`pressure`] | Decides whether an outage parks events so that the source can release its WAL, and how many |
+//! | [`resend`] | Handles the events being resent, and the live events that wait for them |
+//! | [`shutdown`] | Records whether and why the session is draining, and until when |
+//! | [`doubts`] | Remembers the unacknowledged events that a broker may have stored |
+//! | [`ack`] | Computes the position up to which all events are settled |
+//! | [`recorder`] | Delays the confirmation of that position until its receipts are stored |
 
 mod ack;
 mod budget;
@@ -71,46 +82,55 @@ use crate::primitives::sabotage::{self, Fault};
 
 /// The interval at which the driver must send [`Input::Tick`].
 pub const TICK: Duration = Duration::from_millis(250);
-/// The interval between sweeps while the window is more than half full.
+/// How often the timeouts of waiting events are checked while the window is more than half full. Otherwise, they are checked
+/// on each tick.
 const HALF_FULL_SWEEP: Duration = Duration::from_millis(20);
 /// How long to wait for acknowledgements after the source is lost. Each one avoids a duplicate.
 const LOST_SOURCE_GRACE: Duration = Duration::from_secs(2);
-/// How long to wait for acknowledgements before reopening. All other events wait too.
+/// How long to wait for acknowledgements before reopening. It is short, because no new events are read in the meantime.
 const REOPEN_GRACE: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub struct Core<'a> {
+    /// The state that all parts of the core share, such as the time, the acks, the receipts and the [`Pipeline`].
     cx: Context<'a>,
     intake: Intake,
+    /// Manages the held and parked events.
     parker: Parker,
-    /// As of the last tick.
+    /// The condition that the source reported with the last tick.
     health: Health,
-    /// A reused buffer.
+    /// The delivery outcomes that are collected from the sinks' reports. It is a field only to reuse its allocations.
     outcomes: Outcomes,
     swept_at: Instant,
+    /// Estimates the age of the oldest unconfirmed event, so that a sink does not retire a topic that may get redeliveries.
     unconfirmed_age: UnconfirmedAge,
 }
 
 impl<'a> Core<'a> {
     /// Starts a session on a stream in which everything up to `start` is settled.
+    ///
+    /// `pipeline` has the state that outlives a session, such as the sinks and the router. `storage` says whether events can be
+    /// parked, and what the store already holds.
     pub fn new(
         pipeline: &'a mut Pipeline,
         start: Position,
         mut storage: Storage,
         now: Now,
     ) -> Self {
-        let session = match &mut storage {
+        // The store provides the state that carries over from earlier sessions.
+        let session_start = match &mut storage {
             Storage::Ready(content) => std::mem::take(&mut *content.start),
             Storage::Ephemeral(_) | Storage::Unavailable(_) => SessionStart::default(),
         };
-        pipeline.dispatch.begin_session(&session.recoveries);
-        pipeline.repeated.begin_session(&session);
+        pipeline.dispatch.begin_session(&session_start.recoveries);
+        pipeline.repeated.begin_session(&session_start);
         pipeline.pressure.begin_session(now.instant);
         pipeline.set_active(true);
-        let takes_receipts = matches!(&storage, Storage::Ready(content) if content.takes_receipts);
-        let mut cx = Context::new(pipeline, start, takes_receipts, now);
+
+        let stores_receipts = matches!(&storage, Storage::Ready(content) if content.takes_receipts);
+        let mut cx = Context::new(pipeline, start, stores_receipts, now);
         Self {
-            parker: Parker::new(&mut cx, start, storage, session.deferred_tables),
+            parker: Parker::new(&mut cx, start, storage, session_start.deferred_tables),
             cx,
             intake: Intake::default(),
             health: Health::default(),
@@ -120,19 +140,21 @@ impl<'a> Core<'a> {
         }
     }
 
+    /// Handles one input at the time `now`, and records in `effects` what the driver must do next.
     pub fn step(&mut self, now: Now, input: Input<'_>, effects: &mut Effects) {
         self.cx.now = now;
         match input {
             Input::SinkReports => self.on_sink_reports(),
             Input::Store(StoreAnswer::Fenced(failure)) => {
-                // No operator has to act: the next `open` finds the new owner and stands by.
+                // Another instance has taken over. The failure is transient, because the next session simply stands by.
                 self.disconnect(Failure::transient(failure.to_string()));
             }
             Input::Store(StoreAnswer::Recorded) => self.cx.receipts.on_recorded(),
             // This can arrive after the session has ended, so it must not send anything.
             Input::Store(StoreAnswer::Durable(position)) => {
                 self.cx.marks.on_durable(position);
-                return self.confirm(effects);
+                self.confirm(effects);
+                return;
             }
             Input::Store(answer) => self.parker.on_store_answer(&mut self.cx, answer, effects),
             Input::Resend(order) => resend::execute(&mut self.cx, &mut self.parker, order),
@@ -146,34 +168,39 @@ impl<'a> Core<'a> {
                 self.drain(Drain::SourceLost(failure), LOST_SOURCE_GRACE, effects);
             }
             Input::Disconnect(failure) => self.disconnect(failure),
+            // This batch arrives after the session has ended. Its events are not sent, but its positions may be confirmed.
             Input::FinalBatch(batch) => {
                 self.intake.accept_positions(&mut self.cx, batch);
-                return self.confirm(effects);
+                self.confirm(effects);
+                return;
             }
         }
         self.advance(effects);
     }
 
-    /// See [`Source::owned_until`](super::source::Source::owned_until).
+    /// Sets the time from which another process may own the stream, so that nothing may be sent. `None` sets no limit.
     pub fn set_owned_until(&mut self, deadline: Option<Now>) {
         self.cx.owned_until = deadline;
     }
 
+    /// Returns whether the core can take another batch. A lookahead keeps no events, so it ignores the limit on their number.
     pub fn accepts_batch(&self) -> bool {
         self.intake.wants_changes(&self.cx)
             && !self.cx.receipts.is_full()
             && (self.is_looking_ahead() || !self.parker.is_at_event_limit(&self.cx))
     }
 
-    /// Whether batches are only searched for a healthy destination, and left for the next session.
+    /// Returns whether a lookahead is under way. The next session must then read its batches again.
     pub fn is_looking_ahead(&self) -> bool {
         self.intake.is_looking_ahead()
     }
 
+    /// Returns whether the core can take an operator's request. It handles one at a time.
     pub fn accepts_request(&self) -> bool {
         !self.parker.has_request()
     }
 
+    /// Returns whether the driver may send [`Input::Stop`].
     pub fn accepts_stop(&self) -> bool {
         self.is_connected() && !self.cx.shutdown.is_stopping()
     }
@@ -183,25 +210,27 @@ impl<'a> Core<'a> {
         self.cx.shutdown.is_running()
     }
 
+    /// Returns whether the session still has its source.
     pub fn is_connected(&self) -> bool {
         self.cx.shutdown.is_connected()
     }
 
+    /// Returns whether the core has read the beginning of a transaction, but not yet its commit.
     pub fn in_transaction(&self) -> bool {
         self.cx.marks.in_transaction()
     }
 
-    /// Events held in memory.
+    /// Returns the number of events in memory, whether they are queued, in flight or held.
     pub fn unsettled(&self) -> usize {
         self.parker.unsettled(&self.cx)
     }
 
-    /// How many events a restart would read again.
+    /// Returns how many events a restart would read again.
     pub fn redeliveries(&self) -> u64 {
         self.cx.marks.again()
     }
 
-    /// Whether everything that the source has sent so far is settled.
+    /// Returns whether everything that the source has sent is settled, and nothing was discarded for the next session to read.
     pub fn is_idle(&self) -> bool {
         self.redeliveries() == 0 && !self.intake.has_discarded()
     }
@@ -212,7 +241,7 @@ impl<'a> Core<'a> {
         self.cx.marks.awaits_barrier()
     }
 
-    /// The settled position, and the receipts that must be stored before the next session may start there.
+    /// Returns the settled position, and the receipts that must be stored before the next session may start there.
     pub fn resume_point(&self) -> (Position, Vec<ReceiptBatch>) {
         (self.settled(), self.cx.receipts.unrecorded().cloned().collect())
     }
@@ -220,6 +249,7 @@ impl<'a> Core<'a> {
     /// Recomputes every counter and index of parking and resending, and panics at a difference.
     #[cfg(feature = "internals")]
     pub fn check_invariants(&self) {
+        // An origin says where an event at a sink came from, such as the stream, the store or a resend.
         let origins = self.cx.pipeline.dispatch.sinks().flat_map(dispatch::Outgoing::origins);
         let origins: Vec<_> = origins.collect();
         self.parker.queues().check_invariants(&origins);
@@ -234,8 +264,11 @@ impl<'a> Core<'a> {
         }
     }
 
+    /// Collects the sinks' delivery reports, and settles or holds their events.
     fn on_sink_reports(&mut self) {
         let Self { cx, parker, outcomes, .. } = self;
+        // Two details are collected only on demand: each acknowledged event while a resend needs it, and the destinations
+        // that have accepted an event while rejected events are waiting.
         outcomes.lists_acks = cx.resending.reporter.needs_acks();
         outcomes.counts_refusals = parker.queues().groups.has_rejections();
         cx.pipeline.dispatch.collect_reports(
@@ -244,26 +277,40 @@ impl<'a> Core<'a> {
             &mut cx.receipts,
             cx.now,
         );
-        cx.pipeline.metrics.events_unroutable.inc_by(std::mem::take(&mut outcomes.unroutable));
+        let dropped_as_unroutable = std::mem::take(&mut outcomes.unroutable);
+        cx.pipeline.metrics.events_unroutable.inc_by(dropped_as_unroutable);
         parker.on_outcomes(cx, outcomes);
     }
 
+    /// Does the periodic work: checks the WAL budget and the timeouts, updates the status, and reopens the session if necessary.
     fn on_tick(&mut self, health: Health, effects: &mut Effects) {
+        // An exhausted source reads nothing more until all its events are settled, as at the end of a backfill.
         self.parker.set_source_exhausted(health.is_exhausted);
         self.health = health;
         self.parker.update_pressure(&mut self.cx, self.health.log);
         let Pipeline { pressure, startup_failure, dispatch, .. } = &mut *self.cx.pipeline;
         if self.intake.is_looking_ahead() {
+            // A session that looks ahead cannot confirm, so parking would release no WAL. Allow no bytes to be parked.
             pressure.allowance = 0;
         }
-        startup_failure.take_if(|_| dispatch.sinks().all(|it| it.is_away() || it.is_connected()));
+        // A sink's startup failure is obsolete once every sink reports its own state.
+        if startup_failure.is_some()
+            && dispatch.sinks().all(|sink| sink.is_away() || sink.is_connected())
+        {
+            *startup_failure = None;
+        }
+
         self.sweep();
+        // Sample how fast parked events are being delivered, for the status.
         self.parker.observe_catch_up(self.cx.now.instant);
         let must_reread = self.look_ahead();
+
         effects.status = Some(self.status().snapshot());
         self.cx.pipeline.dispatch.publish_traffic(self.cx.now.instant);
         let unconfirmed_age = self.unconfirmed_age.upper_bound(self.cx.now.instant);
         self.cx.pipeline.dispatch.set_unconfirmed_age(unconfirmed_age);
+
+        // When a topic gains partitions, keys move to other lanes. To keep their order, the session must drain first.
         if sabotage::active(Fault::SwitchLanesEarly) {
             self.cx.pipeline.dispatch.take_new_lanes();
         }
@@ -277,35 +324,45 @@ impl<'a> Core<'a> {
         }
     }
 
-    /// Starts or continues the lookahead. Returns whether the stream must be read again: its outage is over, or events must be parked.
+    /// Starts or continues the lookahead. Returns whether the session must be reopened to read the discarded events again,
+    /// because the outage is over, or because the WAL budget now requires them to be parked.
+    ///
+    /// It also tells the parker whether the session is *starved*: unable to read on until the held events are parked.
     fn look_ahead(&mut self) -> bool {
         let Self { cx, intake, parker, health, .. } = self;
         if !parker.is_outage(cx) {
             parker.set_starved(false);
             return intake.is_looking_ahead();
         }
+
         if intake.is_looking_ahead()
             && health.log.is_some_and(|log| cx.pipeline.pressure.abandons_lookahead(log))
         {
             return true;
         }
+
+        // Look ahead only if parking could get the stream past the full window, and nothing is about to free the window anyway.
+        // Parking for the WAL budget would free it, and so would dead letters, which are parked even during an outage.
         let may_probe = cx.shutdown.is_running() && cx.pipeline.dispatch.is_any_reachable();
+        let wal_budget_parks_all = cx.pipeline.pressure.fits_cap;
         if may_probe
-            && !cx.pipeline.pressure.fits_cap
+            && !wal_budget_parks_all
             && parker.is_window_full(cx)
             && parker.can_make_room()
             && !parker.will_park_letters(cx)
         {
             intake.start_lookahead(cx);
         }
-        let is_starved = intake.tick_lookahead(cx, parker);
-        // Only the next session can read an event for a healthy destination.
-        let holds_source = may_probe && health.is_exhausted && !intake.is_looking_ahead();
-        parker.set_starved(is_starved || holds_source);
+
+        let lookahead_needs_memory = intake.tick_lookahead(cx, parker);
+        // An exhausted source sends nothing until the held events are settled, so no event for a healthy destination can arrive.
+        let held_events_block_source =
+            may_probe && health.is_exhausted && !intake.is_looking_ahead();
+        parker.set_starved(lookahead_needs_memory || held_events_block_source);
         false
     }
 
-    /// Handles the timeouts of events that wait.
+    /// Handles the timeouts of held events, and releases the live events that have waited too long for a resend of their key.
     fn sweep(&mut self) {
         self.swept_at = self.cx.now.instant;
         self.parker.sweep(&mut self.cx);
@@ -315,6 +372,7 @@ impl<'a> Core<'a> {
 
     /// Stops reading, and gives events in flight up to `grace` to be acknowledged.
     fn drain(&mut self, reason: Drain, grace: Duration, effects: &mut Effects) {
+        // Live events no longer wait for resends, so that they can be delivered before the session ends.
         let held = self.cx.resending.release_all();
         self.parker.release_live(&mut self.cx, held);
         let unsettled = self.unsettled();
@@ -325,11 +383,13 @@ impl<'a> Core<'a> {
         effects.status = Some(self.status().snapshot());
     }
 
+    /// Treats the source as lost, and ends the session without a grace period.
     fn disconnect(&mut self, failure: Failure) {
         self.cx.shutdown.begin(Drain::SourceLost(failure), self.cx.now.instant);
     }
 
-    /// The work that follows every input.
+    /// Does the work that follows an input: starts the due retries, sends queued events, confirms, and decides when to wake up
+    /// and whether the session is over.
     fn advance(&mut self, effects: &mut Effects) {
         let now = self.cx.now.instant;
         if now >= self.swept_at + HALF_FULL_SWEEP && self.parker.is_half_full(&self.cx) {
@@ -337,17 +397,18 @@ impl<'a> Core<'a> {
         }
         self.parker.retry_due(&mut self.cx);
         self.parker.take_jobs(&mut effects.store_jobs);
+
         // Once the source is lost, the next session reads again what has not been sent.
         let load = self.load();
-        let flush_at =
+        let next_flush_at =
             if self.cx.may_send() { self.cx.pipeline.dispatch.flush(load, now) } else { None };
+
         self.confirm(effects);
-        effects.wake_at = flush_at.into_iter().chain(self.cx.receipts.next_due()).min();
-        effects.end = self
-            .cx
-            .shutdown
-            .end(now, || self.is_drained())
-            .or_else(|| self.exit_reason().map(End::Exit));
+        // Wake up when the next batch of events or of receipts is due, whichever is earlier.
+        effects.wake_at = next_flush_at.into_iter().chain(self.cx.receipts.next_due()).min();
+
+        let end_of_drain = self.cx.shutdown.end(now, || self.is_drained());
+        effects.end = end_of_drain.or_else(|| self.exit_reason().map(End::Exit));
         if matches!(effects.end, Some(End::Stopped)) {
             effects.status = Some(self.status().snapshot());
         }
@@ -356,6 +417,7 @@ impl<'a> Core<'a> {
         }
     }
 
+    /// Classifies the current load, by which the dispatcher decides how long events may wait to form larger batches.
     fn load(&self) -> Load {
         if !self.is_running() || self.parker.is_half_full(&self.cx) {
             Load::Urgent
@@ -366,6 +428,7 @@ impl<'a> Core<'a> {
         }
     }
 
+    /// Advances the settled position, and confirms it as far as the receipts are stored. It may add a job that stores more.
     fn confirm(&mut self, effects: &mut Effects) {
         self.cx.marks.advance();
         let settled = self.settled();
@@ -374,31 +437,36 @@ impl<'a> Core<'a> {
         effects.confirm =
             self.cx.receipts.advance(settled, is_draining, now, &mut effects.store_jobs);
 
-        let marks = &self.cx.marks;
+        let acks = &self.cx.marks;
         let sample = StreamSample {
             taken_at: now,
-            position: marks.received(),
-            in_transaction: marks.in_transaction(),
+            position: acks.received(),
+            in_transaction: acks.in_transaction(),
         };
         self.unconfirmed_age.observe(sample, effects.confirm);
     }
 
+    /// Returns the position up to which all events are settled.
     fn settled(&self) -> Position {
-        match sabotage::active(Fault::ConfirmEarly) {
-            true => self.cx.marks.received(),
-            false => self.cx.marks.confirmed(),
+        if sabotage::active(Fault::ConfirmEarly) {
+            self.cx.marks.received()
+        } else {
+            self.cx.marks.confirmed()
         }
     }
 
+    /// Returns whether a draining session has no work left to wait for.
     fn is_drained(&self) -> bool {
         let is_reading = self.intake.wants_changes(&self.cx);
-        let is_writing = match self.cx.shutdown.is_stopping() {
-            true => self.parker.has_pending_writes(&self.cx),
-            // The next session would repeat the delivered events that are still stored.
-            false => self.is_connected() && self.parker.queues().has_pending_removal(),
+        let is_writing = if self.cx.shutdown.is_stopping() {
+            self.parker.has_pending_writes(&self.cx)
+        } else {
+            // Wait only for the removal of delivered events from the store, because the next session would repeat them.
+            self.is_connected() && self.parker.queues().has_pending_removal()
         };
-        let is_recording = self.is_connected() && !self.cx.receipts.is_idle();
-        // A stop also waits for probes, so that they can be parked.
+        let is_storing_receipts = self.is_connected() && !self.cx.receipts.is_idle();
+        // No acknowledgement is expected for events that only probe an open circuit breaker. Only a stop waits for them, so
+        // that they can be parked.
         let is_sending = |sink: &dispatch::Outgoing| {
             sink.unsettled() > 0 && (self.cx.shutdown.is_stopping() || !sink.has_only_probes())
         };
@@ -406,10 +474,11 @@ impl<'a> Core<'a> {
         !is_reading
             && !awaits_schemas
             && !is_writing
-            && !is_recording
+            && !is_storing_receipts
             && !self.cx.pipeline.dispatch.sinks().any(is_sending)
     }
 
+    /// Returns the failure to exit with, if the relay is halted and configured with `on_halt: exit`.
     fn exit_reason(&self) -> Option<Failure> {
         if self.cx.pipeline.limits.on_halt != OnHalt::Exit {
             return None;
@@ -418,7 +487,11 @@ impl<'a> Core<'a> {
             return Some(failure.clone());
         }
         let State::Halted { reason, fix } = self.status().state() else { return None };
-        Some(fix.into_iter().fold(Failure::definite(reason), Failure::fix))
+        let mut failure = Failure::definite(reason);
+        if let Some(fix) = fix {
+            failure = failure.fix(fix);
+        }
+        Some(failure)
     }
 
     fn status(&self) -> StatusView<'_> {

@@ -1,47 +1,51 @@
-//! The result of a retention pass.
+//! Describes what one pass of the cleaner has deleted, and which expired rows it had to keep. Each backend fills in this
+//! report, and `pgoutbox clean` prints it.
 
 use serde::Serialize;
 
-/// For one table or topic.
+/// The result of a retention pass over one PostgreSQL table, or one topic of a Cassandra outbox.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct CleaningReport {
     pub table: String,
-    /// Rows that were deleted, without those of partitions.
+    /// The number of deleted rows, not counting the rows of dropped partitions.
     pub rows: u64,
-    /// Those that were dropped, as SQL.
+    /// The names of the dropped partitions, quoted for SQL.
     pub partitions: Vec<String>,
-    /// Old rows that are not known to be published, or cannot be deleted.
+    /// The number of rows that are past their retention period, but may be unprocessed or cannot be deleted.
     pub overdue: u64,
+    /// The expired rows that were kept, grouped by the reason.
     pub held_back: Vec<HeldBack>,
-    /// Partitions that could be dropped if nobody used them, as SQL.
+    /// The names, quoted for SQL, of the expired partitions that could not be dropped because another SQL session uses them.
     pub in_use: Vec<String>,
 }
 
-/// Rows that are old enough and have to stay.
+/// A group of rows that are past their retention period, but must be kept for the same reason.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct HeldBack {
-    /// "relay `orders`, which has not published them".
+    /// What prevents the deletion, as a noun phrase for the operator. For example, it names a relay that is behind.
     pub by: String,
     pub rows: u64,
-    /// What to type.
+    /// The instruction with which an operator can release the rows.
     pub fix: String,
     #[serde(skip)]
     pub reason: HoldReason,
 }
 
+/// Why expired rows must be kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HoldReason {
-    /// A relay has not published the rows.
+    /// A relay has not processed the rows yet.
     Unpublished,
-    /// Parked events need their values.
+    /// Parked events still need the values in these rows.
     Parked,
-    /// A resend has begun keys of their table.
+    /// A resend has started on their table, and may need the rows to complete its keys.
     Resend,
+    /// The rows' status column has, or had, a value that is neither the configured `unsent` nor the `sent` value.
     OtherStatus,
-    /// They count as published, but have no receipt.
+    /// The rows count as processed, but have no receipt.
     Unaccounted,
-    /// They cannot be compared with their receipts while an older transaction is open.
+    /// The rows cannot be compared with their receipts while an older transaction is open.
     Transaction,
-    /// The database refuses to delete them.
+    /// The database has rejected the deletion of the rows.
     Rejected,
 }

@@ -1,4 +1,5 @@
-//! What was found about one thing, and what to type where something is wrong.
+//! Defines the [`Finding`], which is one result of `pgoutbox check` or of the checks before a start, and formats findings and
+//! their fixes for a terminal. The output is escaped, so that a name from a database or broker cannot control the terminal.
 
 use std::fmt;
 
@@ -8,27 +9,32 @@ use crate::primitives::advice::Advice;
 use crate::primitives::failure::{Class, Failure};
 use crate::primitives::terminal::{escape, escape_lines};
 
+/// The column at which a finding's fix starts: after the severity's 8 columns, a space and `fix: `.
+const FIX_INDENT_COLUMNS: usize = 14;
+
+/// The severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Level {
     Ok,
-    /// `run` starts, but it is worth a look.
+    /// The relay can start, but an operator should review the finding.
     Warning,
-    /// `run` does not start, or an event would halt it.
+    /// The relay cannot start, or an event would halt it.
     Error,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Finding {
     pub severity: Level,
-    /// What it is about: "slot `orders`".
+    /// The object that was checked, such as "slot `orders`".
     pub subject: String,
     pub message: String,
     pub fix: Option<String>,
-    /// The source of `fix`, until the backend has rendered it for a managed server.
+    /// The data from which `fix` was rendered. The backend takes it and renders it again once it knows whether the server is
+    /// a managed service such as Amazon RDS, which needs other instructions.
     #[serde(skip)]
     pub remedy: Option<Remedy>,
-    /// What an error means for `run`.
+    /// For an error, the class of the failure that it becomes, which determines whether the relay retries, halts or exits.
     #[serde(skip)]
     pub class: Class,
 }
@@ -38,7 +44,7 @@ pub struct Finding {
 pub enum Remedy {
     /// Instructions that are the same for every server.
     Text(&'static str),
-    /// Change a setting that takes effect on reload. `intro` precedes the command and `note` follows it.
+    /// Set the server setting `name` to `value`, and reload. The text `intro` precedes the command, and `note` follows it.
     Reload { intro: &'static str, name: &'static str, value: String, note: &'static str },
     /// Change settings, given as name and value, that take effect on restart.
     Restart(Vec<(&'static str, &'static str)>),
@@ -57,17 +63,18 @@ impl Finding {
         Self::new(Level::Warning, subject, message)
     }
 
-    /// A warning with its fix.
+    /// Creates a warning with the cause and the fix of `advice`.
     pub fn from_advice(subject: impl Into<String>, advice: Advice) -> Self {
         Self::warning(subject, advice.cause).fix(advice.fix)
     }
 
-    /// An error that an operator can fix.
+    /// Creates an error that an operator can fix.
     pub fn error(subject: impl Into<String>, message: impl Into<String>) -> Self {
         Self::new(Level::Error, subject, message)
     }
 
-    /// An error. A message that begins with the subject does not repeat it.
+    /// Creates an error with the message, fix and class of `failure`. If the message begins with `subject`, that part is
+    /// removed, so that it is not shown twice.
     pub fn from_failure(subject: impl Into<String>, failure: &Failure) -> Self {
         let subject = subject.into();
         let message = failure.to_string();
@@ -77,15 +84,19 @@ impl Finding {
         Self { fix, class: failure.class(), ..Self::error(subject, message) }
     }
 
-    /// An error whose message begins with what it is about: "slot `orders` is gone".
+    /// Creates an error from a failure whose message begins with its subject, as in "slot `orders` is gone". The subject is
+    /// the text up to and including the second backtick.
     pub fn of(failure: &Failure) -> Self {
-        let subject = failure.to_string().split('`').take(2).collect::<Vec<_>>().join("`") + "`";
+        let message = failure.to_string();
+        let kind_and_name: Vec<_> = message.split('`').take(2).collect();
+        let subject = kind_and_name.join("`") + "`";
         Self::from_failure(subject, failure)
     }
 
-    /// A question without an answer: `run` does without it. `what` is a subject with its verb.
-    pub fn not_checked(subject: impl Into<String>, what: &str, failure: &Failure) -> Self {
-        let message = format!("{what} not checked: {failure}");
+    /// Creates the warning that a check could not be run because of `failure`. `lead_in` precedes the words "not checked", and
+    /// so ends with a verb, as in "topics are".
+    pub fn not_checked(subject: impl Into<String>, lead_in: &str, failure: &Failure) -> Self {
+        let message = format!("{lead_in} not checked: {failure}");
         let severity = Level::Warning;
         Self { severity, message, ..Self::from_failure(subject, failure) }
     }
@@ -102,22 +113,24 @@ impl Finding {
         self
     }
 
-    /// What the error means for `run`, where that is not [`Class::Fixable`].
+    /// Sets the failure class of an error. The default is [`FailureClass::Fixable`].
     #[must_use]
     pub fn class(mut self, class: Class) -> Self {
         self.class = class;
         self
     }
 
-    /// A message that begins with a verb continues the name of its subject.
+    /// Joins the subject and the message. A quoted name and a message that begins with a verb form one sentence, as in
+    /// "slot `orders` is gone". Otherwise a colon separates them.
     fn sentence(&self) -> String {
         let Self { subject, message, .. } = self;
         let verbs = [
             "is ", "was ", "has ", "does ", "will ", "exist ", "holds ", "lacks ", "belongs ",
             "uses ",
         ];
-        let continues = subject.ends_with('`') && verbs.iter().any(|it| message.starts_with(it));
-        format!("{subject}{} {message}", if continues { "" } else { ":" })
+        let starts_with_verb = verbs.iter().any(|verb| message.starts_with(verb));
+        let separator = if subject.ends_with('`') && starts_with_verb { "" } else { ":" };
+        format!("{subject}{separator} {message}")
     }
 
     pub fn failure(&self) -> Failure {
@@ -129,58 +142,64 @@ impl Finding {
     }
 }
 
-/// `fix` for a terminal: each command and each SQL statement has a line of its own, indented by `indent`
-/// columns.
+/// Escapes `fix` for a terminal, and breaks it into lines that are easy to copy.
+///
+/// A new line starts after each SQL statement within backticks, and after a comma that follows a closing backtick. It is
+/// indented by `indent` columns.
 pub fn command_by_line(fix: &str, indent: usize) -> String {
-    let line = format!("\n{:indent$}", "");
+    let line_break = format!("\n{:indent$}", "");
     let fix = escape_lines(fix);
     let mut text = String::new();
     let mut rest = &*fix;
     while let Some((prose, code, after)) = next_code_span(rest) {
-        text.extend([prose, "`", &statement_by_line(code, &line), "`"]);
+        text.extend([prose, "`", &statement_by_line(code, &line_break), "`"]);
         rest = after;
         if let Some(next) = after.strip_prefix(", ") {
-            text.extend([",", &line]);
+            text.extend([",", &line_break]);
             rest = next;
         }
     }
     text + rest
 }
 
-/// Splits `text` around its first backticked span, unless the span's boundaries are ambiguous.
+/// Returns the text before, within and after the first pair of backticks. Returns `None` if there is no pair, or if one of the
+/// backticks may be part of a name, because it is inside quotes or touches a word outside the span.
 fn next_code_span(text: &str) -> Option<(&str, &str, &str)> {
     let (prose, rest) = text.split_once('`')?;
     let (code, after) = rest.split_once('`')?;
-    // A single word is a name, in which a quote has no meaning.
-    let is_cut = code.contains(' ') && ends_in_quotes(code);
+    // A span without spaces is a name and not a command, so a quote in it opens no string.
+    let closes_inside_quotes = code.contains(' ') && ends_in_quotes(code);
     let touches_word =
         prose.ends_with(char::is_alphanumeric) || after.starts_with(char::is_alphanumeric);
-    (!is_cut && !touches_word).then_some((prose, code, after))
+    (!closes_inside_quotes && !touches_word).then_some((prose, code, after))
 }
 
-/// Whether the start of a shell command or SQL statement ends inside a quoted string.
+/// Returns whether `code`, the beginning of a shell command or SQL statement, ends inside a quoted string.
 fn ends_in_quotes(code: &str) -> bool {
-    let mut open = None;
+    let mut open_quote = None;
     let mut chars = code.chars();
     while let Some(char) = chars.next() {
-        match (open, char) {
-            (None, '\\') => _ = chars.next(),
-            (None, '\'' | '"') => open = Some(char),
-            (Some(quote), _) if quote == char => open = None,
+        match (open_quote, char) {
+            (None, '\\') => {
+                // Skip the escaped character.
+                chars.next();
+            }
+            (None, '\'' | '"') => open_quote = Some(char),
+            (Some(quote), _) if quote == char => open_quote = None,
             _ => {}
         }
     }
-    open.is_some()
+    open_quote.is_some()
 }
 
-/// `code` with `line` after each semicolon that is not quoted.
-fn statement_by_line(code: &str, line: &str) -> String {
+/// Replaces the space after each unquoted semicolon in `code` with `line_break`.
+fn statement_by_line(code: &str, line_break: &str) -> String {
     let mut text = String::new();
     for statement in code.split_inclusive("; ") {
         text.push_str(statement);
         if text.ends_with("; ") && !ends_in_quotes(&text) {
             text.pop();
-            text.push_str(line);
+            text.push_str(line_break);
         }
     }
     text
@@ -196,12 +215,12 @@ impl fmt::Display for Level {
     }
 }
 
-/// `ok       slot `orders`: …`, and the fix on lines of its own.
+/// Writes the severity, subject and message on one line, and the fix on indented lines below it.
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:8} {}", self.severity, escape(&self.sentence()))?;
         match &self.fix {
-            Some(fix) => write!(f, "\n{:8} fix: {}", "", command_by_line(fix, 14)),
+            Some(fix) => write!(f, "\n{:8} fix: {}", "", command_by_line(fix, FIX_INDENT_COLUMNS)),
             None => Ok(()),
         }
     }
@@ -209,7 +228,6 @@ impl fmt::Display for Finding {
 
 #[cfg(test)]
 mod tests {
-
     use super::*;
 
     #[test]

@@ -1,4 +1,5 @@
-//! What every backend's monitor reports.
+//! Describes how far a relay is behind its source. Each backend's monitor samples the source periodically, and provides this
+//! report for the status.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,32 +10,37 @@ use crate::primitives::unit::counted;
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct LagReport {
-    /// When a sample last succeeded; `None` before the first one.
+    /// The time of the last successful sample, or `None` before the first one.
     pub looked_at: Option<Timestamp>,
-    /// Why the last sample failed; everything else is then as of `looked_at`.
+    /// The error message if the latest sample failed. The other fields then keep their values from `looked_at`.
     pub failure: Option<String>,
-    /// The age of the oldest unconfirmed WAL or unsent row, or how far a Cassandra group is behind without its delay.
+    /// The relay's lag, if it is known. With PostgreSQL, it is the age of the oldest unconfirmed WAL or unprocessed row. With
+    /// Cassandra, it is how far the relay's read position is behind the present, not counting the configured read delay.
     pub lag_seconds: Option<f64>,
-    /// Only with Cassandra, after its first audit.
+    /// The rows that the relay has missed. It is set only with Cassandra, once the first audit has run.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unread: Option<UnreadStatus>,
 }
 
-/// Buckets with rows that the relay will not read.
+/// The result of an audit for Cassandra rows that the relay will never read, because the writers and the relay's
+/// configuration disagree. A *bucket* is a partition of the Cassandra outbox table.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct UnreadStatus {
+    /// The number of buckets with such rows.
     pub buckets: u64,
+    /// A description of one of those buckets, or `None` if there are none.
     pub example: Option<String>,
     /// When the last complete audit began.
     pub checked_at: Option<Timestamp>,
 }
 
 impl UnreadStatus {
-    /// The problem in words, and its fix.
+    /// Describes the unread rows and their fix for an operator. Returns `None` if there are no such rows.
     pub fn problem(&self) -> Option<Advice> {
         let buckets = counted(self.buckets, "bucket");
         let example = self.example.as_ref()?;
+        // `AUDIT` is displayed as the command line of `pgoutbox audit`.
         let fix = format!(
             "correct the writers or the configuration; `{AUDIT}` lists the rows, and `{AUDIT} --resend` delivers them"
         );

@@ -1,4 +1,5 @@
-//! Parked events as commands show them.
+//! Describes parked events for commands such as `pgoutbox parked list` and `parked show`. Each backend reads these records
+//! from its store, and the commands print them as text or JSON.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,24 +9,30 @@ use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::parked::{Fate, may_skip};
 
-/// One event without its values.
+/// The summary of one stored event, without its column values.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ParkedLine {
     pub id: String,
+    /// Whether the event is parked, halts the relay, is a dead letter, or was skipped.
     pub fate: Fate,
+    /// The sink's name, or `None` if the event has no route.
     pub sink: Option<String>,
     pub destination: String,
-    /// The parts of the ordering key, joined with `/`.
+    /// The values that form the ordering key, joined with `/`. It is `None` for an event without a key.
     pub key: Option<String>,
     pub event_type: Option<String>,
     pub schema: String,
     pub table: String,
     pub commit_lsn: Lsn,
+    /// The event's index within its transaction.
     pub ordinal: u32,
     pub committed_at: Timestamp,
+    /// The error code of the event's failure, if one is recorded.
     pub code: Option<String>,
+    /// The message of that failure.
     pub reason: Option<String>,
     pub fix: Option<String>,
+    /// How often the relay has tried to deliver the event.
     pub attempts: u32,
     pub first_tried_at: Option<Timestamp>,
     pub last_tried_at: Option<Timestamp>,
@@ -33,28 +40,36 @@ pub struct ParkedLine {
     pub skipped_at: Option<Timestamp>,
     pub skipped_by: Option<String>,
     pub skip_reason: Option<String>,
+    /// The size of the event's row.
     pub bytes: u64,
-    /// Its failure has the class [`Class::Poison`].
+    /// Whether the failure has the class [`FailureClass::Poison`].
     #[serde(skip_serializing)]
     pub is_poison: bool,
 }
 
 impl ParkedLine {
-    /// Whether the event itself is the problem, rather than its destination or an earlier event.
+    /// Returns whether to suggest skipping the event. That helps only if the event itself is the problem, rather than its
+    /// destination or an earlier event.
     pub fn may_be_skipped(&self) -> bool {
         let class = if self.is_poison { Class::Poison } else { Class::Fixable };
-        may_skip(&self.code.iter().fold(Failure::new(class, ""), Failure::code))
+        // The decision depends only on the failure's class and code, so the message can be empty.
+        let mut failure = Failure::new(class, "");
+        if let Some(code) = &self.code {
+            failure = failure.code(code);
+        }
+        may_skip(&failure)
     }
 
-    /// The cursor for the events after this one.
+    /// Returns the event's place, which also serves as the cursor for listing the events after it.
     pub fn place(&self) -> Place {
         Place { commit_lsn: self.commit_lsn, ordinal: self.ordinal }
     }
 }
 
-/// One event with its values.
+/// One stored event with its column values.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ParkedRow {
+    /// The event's summary, as in one line of `parked list`.
     #[serde(flatten)]
     pub line: ParkedLine,
     pub columns: Vec<ParkedColumn>,
@@ -63,8 +78,8 @@ pub struct ParkedRow {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ParkedColumn {
     pub name: String,
-    /// `None` for a NULL, and for a value that was too large to be kept.
+    /// The value as text. It is `None` for a NULL, and for a value that was too large to be kept.
     pub value: Option<String>,
-    /// The length of such a value.
+    /// The original length of the value, if it was too large to be kept.
     pub omitted_bytes: Option<u64>,
 }

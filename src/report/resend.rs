@@ -1,40 +1,47 @@
-//! The progress of a resend.
+//! Describes the progress of a resend. The relay stores it, so that the resend can continue after a restart, and
+//! `pgoutbox resend` shows it.
+//!
+//! A resend works through the tables by name, through a table's ordering keys by their hash, and through a key's rows in order.
 
 use serde::{Deserialize, Serialize};
 
 use crate::primitives::timestamp::Timestamp;
 
-/// How many of the events that were not sent are named.
+/// The maximum number of undeliverable events that one relay lists in [`ResendProgress::refused`].
 pub const MAX_REASONS: usize = 10;
 
 /// The latest resend, summed over all shards.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ResendStatus {
-    /// As counted when it was requested.
+    /// The total number of events to resend, as counted when the resend was requested.
     pub events: u64,
     pub is_canceled: bool,
     pub progress: ResendProgress,
 }
 
-/// PostgreSQL stores it in this form.
+/// How far a resend has come. The PostgreSQL backend stores it serialized, so the field names must not change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ResendProgress {
+    /// The number of events that were resent.
     pub sent: u64,
-    /// By today's routes they go nowhere, or their broker refuses them for good.
+    /// The number of events that the current routes do not deliver, or that their broker has permanently rejected.
     pub not_sent: u64,
-    /// The first of them, each with the reason.
+    /// Descriptions of the first few events that `not_sent` counts, each with the reason.
     pub refused: Vec<String>,
-    /// Keys that were left out since they have parked events.
+    /// The number of keys that were left out because they have parked events.
     pub left_out: u64,
-    /// Keys that are incomplete, kept failing, or have an event that violates its schema.
+    /// The number of keys whose resend stopped early: they are incomplete, kept failing, or have an event that violates its
+    /// schema.
     #[serde(skip_serializing_if = "is_zero")]
     pub stopped: u64,
+    /// The point after which the resend continues, if it has recorded one.
     pub cursor: Option<ResendCursor>,
-    /// The table and the last key of which an event may have been sent. A cancellation completes the keys up to there.
+    /// The table name and key hash of the last key of which an event may have been sent. A canceled resend still completes the
+    /// keys up to this one, so that none is left incomplete.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub started: Option<(String, i64)>,
-    /// Why it does not go on at present.
+    /// The reason why the resend is currently waiting, or `None` if it is not.
     pub waits: Option<String>,
     pub ended_at: Option<Timestamp>,
 }
@@ -44,12 +51,16 @@ fn is_zero(count: &u64) -> bool {
 }
 
 impl ResendProgress {
-    pub fn add_not_sent(&mut self, line: String) {
+    /// Counts an event that could not be resent, and lists its `description` if there is room.
+    pub fn add_not_sent(&mut self, description: String) {
         self.not_sent += 1;
-        self.refused.extend((self.refused.len() < MAX_REASONS).then_some(line));
+        if self.refused.len() < MAX_REASONS {
+            self.refused.push(description);
+        }
     }
 
-    /// The totals of two shards, which end with the later one.
+    /// Sums the progress of two shards. The result has an end time only if both have ended, and then it is the later one. It
+    /// has no `cursor` or `started`, because those apply to a single shard.
     #[must_use]
     pub fn merge(self, other: Self) -> Self {
         Self {
@@ -66,11 +77,12 @@ impl ResendProgress {
     }
 }
 
-/// Everything up to here is sent: tables by name, their keys by hash, and the rows of a key in their order.
+/// The point up to which a resend has sent all rows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResendCursor {
     pub table: String,
+    /// The hash of the ordering key.
     pub key: i64,
-    /// The largest if there is nothing more of the key.
+    /// The position of the last sent row in the order of the key's rows, or `i64::MAX` if the key is complete.
     pub place: i64,
 }

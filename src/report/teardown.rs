@@ -1,16 +1,18 @@
-//! The steps of `pgoutbox drop`.
+//! Describes the plan of `pgoutbox drop`, which removes a relay's objects from the database. A backend lists the steps, and
+//! the command prints and executes them.
 
-/// One line of what is done.
+/// One step of the plan. The first field describes the object for the operator. Except in `Keep`, the second field is the
+/// statement to execute.
 #[derive(Debug)]
 pub enum DropStep {
-    /// What, and its statement.
+    /// Drops an object, or deletes the relay's stored rows.
     Drop(String, String),
-    /// The same for an object whose removal locks one of the application's tables.
+    /// Drops an object whose removal locks one of the application's tables, such as a trigger.
     DropLocking(String, String),
-    /// The same for a slot, which needs the REPLICATION privilege.
+    /// Drops a replication slot, which needs the REPLICATION privilege.
     DropSlot(String, String),
-    /// A connection that holds the slot.
+    /// Terminates the connection that holds the slot.
     End(String, String),
-    /// What, and why.
+    /// Leaves an object in place. The second field is the reason.
     Keep(String, String),
 }

@@ -1,4 +1,5 @@
-//! `trace_context`: the W3C trace headers from a column. Anything malformed is omitted, and never fails the event.
+//! Implements a route's `trace_context` setting, which copies the W3C headers `traceparent`, `tracestate` and `baggage` from
+//! a column into the message. A malformed value is omitted, and never makes the event undeliverable.
 
 use std::borrow::Cow;
 
@@ -10,35 +11,43 @@ use super::event::Headers;
 use super::row::{Row, ValueSource};
 use crate::primitives::span::TraceParent;
 
-/// With the length that the W3C specifications require a system to propagate.
+/// Each header's name and maximum length in bytes. The limits cover what the W3C specifications require a system to propagate.
 const HEADERS: [(&str, usize); 3] =
     [("traceparent", 512), ("tracestate", MAX_STATE), ("baggage", 8192)];
 const MAX_STATE: usize = 512;
 const MAX_STATE_ENTRIES: usize = 32;
+/// When a `tracestate` must be shortened, the entries above this length are removed first.
 const LONG_ENTRY: usize = 128;
 
+/// A route's `trace_context` setting, for the rows of one shape.
 #[derive(Debug)]
 pub(super) struct TraceContext {
+    /// The column in which the application stores the context.
     source: ValueSource,
-    /// `None` for a header that the route sets itself.
+    /// For each of [`HEADERS`], its index in the route's list of header names. It is `None` for a header that the route sets
+    /// itself, or for which the list has no room.
     indexes: [Option<u8>; 3],
 }
 
-/// The values of [`HEADERS`].
+/// The value of each of [`HEADERS`], in that order, or `None` if it is absent.
 type Carrier<'a> = [Option<Cow<'a, str>>; 3];
 
 impl TraceContext {
-    /// Appends its headers to `names`.
+    /// Creates the setting for the column `source`, and appends the trace headers to the route's header `names`.
     pub(super) fn bind(source: ValueSource, names: &mut Vec<Box<str>>) -> Self {
         let indexes = HEADERS.map(|(name, _)| {
-            let index =
-                u8::try_from(names.len()).ok().filter(|_| names.iter().all(|it| **it != *name))?;
+            let index = u8::try_from(names.len()).ok()?;
+            let is_set_by_route = names.iter().any(|existing| **existing == *name);
+            if is_set_by_route {
+                return None;
+            }
             names.push(name.into());
             Some(index)
         });
         Self { source, indexes }
     }
 
+    /// Adds the valid trace headers of `row` to `headers`.
     pub(super) fn add_headers(&self, row: &Row<'_>, headers: &mut Headers) {
         let Ok(Some(stored)) = row.share(&self.source) else { return };
         let Ok(text) = str::from_utf8(&stored) else { return };
@@ -47,12 +56,17 @@ impl TraceContext {
                 Cow::Borrowed(part) => stored.slice_ref(part.as_bytes()),
                 Cow::Owned(text) => Bytes::from(text),
             });
-            headers.values.extend(index.zip(value.map(Some)));
+            if let Some(index) = index
+                && value.is_some()
+            {
+                headers.values.push((index, value));
+            }
         }
     }
 }
 
-/// The values of [`HEADERS`] in a bare `traceparent`, a JSON string or object, or Java properties.
+/// Extracts the valid header values from `text`. It can be a JSON object of headers, a `traceparent` as a JSON string, a bare
+/// `traceparent`, or the lines of a `java.util.Properties`.
 fn parse(text: &str) -> Carrier<'_> {
     let text = text.trim();
     let [traceparent, tracestate, baggage] = match text.as_bytes() {
@@ -64,64 +78,82 @@ fn parse(text: &str) -> Carrier<'_> {
             carrier(pairs.map(|(name, value)| (name.trim(), unescape(value.trim()))))
         }
     };
+
     let traceparent = traceparent.filter(|it| TraceParent::parse(it.as_bytes()).is_some());
-    let tracestate = tracestate.filter(|_| traceparent.is_some()).and_then(valid_state);
+    // A `tracestate` has no meaning without a valid `traceparent`.
+    let tracestate = if traceparent.is_some() { tracestate.and_then(valid_state) } else { None };
+
     let mut values = [traceparent, tracestate, baggage];
-    for (value, (_, limit)) in values.iter_mut().zip(HEADERS) {
-        value.take_if(|it| {
-            it.is_empty() || it.len() > limit || !it.bytes().all(|byte| matches!(byte, b' '..=b'~'))
-        });
+    let is_printable_ascii = |text: &str| text.bytes().all(|byte| matches!(byte, b' '..=b'~'));
+    for (value, (_, max_bytes)) in values.iter_mut().zip(HEADERS) {
+        if let Some(text) = value.as_deref()
+            && (text.is_empty() || text.len() > max_bytes || !is_printable_ascii(text))
+        {
+            *value = None;
+        }
     }
     values
 }
 
+/// Extracts the header values from a JSON object. Only members that are strings give a value.
 fn members(json: &str) -> Carrier<'_> {
     let members: IndexMap<String, &RawValue> = serde_json::from_str(json).unwrap_or_default();
     carrier(members.iter().map(|(name, value)| (&**name, serde_json::from_str(value.get()).ok())))
 }
 
-/// Header names ignore case, but the exact name prevails.
+/// Selects the trace headers from `pairs` of names and values. Names are case-insensitive, but if a header occurs in several
+/// spellings, the lowercase one wins.
 fn carrier<'n, 'a>(pairs: impl Iterator<Item = (&'n str, Option<Cow<'a, str>>)>) -> Carrier<'a> {
-    let mut carrier = Carrier::default();
+    let mut selected = Carrier::default();
     for (name, value) in pairs {
-        let mut places = carrier.iter_mut().zip(HEADERS);
-        let found = places.find(|(place, (it, _))| {
-            name == *it || place.is_none() && name.eq_ignore_ascii_case(it)
-        });
-        if let Some((place, _)) = found {
-            *place = value;
+        for (selected_value, (header_name, _)) in selected.iter_mut().zip(HEADERS) {
+            if name == header_name
+                || (selected_value.is_none() && name.eq_ignore_ascii_case(header_name))
+            {
+                *selected_value = value;
+                break;
+            }
         }
     }
-    carrier
+    selected
 }
 
-/// `None` if an entry is malformed. A long list loses whole entries, first the long ones, as the specification asks.
+/// Validates a `tracestate`, which is a comma-separated list of `key=value`, and returns `None` if an entry is malformed.
+///
+/// Tabs around the entries are removed. A list that is too long loses whole entries from the end, first the long ones, as
+/// the specification requires.
 fn valid_state(state: Cow<'_, str>) -> Option<Cow<'_, str>> {
-    let is_key =
-        |it: u8| matches!(it, b'a'..=b'z' | b'0'..=b'9' | b'_' | b'-' | b'*' | b'/' | b'@');
-    let is_entry = |entry: &&str| {
+    let is_key_byte =
+        |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_' | b'-' | b'*' | b'/' | b'@');
+    let is_valid_entry = |entry: &&str| {
         entry.split_once('=').is_some_and(|(key, value)| {
-            !key.is_empty() && key.bytes().all(is_key) && !value.is_empty() && !value.contains('=')
+            !key.is_empty()
+                && key.bytes().all(is_key_byte)
+                && !value.is_empty()
+                && !value.contains('=')
         })
     };
     let entries =
         state.split(',').map(|it| it.trim_matches([' ', '\t'])).filter(|it| !it.is_empty());
     let mut entries = Vec::from_iter(entries);
-    if !entries.iter().all(is_entry) {
+    if !entries.iter().all(is_valid_entry) {
         return None;
-    } else if state.len() <= MAX_STATE && !state.contains('\t') {
+    }
+    if state.len() <= MAX_STATE && !state.contains('\t') {
         return Some(state);
     }
+
     entries.truncate(MAX_STATE_ENTRIES);
-    while entries.iter().map(|it| it.len() + 1).sum::<usize>() > MAX_STATE + 1 {
-        entries.remove(
-            entries.iter().rposition(|it| it.len() > LONG_ENTRY).unwrap_or(entries.len() - 1),
-        );
+    // The sum counts a comma after every entry, which is one more than the joined list has.
+    while entries.iter().map(|entry| entry.len() + 1).sum::<usize>() > MAX_STATE + 1 {
+        let last_long_entry = entries.iter().rposition(|entry| entry.len() > LONG_ENTRY);
+        entries.remove(last_long_entry.unwrap_or(entries.len() - 1));
     }
     Some(entries.join(",").into())
 }
 
-/// `None` for the escape of a character that no header may contain.
+/// Removes the backslash escapes from a Java property value, so that `\=` becomes `=`. Returns `None` for an escape with a
+/// letter, such as `\n` or `\u00e9`, because that stands for a character that no trace header may contain.
 fn unescape(value: &str) -> Option<Cow<'_, str>> {
     if !value.contains('\\') {
         return Some(value.into());
@@ -129,7 +161,15 @@ fn unescape(value: &str) -> Option<Cow<'_, str>> {
     let mut plain = String::new();
     let mut rest = value.chars();
     while let Some(next) = rest.next() {
-        plain.push(if next == '\\' { rest.next().filter(|it| !it.is_alphabetic())? } else { next });
+        if next == '\\' {
+            let escaped = rest.next()?;
+            if escaped.is_alphabetic() {
+                return None;
+            }
+            plain.push(escaped);
+        } else {
+            plain.push(next);
+        }
     }
     Some(plain.into())
 }
@@ -140,6 +180,7 @@ mod tests {
 
     #[test]
     fn each_format_gives_its_valid_headers() {
+        // In each input, `@` stands for `PARENT`. The expected values are `traceparent`, `tracestate` and `baggage`.
         let all = [Some(PARENT), Some("a=1"), Some("b=2,c=3")];
         for (text, expected) in [
             ("@", [Some(PARENT), None, None]),
