@@ -1,4 +1,4 @@
-//! Messages of the output plugin `pgoutput`, protocol versions 1 and 2.
+//! Defines the messages of the output plugin `pgoutput`, protocol versions 1 and 2, which the WAL reader decodes.
 //!
 //! ```text
 //!  XLogData's payload ──▶ Message::decode ──▶ Message, whose row is a slice of those bytes
@@ -6,10 +6,10 @@
 //!
 //! Everything here follows the PostgreSQL manual, "Logical Replication Message Formats" and
 //! "Logical Streaming Replication Protocol". Protocol 1 sends a transaction only after its commit,
-//! whole and in commit order, so nothing has to be remembered between two messages. Protocol 2 also sends large transactions
-//! in blocks while they run. Only the frames of these blocks are decoded, never their content.
+//! whole and in commit order, so the decoder keeps no state between messages. Protocol 2 also sends large transactions
+//! in blocks while they run. Only the messages that delimit these blocks are decoded, never the changes inside.
 //!
-//! Whatever a server sends, this neither panics nor allocates by a length that was not checked.
+//! Whatever a server sends, the decoder does not panic, and checks every length before it allocates.
 
 mod decode;
 
@@ -18,37 +18,36 @@ use bytes::Bytes;
 use crate::outbox::{Column, LogicalMessage, Transaction};
 use crate::primitives::lsn::Lsn;
 
-/// What the relay needs of one message.
+/// A pgoutput message, reduced to the fields that the relay needs. Each variant's comment starts with its type byte.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message {
     /// `B`: the changes that follow were committed together.
     Begin(Transaction),
-    /// `C`: the transaction is complete. `end_lsn` follows its commit record: it may be confirmed.
+    /// `C`: the transaction is complete. `end_lsn` is the end of its commit record, and is the position to confirm.
     Commit {
         end_lsn: Lsn,
     },
-    /// `R`: the form of a table from here on; comes before the table's first row, and again after
-    /// anything that may have changed it.
+    /// `R`: describes a table's columns. It precedes the table's first row, and is repeated whenever they may have changed.
     Relation(Relation),
-    /// `Y`: a type that is not built in, before the Relation that has a column of it. An empty schema
-    /// stands for `pg_catalog`.
+    /// `Y`: names a type that is not built in. It precedes the Relation that uses the type. An empty schema means `pg_catalog`.
     Type {
         id: u32,
         schema: String,
         name: String,
     },
-    /// `I`: one new row, from its first value's kind byte on. Whether it really holds as many values as the
-    /// server announced is checked in the same pass that reads them.
+    /// `I`: a row was inserted.
     Insert {
         relation_id: u32,
+        /// The number of values that the server announced. The code that parses `row` verifies it.
         columns: u16,
+        /// The unparsed TupleData, without its leading column count.
         row: Bytes,
     },
-    /// `U`: one changed row. Its images are not read: an outbox is read by its inserts.
+    /// `U`: a row was updated. Its values are not decoded, because only inserts are events.
     Update {
         relation_id: u32,
     },
-    /// `D`: one removed row. Its image is not read.
+    /// `D`: a row was deleted. Its values are not decoded.
     Delete {
         relation_id: u32,
     },
@@ -56,9 +55,9 @@ pub enum Message {
     Truncate {
         relation_ids: Vec<u32>,
     },
-    /// `M`: what was written with `pg_logical_emit_message`.
+    /// `M`: a message was written with `pg_logical_emit_message`.
     Logical(LogicalMessage),
-    /// `O`: where the transaction was replicated from.
+    /// `O`: names the transaction's replication origin, which the relay ignores.
     Other,
     Streamed(Streamed),
 }
@@ -72,32 +71,32 @@ pub enum Streamed {
     Content,
     /// `E`: the block ends.
     Stop,
-    /// `c`.
+    /// `c`: the transaction has committed, and its commit record ends at `end_lsn`.
     Commit { xid: u32, end_lsn: Lsn },
-    /// `A`: the whole transaction if both IDs are equal, and otherwise a savepoint.
+    /// `A`: the subtransaction `subxid` was rolled back, or the whole transaction if both IDs are equal.
     Abort { xid: u32, subxid: u32 },
 }
 
-/// The kind of a logical message whose content was read and dropped, and only its length is there. pgoutput has no
-/// such kind.
+/// A type byte that pgoutput does not use. The stream puts it in place of `M` when it discards the content of an
+/// oversized logical message, and keeps only the header and the length.
 pub const OMITTED_MESSAGE: u8 = b'm';
 
-/// The form of one published table.
+/// The name and columns of a published table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Relation {
-    /// `pg_class.oid`; with `publish_via_partition_root` that of the root.
+    /// The table's OID, or that of its partition root with `publish_via_partition_root`.
     pub id: u32,
-    /// An empty one stands for `pg_catalog`.
+    /// An empty string means `pg_catalog`.
     pub schema: String,
     pub name: String,
     /// The published columns, in the order of a row's values.
     pub columns: Vec<Column>,
 }
 
-/// Bytes that are not a pgoutput message.
+/// The reason why some bytes are not a valid pgoutput message.
 ///
-/// Only a broken connection, a broken server or another plugin can cause one. To go on after it would
-/// be to skip something unseen, so it ends the stream.
+/// Only a broken connection, a broken server or another plugin can cause this error. It ends the stream, because
+/// continuing could skip an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     #[error("pgoutput message without a kind byte")]

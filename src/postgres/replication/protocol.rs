@@ -1,6 +1,6 @@
-//! The messages of a replication stream, in both directions.
+//! Parses the messages that the server sends on a replication stream, and encodes the client's status updates.
 //!
-//! Source: PostgreSQL manual, "Streaming Replication Protocol".
+//! `stream` does the I/O. The formats are in the PostgreSQL manual, "Streaming Replication Protocol".
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -11,16 +11,22 @@ use super::connection::{lost, server_failure};
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 
+/// Completes the error message "cannot …".
 pub(super) const DOING: &str = "read the replication stream";
 
 /// Seconds from 1970-01-01 to 2000-01-01, where PostgreSQL's clock begins.
 const POSTGRES_EPOCH: Duration = Duration::from_secs(946_684_800);
 
-/// Tag and length.
+/// The size of the tag and the length that start every protocol message.
 pub(super) const FRAME_HEADER: usize = 5;
-/// Bytes of XLogData before its data: kind, start, end, clock.
+/// The size of XLogData before its payload: type byte, start LSN, end LSN and send time.
 pub(super) const XLOG_DATA_HEADER: usize = 25;
+/// The size of a keepalive: type byte, end LSN, send time and reply flag.
+const KEEPALIVE_BYTES: usize = 18;
+/// The length field of a status update: the field itself, type byte, three LSNs and the time, and reply flag.
+const STATUS_UPDATE_BYTES: i32 = 4 + 1 + 8 * 4 + 1;
 
+/// One message from the server.
 #[derive(Debug)]
 pub enum Frame {
     /// XLogData: one message of the output plugin. Its two LSNs can be 0 and are not monotonic, so they
@@ -28,7 +34,7 @@ pub enum Frame {
     Data(Bytes),
     /// The server is alive and has sent everything up to `wal_end`. It may want a status update at once.
     Keepalive { wal_end: Lsn, reply_requested: bool },
-    /// A warning, as a failure of the class that its SQLSTATE has.
+    /// A NoticeResponse, such as a warning. It is classified by its SQLSTATE like an error.
     Notice(Failure),
     /// The server has ended the stream.
     End,
@@ -37,7 +43,7 @@ pub enum Frame {
 }
 
 impl Frame {
-    /// Reads one whole message. The server's own error is a failure, classified by SQLSTATE.
+    /// Parses one complete message, including its header. An ErrorResponse becomes a failure, classified by SQLSTATE.
     pub(super) fn read(tag: u8, mut message: Bytes) -> Result<Self, Failure> {
         if tag == COPY_DATA_TAG {
             message.advance(FRAME_HEADER);
@@ -58,6 +64,7 @@ impl Frame {
         }
     }
 
+    /// Parses the body of a CopyData message, which is XLogData (`w`) or a keepalive (`k`).
     fn copy_data(mut bytes: Bytes) -> Result<Self, Failure> {
         let length = bytes.len();
         match bytes.first() {
@@ -65,9 +72,10 @@ impl Frame {
                 bytes.advance(XLOG_DATA_HEADER);
                 Ok(Self::Data(bytes))
             }
-            Some(b'k') if length >= 18 => {
+            Some(b'k') if length >= KEEPALIVE_BYTES => {
                 bytes.advance(1);
                 let wal_end = Lsn::new(bytes.get_u64());
+                // The send time is skipped here, and read by `sent_micros`.
                 bytes.advance(8);
                 Ok(Self::Keepalive { wal_end, reply_requested: bytes.get_u8() != 0 })
             }
@@ -81,18 +89,20 @@ impl Frame {
     }
 }
 
-/// When the server sent a whole XLogData or keepalive message, in microseconds since 1970.
+/// Returns the send time of a complete XLogData or keepalive message, in microseconds since 1970. Other messages have none.
 pub(super) fn sent_micros(message: &[u8]) -> Option<i64> {
-    let header = match message {
+    // The time is the last field of XLogData's header. In a keepalive, only the reply flag follows it.
+    let up_to_time = match message {
         [COPY_DATA_TAG, _, _, _, _, b'w', ..] => message.get(..FRAME_HEADER + XLOG_DATA_HEADER)?,
-        [COPY_DATA_TAG, _, _, _, _, b'k', header @ .., _] => header,
+        [COPY_DATA_TAG, _, _, _, _, b'k', fields @ .., _] => fields,
         _ => return None,
     };
-    i64::from_be_bytes(*header.last_chunk()?)
-        .checked_add(POSTGRES_EPOCH.as_micros().try_into().ok()?)
+    let postgres_micros = i64::from_be_bytes(*up_to_time.last_chunk()?);
+    let epoch_micros = i64::try_from(POSTGRES_EPOCH.as_micros()).ok()?;
+    postgres_micros.checked_add(epoch_micros)
 }
 
-/// The stream is not what the protocol says.
+/// Returns the failure for a stream that violates the protocol.
 pub(super) fn broken(what: &dyn std::fmt::Display) -> Failure {
     Failure::transient(format!("protocol error in the replication stream: {what}"))
 }
@@ -108,8 +118,9 @@ pub(super) fn put_status_update(
 ) {
     let since_1970 = now.duration_since(UNIX_EPOCH).unwrap_or_default();
     let micros = since_1970.saturating_sub(POSTGRES_EPOCH).as_micros();
-    out.put_u8(b'd');
-    out.put_i32(4 + 1 + 8 * 4 + 1);
+
+    out.put_u8(COPY_DATA_TAG);
+    out.put_i32(STATUS_UPDATE_BYTES);
     out.put_u8(b'r');
     for _ in ["written", "flushed", "applied"] {
         out.put_u64(confirmed.as_u64());
@@ -146,6 +157,7 @@ mod tests {
         let mut out = BytesMut::new();
         let now = UNIX_EPOCH + POSTGRES_EPOCH + Duration::from_micros(7);
         put_status_update(&mut out, Lsn::new(0x0102), now, true);
+        // Byte 0 is the tag, 1..5 the length, 5 the type, 6..30 the three LSNs, 30..38 the time, and 38 the reply flag.
         assert_eq!(out.len(), 1 + 38);
         assert_eq!(out[1..5], 38i32.to_be_bytes());
         assert_eq!(out[6..14], 0x0102u64.to_be_bytes());

@@ -1,8 +1,8 @@
-//! Whether a publication gives the relay every event.
+//! Checks that a publication streams every event, and builds the SQL with which `init` creates and alters one.
 //!
-//! A publication that misses a table, some rows or a column is silent about it: nothing arrives, and
-//! idle keepalives invite the relay to confirm past what was left out. So nothing is confirmed before
-//! the catalogue has been asked (docs/internals/guarantees.md, 2).
+//! A publication that omits a table, some rows or a column causes no error. The data does not arrive, and keepalives
+//! would let the relay confirm past it. The relay therefore confirms nothing before it has checked the catalogs
+//! (guarantee 2 in docs/internals/guarantees.md).
 
 mod family;
 mod fitting;
@@ -28,14 +28,14 @@ pub fn is_missing(failure: &Failure) -> bool {
     failure.peer_code().is_some_and(|code| [UNKNOWN, SKIPPED].contains(&code))
 }
 
-/// SQLSTATE of the error with which a stream ends if the server, up to 17, cannot find the publication in
-/// the catalogue of that time (undefined_object).
+/// The SQLSTATE (undefined_object) with which PostgreSQL 17 and older end a stream if the publication did not exist when
+/// the decoded change was written.
 const UNKNOWN: &str = "42704";
 
-/// SQLSTATE of the warning that PostgreSQL gives instead from 18 on, when it skips the events
-/// (object_not_in_prerequisite_state).
+/// The SQLSTATE (object_not_in_prerequisite_state) of the warning with which PostgreSQL 18 and later skip such a change.
 pub const SKIPPED: &str = "55000";
 
+/// Creates the publication `pgoutbox` for inserts into `public.outbox`. [`create_sql`] substitutes the configured values.
 const TEMPLATE: &str = include_str!("../../../migrations/0003_publication.sql");
 
 const EXISTS: &str = "SELECT EXISTS (SELECT FROM pg_publication WHERE pubname = $1::text::name)";
@@ -43,10 +43,11 @@ const EXISTS: &str = "SELECT EXISTS (SELECT FROM pg_publication WHERE pubname = 
 /// An SQL expression for the row filter in a row of `pg_publication_rel`.
 const ROW_FILTER: &str = include_str!("publication/row_filter.sql");
 
-/// An SQL subquery for the OIDs of the table `class` and of its descendants.
+/// An SQL subquery for the OIDs of a table and its descendants. The outer query must alias its `pg_class` row as `class`.
 pub const TREE_SQL: &str = include_str!("publication/tree.sql");
 
-/// An SQL subquery for the [`Family`] of the table `class`.
+/// Returns an SQL subquery for a table's [`Family`]: its ancestors, its inheritance children and their publication entries.
+/// The outer query must alias the table's `pg_class` row as `class`.
 pub fn family_sql() -> String {
     include_str!("publication/family.sql").replace("$row_filter$", ROW_FILTER)
 }
@@ -56,13 +57,13 @@ pub type RowFilters = HashMap<TableName, String>;
 
 /// Compares a generated row filter with the text that the server prints, which has more casts and fewer quotes.
 pub fn is_same_filter(one: &str, other: &str) -> bool {
-    let bare = |filter: &str| {
+    let normalize = |filter: &str| {
         filter.replace("::bigint", "").replace("::text", "").replace(['(', ')', '"', ' '], "")
     };
-    bare(one) == bare(other)
+    normalize(one) == normalize(other)
 }
 
-/// A table as a publication lists it.
+/// Returns a table's item in the table list of `CREATE PUBLICATION` or `ALTER PUBLICATION`, with its row filter.
 pub fn listed(table: &TableName, filter: Option<&String>) -> String {
     table.sql() + &filter.map(|filter| format!(" WHERE ({filter})")).unwrap_or_default()
 }
@@ -73,7 +74,7 @@ pub fn set_tables_sql(publication: &str, filters: &RowFilters) -> String {
     format!("ALTER PUBLICATION {} SET TABLE {}", escape_identifier(publication), tables.join(", "))
 }
 
-/// The statement that makes the publication, for `tables`.
+/// Returns the SQL that creates the publication for `tables`.
 pub fn create_sql(source: &PostgresConfig, tables: &[TableConfig], filters: &RowFilters) -> String {
     let publication = &source.publication;
     let names = tables.iter().map(TableName::from);
@@ -93,26 +94,29 @@ pub fn create_sql(source: &PostgresConfig, tables: &[TableConfig], filters: &Row
     )
 }
 
-/// The fix for a role that may not run `create_sql`, which is the result of [`create_sql`].
-pub fn create_as_administrator(create_sql: &str) -> String {
-    let without_comments = create_sql.find("CREATE").and_then(|at| create_sql.get(at..));
+/// Returns the fix for a role that may not create the publication. It quotes the `CREATE` statement in `script`, which
+/// must come from [`create_sql`].
+pub fn create_as_administrator(script: &str) -> String {
+    let without_comments = script.find("CREATE").and_then(|at| script.get(at..));
     let first = without_comments.and_then(|sql| sql.split_once(";\n"));
-    let statement = first.map_or(create_sql, |(statement, _)| statement);
+    let statement = first.map_or(script, |(statement, _)| statement);
     format!("as an administrator: `{statement}`")
 }
 
-/// The tables whose policy waits for a change that is no insert, each with that.
+/// Returns each table with each operation besides insert that it reacts to, because its `on_update`, `on_delete` or
+/// `on_truncate` is not `ignore`.
 fn waiting(source: &PostgresConfig) -> impl Iterator<Item = (&TableConfig, Operation)> {
-    let of = |table| Operation::ALL.into_iter().map(move |operation| (table, operation));
-    let waits =
+    let with_each_operation =
+        |table| Operation::ALL.into_iter().map(move |operation| (table, operation));
+    let is_watched =
         |(table, operation): &(&TableConfig, _)| table.on(*operation) != OnOperation::Ignore;
-    source.kinds().flat_map(of).filter(waits)
+    source.kinds().flat_map(with_each_operation).filter(is_watched)
 }
 
-/// What the publication has to publish of its tables.
+/// Returns the operations that the publication's `publish` option must include.
 pub fn operations(source: &PostgresConfig) -> Vec<&'static str> {
-    let waits = |operation: &Operation| waiting(source).any(|(_, other)| other == *operation);
-    let others = Operation::ALL.into_iter().filter(waits).map(Operation::name);
+    let is_watched = |operation: &Operation| waiting(source).any(|(_, other)| other == *operation);
+    let others = Operation::ALL.into_iter().filter(is_watched).map(Operation::name);
     std::iter::once("insert").chain(others).collect()
 }
 
@@ -120,12 +124,13 @@ pub fn add_table_sql(publication: &str, table: &TableName) -> String {
     format!("ALTER PUBLICATION {} ADD TABLE {}", escape_identifier(publication), table.sql())
 }
 
+/// Returns the statement that sets the `publish` option to the comma-separated `operations`.
 pub fn publish_sql(publication: &str, operations: &str) -> String {
     let publication = escape_identifier(publication);
     format!("ALTER PUBLICATION {publication} SET (publish = {})", literal(operations))
 }
 
 pub async fn exists(session: &SqlSession, publication: &str) -> Result<bool, Failure> {
-    let doing = format!("checking for publication `{publication}`");
-    Ok(session.query_one(&doing, EXISTS, &[&publication]).await?.get(0))
+    let error_context = format!("checking for publication `{publication}`");
+    Ok(session.query_one(&error_context, EXISTS, &[&publication]).await?.get(0))
 }

@@ -1,4 +1,6 @@
-//! From bytes to one [`Message`].
+//! Decodes one pgoutput [`Message`] from its bytes (PostgreSQL manual, "Logical Replication Message Formats").
+//!
+//! Every read is bounds-checked, and every count is checked against the remaining bytes before anything is allocated.
 
 use bytes::{Buf, Bytes, TryGetError};
 
@@ -6,15 +8,17 @@ use super::{DecodeError, Message, OMITTED_MESSAGE, Relation, Streamed};
 use crate::outbox::{Column, LogicalMessage, Transaction};
 use crate::primitives::lsn::Lsn;
 
-/// Microseconds from 1970-01-01 to 2000-01-01, where PostgreSQL's own time begins.
+/// The microseconds from the Unix epoch to PostgreSQL's epoch, 2000-01-01.
 const POSTGRES_EPOCH_MICROS: i64 = 946_684_800_000_000;
+/// The minimum size of a column in a Relation message: flags (1), an empty name (1), type (4) and modifier (4).
+const MIN_COLUMN_BYTES: usize = 10;
 
 impl Message {
-    /// Reads `bytes`, the payload of one XLogData, as exactly one message. The row of an Insert stays a
-    /// slice of `bytes`, and whether it is one is the caller's to check.
+    /// Decodes `bytes`, the payload of one XLogData, as exactly one message. The row of an Insert remains an unparsed
+    /// slice of `bytes`, which the caller must validate.
     pub fn decode(mut bytes: Bytes) -> Result<Self, DecodeError> {
         let kind = bytes.try_get_u8().map_err(|_| DecodeError::Empty)?;
-        let body = |message| Body { message, rest: bytes };
+        let body = |message_name| Body { message: message_name, rest: bytes };
         match kind {
             b'I' => body("Insert").read(insert),
             b'B' => body("Begin").read(begin),
@@ -28,8 +32,11 @@ impl Message {
                 .read(|body| Ok(Self::Delete { relation_id: body.relation_of_images(b"KO")? })),
             b'T' => body("Truncate").read(truncate),
             b'O' => body("Origin").read(origin),
-            b'M' => body("Message").read(|body| logical_message(body, true)),
-            OMITTED_MESSAGE => body("Message").read(|body| logical_message(body, false)),
+            b'M' | OMITTED_MESSAGE => {
+                // The stream gives an oversized message a private type byte when it discards the content.
+                let has_content = kind == b'M';
+                body("Message").read(|body| logical_message(body, has_content))
+            }
             b'S' => body("Stream Start").read(stream_start),
             b'E' => body("Stream Stop").read(|_| Ok(Self::Streamed(Streamed::Stop))),
             b'c' => body("Stream Commit").read(stream_commit),
@@ -38,7 +45,8 @@ impl Message {
         }
     }
 
-    /// The same between Stream Start and Stream Stop, where changes have another format.
+    /// Decodes a message that follows a Stream Start. Only Stream Stop (`E`) and Origin (`O`) are parsed. The changes
+    /// in a block have another format, and are all returned as [`Streamed::Content`].
     pub fn decode_in_block(bytes: Bytes) -> Result<Self, DecodeError> {
         match bytes.first() {
             Some(b'E' | b'O') => Self::decode(bytes),
@@ -68,6 +76,7 @@ fn begin(body: &mut Body) -> Result<Message, DecodeError> {
     Ok(Message::Begin(Transaction { xid, commit_lsn, commit_time_micros }))
 }
 
+/// Reads the fields that Commit and Stream Commit share, and returns the end of the commit record.
 fn commit_end(body: &mut Body) -> Result<Lsn, DecodeError> {
     body.u8("flags")?;
     body.lsn("commit LSN")?;
@@ -82,8 +91,7 @@ fn relation(body: &mut Body) -> Result<Message, DecodeError> {
     let name = body.text("name")?;
     body.u8("replica identity")?;
     let count = usize::from(body.u16("column count")?);
-    // Flags, an empty name, type and modifier: the least that a column takes.
-    body.need(count.saturating_mul(10), "columns")?;
+    body.need(count.saturating_mul(MIN_COLUMN_BYTES), "columns")?;
     let columns = (0..count).map(|_| column(body)).collect::<Result<_, _>>()?;
     Ok(Message::Relation(Relation { id, schema, name, columns }))
 }
@@ -107,7 +115,7 @@ fn insert(body: &mut Body) -> Result<Message, DecodeError> {
     let relation_id = body.u32("relation id")?;
     body.one_of(b"N", "row kind")?;
     let columns = body.u16("column count")?;
-    // Every value has a kind byte.
+    // Every value takes at least one byte, which gives its kind.
     body.need(usize::from(columns), "row")?;
     Ok(Message::Insert { relation_id, columns, row: std::mem::take(&mut body.rest) })
 }
@@ -115,7 +123,7 @@ fn insert(body: &mut Body) -> Result<Message, DecodeError> {
 fn truncate(body: &mut Body) -> Result<Message, DecodeError> {
     let count = body.count("relation count")?;
     body.u8("options")?;
-    body.need(count.saturating_mul(4), "relation ids")?;
+    body.need(count.saturating_mul(size_of::<u32>()), "relation ids")?;
     let relation_ids = (0..count).map(|_| body.u32("relation ids")).collect::<Result<_, _>>()?;
     Ok(Message::Truncate { relation_ids })
 }
@@ -135,24 +143,27 @@ fn logical_message(body: &mut Body, has_content: bool) -> Result<Message, Decode
         body.need(length, "content")?;
         Ok(body.rest.split_to(length))
     } else {
+        // Discarded content is represented by its length.
         Err(u32::try_from(length).unwrap_or(u32::MAX))
     };
     Ok(Message::Logical(LogicalMessage { is_transactional, lsn, prefix, content }))
 }
 
-/// What is left of one message. `field`, everywhere, names what is read in errors.
+/// A cursor over the body of one message. Each method's `field` is the name of the field for error messages.
 struct Body {
+    /// The name of the message type, for error messages.
     message: &'static str,
+    /// The bytes that have not been read yet.
     rest: Bytes,
 }
 
 impl Body {
-    /// Reads the whole message with `read`; bytes after it are an error.
+    /// Decodes the whole body with `parse`. Trailing bytes are an error.
     fn read(
         mut self,
-        read: impl FnOnce(&mut Self) -> Result<Message, DecodeError>,
+        parse: impl FnOnce(&mut Self) -> Result<Message, DecodeError>,
     ) -> Result<Message, DecodeError> {
-        let message = read(&mut self)?;
+        let message = parse(&mut self)?;
         match self.rest.len() {
             0 => Ok(message),
             bytes => Err(DecodeError::Trailing { message: self.message, bytes }),
@@ -175,20 +186,20 @@ impl Body {
         self.rest.try_get_u64().map(Lsn::new).map_err(self.truncated(field))
     }
 
-    /// A time in microseconds since 1970; one beyond what 64 bits hold becomes the last that they do.
+    /// Reads a timestamp, and converts it to microseconds since 1970, saturating at `i64::MAX`.
     fn time(&mut self, field: &'static str) -> Result<i64, DecodeError> {
         let micros = self.rest.try_get_i64().map_err(self.truncated(field))?;
         Ok(micros.saturating_add(POSTGRES_EPOCH_MICROS))
     }
 
-    /// A text up to its NUL byte.
+    /// Reads a NUL-terminated string, which must be UTF-8.
     fn text(&mut self, field: &'static str) -> Result<String, DecodeError> {
         let message = self.message;
         let text = Vec::from(self.bytes(field)?);
         String::from_utf8(text).map_err(|_| DecodeError::NotUtf8 { message, field })
     }
 
-    /// The same as it was sent.
+    /// Reads a NUL-terminated string in any encoding, and returns it without the NUL.
     fn bytes(&mut self, field: &'static str) -> Result<Bytes, DecodeError> {
         let end = self.rest.iter().position(|&byte| byte == 0);
         let end = end.ok_or(DecodeError::Truncated { message: self.message, field })?;
@@ -197,14 +208,14 @@ impl Body {
         Ok(bytes)
     }
 
-    /// A length or count that is not negative. It may still exceed what is there.
+    /// Reads a length or count, which must not be negative. The caller must check it against the remaining bytes.
     fn count(&mut self, field: &'static str) -> Result<usize, DecodeError> {
         let value = self.rest.try_get_i32().map_err(self.truncated(field))?;
         let message = self.message;
         usize::try_from(value).map_err(|_| DecodeError::Negative { message, field, value })
     }
 
-    /// Refuses a message that has fewer than `length` bytes left.
+    /// Fails if fewer than `length` bytes remain.
     fn need(&self, length: usize, field: &'static str) -> Result<(), DecodeError> {
         if self.rest.len() < length {
             return Err(DecodeError::Truncated { message: self.message, field });
@@ -212,7 +223,7 @@ impl Body {
         Ok(())
     }
 
-    /// A byte that must be one of `allowed`.
+    /// Reads a byte, which must be one of `allowed`.
     fn one_of(&mut self, allowed: &[u8], field: &'static str) -> Result<(), DecodeError> {
         let byte = self.u8(field)?;
         if allowed.contains(&byte) {
@@ -221,7 +232,7 @@ impl Body {
         Err(DecodeError::Unexpected { message: self.message, field, byte })
     }
 
-    /// The relation of a row whose images, of one of these `kinds` at first, are left unread.
+    /// Reads the relation ID of an Update or Delete, and discards its tuples. The first tuple must have one of the `kinds`.
     fn relation_of_images(&mut self, kinds: &[u8]) -> Result<u32, DecodeError> {
         let relation_id = self.u32("relation id")?;
         self.one_of(kinds, "row kind")?;
@@ -230,6 +241,7 @@ impl Body {
         Ok(relation_id)
     }
 
+    /// Returns a function for `map_err`, which reports that the message ends inside `field`.
     fn truncated(&self, field: &'static str) -> impl FnOnce(TryGetError) -> DecodeError + use<> {
         let message = self.message;
         move |_| DecodeError::Truncated { message, field }

@@ -1,4 +1,5 @@
-//! Asks the catalogue what a publication publishes of the configured tables.
+//! Determines from the catalogs whether a publication *covers* the configured tables: streams all rows and columns that
+//! the relay needs. An *omission* is something that it lacks. The preflight reports omissions, and `init` repairs some.
 
 mod table;
 mod facts;
@@ -16,6 +17,7 @@ use crate::postgres::replication::quote::TableName;
 use crate::primitives::advice::{CHECK, INIT};
 use crate::primitives::failure::Failure;
 
+/// Returns the operations that the publication `$1` publishes, or no row if it does not exist.
 const PUBLICATION: &str = "\
 SELECT array_remove(ARRAY[CASE WHEN pubinsert THEN 'insert' END, CASE WHEN pubupdate THEN 'update' END,
                           CASE WHEN pubdelete THEN 'delete' END, CASE WHEN pubtruncate THEN 'truncate' END],
@@ -23,46 +25,48 @@ SELECT array_remove(ARRAY[CASE WHEN pubinsert THEN 'insert' END, CASE WHEN pubup
 FROM pg_publication
 WHERE pubname = $1::text::name";
 
-/// What a publication gives and what it does not.
+/// The result of comparing a publication with the configuration.
 #[derive(Clone, Debug, Default)]
 pub struct Coverage {
-    /// What is left out. Without any, every insert into every table arrives with all it needs. Each begins with
-    /// the table or publication that has to change. A publication that is gone does not come back by itself; all
-    /// else may be fixed while the relay waits.
+    /// If this is empty, every insert arrives with all required columns. Each message begins with the table or
+    /// publication that must change. A missing publication halts the relay, and the rest can be fixed while it waits.
     pub gaps: Vec<Failure>,
-    /// Tables that are only not listed in the publication, each with the row filter that it needs; each is among the gaps.
+    /// The tables that only need to be added to the publication, each with its required row filter. They are omissions too.
     pub unlisted: Vec<(TableName, Option<String>)>,
-    /// Some table of a shard is published with other rows than the shard's; also a gap.
+    /// Whether a shard's table is published without the shard's row filter. That is an omission too.
     pub has_wrong_filter: bool,
-    /// Every partition and inheritance child, at any depth, of a configured table, and that table: WAL from before
-    /// `publish_via_partition_root` was set still comes under these names.
+    /// Maps every partition and inheritance child, at any depth, to its configured table. Rows from before
+    /// `publish_via_partition_root` was set still arrive under these names.
     pub partitions: HashMap<TableName, TableName>,
-    /// The operations that it must publish, if it lacks one that a table's policy waits for.
+    /// The value that `init` should give the `publish` option, if it lacks an operation that a table reacts to, or has one
+    /// that a shard must not publish.
     pub publish: Option<String>,
-    /// Tables whose updates or deletes fail for the application, because the publication publishes them and the
-    /// table has no replica identity; and which of its partitions lack one, or itself.
+    /// The tables on which the application's updates or deletes fail, because the publication publishes them. Each comes
+    /// with the relations that lack a replica identity: the table itself, or some of its partitions.
     pub endangered: Vec<(TableName, Vec<TableName>)>,
-    /// What a row filter or a column list leaves out of a table, in words. Somebody wants that: it is no gap.
+    /// The tables with a row filter or column list, each with its description. These are deliberate, and are not omissions.
     pub restricted: Vec<(TableName, String)>,
-    /// Named tables that do not exist, each with its index in `gaps`.
+    /// The tables that are configured by name but do not exist, each with the index of its entry in `omissions`.
     pub missing: Vec<(usize, TableName)>,
 }
 
-/// Compares the publication with what is wanted: of each of the `tables`, the columns in `needed`.
+/// Checks how well the publication covers `tables`. `required_columns` has one list for each table, in the same order.
+/// `filters` is empty unless the relay is a shard.
 pub async fn coverage(
     session: &SqlSession,
     source: &PostgresConfig,
     tables: &[TableConfig],
-    needed: &[Vec<String>],
+    required_columns: &[Vec<String>],
     filters: &RowFilters,
 ) -> Result<Coverage, Failure> {
     let publication = &source.publication;
-    let doing = format!("reading publication `{publication}`");
+    let error_context = format!("reading publication `{publication}`");
     let mut coverage = Coverage::default();
-    let row = session.query_opt(&doing, PUBLICATION, &[publication]).await?;
+    let row = session.query_opt(&error_context, PUBLICATION, &[publication]).await?;
     let exists = row.is_some();
     let published: Vec<String> = row.map(|row| row.get(0)).unwrap_or_default();
     let publishes = |operation: &str| published.iter().any(|published| published == operation);
+    // Check the publication's own options.
     if !exists {
         let message = format!("publication `{publication}` does not exist");
         coverage.gaps.push(Failure::definite(message).fix(format!("`{INIT}`")));
@@ -80,8 +84,8 @@ pub async fn coverage(
              `on_{operation}` of table `{table}`"
         );
         coverage.gaps.push(Failure::fixable(message).fix(format!("`{INIT}`")));
-        let more = operations(source).into_iter().filter(|it| !publishes(it));
-        let all: Vec<&str> = published.iter().map(String::as_str).chain(more).collect();
+        let lacking = operations(source).into_iter().filter(|it| !publishes(it));
+        let all: Vec<&str> = published.iter().map(String::as_str).chain(lacking).collect();
         coverage.publish = Some(all.join(", "));
     } else if source.sharding.is_split() && (publishes("update") || publishes("delete")) {
         let message = format!(
@@ -91,64 +95,83 @@ pub async fn coverage(
         coverage.gaps.push(Failure::fixable(message).fix(format!("`{INIT}`")));
         coverage.publish = Some(operations(source).join(", "));
     }
+    // Check each configured table.
     let names: Vec<_> = tables.iter().map(TableName::from).collect();
     let relations = read(session, &names, publication).await?;
     let configured = relations.iter().filter(|facts| facts.child.is_none());
-    let mut known: HashMap<usize, TableCoverage> =
+    let mut coverage_by_index: HashMap<usize, TableCoverage> =
         configured.map(|facts| (facts.index, facts.coverage())).collect();
-    for (index, (config, columns)) in tables.iter().zip(needed).enumerate() {
+    for (index, (config, columns)) in tables.iter().zip(required_columns).enumerate() {
         let name = TableName::from(config);
-        let Some(found) = known.remove(&index) else {
-            // One that only fitted a pattern was dropped just now.
+        let Some(table_coverage) = coverage_by_index.remove(&index) else {
+            // A table that only matched a pattern has just been dropped, which is not an error.
             if !source.tables.contains(config) {
                 continue;
             }
             coverage.missing.push((coverage.gaps.len(), name.clone()));
-            coverage.gaps.push(no_table(&name, None));
+            let renamed_to = None;
+            coverage.gaps.push(no_table(&name, renamed_to));
             continue;
         };
+
         let filter = filters.get(&name);
-        if exists && let Some((what, fix)) = coverage.gap(&found, &name, source, columns, filter) {
-            coverage.gaps.push(Failure::fixable(format!("table `{name}` {what}")).fix(fix));
+        if exists
+            && let Some((problem, fix)) =
+                coverage.gap(&table_coverage, &name, source, columns, filter)
+        {
+            coverage.gaps.push(Failure::fixable(format!("table `{name}` {problem}")).fix(fix));
         }
-        let restriction = found.restriction().filter(|_| filter.is_none());
-        coverage.restricted.extend(restriction.map(|what| (name.clone(), what)));
-        let is_identified = publishes("update") || publishes("delete");
-        if is_identified && found.is_published && !found.keyless.is_empty() {
-            coverage.endangered.push((name.clone(), found.keyless));
+        // A shard's row filter is generated, and needs no mention.
+        if filter.is_none()
+            && let Some(restriction) = table_coverage.restriction()
+        {
+            coverage.restricted.push((name.clone(), restriction));
         }
-        let partitions = found.partitions.into_iter().map(|partition| (partition, name.clone()));
+
+        let needs_replica_identity = publishes("update") || publishes("delete");
+        if needs_replica_identity
+            && table_coverage.is_published
+            && !table_coverage.keyless.is_empty()
+        {
+            coverage.endangered.push((name.clone(), table_coverage.keyless));
+        }
+        let partitions =
+            table_coverage.partitions.into_iter().map(|partition| (partition, name.clone()));
         coverage.partitions.extend(partitions);
     }
+
     if exists {
-        coverage.add_children(&relations, source, tables, needed, filters);
+        coverage.add_children(&relations, source, tables, required_columns, filters);
     }
     Ok(coverage)
 }
 
 impl Coverage {
-    /// What the publication leaves out of one table, with the fix. Records what `init` can repair.
+    /// Returns the table's omission as `(problem, fix)`, if it has one, and records what `init` can repair. `columns` and
+    /// `filter` are the columns and the shard's row filter that the publication must have.
     fn gap(
         &mut self,
-        found: &TableCoverage,
+        table_coverage: &TableCoverage,
         name: &TableName,
         source: &PostgresConfig,
         columns: &[String],
         filter: Option<&String>,
     ) -> Option<(String, String)> {
         let publication = &source.publication;
-        let gap = found.gap(name, &source.publication, columns);
+        let omission = table_coverage.gap(name, &source.publication, columns);
         let is_shard = source.sharding.is_split();
         if is_shard && filter.is_none() {
-            let what = "has no usable shard column".to_owned();
-            return Some((what, format!("`{CHECK}` names the cause")));
+            let problem = "has no usable shard column".to_owned();
+            return Some((problem, format!("`{CHECK}` names the cause")));
         }
-        if found.is_unlisted() {
+
+        if table_coverage.is_unlisted() {
             self.unlisted.push((name.clone(), filter.cloned()));
-            return gap.map(|(what, fix)| (what, if is_shard { format!("`{INIT}`") } else { fix }));
+            return omission
+                .map(|(problem, fix)| (problem, if is_shard { format!("`{INIT}`") } else { fix }));
         }
-        if gap.is_some() || filter.is_none_or(|filter| found.has_filter(filter)) {
-            return gap;
+        if omission.is_some() || filter.is_none_or(|filter| table_coverage.has_filter(filter)) {
+            return omission;
         }
         self.has_wrong_filter = true;
         Some((
@@ -157,13 +180,13 @@ impl Coverage {
         ))
     }
 
-    /// An inheritance child is part of its table, so one that the publication leaves out is a gap.
+    /// Checks the inheritance children in `relations`. Their rows belong to the configured table, so they must be covered too.
     fn add_children(
         &mut self,
         relations: &[RelationFacts],
         source: &PostgresConfig,
         tables: &[TableConfig],
-        needed: &[Vec<String>],
+        required_columns: &[Vec<String>],
         filters: &RowFilters,
     ) {
         for facts in relations {
@@ -172,13 +195,17 @@ impl Coverage {
             if source.table(&name.schema, &name.table).is_some() {
                 continue;
             }
-            let Some((root, columns)) = tables.get(facts.index).zip(needed.get(facts.index)) else {
+            let Some((root, columns)) =
+                tables.get(facts.index).zip(required_columns.get(facts.index))
+            else {
                 continue;
             };
             let root = TableName::from(root);
-            let found = facts.coverage();
-            if let Some((what, fix)) = self.gap(&found, name, source, columns, filters.get(&root)) {
-                let message = format!("table `{name}` inherits from `{root}` but {what}");
+            let table_coverage = facts.coverage();
+            if let Some((problem, fix)) =
+                self.gap(&table_coverage, name, source, columns, filters.get(&root))
+            {
+                let message = format!("table `{name}` inherits from `{root}` but {problem}");
                 self.gaps.push(Failure::fixable(message).fix(fix));
             }
             self.partitions.insert(name.clone(), root);
@@ -192,14 +219,14 @@ async fn read(
     tables: &[TableName],
     publication: &str,
 ) -> Result<Vec<RelationFacts>, Failure> {
-    let doing = format!("reading publication `{publication}`");
+    let error_context = format!("reading publication `{publication}`");
     let schemas: Vec<&str> = tables.iter().map(|table| &*table.schema).collect();
     let names: Vec<&str> = tables.iter().map(|table| &*table.table).collect();
     let sql = RelationFacts::sql();
-    session.read(&doing, &sql, &[&schemas, &names, &publication]).await
+    session.read(&error_context, &sql, &[&schemas, &names, &publication]).await
 }
 
-/// Whether the publication has rows arrive under this name.
+/// Whether the publication streams rows under the name `table`.
 pub(super) async fn is_published(
     session: &SqlSession,
     publication: &str,
@@ -209,19 +236,19 @@ pub(super) async fn is_published(
     Ok(found.iter().any(|facts| facts.child.is_none() && facts.coverage().is_published))
 }
 
-/// The failure of a configured table that does not exist; `now` is the name that it has today, if it was
-/// renamed.
-pub fn no_table(table: &TableName, now: Option<TableName>) -> Failure {
-    match now {
-        Some(now) => {
-            Failure::fixable(format!("table `{table}` does not exist: it was renamed to `{now}`"))
-                .fix(format!("list `{now}` in `source.postgres.tables` and restart the relay"))
-        }
+/// Returns the failure for a configured table that does not exist.
+pub fn no_table(table: &TableName, renamed_to: Option<TableName>) -> Failure {
+    match renamed_to {
+        Some(renamed_to) => Failure::fixable(format!(
+            "table `{table}` does not exist: it was renamed to `{renamed_to}`"
+        ))
+        .fix(format!("list `{renamed_to}` in `source.postgres.tables` and restart the relay")),
         None => Failure::fixable(format!("table `{table}` does not exist"))
             .fix(format!("`{INIT} --create-table`, or correct the name in `tables`")),
     }
 }
 
-fn alter(publication: &str, what: &str) -> String {
-    format!("`ALTER PUBLICATION {} {what}`", escape_identifier(publication))
+/// Formats an `ALTER PUBLICATION` statement as a fix.
+fn alter(publication: &str, clause: &str) -> String {
+    format!("`ALTER PUBLICATION {} {clause}`", escape_identifier(publication))
 }

@@ -1,5 +1,7 @@
-//! Streams recorded with `pg_logical_slot_peek_binary_changes` on PostgreSQL 15 and 18 (19 says the same), one
-//! message a line: a transaction with an origin, a type of its own, and each kind of change.
+//! Tests the pgoutput decoder with recorded streams and malformed messages.
+//!
+//! The streams were recorded with `pg_logical_slot_peek_binary_changes` on PostgreSQL 15 and 18, which 19 matches. Each line
+//! is one message in hex. Each stream is one transaction with an origin, a custom type and every kind of change.
 
 use super::*;
 use crate::primitives::lsn::Lsn;
@@ -9,6 +11,12 @@ const POSTGRESQL_18: &str = include_str!("../recorded/postgresql-18.hex");
 
 /// 2026-01-02T03:04:05Z.
 const COMMIT_TIME_MICROS: i64 = 1_767_323_045_000_000;
+/// The OID of the recorded table.
+const TABLE_OID: u32 = 0x400a;
+/// The OID of the custom type `mood`.
+const MOOD_TYPE_OID: u32 = 0x4006;
+/// The bytes of an Insert, Update or Delete before its values: type, relation ID, tuple kind and column count.
+const ROW_HEADER_BYTES: usize = 8;
 
 fn bytes(line: &str) -> Bytes {
     (0..line.len())
@@ -25,7 +33,7 @@ fn decoded(stream: &str) -> Vec<Message> {
     recorded(stream).into_iter().map(|line| Message::decode(line).unwrap()).collect()
 }
 
-/// The recorded message of this kind, on the newest server.
+/// Returns the message with the type byte `kind` from the recording of PostgreSQL 18.
 fn recorded_kind(kind: u8) -> Bytes {
     recorded(POSTGRESQL_18).into_iter().find(|message| message[0] == kind).unwrap()
 }
@@ -34,32 +42,33 @@ fn column(name: &str, type_oid: u32) -> Column {
     Column { name: name.to_owned(), type_oid }
 }
 
-/// What both servers say between Begin and Commit, the Insert's row apart.
+/// Returns the messages that both recordings have between Begin and Commit. `row` is the Insert's unparsed row.
 fn expected_changes(row: Bytes, commit_lsn: Lsn) -> Vec<Message> {
     vec![
-        // From where it was replicated.
+        // This is the Origin message.
         Message::Other,
-        Message::Type { id: 0x4006, schema: "public".to_owned(), name: "mood".to_owned() },
+        Message::Type { id: MOOD_TYPE_OID, schema: "public".to_owned(), name: "mood".to_owned() },
         Message::Relation(Relation {
-            id: 0x400a,
+            id: TABLE_OID,
             schema: "shop".to_owned(),
             name: "outbox".to_owned(),
+            // The built-in types are uuid (2950), text (25), varchar (1043) and jsonb (3802).
             columns: vec![
                 column("id", 2950),
                 column("aggregate_type", 25),
                 column("aggregate_id", 25),
                 column("event_type", 1043),
                 column("payload", 3802),
-                column("mood", 0x4006),
+                column("mood", MOOD_TYPE_OID),
             ],
         }),
-        Message::Insert { relation_id: 0x400a, columns: 6, row },
-        Message::Update { relation_id: 0x400a },
-        Message::Delete { relation_id: 0x400a },
-        Message::Truncate { relation_ids: vec![0x400a] },
+        Message::Insert { relation_id: TABLE_OID, columns: 6, row },
+        Message::Update { relation_id: TABLE_OID },
+        Message::Delete { relation_id: TABLE_OID },
+        Message::Truncate { relation_ids: vec![TABLE_OID] },
         Message::Logical(LogicalMessage {
             is_transactional: true,
-            // Its end, where the commit's record begins.
+            // A message's LSN is the end of its WAL record, which here is the start of the commit record.
             lsn: commit_lsn,
             prefix: Bytes::from_static(b"pgoutbox"),
             content: Ok(Bytes::from_static(b"hello")),
@@ -70,7 +79,8 @@ fn expected_changes(row: Bytes, commit_lsn: Lsn) -> Vec<Message> {
 #[track_caller]
 fn check_recorded(stream: &str, xid: u32, commit_lsn: &str, end_lsn: &str) {
     let commit_lsn: Lsn = commit_lsn.parse().unwrap();
-    let row = recorded(stream).into_iter().find(|message| message[0] == b'I').unwrap().slice(8..);
+    let insert = recorded(stream).into_iter().find(|message| message[0] == b'I').unwrap();
+    let row = insert.slice(ROW_HEADER_BYTES..);
     let mut expected = vec![Message::Begin(Transaction {
         xid,
         commit_lsn,
@@ -101,9 +111,10 @@ fn a_row_is_a_slice_of_what_was_read() {
 #[test]
 fn a_message_cut_anywhere_is_an_error() {
     for message in recorded(POSTGRESQL_18) {
-        // Row images are the caller's to check: what decides here is their frame.
-        let least = if b"IUD".contains(&message[0]) { 8 } else { message.len() };
-        for length in 0..least {
+        // The decoder does not parse the values of an Insert, Update or Delete, so only their header is truncated.
+        let checked_bytes =
+            if b"IUD".contains(&message[0]) { ROW_HEADER_BYTES } else { message.len() };
+        for length in 0..checked_bytes {
             assert!(Message::decode(message.slice(..length)).is_err(), "{message:?} {length}");
         }
     }
@@ -111,6 +122,7 @@ fn a_message_cut_anywhere_is_an_error() {
 
 #[test]
 fn bytes_after_a_message_are_an_error() {
+    // These are the recorded message types without a row, which are parsed to their end.
     for kind in b"BCORYTM" {
         let mut message = recorded_kind(*kind).to_vec();
         message.push(0);
@@ -122,6 +134,7 @@ fn bytes_after_a_message_are_an_error() {
 #[test]
 fn counts_and_lengths_are_checked_before_they_are_used() {
     let error = |bytes: &'static [u8]| Message::decode(Bytes::from_static(bytes)).unwrap_err();
+    // This Truncate announces `i32::MAX` relations, and has one.
     assert_eq!(
         error(b"T\x7f\xff\xff\xff\0\0\0\0\x01"),
         DecodeError::Truncated { message: "Truncate", field: "relation ids" }
@@ -130,14 +143,17 @@ fn counts_and_lengths_are_checked_before_they_are_used() {
         error(b"T\xff\xff\xff\xff\0"),
         DecodeError::Negative { message: "Truncate", field: "relation count", value: -1 }
     );
+    // This Relation announces 65,535 columns, and has none.
     assert_eq!(
         error(b"R\0\0\0\x01a\0b\0d\xff\xff"),
         DecodeError::Truncated { message: "Relation", field: "columns" }
     );
+    // This logical message announces `i32::MAX` bytes, and has one.
     assert_eq!(
         error(b"M\0\0\0\0\0\0\0\0\x01p\0\x7f\xff\xff\xffx"),
         DecodeError::Truncated { message: "Message", field: "content" }
     );
+    // This Insert announces two values, and has one.
     assert_eq!(
         error(b"I\0\0\0\x01N\0\x02n"),
         DecodeError::Truncated { message: "Insert", field: "row" }
@@ -154,7 +170,7 @@ fn a_name_in_another_encoding_is_an_error() {
 fn what_protocol_1_does_not_have_is_an_error() {
     let error = |bytes: &'static [u8]| Message::decode(Bytes::from_static(bytes)).unwrap_err();
     assert_eq!(error(b""), DecodeError::Empty);
-    // Begin Prepare, of protocol 3.
+    // `b` is Begin Prepare, which only protocol 3 has.
     assert_eq!(error(b"b"), DecodeError::Kind(b'b'));
     assert_eq!(
         error(b"I\0\0\0\x01K\0\0"),

@@ -64,6 +64,7 @@ enum GeneratedKind {
 #[derive(Debug, Deserialize)]
 struct ExcludedTable {
     oid: u32,
+    /// The table's name, quoted for SQL.
     sql_name: String,
 }
 
@@ -73,28 +74,29 @@ impl RelationFacts {
         FACTS.replace("$family$", &family_sql()).replace("$tree$", TREE_SQL)
     }
 
+    /// Derives what the publication streams of this table.
     pub(super) fn coverage(&self) -> TableCoverage {
         let family = &self.family;
         let is_published = family.is_published();
-        let is_sent = |column: &AttributeRow| is_published && self.includes_column(column);
+        let is_streamed = |column: &AttributeRow| is_published && self.includes_column(column);
         let leaves = self.partition_tree.iter().filter(|node| node.kind == RelationKind::Ordinary);
-        let keyless = leaves.filter(|node| !node.has_replica_identity);
+        let without_identity = leaves.filter(|node| !node.has_replica_identity);
         TableCoverage {
             kind: family.table.kind,
             persistence: family.table.persistence,
             is_published,
             row_filter: if is_published { family.row_filter.clone() } else { None },
-            published_columns: self.column_names(is_sent),
+            published_columns: self.column_names(is_streamed),
             generated_columns: self
-                .column_names(|column| column.generated.is_some() && !is_sent(column)),
+                .column_names(|column| column.generated.is_some() && !is_streamed(column)),
             virtual_columns: self
                 .column_names(|column| column.generated == Some(GeneratedKind::Virtual)),
             unpublished_columns: self.column_names(|column| {
-                is_published && column.generated.is_none() && !is_sent(column)
+                is_published && column.generated.is_none() && !is_streamed(column)
             }),
             publishes_partitions: self.publishes_partitions(),
             unlogged_partition: family.unlogged_partition.clone(),
-            keyless: keyless.map(|node| node.name.clone()).collect(),
+            keyless: without_identity.map(|node| node.name.clone()).collect(),
             partitions: self.partitions().map(|node| node.name.clone()).collect(),
             include: family.has_all_tables().then(|| self.include_clause()),
         }
@@ -133,7 +135,7 @@ impl RelationFacts {
         !self.family.has_all_tables() && self.partitions().any(|node| node.is_listed)
     }
 
-    /// The clause of `ALTER PUBLICATION` that removes this table's exception and keeps the others.
+    /// Returns the clause of `ALTER PUBLICATION` that removes this table from the `EXCEPT` list, and keeps the others.
     fn include_clause(&self) -> String {
         let others =
             self.exceptions.iter().filter(|table| !self.family.is_table_or_ancestor(table.oid));
