@@ -1,4 +1,4 @@
-//! Names and texts inside SQL.
+//! Quotes table names, literals and comments for generated SQL, so that a user's text is never executed as SQL.
 
 use std::fmt;
 
@@ -28,22 +28,23 @@ impl fmt::Display for TableName {
 }
 
 impl TableName {
-    /// `"schema"."table"`.
+    /// Returns `"schema"."table"`, quoted for SQL.
     pub fn sql(&self) -> String {
         format!("{}.{}", escape_identifier(&self.schema), escape_identifier(&self.table))
     }
 }
 
-/// `"schema"."table"`, quoted for SQL.
+/// Returns the configured table's `"schema"."table"`, quoted for SQL.
 pub fn qualified(table: &TableConfig) -> String {
     TableName::from(table).sql()
 }
 
-/// A text as an SQL literal, whatever `standard_conforming_strings` is.
+/// Quotes `text` as an SQL literal that is valid under either value of `standard_conforming_strings`.
 ///
 /// The result has no backtick and no ASCII control character, so it can be pasted from a printed fix.
 pub fn literal(text: &str) -> String {
     let needs_escape = |c: char| matches!(c, '\\' | '`') || c.is_ascii_control();
+    // The three extra bytes are for the prefix `E` and the two quotes.
     let mut sql = String::with_capacity(text.len() + 3);
     sql.push_str(if text.contains(needs_escape) { "E'" } else { "'" });
     for c in text.chars() {
@@ -56,17 +57,17 @@ pub fn literal(text: &str) -> String {
     sql + "'"
 }
 
-/// A text as a literal of a replication command, whose grammar has no escape strings.
+/// Quotes `text` as a literal of a replication command, whose grammar has no escape strings.
 pub fn replication_literal(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
 
-/// `text` as one comment line, with its end.
+/// Formats `text` as one SQL comment line that ends in a newline. Control characters in `text` are escaped.
 pub fn comment(text: &str) -> String {
     format!("-- {}\n", terminal::escape(text))
 }
 
-/// A dollar quote that `body` cannot close.
+/// Returns a dollar-quote delimiter, such as `$pgoutbox$`, that does not occur in `body`.
 pub fn dollar_quote(body: &str) -> String {
     let mut tag = "$pgoutbox".to_owned();
     while body.contains(&tag) {
@@ -75,15 +76,17 @@ pub fn dollar_quote(body: &str) -> String {
     tag + "$"
 }
 
-/// `template` with each placeholder replaced by its SQL. Inserted text is not searched for placeholders.
+/// Replaces placeholders in `template`. `values` holds `(placeholder, SQL)` pairs. Inserted text is not searched for
+/// further placeholders.
 pub fn fill(template: &str, values: &[(&str, &str)]) -> String {
     let Some(((placeholder, sql), others)) = values.split_first() else {
         return template.to_owned();
     };
-    template.split(placeholder).map(|part| fill(part, others)).collect::<Vec<_>>().join(sql)
+    let parts: Vec<String> = template.split(placeholder).map(|part| fill(part, others)).collect();
+    parts.join(sql)
 }
 
-/// Texts as an SQL array.
+/// Formats `texts` as an SQL expression of type `text[]`.
 pub fn text_array<T: AsRef<str>>(texts: impl IntoIterator<Item = T>) -> String {
     let texts: Vec<_> = texts.into_iter().map(|text| literal(text.as_ref())).collect();
     format!("ARRAY[{}]::text[]", texts.join(", "))

@@ -1,13 +1,19 @@
-//! SQL fragments and lookups for the rows of any table.
+//! Provides SQL for the code that scans, identifies or changes rows of the application's tables: backfills, parking,
+//! status columns and retention.
 
 use super::quote::{TableName, literal};
 use crate::postgres::client::SqlSession;
 use crate::primitives::failure::Failure;
 
-/// Gives the application's triggers the role's own `search_path`.
+/// Precedes a statement that may fire the application's triggers. It restores the role's own `search_path`, which the
+/// relay's SQL sessions override and the triggers may rely on.
 pub const TRIGGER_PATH: &str = "SET LOCAL search_path TO DEFAULT; ";
 
-// A unique index does not span inheritance children.
+/// Returns the columns of a unique index that identifies every row of the table `$1`.`$2`.
+///
+/// The index must be valid, without a predicate or expressions, and its columns must be `NOT NULL`, apart from the event
+/// ID column `$3` (`is_total`). An index on `$3` alone is preferred, and then the primary key. A table with inheritance
+/// children has no such index, because a unique index does not span them.
 const UNIQUE_KEY: &str = "\
 SELECT key.columns
 FROM pg_index AS index
@@ -23,8 +29,8 @@ WHERE schema.nspname = $1::text::name AND class.relname = $2::text::name
 ORDER BY key.columns = ARRAY[$3] DESC, index.indisprimary DESC, index.indexrelid
 LIMIT 1";
 
-/// An SQL query for the number of blocks that a scan of `table` by `ctid` has to cover, with its partitions and inheritance
-/// children.
+/// Returns an SQL query for the number of blocks that a scan of `table` by `ctid` must cover. That is the size of the
+/// largest relation among the table, its partitions and its inheritance children.
 pub fn block_count(table: &TableName) -> String {
     format!(
         "WITH RECURSIVE tree (relid) AS (
@@ -34,13 +40,15 @@ pub fn block_count(table: &TableName) -> String {
     )
 }
 
-/// Columns that identify a row of `table`, preferably the event ID column `id` alone. `None` without a unique index.
+/// Returns columns that identify a row of `table`, preferably `id_column` alone, or `None` without a suitable unique index.
 pub async fn unique_key(
     session: &SqlSession,
     table: &TableName,
-    id: &str,
+    id_column: &str,
 ) -> Result<Option<Vec<String>>, Failure> {
-    let doing = format!("reading the indexes of `{table}`");
-    let row = session.query_opt(&doing, UNIQUE_KEY, &[&table.schema, &table.table, &id]).await?;
+    let error_context = format!("reading the indexes of `{table}`");
+    let row = session
+        .query_opt(&error_context, UNIQUE_KEY, &[&table.schema, &table.table, &id_column])
+        .await?;
     Ok(row.map(|row| row.get(0)))
 }

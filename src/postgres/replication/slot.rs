@@ -1,5 +1,10 @@
-//! Slots as the catalogue shows them, and how one is made, which waits for every transaction that is open
-//! at that moment.
+//! Describes, creates and drops replication slots, for `init`, the preflight and the sources.
+//!
+//! Creating a slot waits for every transaction that is open at that moment, so those transactions are logged meanwhile.
+//!
+//! The module also defines *tagged* positions. WAL records are aligned to 8 bytes, so the relay can confirm a position 1 or
+//! 2 bytes before an aligned one, and still skip the same commits. A new slot never starts at such a position, so a tag
+//! proves to the next process that a relay last moved the slot.
 
 mod waited_for;
 
@@ -24,6 +29,7 @@ use crate::primitives::lsn::Lsn;
 /// The only output plugin that the relay reads.
 pub const PLUGIN: &str = "pgoutput";
 
+/// Returns the [`SlotInfo`] of the slot `$1`.
 const DESCRIBE: &str = "\
 SELECT slot.*, coalesce(slot.database = current_database(), false) AS is_here,
        CASE WHEN slot.active_pid IS NOT NULL THEN json_build_object(
@@ -39,7 +45,9 @@ LEFT JOIN pg_stat_activity AS activity ON activity.pid = slot.active_pid
 LEFT JOIN pg_stat_replication AS sender ON sender.pid = slot.active_pid
 WHERE slot.slot_name = $1::text::name";
 
-// A logical message has its prefix, ended by a zero, after ten bytes.
+/// Counts the events among the first `$4` changes of the slot `$1`, decoded with the pgoutput options `$2`. It counts
+/// inserts if `$5` is true, and logical messages with one of the prefixes `$3`. A message's NUL-terminated prefix follows
+/// a header of ten bytes.
 const EVENTS: &str = "\
 SELECT count(*)
 FROM pg_logical_slot_peek_binary_changes($1::text::name, NULL, $4, VARIADIC $2::text[])
@@ -48,10 +56,10 @@ WHERE get_byte(data, 0) = ascii('I') AND $5
       AND EXISTS (SELECT FROM unnest($3::text[]) AS prefix
                   WHERE position(convert_to(prefix, 'UTF8') || '\\x00'::bytea IN substr(data, 11)) = 1)";
 
-/// What is waited for is logged each time after this long.
+/// How often to log the transactions that block the creation of a slot.
 const NAME_EVERY: Duration = Duration::from_secs(5);
 
-/// How long a relay that makes a slot by itself waits for one transaction before it tries again.
+/// How long the creation of a slot on a replication connection may wait for one transaction. The relay then retries.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// First server version with FAILOVER slots.
@@ -61,6 +69,12 @@ const BEFOREHAND: &str = "\
 SELECT pg_backend_pid(),
        current_setting('server_version_num')::integer";
 
+const WAL_ALIGNMENT_BYTES: u64 = 8;
+/// How far an ordinary tag lies before the aligned position.
+const TAG_OFFSET_BYTES: u64 = 1;
+/// How far the tag for discarded receipts lies before the aligned position.
+const NO_RECEIPTS_TAG_OFFSET_BYTES: u64 = 2;
+
 /// One slot: columns of `pg_replication_slots`, of which an older server may lack some.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
@@ -68,22 +82,22 @@ pub struct SlotInfo {
     /// `None` for a physical slot, as is `database`.
     pub plugin: Option<String>,
     pub database: Option<String>,
-    /// It belongs to the connected database.
+    /// Whether the slot belongs to the connected database.
     pub is_here: bool,
     pub holder: Option<Holder>,
     /// `reserved`, `extended`, `unreserved` or `lost`; `None` while nothing is reserved.
     pub wal_status: Option<String>,
-    /// Why it can no longer be used (17 on).
+    /// Why the server invalidated the slot (PostgreSQL 17 and later).
     pub invalidation_reason: Option<String>,
     /// Everything before this has been confirmed.
     pub confirmed_flush_lsn: Option<Lsn>,
     /// The WAL from here on is kept.
     pub restart_lsn: Option<Lsn>,
-    /// It ends with its session.
+    /// Whether the slot is dropped when the connection that created it ends.
     pub temporary: bool,
-    /// Decodes prepared transactions at PREPARE.
+    /// Whether the slot decodes prepared transactions at PREPARE.
     pub two_phase: bool,
-    /// Is copied to standbys (17 on).
+    /// Whether the slot is enabled for synchronization to standbys (PostgreSQL 17 and later).
     pub failover: bool,
 }
 
@@ -95,14 +109,13 @@ pub struct Holder {
     pub application_name: Option<String>,
     /// `None` for a Unix socket, and for another role's connection without `pg_monitor`.
     pub client_address: Option<String>,
-    /// When its client reported last, by the client's own clock, or `never`; unknown without
-    /// `pg_monitor`.
+    /// The time of the client's last status update by the client's clock, or `never`. `None` without `pg_monitor`.
     pub reported: Option<String>,
-    /// It is decoding, and may not have read its client's reports yet.
+    /// Whether the walsender is decoding, in which case it may not have read the latest status updates.
     pub is_busy: bool,
 }
 
-/// Names the client, which is what an operator can stop, and says whose the pid is.
+/// Names the client, which is what an operator can stop, and labels the pid as a process of the server.
 impl fmt::Display for Holder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.application_name {
@@ -117,7 +130,7 @@ impl fmt::Display for Holder {
 }
 
 impl SlotInfo {
-    /// Whether it can be the slot of a relay of the connected database.
+    /// Whether this is a pgoutput slot of the connected database, as a relay's slot must be.
     pub fn is_local(&self) -> bool {
         self.is_here && self.plugin.as_deref() == Some(PLUGIN)
     }
@@ -128,7 +141,7 @@ impl SlotInfo {
     }
 }
 
-/// The slot of this name in the whole cluster, or none.
+/// Looks up the slot `name`, in any database of the cluster.
 pub async fn describe(session: &SqlSession, name: &str) -> Result<Option<SlotInfo>, Failure> {
     Ok(session
         .read(&format!("reading slot `{name}`"), &DESCRIBE.replace("$is_busy$", IS_BUSY), &[&name])
@@ -138,23 +151,25 @@ pub async fn describe(session: &SqlSession, name: &str) -> Result<Option<SlotInf
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Created {
+    /// The position from which the slot streams.
     pub position: Lsn,
     pub failover: bool,
 }
 
 /// Whether the session's role may create, read and drop slots.
 pub async fn is_permitted(session: &SqlSession) -> Result<bool, Failure> {
-    let doing = "checking privileges";
+    let error_context = "checking privileges";
     let sql = "SELECT rolreplication OR rolsuper FROM pg_roles WHERE rolname = current_user";
-    if session.query_one(doing, sql, &[]).await?.get(0) {
+    if session.query_one(error_context, sql, &[]).await?.get(0) {
         return Ok(true);
     }
-    // Managed services grant it through roles. The function checks the privilege before its invalid arguments.
-    let tried = session.batch(doing, "SELECT pg_replication_slot_advance('', '0/0')").await;
+    // Managed services grant the privilege through roles, so try a harmless call. The server checks the privilege before
+    // it rejects the invalid arguments.
+    let tried = session.batch(error_context, "SELECT pg_replication_slot_advance('', '0/0')").await;
     Ok(!tried.is_err_and(|it| it.is(SqlState::INSUFFICIENT_PRIVILEGE)))
 }
 
-/// The statement that makes the slot on a server of this version (`server_version_num`).
+/// Returns the statement that creates the slot on a server of this version (`server_version_num`).
 pub fn create_sql(name: &str, server_version: i32) -> String {
     let failover = if server_version >= FAILOVER_VERSION { ", failover => true" } else { "" };
     format!(
@@ -163,117 +178,137 @@ pub fn create_sql(name: &str, server_version: i32) -> String {
     )
 }
 
-/// Creates the slot `name` on `session`, with FAILOVER if the server knows it.
+/// Creates the slot `name` on `session`, with FAILOVER if the server supports it.
 ///
-/// The server waits for open transactions, in any database; while it does, they are looked up on
-/// `watcher`, a second session, and named in the log. After `timeout` the server itself gives up, and
-/// then there is no slot; the failure names what it waited for. `session` ends here, because its timeouts
-/// are no longer the ordinary ones.
+/// The server waits for open transactions in any database. Meanwhile, they are looked up on `watcher`, a second SQL
+/// session, and logged. After `timeout`, the server cancels the creation and leaves no slot, and the failure names the
+/// blocking transaction. `session` is consumed, because its timeouts are changed.
 pub async fn create(
     session: SqlSession,
     watcher: &SqlSession,
     name: &str,
     timeout: Duration,
 ) -> Result<Created, Failure> {
-    let doing = format!("creating slot `{name}`");
-    let row_before = session.query_one(&doing, BEFOREHAND, &[]).await?;
-    let (pid, version): (i32, i32) = (row_before.get(0), row_before.get(1));
-    // The server's own clock: a slot that is half made must not outlive a relay that has gone.
+    let error_context = format!("creating slot `{name}`");
+    let backend = session.query_one(&error_context, BEFOREHAND, &[]).await?;
+    let pid: i32 = backend.get(0);
+    let version: i32 = backend.get(1);
+
+    // The server enforces the timeout, so that a half-created slot cannot outlive the relay. Zero disables a timeout.
     let nonzero_timeout = timeout.max(Duration::from_millis(1));
     let limits = Limits::INHERITED.with_statement(nonzero_timeout).with_lock(Duration::ZERO);
-    session.set_limits(&doing, limits).await?;
+    session.set_limits(&error_context, limits).await?;
+
     let sql = create_sql(name, version);
-    let mut creating = pin!(session.query_one(&doing, &sql, &[]));
-    let mut looks = interval_at(Instant::now() + NAME_EVERY, NAME_EVERY);
-    let mut waited_for: Vec<WaitedFor> = Vec::new();
+    let mut creating = pin!(session.query_one(&error_context, &sql, &[]));
+    let mut log_timer = interval_at(Instant::now() + NAME_EVERY, NAME_EVERY);
+    let mut blockers: Vec<WaitedFor> = Vec::new();
     let outcome = loop {
         tokio::select! {
             outcome = &mut creating => break outcome,
-            _ = looks.tick() => {
-                // A look that fails is no reason to leave: the server would go on, and make a slot without a marker.
+            _ = log_timer.tick() => {
+                // A failed lookup must not end the wait: the server would still create the slot, which would lack relay state.
                 let found = look_for_waited(watcher, name, pid).await.unwrap_or_default();
                 // A lookup just after the timeout finds nothing, and the error must still name the transaction.
                 if !found.is_empty() {
-                    waited_for = found;
+                    blockers = found;
                 }
             }
         }
     };
+
     match outcome {
         Ok(row) => Ok(Created {
             position: row.get::<_, String>(0).parse().unwrap_or(Lsn::ZERO),
             failover: version >= FAILOVER_VERSION,
         }),
         Err(failure) if failure.is(SqlState::QUERY_CANCELED) => {
-            // It answers once the cancelled statement's slot has been cleaned away.
-            session.batch(&doing, "SELECT 1").await?;
-            Err(gave_up(name, timeout, waited_for.first()))
+            // The server answers this only after it has removed the half-created slot.
+            session.batch(&error_context, "SELECT 1").await?;
+            Err(gave_up(name, timeout, blockers.first()))
         }
         Err(failure) => Err(failure),
     }
 }
 
-/// Makes the slot `name` with `sql` on a replication connection, and gives the answer's row. Blocks until the server has made it,
-/// or gives up because one transaction is waited for too long: it does so by itself, since a process that waits does not notice
-/// that its client is gone, and would keep the half-made slot. What is waited for is named on a connection of its own.
+/// Runs `sql`, which creates the slot `name`, on a replication connection. Blocks until it is done, and returns the result row.
+///
+/// The server enforces `CREATE_LOCK_TIMEOUT`, because a waiting backend does not notice that its client is gone, and
+/// would keep the half-created slot. Meanwhile, a task on `runtime` connects with `settings` and `application_name`, and
+/// logs the blocking transactions.
 pub fn create_on(
     connection: &mut Connection,
     name: &str,
     sql: &str,
     (settings, application_name, runtime): (&Settings, &str, &Handle),
 ) -> Result<Vec<Option<String>>, Failure> {
-    let doing = format!("create slot `{name}`");
-    let pid = connection.query(&doing, "SELECT pg_catalog.pg_backend_pid()")?.concat();
-    let pid = pid.into_iter().flatten().next().and_then(|pid| pid.parse().ok()).unwrap_or_default();
-    connection.query(&doing, &Limits::INHERITED.with_lock(PATIENCE).session_sql())?;
+    let error_context = format!("create slot `{name}`");
+    let pid_row = connection.query(&error_context, "SELECT pg_catalog.pg_backend_pid()")?.concat();
+    let pid_text = pid_row.into_iter().flatten().next();
+    let pid = pid_text.and_then(|text| text.parse().ok()).unwrap_or_default();
+    connection.query(&error_context, &Limits::INHERITED.with_lock(PATIENCE).session_sql())?;
+
     let settings = settings.clone();
     let watcher_name = application_name.to_owned();
     let slot = name.to_owned();
     let watching = runtime.spawn(async move {
-        let mut looks = interval_at(Instant::now() + NAME_EVERY, NAME_EVERY);
+        let mut log_timer = interval_at(Instant::now() + NAME_EVERY, NAME_EVERY);
         loop {
-            looks.tick().await;
+            log_timer.tick().await;
             let Ok(watcher) = connect(&settings, &watcher_name).await else { continue };
             while look_for_waited(&watcher, &slot, pid).await.is_some() {
-                looks.tick().await;
+                log_timer.tick().await;
             }
         }
     });
-    let made = connection.query_within(&doing, sql, PATIENCE * 10);
+
+    // The client waits much longer, because the lock timeout applies to each blocking transaction separately.
+    let created = connection.query_within(&error_context, sql, PATIENCE * 10);
     watching.abort();
-    Ok(made?.pop().unwrap_or_default())
+    Ok(created?.pop().unwrap_or_default())
 }
 
-/// The position to confirm in place of one that is not stored yet. WAL records are aligned to 8 bytes, so this skips the
-/// same commits, and a new slot never starts there: a tagged slot was last moved by a relay.
+/// Returns the tagged form of `position`, which the relay confirms if the stored state does not have that position yet.
 pub fn tagged(position: Lsn) -> Lsn {
-    Lsn::new((position.as_u64() & !7).saturating_sub(1))
+    Lsn::new(align_down(position).saturating_sub(TAG_OFFSET_BYTES))
 }
 
-/// The same, but it also tells the next process that receipts were discarded, and that the state does not say so yet.
+/// Returns a tagged form of `position` that also tells the next process that receipts were discarded, which the stored
+/// state does not record yet.
 pub fn tagged_without_receipts(position: Lsn) -> Lsn {
-    Lsn::new((position.as_u64() & !7).saturating_sub(2))
+    Lsn::new(align_down(position).saturating_sub(NO_RECEIPTS_TAG_OFFSET_BYTES))
 }
 
+fn align_down(position: Lsn) -> u64 {
+    position.as_u64() - position.as_u64() % WAL_ALIGNMENT_BYTES
+}
+
+/// Returns the distance, from 1 to 8 bytes, to the next higher aligned position.
+fn bytes_to_next_aligned(position: Lsn) -> u64 {
+    WAL_ALIGNMENT_BYTES - position.as_u64() % WAL_ALIGNMENT_BYTES
+}
+
+/// Whether `position` has the tag of [`tagged_without_receipts`].
 pub fn lacks_receipts(position: Lsn) -> bool {
-    position.as_u64() % 8 == 6
+    bytes_to_next_aligned(position) == NO_RECEIPTS_TAG_OFFSET_BYTES
 }
 
 pub fn is_tagged(position: Lsn) -> bool {
-    position.as_u64() % 8 >= 6
+    matches!(bytes_to_next_aligned(position), TAG_OFFSET_BYTES | NO_RECEIPTS_TAG_OFFSET_BYTES)
 }
 
-/// The position that a slot's confirmed position stands for.
+/// Returns the aligned position that a tagged one stands for. Any other position is returned unchanged.
 pub fn untagged(position: Lsn) -> Lsn {
-    position.plus(u64::from(is_tagged(position)) + u64::from(lacks_receipts(position)))
+    if is_tagged(position) { position.plus(bytes_to_next_aligned(position)) } else { position }
 }
 
-/// Counts the events that the slot would stream, or the first of them. `prefixes` selects logical messages.
+/// Returns a lower bound on the number of events in the slot, which is zero only if there are none. It counts the logical
+/// messages with one of the `prefixes`, and inserted rows if `include_inserts` is set.
 pub async fn count_events(
     session: &SqlSession,
     source: &PostgresConfig,
     prefixes: &[String],
-    with_rows: bool,
+    include_inserts: bool,
 ) -> Result<u64, Failure> {
     let publication = escape_identifier(&source.publication);
     let mut options =
@@ -281,20 +316,26 @@ pub async fn count_events(
     if source.origin == Origin::None {
         options.extend(["origin", "none"]);
     }
-    // The first changes usually suffice.
-    for changes in [Some(1000_i32), None] {
-        let doing = "counting pending events in the slot";
+
+    // The first 1,000 changes usually contain an event. Only if they do not is the whole slot decoded.
+    for max_changes in [Some(1000_i32), None] {
+        let error_context = "counting pending events in the slot";
         let row = session
-            .query_one(doing, EVENTS, &[&source.slot, &options, &prefixes, &changes, &with_rows])
+            .query_one(
+                error_context,
+                EVENTS,
+                &[&source.slot, &options, &prefixes, &max_changes, &include_inserts],
+            )
             .await?;
-        if let events @ 1.. = row.get::<_, i64>(0) {
+        let events: i64 = row.get(0);
+        if events > 0 {
             return Ok(events.unsigned_abs());
         }
     }
     Ok(0)
 }
 
-/// Drops the slot `name`, which nobody may be reading, if the SQL `condition` holds.
+/// Drops the slot `name` if the SQL `condition` holds. Fails if a client is reading the slot.
 pub async fn drop_slot(session: &SqlSession, name: &str, condition: &str) -> Result<(), Failure> {
     let sql = format!(
         "SET LOCAL synchronous_commit = local; SELECT pg_drop_replication_slot({}) WHERE {condition}",

@@ -1,4 +1,7 @@
-//! A blocking socket with [paced](super::pacing) reads. The pauses are below TLS, where reads are still the kernel's.
+//! Provides the blocking socket of the replication connection, with optional TLS on top.
+//!
+//! Reads are [paced](super::pacing): the socket may sleep briefly first, so that one read returns many messages. Pacing
+//! happens below TLS, where each read is one system call.
 
 use std::io::{self, Read, Write};
 use std::thread;
@@ -14,9 +17,10 @@ use crate::postgres::client::tls::Fallback;
 use crate::postgres::client::{Settings, dial};
 use crate::primitives::failure::Failure;
 
-/// A status update that cannot be written for this long has found a dead connection.
+/// The connection counts as dead if a write, such as a status update, blocks for this long.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The poll event that signals that the server has closed its end.
 #[cfg(target_os = "linux")]
 const PEER_CLOSED: PollFlags = PollFlags::RDHUP;
 /// Elsewhere, a half-closed connection shows only when the next status update fails.
@@ -31,9 +35,10 @@ pub(super) struct Socket {
 }
 
 impl Socket {
-    /// To the server of `settings`.
+    /// Connects to the host and port of `settings`.
     pub(super) fn connect(settings: &Settings, deadline: Instant) -> Result<Self, Failure> {
-        // The handshake fixes the segment size. `tune` checks whether the kernel has accepted it.
+        // The segment size must be set before the TCP handshake. An error is ignored, because `tune_receive_window`
+        // checks the effective size.
         let stream = dial(settings, deadline, |socket| drop(socket.set_tcp_mss(MAX_SEGMENT)))?;
         Self::new(stream)
             .map_err(|error| Failure::transient("cannot set up the socket").cause(error))
@@ -44,12 +49,17 @@ impl Socket {
         Ok(Self { pacer: Pacer::new(stream.local_addr()?.is_unix()), stream })
     }
 
-    /// Limits the receive window if the server is nearby. That permanently disables the kernel's autotuning.
+    /// Limits the TCP receive window if the server is nearby, so that the window fills during a pause and the server
+    /// coalesces its messages. That permanently disables the kernel's autotuning.
     pub(super) fn tune(&mut self, round_trip: Duration) {
-        let buffer = receive_buffer(round_trip).filter(|bytes| {
-            self.stream.tcp_mss().is_ok_and(|it| it <= MAX_SEGMENT)
-                && self.stream.set_recv_buffer_size(*bytes).is_ok()
-        });
+        let mut buffer = None;
+        // Large segments would stall in a small window.
+        if let Some(bytes) = receive_buffer(round_trip)
+            && self.stream.tcp_mss().is_ok_and(|segment_bytes| segment_bytes <= MAX_SEGMENT)
+            && self.stream.set_recv_buffer_size(bytes).is_ok()
+        {
+            buffer = Some(bytes);
+        }
         debug!(?round_trip, buffer, "measured the replication connection");
         if buffer.is_some() {
             self.pacer.fill_window(round_trip);
@@ -60,14 +70,14 @@ impl Socket {
         self.stream.shutdown(std::net::Shutdown::Both)
     }
 
-    /// A read that brings nothing in this time fails with `WouldBlock` or `TimedOut`.
+    /// Makes a read fail with `WouldBlock` or `TimedOut` if no data arrives within `timeout`.
     pub(super) fn set_read_timeout(&self, timeout: Duration) -> io::Result<()> {
-        // The kernel counts microseconds, and takes none for no timeout at all.
+        // The kernel counts whole microseconds, and treats zero as no timeout.
         self.stream.set_read_timeout(Some(timeout.max(Duration::from_micros(1))))
     }
 
-    /// Whether the server has closed its end, though what it sent before may still be unread: the only
-    /// sign of it while nothing is read.
+    /// Whether the server has closed its end, even if unread data remains. This does not block, and is the only way to
+    /// notice a closed connection while the relay is not reading.
     pub(super) fn is_closed(&self) -> io::Result<bool> {
         let mut polled = [PollFd::new(&self.stream, PEER_CLOSED)];
         poll(&mut polled, Some(&Timespec::default()))?;
@@ -104,7 +114,8 @@ impl Write for Socket {
 pub(super) struct Transport {
     pub(super) socket: Socket,
     pub(super) tls: Option<Encrypted>,
-    /// Until the login: this is the second attempt, after a failed handshake.
+    /// Is set if this unencrypted transport replaces one whose TLS handshake failed. The login takes it, to get the
+    /// settings of this second attempt and the failure of the first.
     pub(super) fallback: Option<Box<Fallback>>,
 }
 
@@ -145,27 +156,28 @@ mod tests {
 
     #[test]
     fn the_last_moment_of_a_wait_is_not_endless() {
-        let (ours, _theirs) = UnixStream::pair().unwrap();
-        let socket = Socket::new(ours.into()).unwrap();
+        let (client, _server) = UnixStream::pair().unwrap();
+        let socket = Socket::new(client.into()).unwrap();
         socket.set_read_timeout(Duration::from_nanos(1)).unwrap();
         assert!(socket.stream.read_timeout().unwrap().is_some());
     }
 
     #[test]
     fn what_comes_often_is_read_together() {
-        let (ours, mut theirs) = UnixStream::pair().unwrap();
-        let mut socket = Socket::new(ours.into()).unwrap();
+        let (client, mut server) = UnixStream::pair().unwrap();
+        let mut socket = Socket::new(client.into()).unwrap();
         socket.pacer.set_gathering(Gathering::Often(Duration::from_millis(200)));
         let mut read = move || {
             let mut buffer = [0; 16];
             let read = socket.read(&mut buffer).unwrap();
             String::from_utf8(buffer[..read].to_vec()).unwrap()
         };
-        theirs.write_all(b"a").unwrap();
+        // The first read does not pause. It empties the socket, so the second one does.
+        server.write_all(b"a").unwrap();
         assert_eq!(read(), "a");
-        theirs.write_all(b"b").unwrap();
+        server.write_all(b"b").unwrap();
         let reading = thread::spawn(read);
-        theirs.write_all(b"c").unwrap();
+        server.write_all(b"c").unwrap();
         assert_eq!(reading.join().unwrap(), "bc");
     }
 }

@@ -1,4 +1,4 @@
-//! The rules by which a publication covers a table, as pure functions of catalog rows.
+//! Defines the rules by which a publication covers a table, as pure functions of catalog rows.
 //!
 //! A table is *listed* if the publication has an *entry* for it or for its schema: a row of `pg_publication_rel` or
 //! `pg_publication_namespace`. In a publication of all tables, an entry excludes the table instead.
@@ -40,6 +40,7 @@ struct PublicationRow {
     is_via_root: bool,
 }
 
+/// One table of a [`Family`], with the publication's entries for it and for its schema.
 #[derive(Debug, Deserialize)]
 pub(super) struct FamilyMember {
     oid: u32,
@@ -75,12 +76,12 @@ pub(super) enum Persistence {
     Temporary,
 }
 
-/// A row of `pg_publication_rel`. In a publication of all tables, it is an exception.
+/// A row of `pg_publication_rel`. In a publication of all tables, it excludes the table (`EXCEPT`).
 #[derive(Debug, Deserialize)]
 struct PublicationTableRow {
     oid: u32,
     xmin: u32,
-    /// The numbers of the columns in the column list.
+    /// The attribute numbers in the column list, or `None` without a list.
     columns: Option<Vec<i16>>,
 }
 
@@ -94,8 +95,11 @@ struct PublicationSchemaRow {
 }
 
 impl Family {
-    /// A text that changes whenever the publication may have omitted rows. Returns `None` while some inserts are not streamed
-    /// under any name. Earlier releases, which use format 1 of the stored state, know only the part before `#`.
+    /// Returns a text that changes whenever the publication may have omitted rows, or `None` while some inserts are not
+    /// streamed under any name.
+    ///
+    /// The format is `table OID/publication OID/publication xmin/entry OIDs#suffix`. Earlier releases of pgoutbox stored
+    /// only the part before `#`.
     pub fn fingerprint(&self) -> Option<String> {
         let publication = self.publication.as_ref()?;
         if !self.streams_inserts(publication) {
@@ -112,7 +116,7 @@ impl Family {
         Some(if suffix.is_empty() { prefix } else { format!("{prefix}#{suffix}") })
     }
 
-    /// The transactions that wrote the catalog rows behind the fingerprint.
+    /// Returns the IDs of the transactions that wrote the catalog rows from which the fingerprint is built.
     pub fn covered_by(&self) -> Vec<u32> {
         let members = || self.lineage().chain(&self.children);
         let mut writers = Vec::new();
@@ -141,6 +145,7 @@ impl Family {
     /// Whether the publication includes the table, directly or through an ancestor.
     pub(super) fn is_included(&self) -> bool {
         let is_listed = self.lineage().any(FamilyMember::is_listed);
+        // In a publication of all tables, being listed means being excluded.
         if self.has_all_tables() { !is_listed || self.has_included_ancestor() } else { is_listed }
     }
 
@@ -164,18 +169,18 @@ impl Family {
         self.table.table_entry.as_ref()?.columns.as_deref()
     }
 
-    /// The table and its ancestors.
     fn lineage(&self) -> impl Iterator<Item = &FamilyMember> {
         once(&self.table).chain(&self.ancestors)
     }
 
+    /// Whether the table is a partition of a table that the publication includes.
     fn has_included_ancestor(&self) -> bool {
         let is_listed = self.ancestors.iter().any(FamilyMember::is_listed);
         if self.has_all_tables() { !self.ancestors.is_empty() && !is_listed } else { is_listed }
     }
 
-    /// A partition is covered through itself or any ancestor, whereas each inheritance child needs
-    /// its own entry.
+    /// Whether every insert into the table is streamed under some name. A partition is covered through itself or any
+    /// ancestor, whereas each inheritance child needs its own entry.
     fn streams_inserts(&self, publication: &PublicationRow) -> bool {
         let is_unlogged = self.table.kind == RelationKind::Ordinary
             && self.table.persistence == Persistence::Unlogged;
@@ -186,7 +191,7 @@ impl Family {
             && self.children.iter().all(|child| publication.covers(child))
     }
 
-    /// The entries of inheritance children and of schemas, in the order of the tables' OIDs.
+    /// Returns the part of the fingerprint after `#`: the entries of inheritance children and of schemas, ordered by table OID.
     fn fingerprint_suffix(&self) -> String {
         let mut members: Vec<_> = self.lineage().chain(&self.children).collect();
         members.sort_by_key(|member| member.oid);
@@ -210,7 +215,7 @@ impl Family {
 }
 
 impl PublicationRow {
-    /// Whether it covers `member`, regardless of that table's relatives.
+    /// Whether the publication covers `member`, regardless of that table's relatives.
     fn covers(&self, member: &FamilyMember) -> bool {
         let is_included =
             if self.has_all_tables { !member.is_listed() } else { member.is_listed() };

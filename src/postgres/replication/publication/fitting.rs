@@ -1,11 +1,12 @@
-//! Which tables there are now, where the configuration has patterns for their names.
+//! Expands the table name patterns of the configuration into the tables that currently match them.
 
 use crate::config::{PostgresConfig, TableConfig};
 use crate::postgres::client::SqlSession;
 use crate::postgres::replication::quote::TableName;
 use crate::primitives::failure::Failure;
 
-// A partition's rows come as rows of its root. Neither the system's schemas nor our own hold anybody's outbox.
+/// Lists the tables whose schema and name match the regular expressions `$1` and `$2`. It excludes partitions, whose rows
+/// arrive as rows of their root, and the system's and pgoutbox's schemas, which hold no outbox.
 const FITTING: &str = "\
 SELECT schema.nspname AS schema, class.relname AS table
 FROM pg_class AS class
@@ -17,7 +18,7 @@ WHERE schema.nspname ~ $1::text
   AND schema.nspname !~ '^(pg_.*|information_schema|pgoutbox)$'
 ORDER BY schema.nspname, class.relname";
 
-/// The tables whose names match these regular expressions.
+/// Returns the tables whose schema and name match the regular expressions `schema` and `table`.
 pub async fn matching(
     session: &SqlSession,
     schema: &str,
@@ -26,18 +27,20 @@ pub async fn matching(
     session.read("listing tables that match a pattern", FITTING, &[&schema, &table]).await
 }
 
-/// The configured tables: those that are named, and all that fit a pattern now.
+/// Returns the tables that are configured by name, followed by the other tables that currently match a pattern.
 pub async fn tables(
     session: &SqlSession,
     source: &PostgresConfig,
 ) -> Result<Vec<TableConfig>, Failure> {
     let mut tables = source.tables.clone();
     for pattern in &source.patterns {
-        let (schema, table) = pattern.expressions();
-        for TableName { schema, table } in matching(session, schema, table).await? {
-            let is_known = |it: &TableConfig| it.schema == schema && it.table == table;
-            if !tables.iter().any(is_known) {
-                tables.extend(source.table(&schema, &table));
+        let (schema_regex, table_regex) = pattern.expressions();
+        for TableName { schema, table } in matching(session, schema_regex, table_regex).await? {
+            let is_known = |known: &TableConfig| known.schema == schema && known.table == table;
+            if !tables.iter().any(is_known)
+                && let Some(table_config) = source.table(&schema, &table)
+            {
+                tables.push(table_config);
             }
         }
     }

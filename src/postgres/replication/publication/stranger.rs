@@ -1,4 +1,7 @@
 //! Identifies a streamed table that has outbox columns but a name that is not configured.
+//!
+//! The WAL names a table as it was when the row was written. The table may be a new partition, or may since have been
+//! renamed, detached or dropped. The WAL reader uses the result to deliver its rows, ignore them, or stop if in doubt.
 
 use std::time::Duration;
 
@@ -18,6 +21,7 @@ use crate::primitives::unit::counted;
 /// The most messages that are decoded to count a table's rows.
 const COUNTED: u32 = 100_000;
 
+/// Returns the current names of the table with the OID `$1` and of all its ancestors.
 const ANCESTORS: &str = "\
 WITH RECURSIVE ancestor (relid) AS (
     SELECT $1::oid
@@ -27,7 +31,10 @@ FROM ancestor
 JOIN pg_class AS class ON class.oid = ancestor.relid
 JOIN pg_namespace AS schema ON schema.oid = class.relnamespace";
 
-// A partition's rows have its own name unless `publish_via_partition_root` was set before their transaction ($4).
+/// Returns the [`UnpublishedTableFacts`] of the table `$2`.`$3` for the publication `$1`. `$5` and `$6` are the schemas and
+/// names of the configured tables.
+///
+/// A partition's rows have its own name unless `publish_via_partition_root` was set before their transaction, `$4`.
 const CIRCUMSTANCES: &str = "\
 SELECT puballtables OR EXISTS (SELECT FROM pg_publication_namespace JOIN pg_namespace ON pg_namespace.oid = pnnspid
                                WHERE pnpubid = publication.oid AND nspname = $2::text::name) AS is_implicit,
@@ -40,7 +47,7 @@ SELECT puballtables OR EXISTS (SELECT FROM pg_publication_namespace JOIN pg_name
                                   ELSE relhassubclass END) AS may_be_member
 FROM pg_publication AS publication WHERE pubname = $1::text::name";
 
-/// A table as the stream has it.
+/// The table of a streamed row, with the name that it had when the row was written.
 #[derive(Debug)]
 pub struct StreamedTable {
     pub oid: u32,
@@ -53,16 +60,19 @@ pub struct StreamedTable {
     pub is_known: bool,
 }
 
+/// What a streamed table with an unconfigured name has turned out to be.
 #[derive(Clone, Debug)]
 pub enum Stranger {
-    /// A partition or inheritance child, newer than the stream, of this configured table; or its former name.
+    /// Its rows belong to the given configured table. It is a partition or inheritance child that was added after the
+    /// stream started, or it is that table under a former name.
     Partition(TableName),
     /// It is not an outbox of this relay.
     Unrelated,
-    /// Its rows may be events, but the relay cannot tell of which table.
+    /// Its rows may be events, but the relay cannot tell of which table. The failure asks the operator to decide.
     Gone(Failure),
 }
 
+/// What the catalogs say about a streamed name that the publication no longer publishes.
 #[derive(Default, Deserialize)]
 struct Circumstances {
     /// The publication covers the schema's tables without listing them.
@@ -80,12 +90,13 @@ pub async fn stranger(
 ) -> Result<Stranger, Failure> {
     let publication = &source.publication;
     let name = &table.name;
-    let doing = format!("identifying table `{name}`");
-    let ancestors: Vec<TableName> = session.read(&doing, ANCESTORS, &[&table.oid]).await?;
-    let is_root = |it: &TableName| source.table(&it.schema, &it.table).is_some();
-    if let Some(root) = ancestors.into_iter().find(is_root) {
+    let error_context = format!("identifying table `{name}`");
+    let ancestors: Vec<TableName> = session.read(&error_context, ANCESTORS, &[&table.oid]).await?;
+    let is_configured = |it: &TableName| source.table(&it.schema, &it.table).is_some();
+    if let Some(root) = ancestors.into_iter().find(is_configured) {
         return Ok(Stranger::Partition(root));
     }
+
     if is_published(session, publication, name).await? {
         return Ok(if table.is_renamed {
             Stranger::Gone(renamed(name))
@@ -93,34 +104,35 @@ pub async fn stranger(
             Stranger::Unrelated
         });
     }
+
     let configured = tables(session, source).await?;
     let (schemas, names): (Vec<_>, Vec<_>) =
         configured.iter().map(|it| (&*it.schema, &*it.table)).unzip();
     let xid = table.xid.to_string();
-    let found = session
+    let fact_rows = session
         .read(
-            &doing,
+            &error_context,
             CIRCUMSTANCES,
             &[publication, &name.schema, &name.table, &xid, &schemas, &names],
         )
         .await?;
-    let found: Circumstances = found.into_iter().next().unwrap_or_default();
-    if !table.is_known && found.is_implicit && (!found.may_be_member || is_repack_copy(name)) {
+    let facts: Circumstances = fact_rows.into_iter().next().unwrap_or_default();
+
+    // A table is ignored only if nobody listed it, and it cannot have held new rows of a configured table.
+    let is_outside_outbox = !facts.may_be_member || is_repack_copy(name);
+    if !table.is_known && facts.is_implicit && is_outside_outbox {
         info!(table = %name, "ignoring the rows of a table that no longer exists and was never configured");
         return Ok(Stranger::Unrelated);
     }
+
     let rows =
         rows_in_slot(session, source, table.oid).await.unwrap_or_else(|| "its rows".to_owned());
-    Ok(Stranger::Gone(vanished(
-        publication,
-        name,
-        &found,
-        &rows,
-        configured.first().map(qualified),
-    )))
+    let template_table = configured.first().map(qualified);
+    Ok(Stranger::Gone(vanished(publication, name, &facts, &rows, template_table)))
 }
 
-/// `its 3 rows`, counted in a temporary copy of the slot. `None` without a free slot, or if decoding takes too long.
+/// Counts the table's pending inserts in a temporary copy of the slot, and returns a phrase such as "its 3 rows". Returns
+/// `None` if it finds none, no slot is free for the copy, or decoding takes too long.
 async fn rows_in_slot(session: &SqlSession, source: &PostgresConfig, oid: u32) -> Option<String> {
     let slot = literal(source.slot.as_ref()?);
     let publication = literal(&escape_identifier(&source.publication));
@@ -131,10 +143,13 @@ async fn rows_in_slot(session: &SqlSession, source: &PostgresConfig, oid: u32) -
          SELECT count(*) FILTER (WHERE substr(data, 1, 5) = 'I'::bytea || oidsend('{oid}')), count(*) < {COUNTED}
          FROM pg_logical_slot_peek_binary_changes({copy}, NULL, {COUNTED}, 'proto_version', '1', 'publication_names', {publication})"
     );
+
     let limits = Limits::INHERITED.with_statement(Duration::from_secs(1));
     let found = session.texts("counting rows in the slot", limits, &sql).await.ok()?.pop()?;
-    let rows = counted(found.get(0)?.parse().ok().filter(|rows| *rows > 0)?, "row");
-    Some(format!("its {rows}{}", if found.get(1) == Some("t") { "" } else { " or more" }))
+    let count = found.get(0)?.parse().ok().filter(|count| *count > 0)?;
+    let rows = counted(count, "row");
+    let is_exact = found.get(1) == Some("t");
+    Some(format!("its {rows}{}", if is_exact { "" } else { " or more" }))
 }
 
 /// `pg_repack` copies the table with OID N to `repack.table_N`.
@@ -153,21 +168,25 @@ fn renamed(name: &TableName) -> Failure {
     ))
 }
 
-/// Either choice needs a published table of that name. `outbox` is a configured one, in SQL.
+/// Returns the failure for a table that is neither configured nor published any more.
+///
+/// Both delivering and skipping its rows require a published table of that name, so the fix recreates one.
+/// `template_table` is the quoted name of a configured table to copy, and `rows` is a phrase such as "its 3 rows".
 fn vanished(
     publication: &str,
     name: &TableName,
-    found: &Circumstances,
+    facts: &Circumstances,
     rows: &str,
-    outbox: Option<String>,
+    template_table: Option<String>,
 ) -> Failure {
     let mut statements = Vec::new();
-    if !found.exists {
-        let like = outbox.map(|outbox| format!("LIKE {outbox} INCLUDING ALL"));
+    if !facts.exists {
+        let like =
+            template_table.map(|template_table| format!("LIKE {template_table} INCLUDING ALL"));
         statements.push(format!("CREATE SCHEMA IF NOT EXISTS {}", escape_identifier(&name.schema)));
         statements.push(format!("CREATE TABLE {} ({})", name.sql(), like.unwrap_or_default()));
     }
-    if found.exists || !found.is_implicit {
+    if facts.exists || !facts.is_implicit {
         statements.push(add_table_sql(publication, name));
     }
     Failure::fixable(format!(

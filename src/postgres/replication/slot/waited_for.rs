@@ -1,4 +1,6 @@
-//! What the creation of a slot waits for: every transaction that is open at that moment, in any database.
+//! Finds the transactions that block the creation of a slot, so that the log and the timeout error can name them.
+//!
+//! The creation waits for every transaction that is open when it starts, in any database.
 
 use std::fmt;
 use std::time::Duration;
@@ -10,8 +12,8 @@ use crate::postgres::client::{CANCELED, SqlSession};
 use crate::postgres::replication::quote::literal;
 use crate::primitives::failure::Failure;
 
-// Slot creation waits for one transaction after the other, each by its lock. Every role may see whose
-// lock it is, but not `backend_xid` in `pg_stat_activity`.
+/// Returns the transaction whose lock the backend `$1` is waiting for. Slot creation waits for one such lock at a time.
+/// The query uses `pg_locks`, because every role may read it, unlike `backend_xid` in `pg_stat_activity`.
 const WAITED_FOR: &str = "\
 SELECT waits.transactionid AS xid,
        holder.pid,
@@ -35,36 +37,38 @@ WHERE waits.pid = $1
 #[derive(Debug, Deserialize)]
 pub(super) struct WaitedFor {
     xid: String,
-    /// Its process; none if it is prepared, or ended between two looks of the same query.
+    /// The transaction's backend. `None` if the transaction is prepared, or ended while the query ran.
     pid: Option<i32>,
-    /// Its name, if it is prepared.
+    /// The identifier of a prepared transaction.
     gid: Option<String>,
     database: Option<String>,
     application_name: Option<String>,
     age_seconds: Option<i64>,
 }
 
-/// Names in the log what the server's process `pid` waits for. `None` if that cannot be asked.
+/// Logs and returns the transactions that block the backend `pid`, which is creating the slot. `session` must be another
+/// connection. Returns `None` if the query fails.
 pub(super) async fn look_for_waited(
-    watcher: &SqlSession,
-    name: &str,
+    session: &SqlSession,
+    slot_name: &str,
     pid: i32,
 ) -> Option<Vec<WaitedFor>> {
     let found: Result<Vec<WaitedFor>, _> =
-        watcher.read("listing open transactions", WAITED_FOR, &[&pid]).await;
-    let found = found.inspect_err(|failure| warn!(slot = name, "{failure}")).ok()?;
+        session.read("listing open transactions", WAITED_FOR, &[&pid]).await;
+    let found = found.inspect_err(|failure| warn!(slot = slot_name, "{failure}")).ok()?;
     for transaction in &found {
-        warn!(slot = name, "slot creation is waiting for {transaction}");
+        warn!(slot = slot_name, "slot creation is waiting for {transaction}");
     }
     Some(found)
 }
 
-/// The failure once the server has given up.
-pub(super) fn gave_up(name: &str, timeout: Duration, waited_for: Option<&WaitedFor>) -> Failure {
+/// Returns the failure for a creation that timed out. `blocker` is the transaction that it last waited for, if known.
+pub(super) fn gave_up(slot_name: &str, timeout: Duration, blocker: Option<&WaitedFor>) -> Failure {
     let seconds = timeout.as_secs();
-    let what = format!("creating slot `{name}`: timed out after {seconds} s, no slot was created");
-    let Some(transaction) = waited_for else {
-        return Failure::transient(what).code(CANCELED);
+    let message =
+        format!("creating slot `{slot_name}`: timed out after {seconds} s, no slot was created");
+    let Some(transaction) = blocker else {
+        return Failure::transient(message).code(CANCELED);
     };
     let fix = match (&transaction.gid, transaction.pid) {
         (Some(gid), _) => {
@@ -73,7 +77,7 @@ pub(super) fn gave_up(name: &str, timeout: Duration, waited_for: Option<&WaitedF
         (None, Some(pid)) => format!("`SELECT pg_terminate_backend({pid})`"),
         (None, None) => "try again".to_owned(),
     };
-    Failure::fixable(format!("{what}: blocked by {transaction}"))
+    Failure::fixable(format!("{message}: blocked by {transaction}"))
         .code(CANCELED)
         .fix(format!("end that transaction ({fix}), or increase `--timeout`"))
 }

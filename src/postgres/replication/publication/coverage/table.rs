@@ -1,4 +1,4 @@
-//! What a publication leaves out of one table, and how to fix that.
+//! Describes what a publication omits of one table, and how to fix that. The coverage check reports these texts.
 
 use postgres_protocol::escape::escape_identifier;
 
@@ -10,28 +10,31 @@ use crate::postgres::replication::quote::TableName;
 pub(super) struct TableCoverage {
     pub(super) kind: RelationKind,
     pub(super) persistence: Persistence,
+    /// Whether rows are streamed under the table's own name.
     pub(super) is_published: bool,
     /// The condition for rows that are published, in SQL.
     pub(super) row_filter: Option<String>,
     pub(super) published_columns: Vec<String>,
-    /// Generated ones that are not published.
+    /// The generated columns, stored or virtual, that are not published.
     pub(super) generated_columns: Vec<String>,
-    /// Those that are in no row.
+    /// The virtual generated columns, which can never be published.
     pub(super) virtual_columns: Vec<String>,
-    /// Others that a column list leaves out.
+    /// The ordinary columns that the publication's column list leaves out.
     pub(super) unpublished_columns: Vec<String>,
+    /// Whether rows are streamed under the names of partitions, because `publish_via_partition_root` is off.
     pub(super) publishes_partitions: bool,
     pub(super) unlogged_partition: Option<TableName>,
     /// The table or partitions of it that have no replica identity.
     pub(super) keyless: Vec<TableName>,
     pub(super) partitions: Vec<TableName>,
-    /// For a publication of all tables: the change that includes this one too, and still leaves out the
-    /// others.
+    /// The `ALTER PUBLICATION` clause that removes only this table from the `EXCEPT` list. It is `Some` exactly for a
+    /// publication `FOR ALL TABLES`.
     pub(super) include: Option<String>,
 }
 
 impl TableCoverage {
-    /// The first thing that is missing, if anything is, and how to fix it.
+    /// Returns `(problem, fix)` for the first reason why the table's rows, or its required `columns`, are not streamed.
+    /// The problem continues a sentence that starts with the table's name.
     pub(super) fn gap(
         &self,
         table: &TableName,
@@ -41,52 +44,55 @@ impl TableCoverage {
         let table = table.sql();
         let (generated, plain): (Vec<&String>, Vec<&String>) =
             columns.iter().partition(|column| self.generated_columns.contains(column));
-        let mut left_out = plain;
-        left_out.retain(|column| !self.published_columns.contains(column));
-        Some(if let Some(kind) = self.why_unpublishable() {
-            let what = format!("is {kind}, which PostgreSQL does not replicate");
-            (what, "use an ordinary table instead".to_owned())
+        let mut omitted_columns = plain;
+        omitted_columns.retain(|column| !self.published_columns.contains(column));
+
+        let omission = if let Some(kind) = self.why_unpublishable() {
+            let problem = format!("is {kind}, which PostgreSQL does not replicate");
+            (problem, "use an ordinary table instead".to_owned())
         } else if let Some(partition) = &self.unlogged_partition {
-            let what = format!(
+            let problem = format!(
                 "has the unlogged partition `{partition}`, which PostgreSQL does not replicate"
             );
-            (what, format!("`ALTER TABLE {} SET LOGGED`", partition.sql()))
+            (problem, format!("`ALTER TABLE {} SET LOGGED`", partition.sql()))
         } else if self.is_unlisted() {
-            let what = format!("is not in publication `{publication}`");
-            (what, alter(publication, &format!("ADD TABLE {table}")))
+            let problem = format!("is not in publication `{publication}`");
+            (problem, alter(publication, &format!("ADD TABLE {table}")))
         } else if !self.is_published && self.publishes_partitions {
-            // Once a partition is dropped, its name no longer leads back to the table.
-            let what = format!(
+            // The relay cannot rely on partition names: once a partition is dropped, its table can no longer be found.
+            let problem = format!(
                 "is partitioned and publication `{publication}` has `publish_via_partition_root` \
                  off, so its rows would be published under the partition names"
             );
-            (what, alter(publication, "SET (publish_via_partition_root = true)"))
+            (problem, alter(publication, "SET (publish_via_partition_root = true)"))
         } else if !self.is_published {
             let include = self.include.as_deref().unwrap_or_default();
             (format!("is excluded from publication `{publication}`"), alter(publication, include))
-        } else if !left_out.is_empty() {
-            let what = format!("is published by `{publication}` without {}", backticked(&left_out));
-            (what, self.publish_too(&left_out, &table, publication))
+        } else if !omitted_columns.is_empty() {
+            let problem =
+                format!("is published by `{publication}` without {}", backticked(&omitted_columns));
+            (problem, self.publish_too(&omitted_columns, &table, publication))
         } else if let Some(column) = generated.iter().find(|it| self.virtual_columns.contains(it)) {
-            let what =
+            let problem =
                 format!("has the virtual generated column `{column}`, which is not replicated");
-            (what, "make it a `STORED` generated column or an ordinary column".to_owned())
+            (problem, "make it a `STORED` generated column or an ordinary column".to_owned())
         } else if !generated.is_empty() {
-            let what = format!(
+            let problem = format!(
                 "has generated columns, which are not replicated: {}",
                 backticked(&generated)
             );
             let publish = alter(publication, "SET (publish_generated_columns = stored)");
             (
-                what,
+                problem,
                 format!("make them ordinary columns, or on PostgreSQL 18 or newer run {publish}"),
             )
         } else {
             return None;
-        })
+        };
+        Some(omission)
     }
 
-    /// The statement that adds columns to the table's list, and leaves its row filter as it is.
+    /// Returns the fix that adds `columns` to the table's column list, and keeps its row filter.
     fn publish_too(&self, columns: &[&String], table: &str, publication: &str) -> String {
         let publication = escape_identifier(publication);
         let columns = self.published_columns.iter().chain(columns.iter().copied());
@@ -100,25 +106,30 @@ impl TableCoverage {
         )
     }
 
-    /// What the publication leaves out of the table on purpose: in words, after "every insert into" it.
+    /// Describes the table's row filter and column list, such as "only where …, without …". `None` if they exclude nothing.
     pub(super) fn restriction(&self) -> Option<String> {
+        let mut parts = Vec::new();
+        if let Some(filter) = &self.row_filter {
+            parts.push(format!("only where {filter}"));
+        }
         let columns: Vec<_> = self.unpublished_columns.iter().collect();
-        let columns = (!columns.is_empty()).then(|| format!("without {}", backticked(&columns)));
-        let rows = self.row_filter.as_ref().map(|filter| format!("only where {filter}"));
-        let all: Vec<_> = rows.into_iter().chain(columns).collect();
-        (!all.is_empty()).then(|| all.join(", "))
+        if !columns.is_empty() {
+            parts.push(format!("without {}", backticked(&columns)));
+        }
+        (!parts.is_empty()).then(|| parts.join(", "))
     }
 
     pub(super) fn has_filter(&self, wanted: &str) -> bool {
         self.row_filter.as_ref().is_some_and(|filter| super::super::is_same_filter(filter, wanted))
     }
 
-    /// Whether the publication would have the table if it were added.
+    /// Whether the table is not published, and `ALTER PUBLICATION … ADD TABLE` would publish it.
     pub(super) fn is_unlisted(&self) -> bool {
         let is_left_out = !self.is_published && !self.publishes_partitions;
         is_left_out && self.include.is_none() && self.why_unpublishable().is_none()
     }
 
+    /// Names the kind of relation, such as "a view", if PostgreSQL cannot replicate it.
     fn why_unpublishable(&self) -> Option<&'static str> {
         match self.kind {
             RelationKind::Ordinary | RelationKind::Partitioned => match self.persistence {

@@ -1,8 +1,12 @@
-//! The fingerprint and the gap that follow from each kind of publication.
+//! Tests the fingerprint and the omission that are derived from the catalog rows (the *facts*) of each kind of publication.
 //!
-//! A *gap* describes what the publication omits of a table. The *fingerprint* `10/20/21/100#40:42` consists of the table's OID,
-//! the publication's OID and `xmin`, and the OID of the table's entry. The entries of schemas and inheritance children follow the
-//! `#`.
+//! An *omission* describes what the publication fails to stream of a table. A *fingerprint* identifies the catalog rows that
+//! publish the table, so that the relay notices a change. An *entry* is a row of `pg_publication_rel` or
+//! `pg_publication_namespace`.
+//!
+//! The fingerprint `10/20/21/100#40:42` consists of the table's OID, the publication's OID and `xmin`, and the OID of the
+//! table's entry. The entries of schemas and inheritance children follow the `#`: here the schema entry 40, and the
+//! transaction 42 that moved the table into the schema.
 
 use serde_json::{Value, json};
 
@@ -12,12 +16,14 @@ use crate::postgres::replication::quote::TableName;
 /// A JSON pointer into the facts, and the value to put there.
 type FactChange = (&'static str, Value);
 
+/// Returns the facts of a permanent table. `kind` is its `relkind`, and `entry` the OID of its entry, if it has one. The
+/// entry's `xmin` is that OID plus one.
 fn member(oid: u32, kind: &str, entry: Option<u32>) -> Value {
     let entry = entry.map(|oid| json!({"oid": oid, "xmin": oid + 1, "columns": null}));
     json!({"oid": oid, "kind": kind, "persistence": "p", "table_entry": entry, "schema_entry": null})
 }
 
-/// An ordinary table that the publication lists, with `changes` applied.
+/// Returns the facts of an ordinary table that the publication lists, with `changes` applied.
 fn facts(changes: &[&FactChange]) -> RelationFacts {
     let mut facts = json!({
         "index": 0,
@@ -35,16 +41,18 @@ fn facts(changes: &[&FactChange]) -> RelationFacts {
     serde_json::from_value(facts).unwrap()
 }
 
+/// Asserts the fingerprint, which is `None` if some inserts are not streamed. `omission` is a part of the expected
+/// message, or `None` if the table and its column `payload` are covered.
 #[track_caller]
-fn assert_coverage(changes: &[&FactChange], fingerprint: Option<&str>, gap: Option<&str>) {
+fn assert_coverage(changes: &[&FactChange], fingerprint: Option<&str>, omission: Option<&str>) {
     let facts = facts(changes);
     assert_eq!(facts.family.fingerprint().as_deref(), fingerprint);
 
     let found = facts.coverage().gap(&TableName::default(), "events", &["payload".to_owned()]);
     let text = found.map(|(problem, fix)| format!("{problem}: {fix}"));
-    assert_eq!(text.is_some(), gap.is_some(), "{text:?}");
+    assert_eq!(text.is_some(), omission.is_some(), "{text:?}");
     let text = text.unwrap_or_default();
-    assert!(text.contains(gap.unwrap_or_default()), "{text}");
+    assert!(text.contains(omission.unwrap_or_default()), "{text}");
 }
 
 #[test]
@@ -69,6 +77,7 @@ fn a_table_is_covered_by_name_by_schema_or_with_all_tables() {
     assert_coverage(&[&unlisted, &all_tables, &unlogged], None, Some("an unlogged table"));
     assert_coverage(&[&unlisted, &view], None, Some("a view"));
     assert_eq!(facts(&[&no_inserts]).family.fingerprint(), None);
+    // These transactions wrote the table's entry and the schema's entry, moved the table, and wrote the publication.
     assert_eq!(facts(&[&by_schema]).family.covered_by(), [101, 41, 42, 21]);
 }
 
@@ -79,13 +88,18 @@ fn partitions_must_be_streamed_under_the_configured_name() {
     let root = ("/family/table/kind", json!("p"));
     let leaves = ("/partition_tree", json!([leaf]));
     let unlogged = ("/family/unlogged_partition", name);
-    let by_leaf = ("/family/publication/is_via_root", json!(false));
+    let not_via_root = ("/family/publication/is_via_root", json!(false));
     let parent = ("/family/ancestors", json!([member(9, "p", Some(99))]));
 
     assert_coverage(&[&root, &leaves], Some("10/20/21/100"), None);
-    assert_coverage(&[&root, &leaves, &by_leaf], Some("10/20/21/100"), Some("partition names"));
+    assert_coverage(
+        &[&root, &leaves, &not_via_root],
+        Some("10/20/21/100"),
+        Some("partition names"),
+    );
     assert_coverage(&[&root, &leaves, &unlogged], None, Some("unlogged partition"));
-    assert_coverage(&[&parent, &by_leaf], Some("10/20/21/99/100"), None);
+    // Here the configured table is itself a partition. Via the root, its rows would arrive under its parent's name.
+    assert_coverage(&[&parent, &not_via_root], Some("10/20/21/99/100"), None);
     assert_coverage(&[&parent], Some("10/20/21/99/100"), Some("is not in publication"));
 }
 
@@ -103,12 +117,12 @@ fn each_inheritance_child_needs_its_own_entry() {
 fn a_needed_column_must_be_published() {
     let only_id = ("/family/table/table_entry/columns", json!([1]));
     let stored = ("/columns/1/generated", json!("s"));
-    let not_stored = ("/columns/1/generated", json!("v"));
+    let virtual_column = ("/columns/1/generated", json!("v"));
     let with_generated = ("/publishes_generated", json!(true));
     let fingerprint = Some("10/20/21/100");
 
     assert_coverage(&[&only_id], fingerprint, Some("without `payload`"));
     assert_coverage(&[&stored], fingerprint, Some("has generated columns"));
     assert_coverage(&[&stored, &with_generated], fingerprint, None);
-    assert_coverage(&[&not_stored, &with_generated], fingerprint, Some("virtual generated"));
+    assert_coverage(&[&virtual_column, &with_generated], fingerprint, Some("virtual generated"));
 }
