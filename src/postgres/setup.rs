@@ -1,4 +1,15 @@
-//! The SQL of `pgoutbox init`. [`live`] runs the [`statements`], and [`script`] renders the same ones for psql.
+//! Contains the SQL with which `pgoutbox init` sets up a database, and `pgoutbox drop` removes a relay from it.
+//!
+//! | Module | Responsibility |
+//! |---|---|
+//! | [`statements`] | Builds the statements that `live` and `script` share |
+//! | [`live`] | Runs them on a server |
+//! | [`script`] | Renders them as a script for psql |
+//! | [`migration`] | Renders only the tables, for the application's migration tool |
+//! | [`index`] | Builds indexes without blocking writers |
+//! | [`inbox`] | Creates the table with which consumers detect duplicates |
+//! | [`discovery`] | Searches a database for outbox tables |
+//! | [`teardown`] | Removes a relay's objects |
 
 pub mod statements;
 pub mod script;

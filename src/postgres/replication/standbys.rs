@@ -1,4 +1,5 @@
-//! Asks the other hosts of the connection string whether a promotion would keep the slot, and whether one is a primary too.
+//! Checks the other hosts of the connection string: whether the slot would survive their promotion, and whether one of
+//! them is a second primary. The slot monitor and `check` report the results. A *standby* is a database server here.
 
 use std::time::Duration;
 
@@ -13,11 +14,11 @@ use crate::postgres::replication::slot;
 use crate::primitives::advice::Advice;
 use crate::primitives::failure::Failure;
 
-/// For all questions to one host, so that a frozen one delays nothing else.
+/// Limits the whole check of one host, so that an unresponsive host delays nothing else.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-// By way of JSON, because PostgreSQL 16 and older lack some columns. A failover slot cannot be created on a standby, so one that
-// is not synchronized remains from the server's time as the primary.
+/// Returns a [`ServerRow`] for the slot `$1`. It reads the slot as JSON, because PostgreSQL 16 and older lack some columns.
+/// A failover slot cannot be created on a standby, so an unsynchronized one remains from the server's time as the primary.
 const SERVER: &str = "\
 SELECT system_identifier::text AS system, pg_is_in_recovery() AS is_standby,
        extract(epoch FROM pg_postmaster_start_time())::text AS started,
@@ -30,6 +31,7 @@ SELECT system_identifier::text AS system, pg_is_in_recovery() AS is_standby,
 FROM pg_control_system()
 LEFT JOIN (SELECT to_jsonb(it) AS slot FROM pg_replication_slots AS it WHERE slot_name = $1::text::name) AS found ON true";
 
+/// The state of the relay's slot on one other host.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct StandbySlot {
     /// `host:port/database`.
@@ -37,6 +39,7 @@ pub struct StandbySlot {
     pub copy: SlotCopy,
 }
 
+/// The state of a host's copy of the slot, or the reason why the question does not apply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum SlotCopy {
@@ -55,54 +58,61 @@ pub enum SlotCopy {
 
 #[derive(Deserialize)]
 struct ServerRow {
+    /// The cluster's system identifier, which a primary shares with its standbys.
     system: String,
-    /// Tells another server from another address of the same one.
+    /// The postmaster's start time. It distinguishes a second primary from a second address of the same server.
     started: String,
     is_standby: bool,
+    /// Whether `sync_replication_slots` is on.
     synchronizes: bool,
     copy: SlotCopy,
 }
 
-/// The copies of the slot `name`, which `primary` has. With `repairs`, drops a stale slot that synchronization will replace:
-/// the primary's slot has everything that is not delivered.
+/// Returns the state of the primary's slot `name` on each other host. With `drop_stale`, it drops a stale slot that
+/// synchronization will replace. That is safe, because the primary's slot has all undelivered events.
 pub async fn ask(
     primary: &SqlSession,
     settings: &Settings,
     name: &str,
-    repairs: bool,
+    drop_stale: bool,
 ) -> Result<Vec<StandbySlot>, Failure> {
     let servers = settings.other_servers();
     if servers.is_empty() {
         return Ok(Vec::new());
     }
+
     let primary = &describe(primary, name).await?;
-    let ask_one = async |server: &Settings| {
-        let copy = timeout(PATIENCE, copy_on(server, primary, name, repairs)).await;
+    let check_host = async |server: &Settings| {
+        let copy = timeout(PATIENCE, copy_on(server, primary, name, drop_stale)).await;
         let copy = copy.ok().and_then(Result::ok).unwrap_or(SlotCopy::Unknown);
         StandbySlot { server: server.to_string(), copy }
     };
-    let mut answers = Vec::new();
+
+    let mut checks = Vec::new();
     for server in &servers {
-        answers.push(ask_one(server));
+        checks.push(check_host(server));
     }
-    Ok(join_all(answers).await)
+    Ok(join_all(checks).await)
 }
 
-/// The other hosts that are primaries too, for a source without a slot.
+/// Returns the other hosts that are primaries too. This works without a slot.
 pub async fn other_primaries(
     primary: &SqlSession,
     settings: &Settings,
 ) -> Result<Vec<StandbySlot>, Failure> {
-    let mut servers = ask(primary, settings, "", false).await?;
+    let no_slot = "";
+    let drop_stale = false;
+    let mut servers = ask(primary, settings, no_slot, drop_stale).await?;
     servers.retain(|it| it.copy == SlotCopy::Primary);
     Ok(servers)
 }
 
+/// Connects to `server`, and does the work of [`check_slot_copies`] for that host.
 async fn copy_on(
     server: &Settings,
     primary: &ServerRow,
     name: &str,
-    repairs: bool,
+    drop_stale: bool,
 ) -> Result<SlotCopy, Failure> {
     let session = connect(server, "pgoutbox standby check").await?;
     let found = describe(&session, name).await?;
@@ -113,7 +123,8 @@ async fn copy_on(
         let is_same = found.started == primary.started;
         return Ok(if is_same { SlotCopy::Unknown } else { SlotCopy::Primary });
     }
-    if repairs && found.copy == SlotCopy::Stale && found.synchronizes {
+
+    if drop_stale && found.copy == SlotCopy::Stale && found.synchronizes {
         match slot::drop_slot(&session, name, "pg_is_in_recovery()").await {
             Ok(()) => {
                 info!(slot = name, %server, "dropped the former primary's slot, which blocked synchronization");
@@ -128,13 +139,17 @@ async fn copy_on(
 }
 
 async fn describe(session: &SqlSession, name: &str) -> Result<ServerRow, Failure> {
-    let doing = "checking slot synchronization";
-    session.read(doing, SERVER, &[&name]).await?.pop().ok_or_else(|| Failure::transient(doing))
+    let error_context = "checking slot synchronization";
+    session
+        .read(error_context, SERVER, &[&name])
+        .await?
+        .pop()
+        .ok_or_else(|| Failure::transient(error_context))
 }
 
 impl StandbySlot {
-    /// The problem and its fix, if the host is a second primary. The relay does not choose: the newer timeline may be a
-    /// standby that was promoted for a test.
+    /// Returns the problem and its fix if the host is a second primary. The relay does not choose between primaries,
+    /// because the one with the newer timeline may be a standby that was promoted for a test.
     pub fn split_brain(&self) -> Option<Advice> {
         let cause = format!(
             "`{}` is also a primary; events committed there are not delivered",
@@ -145,7 +160,7 @@ impl StandbySlot {
         (self.copy == SlotCopy::Primary).then(|| Advice { cause, fix: fix.to_owned() })
     }
 
-    /// Why a promotion would not keep the slot `name`, and the fix. `None` if it would, or that is unknown.
+    /// Returns why a promotion would lose the slot `name`, and the fix. `None` if the slot would survive, or that is unknown.
     pub fn problem(&self, name: &str) -> Option<Advice> {
         let (problem, fix) = match self.copy {
             SlotCopy::Synchronized | SlotCopy::Primary | SlotCopy::Unknown => return None,

@@ -1,8 +1,10 @@
-//! CopyBoth: frames in, status updates out.
+//! Runs the streaming (CopyBoth) phase of a replication connection for the WAL reader: receives *frames*, which are the
+//! server's protocol messages, and sends status updates.
 //!
-//! Bytes are read into a chunk of 64 KiB (or of one large frame) and handed out as slices of it;
-//! only the cut-off start of a frame is copied, into the next chunk. A chunk is made once its share
-//! of the [`Window`] has been taken; without room, nothing is read.
+//! Bytes are read into a *chunk*, a buffer of 64 KiB or the size of one large frame. Frames are returned as slices of it,
+//! and only an incomplete frame at its end is copied, into the next chunk. Each chunk is reserved in the [`Window`] before
+//! it is allocated, so nothing is read while the window is full. An oversized frame is never buffered whole: an
+//! [`OversizedMessageReader`] consumes it in pieces, and discards its large values.
 
 mod skim;
 
@@ -25,19 +27,23 @@ use crate::primitives::lsn::Lsn;
 use crate::primitives::window::{Share, Window};
 
 const CHUNK: usize = 64 * 1024;
-/// A chunk with less room than this at its end is left for a new one.
+/// A chunk with less free space than this is replaced, unless the frame being received still fits.
 const MIN_ROOM: usize = 2 * 1024;
+const COPY_DONE_MESSAGE: &[u8] = b"c\0\0\0\x04";
+const TERMINATE_MESSAGE: &[u8] = b"X\0\0\0\x04";
 
 #[derive(Debug)]
 pub struct Stream {
     transport: Transport,
-    /// Initialised throughout; the first `filled` bytes came from the server.
+    /// The unconsumed rest of the current chunk. Its first `filled` bytes came from the server, and the others are zeros.
     chunk: BytesMut,
     filled: usize,
-    /// The share of the window that all frames since the last [`Stream::fill`] hold.
+    /// The window space of the current chunk. It accounts for all frames returned since the last [`Stream::fill`].
     pub share: Share,
     window: Window,
+    /// A frame above this size, including its headers, is oversized.
     max_frame: usize,
+    /// Is set while an oversized frame is being read.
     skim: Option<Skim>,
     /// When the last message was sent, in microseconds since 1970 by the server's clock.
     pub sent_micros: i64,
@@ -47,41 +53,41 @@ pub struct Stream {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Filled {
     Some,
-    /// Nothing within the read timeout.
+    /// No data arrived within the read timeout.
     Nothing,
     /// Nothing was read, since the window has no room for this many bytes.
     NoRoom(usize),
 }
 
 impl Stream {
-    /// Sends `sql`, a START_REPLICATION command, and waits for at most `bound` until the server
-    /// streams. A message above `max_message` bytes is not kept whole. The server's refusal is classified
-    /// by SQLSTATE (55006: another client holds the slot).
+    /// Sends `sql`, a START_REPLICATION command, and waits up to `timeout` for the stream to begin. A pgoutput message
+    /// above `max_message_bytes` counts as oversized. A server error is classified by SQLSTATE, such as 55006 if another
+    /// client holds the slot.
     pub fn start(
         mut connection: Connection,
         sql: &str,
-        bound: Duration,
+        timeout: Duration,
         window: Window,
-        max_message: usize,
+        max_message_bytes: usize,
     ) -> Result<Self, Failure> {
-        connection.start_copy_both(sql, bound)?;
+        connection.start_copy_both(sql, timeout)?;
         let mut chunk = connection.inbound;
         let filled = chunk.len();
         chunk.resize(filled.max(CHUNK), 0);
         Ok(Self {
             transport: connection.transport,
             filled,
-            // If others hold the whole window at this moment, the first chunk is beyond it.
+            // The first chunk is already allocated, so it goes without a reservation if the window is full.
             share: window.try_take(chunk.len()).unwrap_or_default(),
             chunk,
             window,
-            max_frame: max_message.saturating_add(FRAME_HEADER + XLOG_DATA_HEADER),
+            max_frame: max_message_bytes.saturating_add(FRAME_HEADER + XLOG_DATA_HEADER),
             skim: None,
             sent_micros: 0,
         })
     }
 
-    /// How long a [`Stream::fill`] waits for bytes.
+    /// Sets how long [`Stream::fill`] waits for data.
     pub fn set_read_timeout(&mut self, timeout: Duration) -> Result<(), Failure> {
         self.transport.socket.set_read_timeout(timeout).map_err(|error| lost(DOING, error))
     }
@@ -91,21 +97,22 @@ impl Stream {
         self.transport.socket.is_closed().map_err(|error| lost(DOING, error))
     }
 
-    /// How to let bytes gather before the next read.
-    pub fn set_gathering(&mut self, gathering: Gathering) {
-        self.transport.socket.pacer.set_gathering(gathering);
+    /// Sets how the socket pauses before a read to let data accumulate.
+    pub fn set_gathering(&mut self, mode: Gathering) {
+        self.transport.socket.pacer.set_gathering(mode);
     }
 
-    /// Reads once. Take all frames with [`Stream::next_frame`] before.
+    /// Reads from the socket once. The caller must first take all buffered frames with [`Stream::next_frame`].
     pub fn fill(&mut self) -> Result<Filled, Failure> {
         if let Some(bytes) = self.chunk_needed() {
-            // Given back first: a frame as large as the window needs all of it.
+            // The old reservation is released first, because one frame may need the whole window.
             self.share = Share::default();
-            let Some(share) = self.window.try_take(bytes) else {
+            let Some(reservation) = self.window.try_take(bytes) else {
                 return Ok(Filled::NoRoom(bytes));
             };
-            self.renew_chunk(bytes, share);
+            self.renew_chunk(bytes, reservation);
         }
+
         let room = self.chunk.get_mut(self.filled..).unwrap_or_default();
         match self.transport.read(room) {
             Ok(0) => Err(lost(DOING, std::io::ErrorKind::UnexpectedEof.into())),
@@ -118,37 +125,39 @@ impl Stream {
         }
     }
 
-    /// The next whole message, if it has been read. The server's own error is a failure, classified by
-    /// SQLSTATE.
+    /// Returns the next frame, or `None` if it has not been received completely. An ErrorResponse becomes a failure,
+    /// classified by SQLSTATE.
     pub fn next_frame(&mut self) -> Result<Option<Frame>, Failure> {
-        if let Some(skim) = &mut self.skim {
+        if let Some(reader) = &mut self.skim {
             let filled = self.chunk.get(..self.filled).unwrap_or_default();
-            let (used, frame) = skim.feed(filled).map_err(|error| broken(&error))?;
+            let (used, frame) = reader.feed(filled).map_err(|error| broken(&error))?;
             if frame.is_some() {
                 self.skim = None;
             }
             self.take(used);
             return Ok(frame);
         }
-        let Some((tag, total)) = self.header()? else { return Ok(None) };
-        if total > self.max_frame && tag == COPY_DATA_TAG {
+
+        let Some((tag, frame_bytes)) = self.header()? else { return Ok(None) };
+        if frame_bytes > self.max_frame && tag == COPY_DATA_TAG {
             self.take(FRAME_HEADER);
-            self.skim = Some(Skim::new(total - FRAME_HEADER));
+            self.skim = Some(Skim::new(frame_bytes - FRAME_HEADER));
             return self.next_frame();
         }
-        if total > self.max_frame.max(CHUNK) {
-            return Err(broken(&format!("oversized message of {total} bytes")));
+        if frame_bytes > self.max_frame.max(CHUNK) {
+            return Err(broken(&format!("oversized message of {frame_bytes} bytes")));
         }
-        if self.filled < total {
+        if self.filled < frame_bytes {
             return Ok(None);
         }
-        let message = self.take(total);
+
+        let message = self.take(frame_bytes);
         self.sent_micros = sent_micros(&message).unwrap_or(self.sent_micros);
         Frame::read(tag, message).map(Some)
     }
 
-    /// Whether the next [`Stream::fill`] reads into the chunk that the last frames are slices of, so that
-    /// `share` still stands for them after it.
+    /// Whether the next [`Stream::fill`] continues in the current chunk, so that `reservation` still accounts for the
+    /// frames that were already returned.
     pub fn keeps_chunk(&self) -> bool {
         self.chunk_needed().is_none()
     }
@@ -159,21 +168,23 @@ impl Stream {
         self.write(&out)
     }
 
-    /// Reports `confirmed` for the last time and ends the stream in the protocol's way: a status sent
-    /// just before closing the socket is often lost, so this waits for the server's answer, for at
-    /// most `bound`. After a failure it is unknown whether the server has the last status.
-    pub fn finish(mut self, confirmed: Lsn, bound: Duration) -> Result<(), Failure> {
-        let deadline = Instant::now() + bound;
-        self.send_status(confirmed, false)?;
-        self.write(b"c\0\0\0\x04")?;
+    /// Reports `confirmed` for the last time, and ends the stream with CopyDone. It waits up to `timeout` for the server's
+    /// reply, because a status update that is sent just before the socket closes is often lost. After a failure, it is
+    /// unknown whether the server has received the update.
+    pub fn finish(mut self, confirmed: Lsn, timeout: Duration) -> Result<(), Failure> {
+        let deadline = Instant::now() + timeout;
+        let want_reply = false;
+        self.send_status(confirmed, want_reply)?;
+        self.write(COPY_DONE_MESSAGE)?;
+
         self.set_gathering(Gathering::Nothing);
         self.set_read_timeout(Duration::from_millis(100))?;
-        // What is still on its way is read and dropped, even if the window is full.
+        // The frames in flight must be read and discarded even if the relay's window is full, so use a private window.
         self.window = Window::new(self.max_frame.max(CHUNK));
         while Instant::now() < deadline {
             while let Some(frame) = self.next_frame()? {
                 if matches!(frame, Frame::End) {
-                    return self.write(b"X\0\0\0\x04");
+                    return self.write(TERMINATE_MESSAGE);
                 }
             }
             self.fill()?;
@@ -183,7 +194,7 @@ impl Stream {
 
     /// Makes the walsender exit without waiting for it. The connection may already be broken.
     pub fn terminate(&mut self) {
-        drop(self.write(b"X\0\0\0\x04"));
+        drop(self.write(TERMINATE_MESSAGE));
         drop(self.transport.socket.shut_down());
         self.share = Share::default();
     }
@@ -193,10 +204,11 @@ impl Stream {
         written.map_err(|error| lost("send a status update", error))
     }
 
-    /// Tag and whole length of the frame at the front.
+    /// Returns the tag and the total size of the next frame, or `None` if its header is incomplete.
     fn header(&self) -> Result<Option<(u8, usize)>, Failure> {
         let filled = self.chunk.get(..self.filled).unwrap_or_default();
         let header = Header::parse(filled).map_err(|error| lost(DOING, error))?;
+        // The length field does not count the tag byte.
         Ok(header.map(|header| (header.tag(), usize::try_from(header.len()).unwrap_or(0) + 1)))
     }
 
@@ -205,27 +217,34 @@ impl Stream {
         self.chunk.split_to(bytes).freeze()
     }
 
-    /// How large the next chunk must be, if the present one cannot take what comes.
+    /// Returns the size of the chunk to allocate before the next read, or `None` if the current chunk suffices.
     fn chunk_needed(&self) -> Option<usize> {
-        let wanted = match &self.skim {
-            Some(skim) => skim.wanted(),
-            None => self.header().ok().flatten().map_or(FRAME_HEADER, |(_, total)| total),
+        // This many contiguous bytes are needed before parsing can continue.
+        let needed = match &self.skim {
+            Some(reader) => reader.wanted(),
+            None => match self.header() {
+                Ok(Some((_, frame_bytes))) => frame_bytes,
+                Ok(None) | Err(_) => FRAME_HEADER,
+            },
         };
-        // A frame that will be skimmed needs no room for itself.
-        let wanted = if wanted > self.max_frame { FRAME_HEADER } else { wanted };
-        let room = self.chunk.len() - self.filled;
-        let fits = wanted > FRAME_HEADER && self.filled < wanted && wanted <= self.chunk.len();
-        let is_spent = self.chunk.len() < wanted || room < MIN_ROOM && !fits;
-        is_spent.then(|| wanted.max(CHUNK))
+        // An oversized frame is read in pieces, so only its header must fit.
+        let needed = if needed > self.max_frame { FRAME_HEADER } else { needed };
+
+        let is_too_small = self.chunk.len() < needed;
+        let is_nearly_full = self.chunk.len() - self.filled < MIN_ROOM;
+        let is_mid_frame = needed > FRAME_HEADER && self.filled < needed;
+        let must_replace = is_too_small || (is_nearly_full && !is_mid_frame);
+        must_replace.then(|| needed.max(CHUNK))
     }
 
-    fn renew_chunk(&mut self, bytes: usize, share: Share) {
+    /// Allocates a chunk of `bytes` bytes, and copies the incomplete frame into it.
+    fn renew_chunk(&mut self, bytes: usize, reservation: Share) {
         let mut chunk = BytesMut::zeroed(bytes);
-        let begun = self.chunk.get(..self.filled).unwrap_or_default();
+        let incomplete_frame = self.chunk.get(..self.filled).unwrap_or_default();
         if let Some(start) = chunk.get_mut(..self.filled) {
-            start.copy_from_slice(begun);
+            start.copy_from_slice(incomplete_frame);
         }
         self.chunk = chunk;
-        self.share = share;
+        self.share = reservation;
     }
 }

@@ -1,29 +1,35 @@
-//! What an ordinary connection can tell about the relay's walsender.
+//! Inspects the relay's walsender, and the settings that affect it, through an ordinary SQL session.
+//!
+//! The WAL guard, the preflight and the slot monitor use it to tell whether the walsender is busy decoding, and whether
+//! the server would treat the relay as a synchronous standby.
 
 use crate::postgres::client::SqlSession;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 
-/// Whether the row `activity` of `pg_stat_activity` is a walsender at work. Waits for WAL, the client or a standby have the
-/// type `Client`. A role sees this for its own sessions without `pg_monitor`.
+/// An SQL condition on a row of `pg_stat_activity` with the alias `activity`: the walsender is decoding. Its waits for WAL,
+/// the client or a standby all have the type `Client`. A role can check its own sessions without `pg_monitor`.
 pub const IS_BUSY: &str = "(activity.state = 'active' AND coalesce(activity.wait_event_type, '') NOT IN ('Client', 'Activity'))";
 
 /// The first releases of PostgreSQL 15, 16 and 17 that pass concurrent DDL on to the transactions being decoded, without the
 /// memory leak of the releases before them.
 const INVALIDATION_FIXES: [i32; 3] = [150_014, 160_010, 170_006];
 
+/// One sample of the walsender's state and of the server's WAL.
 #[derive(Clone, Copy, Debug)]
 pub struct WalsenderProbe {
-    /// `synchronous_standby_names` matches it.
+    /// Whether `synchronous_standby_names` matches the relay's application name.
     pub is_synchronous: bool,
+    /// Whether the walsender is decoding. It is `false` if no process ID was given.
     pub is_busy: bool,
     pub wal_end: Lsn,
-    /// `max_slot_wal_keep_size`.
+    /// `max_slot_wal_keep_size` in bytes, or `None` if it is unlimited.
     pub slot_limit: Option<u64>,
 }
 
 impl WalsenderProbe {
-    /// Reads the activity only if `pid` is given, because that copies the state of every backend.
+    /// Takes a sample. It checks whether the walsender is busy only if its `pid` is given, because the server copies the
+    /// state of every backend to answer that.
     pub async fn read(
         session: &SqlSession,
         application_name: &str,
@@ -49,24 +55,30 @@ impl WalsenderProbe {
 
 /// Whether `large_transactions: stream` is safe with this `server_version_num`.
 pub fn can_stream(version: i32) -> bool {
-    !INVALIDATION_FIXES.iter().any(|fixed| fixed / 10_000 == version / 10_000 && version < *fixed)
+    let major = |version_number: i32| version_number / 10_000;
+    let lacks_fix =
+        INVALIDATION_FIXES.iter().any(|&fixed| major(fixed) == major(version) && version < fixed);
+    !lacks_fix
 }
 
-/// The entry of `synchronous_standby_names` that matches a walsender.
+/// Returns the entry of `setting`, the value of `synchronous_standby_names`, that matches `application_name`.
 pub fn matching_standby_name(setting: &str, application_name: &str) -> Option<String> {
     standby_names(setting)
         .into_iter()
         .find(|name| name == "*" || name.eq_ignore_ascii_case(application_name))
 }
 
-/// The names in `a, "B"`, `2 (a, b)`, `FIRST 2 (a, b)` or `ANY 2 (a, b)`.
+/// Parses the names in `synchronous_standby_names`: `a, "B"`, `2 (a, b)`, `FIRST 2 (a, b)` or `ANY 2 (a, b)`.
 pub(in crate::postgres) fn standby_names(setting: &str) -> Vec<String> {
-    // A quoted name may hold anything; the number and the word before the list may not.
-    let in_brackets = setting.split_once('(').filter(|(head, _)| !head.contains('"'));
-    list(in_brackets.map_or(setting, |(_, tail)| tail.trim_end().trim_end_matches(')')))
+    // A parenthesis opens the list only if no quote precedes it. Otherwise, it is part of a quoted name.
+    let names = match setting.split_once('(') {
+        Some((head, tail)) if !head.contains('"') => tail.trim_end().trim_end_matches(')'),
+        _ => setting,
+    };
+    list(names)
 }
 
-/// A list of identifiers: between commas, `"…"` around what is not a plain word, `""` for `"`.
+/// Splits a comma-separated list of identifiers, and removes all double quotes. A comma within quotes is part of a name.
 pub(in crate::postgres) fn list(text: &str) -> Vec<String> {
     let mut names = vec![String::new()];
     let mut quoted = false;
@@ -74,7 +86,11 @@ pub(in crate::postgres) fn list(text: &str) -> Vec<String> {
         match char {
             '"' => quoted = !quoted,
             ',' if !quoted => names.push(String::new()),
-            char => names.last_mut().into_iter().for_each(|name| name.push(char)),
+            char => {
+                if let Some(name) = names.last_mut() {
+                    name.push(char);
+                }
+            }
         }
     }
     names.iter().map(|name| name.trim().to_owned()).filter(|name| !name.is_empty()).collect()

@@ -1,4 +1,6 @@
-//! What a database has that matters to a relay.
+//! Searches a database for outbox tables, a reusable publication and a free slot name.
+//!
+//! `admin::discover` uses the results to propose a configuration when it has only a URL. All queries are read-only.
 
 use serde::Deserialize;
 
@@ -12,7 +14,7 @@ const SERVER: &str = "\
 SELECT current_setting('server_version'), current_setting('wal_level'),
        (SELECT version FROM pg_stat_ssl WHERE pid = pg_backend_pid())";
 
-// The usual table comes first.
+/// Returns a [`FoundOutbox`] for each table that meets `$condition`. The default table, `public.outbox`, comes first.
 const TABLES: &str = "\
 SELECT schema.nspname AS schema, class.relname AS table, columns.names AS columns, columns.oid_columns
 FROM pg_class AS class
@@ -26,7 +28,8 @@ WHERE class.relkind IN ('r', 'p')
   AND ($condition)
 ORDER BY (schema.nspname, class.relname) <> ('public', 'outbox'), schema.nspname, class.relname";
 
-// Names are compared in lowercase and without underscores.
+/// Selects the application's tables that have "outbox" in their name, or one of the columns `$1`. Names are compared in
+/// lowercase and without underscores.
 const CANDIDATE: &str = "\
 class.relpersistence = 'p'
 AND NOT class.relispartition
@@ -35,10 +38,11 @@ AND (replace(class.relname, '_', '') ILIKE '%outbox%'
      OR EXISTS (SELECT FROM unnest(columns.names) AS name
                 WHERE lower(replace(name, '_', '') COLLATE \"C\") = ANY ($1::text[])))";
 
+/// Selects the tables whose `schema.table` is `$1`, ignoring double quotes.
 const NAMED: &str =
     "replace(schema.nspname || '.' || class.relname, '\"', '') = replace($1, '\"', '')";
 
-// One that has the table and nothing else.
+/// Lists the publications that contain only the table `$1`.`$2`, without a row filter. `pgoutbox` comes first.
 const PUBLICATION: &str = "\
 SELECT pubname::text
 FROM pg_publication_tables
@@ -48,12 +52,12 @@ ORDER BY pubname <> 'pgoutbox', pubname";
 
 const SLOTS: &str = "SELECT slot_name::text FROM pg_replication_slots";
 
-/// The server behind a URL.
+/// Describes the connected server.
 #[derive(Debug)]
 pub struct FoundServer {
     pub version: String,
     pub wal_level: String,
-    /// `TLSv1.3`; `None` if the connection is not encrypted.
+    /// The TLS version, such as `TLSv1.3`, or `None` if the connection is not encrypted.
     pub tls: Option<String>,
 }
 
@@ -63,7 +67,7 @@ pub struct FoundOutbox {
     #[serde(flatten)]
     pub name: TableName,
     pub columns: Vec<String>,
-    /// Those of type `oid`.
+    /// The columns of type `oid`, which may refer to large objects.
     pub oid_columns: Vec<String>,
 }
 
@@ -79,7 +83,7 @@ pub async fn server(session: &SqlSession) -> Result<FoundServer, Failure> {
     Ok(FoundServer { version: row.get(0), wal_level: row.get(1), tls: row.get(2) })
 }
 
-/// The tables that are named like an outbox, or have one of `columns`.
+/// Returns the tables that are named like an outbox, or have one of `columns` (in lowercase, without underscores).
 pub async fn candidates(
     session: &SqlSession,
     columns: &[&str],
@@ -88,14 +92,14 @@ pub async fn candidates(
     session.read("looking for an outbox table", &sql, &[&columns]).await
 }
 
-/// The tables with exactly this `schema.table`, whether or not it is quoted.
+/// Returns the tables whose `schema.table` is `name`, whether or not it is quoted.
 pub async fn named(session: &SqlSession, name: &str) -> Result<Vec<FoundOutbox>, Failure> {
     session
         .read("reading the table's columns", &TABLES.replace("$condition", NAMED), &[&name])
         .await
 }
 
-/// A publication that can be read as it is.
+/// Returns a publication that the relay can use unchanged, because it has all rows of `table` and no other table.
 pub async fn publication(
     session: &SqlSession,
     table: &TableName,
@@ -105,22 +109,26 @@ pub async fn publication(
     Ok(found.first().map(|row| row.get(0)))
 }
 
-/// `pgoutbox`, or a longer name if a slot of the server has that one: their names are not a database's own.
+/// Returns the first default name that no slot has. Slot names are shared by all databases of a server.
 pub async fn free_slot(session: &SqlSession, dbname: &str) -> Result<String, Failure> {
     let found = session.query("listing replication slots", SLOTS, &[]).await?;
     let taken: Vec<String> = found.iter().map(|row| row.get(0)).collect();
     Ok(free_name(&taken, dbname))
 }
 
-/// The name of a polling relay that was not given one. That is `free_slot`, unless an earlier start
-/// chose another default: slots of other databases come and go, and a new name would lose the position.
+/// Chooses the name under which an unnamed polling relay stores its state.
+///
+/// That is [`free_slot_name`], unless an earlier start chose another default name. The free name changes as other
+/// databases create and drop slots, and a relay with a new name would lose its position.
 pub async fn polling_name(session: &SqlSession, dbname: &str) -> Result<String, Failure> {
     let free = free_slot(session, dbname).await?;
-    // A role that cannot read the relays could not continue one either.
+    // An error is ignored, because a role that cannot read the stored relays could not resume one either.
     let relays = Stored::all(session).await.unwrap_or_default();
     if relays.iter().any(|relay| relay.row.slot == free) {
         return Ok(free);
     }
+    // Look for a polling relay without a configuration file. The default names are endless, so the search covers the two
+    // unnumbered ones, and one more for each stored relay.
     for name in default_names(dbname).take(relays.len() + 2) {
         if let Some(relay) = relays.iter().find(|relay| relay.row.slot == name)
             && !relay.may_own_slot()
@@ -136,12 +144,13 @@ fn free_name(taken: &[String], dbname: &str) -> String {
     default_names(dbname).find(|name| !taken.contains(name)).unwrap_or_default()
 }
 
-/// `pgoutbox`, `pgoutbox_DB`, `pgoutbox_DB_2` and so on, without end.
+/// Returns the endless sequence `pgoutbox`, `pgoutbox_DB`, `pgoutbox_DB_2` and so on.
 fn default_names(dbname: &str) -> impl Iterator<Item = String> + use<> {
-    let fits = |c: char| if c.is_ascii_lowercase() || c.is_ascii_digit() { c } else { '_' };
-    let own: String = dbname.to_lowercase().chars().map(fits).take(40).collect();
-    let unnumbered = ["pgoutbox".to_owned(), format!("pgoutbox_{own}")];
-    unnumbered.into_iter().chain((2..).map(move |n| format!("pgoutbox_{own}_{n}")))
+    let sanitize = |c: char| if c.is_ascii_lowercase() || c.is_ascii_digit() { c } else { '_' };
+    // 40 characters leave room for the prefix and a number within the 63 bytes of a slot name.
+    let database: String = dbname.to_lowercase().chars().map(sanitize).take(40).collect();
+    let unnumbered = ["pgoutbox".to_owned(), format!("pgoutbox_{database}")];
+    unnumbered.into_iter().chain((2..).map(move |n| format!("pgoutbox_{database}_{n}")))
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! The inbox in a consumer's database.
+//! Creates the *inbox* for `pgoutbox init`: a table in a consumer's database that records the IDs of handled events, so
+//! that the consumer can detect duplicates. `role` is always the consumer's database role.
 
 use postgres_protocol::escape::escape_identifier;
 
@@ -9,27 +10,28 @@ use crate::primitives::failure::Failure;
 
 const INBOX: &str = include_str!("../../../migrations/0008_inbox.sql");
 
-/// What is created last.
+/// Tests for the object that [`CREATE_INBOX_SQL`] creates last, so that a partial inbox counts as missing.
 const IS_THERE: &str = "SELECT to_regprocedure('pgoutbox.clean_inbox(interval)') IS NOT NULL";
 
-/// The inbox as a migration of the service's own, which may run it twice.
+/// Returns an idempotent script for the consumer's migration tool. It creates the inbox, and grants `role` access.
 pub fn script(role: Option<&str>) -> String {
-    let grants = role
-        .map(|role| format!("\n{}{}", comment(&format!("Privileges for `{role}`.")), grants(role)));
+    let grants = role.map(|role| {
+        let heading = comment(&format!("Privileges for `{role}`."));
+        format!("\n{heading}{}", grants(role))
+    });
     format!("{INBOX}{}", grants.unwrap_or_default())
 }
 
 /// Creates the inbox unless it exists, and grants `role` access. Returns whether it was created.
 pub async fn create(session: &SqlSession, role: Option<&str>) -> Result<bool, Failure> {
-    let is_there =
-        session.query_one("looking for an inbox", IS_THERE, &[]).await?.get::<_, bool>(0);
-    // Services start in several places at once, and IF NOT EXISTS does not keep them from each other.
-    let mut steps = if is_there { Vec::new() } else { vec![alone(INBOX)] };
+    let exists = session.query_one("looking for an inbox", IS_THERE, &[]).await?.get::<_, bool>(0);
+    // Several consumers may start at once, and concurrent `CREATE … IF NOT EXISTS` statements can conflict without a lock.
+    let mut steps = if exists { Vec::new() } else { vec![alone(INBOX)] };
     steps.extend(role.map(grants));
     if !steps.is_empty() {
         session.batch("creating the inbox", &steps.concat()).await?;
     }
-    Ok(!is_there)
+    Ok(!exists)
 }
 
 fn grants(role: &str) -> String {

@@ -1,4 +1,4 @@
-//! Builds an index without blocking writers.
+//! Builds an index on an outbox table for `init`, without blocking writers.
 //!
 //! PostgreSQL cannot index a partitioned table concurrently. So the table gets an empty index, and each partition's index is
 //! built concurrently and attached to it. An interrupted build resumes.
@@ -19,21 +19,24 @@ use crate::primitives::failure::Failure;
 const DOING: &str = "creating an index";
 const DROP_INVALID: &str = "drop the index that this attempt left: `SELECT indexrelid::regclass FROM pg_index WHERE NOT indisvalid` lists it";
 
-/// The table's newest index that starts with a column, or has it in its predicate.
+/// Returns the name of the newest non-unique index of the table `$1` for the column `$2`. A partial index must have the
+/// column in its predicate, where it appears as `:varattno N`. Any other index must start with the column.
 const NEWEST: &str = "\
 SELECT indexrelid::regclass::text FROM pg_index JOIN pg_attribute ON attrelid = indrelid AND attname = $2
 WHERE indrelid = $1 AND NOT indisunique
   AND coalesce(strpos(indpred::text, ':varattno ' || attnum || ' ') > 0, attnum = indkey[0])
 ORDER BY indexrelid DESC LIMIT 1";
 
-/// The table's indexes that lack a partition's index.
+/// Returns the OID of the newest invalid index of the table `$1` for the column `$2`, matched as in [`NEWEST_INDEX_SQL`].
+/// A partitioned index is invalid until every partition's index is attached.
 const INCOMPLETE: &str = "\
 SELECT indexrelid::bigint FROM pg_index JOIN pg_attribute ON attrelid = indrelid AND attname = $2
 WHERE indrelid = $1 AND NOT indisvalid AND NOT indisunique
   AND coalesce(strpos(indpred::text, ':varattno ' || attnum || ' ') > 0, attnum = indkey[0])
 ORDER BY indexrelid DESC LIMIT 1";
 
-// A partition, at any depth, whose parent's index has no index of it. Definitions are compared from `USING` on.
+/// Returns the next [`UnindexedPartition`], at any depth below the partitioned index `$1`. To find an existing index that
+/// can be attached, it compares definitions from `USING` on, which the regular expression `$2` extracts.
 const NEXT_PARTITION: &str = "\
 WITH RECURSIVE tree (index) AS (
     SELECT $1::oid UNION ALL SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = index
@@ -57,7 +60,7 @@ FROM next, substring(pg_get_indexdef(next.index) FROM $2) AS method";
 const METHOD: &str =
     r#"^CREATE INDEX (?:"[^"]*"|[^" ])+ ON (?:ONLY )?(?:"[^"]*"|[^" ])+ (USING .*)$"#;
 
-/// All texts are SQL.
+/// A partition that has no index attached to its parent's index. All names are quoted for SQL.
 #[derive(Deserialize)]
 struct Partition {
     /// The index of its parent.
@@ -71,13 +74,15 @@ struct Partition {
 #[derive(Debug)]
 pub struct IndexBuilder {
     session: SqlSession,
+    /// Whether the SQL session goes through a connection pooler, where the role's timeouts remain in effect.
     is_pooled: bool,
     /// How long a statement that needs a lock is retried.
     timeout: Duration,
 }
 
 impl IndexBuilder {
-    /// A concurrent build cannot override timeouts per transaction, so it uses a direct session if there is one.
+    /// Connects, and disables the timeouts unless the connection goes through a pooler. They must be disabled for the
+    /// whole SQL session, because a concurrent build cannot run inside a transaction.
     pub async fn connect(
         settings: &Settings,
         application_name: &str,
@@ -96,25 +101,29 @@ impl IndexBuilder {
         Ok(Self { session, is_pooled, timeout })
     }
 
+    /// Builds `index` on `table` and all its partitions.
     pub async fn build(&self, table: &Table, index: &Index) -> Result<(), Failure> {
         if !table.is_partitioned {
-            return self.create(&table.name.sql(), index, false).await;
+            return self.create(&table.name.sql(), index, table.is_partitioned).await;
         }
         if self.incomplete(table, index).await?.is_none() {
-            self.create(&table.name.sql(), index, true).await?;
+            self.create(&table.name.sql(), index, table.is_partitioned).await?;
         }
-        // Without partitions, it is complete.
+        // The index of a table without partitions is valid immediately.
         let Some(root) = self.incomplete(table, index).await? else { return Ok(()) };
-        let mut indexed = None;
+        // A partition takes two iterations: one creates its index, and the next finds and attaches it.
+        let mut last_indexed: Option<String> = None;
         while let Some(Partition { parent, table, is_partitioned, unattached }) =
             self.session.read(DOING, NEXT_PARTITION, &[&root, &METHOD]).await?.pop()
         {
-            if let Some(own) = unattached {
-                let attach = format!("ALTER INDEX {parent} ATTACH PARTITION {own}");
+            if let Some(partition_index) = unattached {
+                let attach = format!("ALTER INDEX {parent} ATTACH PARTITION {partition_index}");
                 self.session.ddl(DOING, &attach, self.timeout).await?;
-            } else if indexed.replace(table.clone()).as_ref() != Some(&table) {
+            } else if last_indexed.as_ref() != Some(&table) {
                 self.create(&table, index, is_partitioned).await?;
+                last_indexed = Some(table);
             } else {
+                // The index that was just created does not match the parent's index.
                 let message = format!("{DOING}: the incomplete index {parent} has other columns");
                 let fix = format!("complete it, or `DROP INDEX {parent}`; then `{INIT}`");
                 return Err(Failure::fixable(message).fix(fix));
@@ -123,7 +132,7 @@ impl IndexBuilder {
         Ok(())
     }
 
-    /// Labels the index that [`Self::build`] has just built with [`TRIAL_COMMENT`].
+    /// Sets [`TRIAL_COMMENT`] on the index that [`Self::build`] has just built, so that `drop` removes it with the trial.
     pub async fn label_as_trial(&self, table: &Table, index: &Index) -> Result<(), Failure> {
         let row = self.session.query_one(DOING, NEWEST, &[&table.oid, &index.column]).await?;
         let name: &str = row.get(0);
@@ -136,6 +145,7 @@ impl IndexBuilder {
         Ok(row.map(|row| row.get(0)))
     }
 
+    /// Creates the index on the one relation with the quoted name `table`: empty if it is partitioned, or else concurrently.
     async fn create(
         &self,
         table: &str,

@@ -1,4 +1,4 @@
-//! The queries and changes of `init` on a live server.
+//! Runs the queries and changes of `pgoutbox init` on a connected server. `admin::init` decides which of them are needed.
 
 use tokio_postgres::types::ToSql;
 
@@ -12,12 +12,14 @@ use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 use crate::report::finding::Finding;
 
+/// Returns the current user, and whether the role `$1` may replicate, which is NULL if that role does not exist.
 const ROLE: &str = "\
 SELECT current_user::text, role.rolreplication OR role.rolsuper
 FROM (SELECT) AS one
 LEFT JOIN pg_roles AS role ON role.rolname = $1::text::name";
 
-// `pgoutbox drop` leaves the partitions and takes the functions: their names tell that a table had them.
+/// Returns the three fields of [`Partitioning`] for the table `$1`.`$2`. Daily partitioning is recognized by the names
+/// `TABLE_default` and `TABLE_YYYYMMDD`, because `pgoutbox drop` removes the maintenance functions but keeps the partitions.
 const PARTITIONED: &str = "\
 SELECT root.relkind = 'p',
        coalesce(bool_or(leaf.relname::text = root.relname || '_default')
@@ -35,6 +37,7 @@ const MAY_MARK: &str =
 
 const HAS_FUNCTION: &str = "SELECT to_regprocedure('pgoutbox.notify()') IS NOT NULL";
 
+/// Describes the database role that the relay connects as.
 pub struct RelayRole {
     /// The session is connected as this role.
     pub is_current: bool,
@@ -46,12 +49,13 @@ pub struct Partitioning {
     pub is_partitioned: bool,
     /// The partitions are named like those that the relay creates.
     pub is_daily: bool,
-    /// It is as `--migration` creates it. Another tool may be meant to add the partitions.
+    /// The table is partitioned by `created_at` and has only its default partition, as `init --print --migration` creates
+    /// it. Another tool may be meant to add the other partitions.
     has_only_default: bool,
 }
 
 impl Partitioning {
-    /// For a table whose partitions the relay does not maintain.
+    /// Warns if the table has only its default partition. Call this only if the relay does not maintain its partitions.
     pub fn warning(&self, table: &TableName) -> Option<Finding> {
         let message =
             "has only its default partition, and the relay creates no daily partitions for it";
@@ -61,7 +65,7 @@ impl Partitioning {
     }
 }
 
-/// `None` if the role does not exist.
+/// Looks up the role `user`. Returns `None` if it does not exist.
 pub async fn role(session: &SqlSession, user: &str) -> Result<Option<RelayRole>, Failure> {
     let row = session.query_one("reading the role", ROLE, &[&user]).await?;
     let is_current = row.get::<_, &str>(0) == user;
@@ -77,65 +81,74 @@ pub async fn create_table(
     session.batch(&format!("creating table `{name}`"), &table_sql(table, is_partitioned)).await
 }
 
-/// Runs a migration of the state tables under the advisory lock.
+/// Runs a migration of the state tables, under the advisory lock that serializes concurrent runs of `init`.
 pub async fn migrate(session: &SqlSession, sql: &str) -> Result<(), Failure> {
     session.batch("creating tables in `pgoutbox`", &alone(sql)).await
 }
 
-/// Runs `sql`, unless from then on updates or deletes would fail for the application. For the `known` tables they
-/// fail already.
+/// Runs `sql`, which creates or alters the publication. It fails without committing if the application's updates or
+/// deletes would then fail on a table without a replica identity.
+///
+/// `already_affected` lists the tables where they fail already, each with its relations that lack an identity.
 pub async fn publish(
     session: &SqlSession,
     config: &Config<PostgresConfig>,
-    doing: &str,
+    error_context: &str,
     sql: &str,
-    known: &[(TableName, Vec<TableName>)],
+    already_affected: &[(TableName, Vec<TableName>)],
 ) -> Result<(), Failure> {
-    session.begin(doing, Limits::INHERITED, sql).await?;
-    let endangered = preflight::coverage(session, config).await?.endangered;
-    // Without a COMMIT it is as if nothing had happened.
-    if let Some(table) = endangered.iter().find(|it| !known.contains(it)) {
+    session.begin(error_context, Limits::INHERITED, sql).await?;
+    let affected = preflight::coverage(session, config).await?.endangered;
+    // Returning early leaves the transaction uncommitted, so the change never takes effect.
+    if let Some(table) = affected.iter().find(|it| !already_affected.contains(it)) {
         return Err(preflight::endangered(&config.source, table).failure());
     }
-    session.commit(doing).await
+    session.commit(error_context).await
 }
 
-/// Runs `grant` unless the query `test` finds the privileges. Returns whether it ran.
+/// Runs `grant` unless the query `is_granted_sql` returns true. Returns whether it ran.
 pub async fn grant_if_missing(
     session: &SqlSession,
     grant: &str,
-    test: &str,
+    is_granted_sql: &str,
 ) -> Result<bool, Failure> {
-    let is_missing = !session.query_one("checking privileges", test, &[]).await?.get::<_, bool>(0);
+    let is_missing =
+        !session.query_one("checking privileges", is_granted_sql, &[]).await?.get::<_, bool>(0);
     if is_missing {
         session.batch("granting privileges", grant).await?;
     }
     Ok(is_missing)
 }
 
-/// Counts the rows to backfill; `None` if that takes more than 5 seconds.
+/// Counts the rows to backfill, which match the SQL `condition` and the table's row filter. Returns `None` if that takes
+/// more than 5 seconds.
 pub async fn count_rows(
     session: &SqlSession,
     table: &Table,
     condition: &str,
 ) -> Result<Option<u64>, Failure> {
+    // The newline ends any `--` comment in the condition.
     let condition = format!("({condition}\n) AND {}", table.filter.as_deref().unwrap_or("true"));
-    let counted = store::count_rows(session, table, &condition, None).await;
-    match counted.map_err(|failure| {
-        failure.while_doing(&format!("finding the rows to backfill in `{}`", table.name))
-    }) {
+    let max_rows = None;
+    let counted =
+        store::count_rows(session, table, &condition, max_rows).await.map_err(|failure| {
+            failure.while_doing(&format!("finding the rows to backfill in `{}`", table.name))
+        });
+    match counted {
         Ok(rows) => Ok(Some(rows)),
         Err(failure) if failure.peer_code() == Some(CANCELED) => Ok(None),
         Err(failure) => Err(failure),
     }
 }
 
+/// Reads how `table` is partitioned. A missing table counts as unpartitioned.
 pub async fn partitioning(
     session: &SqlSession,
     table: &TableName,
 ) -> Result<Partitioning, Failure> {
-    let doing = format!("inspecting table `{table}`");
-    let Some(row) = session.query_opt(&doing, PARTITIONED, &[&table.schema, &table.table]).await?
+    let error_context = format!("inspecting table `{table}`");
+    let Some(row) =
+        session.query_opt(&error_context, PARTITIONED, &[&table.schema, &table.table]).await?
     else {
         return Ok(Partitioning::default());
     };
@@ -146,6 +159,7 @@ pub async fn partitioning(
     })
 }
 
+/// Creates the functions with which the relay creates and drops the table's daily partitions.
 pub async fn create_partition_functions(
     session: &SqlSession,
     table: &TableConfig,
@@ -163,10 +177,10 @@ pub async fn may_update(
     Ok(session.query_one("checking privileges", MAY_MARK, &parameters).await?.get(0))
 }
 
-/// Creates the trigger function unless it exists.
+/// Creates the trigger function that notifies a polling relay of new rows, unless it exists.
 pub async fn create_notify_function(session: &SqlSession) -> Result<(), Failure> {
-    let doing = "creating a trigger";
-    if !session.query_one(doing, HAS_FUNCTION, &[]).await?.get::<_, bool>(0) {
+    let error_context = "creating a trigger";
+    if !session.query_one(error_context, HAS_FUNCTION, &[]).await?.get::<_, bool>(0) {
         session.batch("creating the trigger function", NOTIFY).await?;
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! The outbox tables as plain SQL for a migration tool (`init --print --migration`).
+//! Renders the outbox tables as plain SQL for a migration tool (`init --print --migration`).
 //!
 //! A migration runs in one transaction, as the application's role, in every environment. It therefore names no role,
 //! database, publication or slot, and changes no setting.
@@ -12,6 +12,8 @@ use crate::postgres::jobs::schedule::ScheduleTable;
 use crate::postgres::replication::quote::qualified;
 use crate::primitives::failure::Failure;
 
+/// Returns the SQL that creates the outbox tables, their polling indexes, and the *schedule tables*, in which events
+/// wait until they are due. It ends with a comment that gives the `init` command for the rest of the setup.
 pub fn migration(source: &PostgresConfig, options: &ScriptOptions) -> Result<String, Failure> {
     if source.tables.is_empty() {
         let failure = Failure::configuration("`--migration` has no table to create");
@@ -19,6 +21,7 @@ pub fn migration(source: &PostgresConfig, options: &ScriptOptions) -> Result<Str
             failure.fix("list a table by its name, without `*`, in `source.postgres.tables`")
         );
     }
+
     let mut sql = String::new();
     for table in &source.tables {
         // An existing table must fail the migration, because building its index would block writers.
@@ -33,6 +36,7 @@ pub fn migration(source: &PostgresConfig, options: &ScriptOptions) -> Result<Str
         sql.push('\n');
     }
     sql.extend(ScheduleTable::all(source).iter().map(|it| it.create_sql() + "\n"));
+
     let objects = if source.mode == SourceMode::Wal {
         "publication, slot, state tables"
     } else {
@@ -47,7 +51,7 @@ pub fn migration(source: &PostgresConfig, options: &ScriptOptions) -> Result<Str
     ))
 }
 
-/// Only the schedule tables, for outbox tables that exist.
+/// Returns the SQL that creates only the schedule tables, for a database that already has its outbox tables.
 pub fn schedule_migration(source: &PostgresConfig) -> Result<String, Failure> {
     let sql: String = ScheduleTable::all(source).iter().map(|it| it.create_sql() + "\n").collect();
     if sql.is_empty() {

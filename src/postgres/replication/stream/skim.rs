@@ -1,9 +1,10 @@
-//! Reading a message that is too large to be kept, in pieces.
+//! Reads an oversized XLogData message in pieces, and shortens it, so that the replication stream never buffers it whole.
 //!
-//! An Insert becomes a short one: its small columns are kept, so that the event can be named and its
-//! place in the order is known, and a large value leaves only its length. Of a logical message, prefix and length
-//! are kept. Any other message is dropped.
-//! Forms: PostgreSQL manual, "Logical Replication Message Formats".
+//! - An Insert keeps its small values, so that the event can be identified and ordered. A large value leaves only its length.
+//! - A logical message keeps its prefix and the length of its content.
+//! - Any other message is discarded.
+//!
+//! The formats are in the PostgreSQL manual, "Logical Replication Message Formats".
 
 use bytes::{BufMut, BytesMut};
 
@@ -12,61 +13,76 @@ use crate::config::MAX_PREFIX;
 use crate::outbox::Value;
 use crate::postgres::replication::pgoutput::OMITTED_MESSAGE;
 
-/// A value up to this long is kept.
 const KEPT_VALUE: usize = 8 * 1024;
-/// And all kept values together; a row of thousands of columns must not become large again.
+/// Limits the total of the kept values, because a row can have thousands of small columns.
 const KEPT_ROW: usize = 256 * 1024;
-/// Kind `I`, relation id, `N`, number of columns.
+/// The size of the length field that precedes a value or a logical message's content.
+const LENGTH_BYTES: usize = 4;
+/// The size of a text value's kind byte and length field.
+const VALUE_HEADER_BYTES: usize = 1 + LENGTH_BYTES;
+/// The size of an Insert before its values: `I`, the relation ID, `N` and the number of columns.
 const INSERT_HEADER: usize = 8;
-/// Kind `M`, flags, LSN.
+/// The size of a logical message before its prefix: `M`, the flags and the LSN.
 const LOGICAL_HEADER: usize = 10;
-/// The same with the longest prefix that an event can have, its NUL and the content's length.
-const WHOLE_LOGICAL_HEADER: usize = LOGICAL_HEADER + MAX_PREFIX + 1 + 4;
+/// The size of a logical message before its content, with the longest prefix that can be configured and its NUL.
+const WHOLE_LOGICAL_HEADER: usize = LOGICAL_HEADER + MAX_PREFIX + 1 + LENGTH_BYTES;
 
-/// A message that is not an XLogData message with a well-formed row.
+/// The error for a message that is not XLogData, or whose row is malformed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("malformed oversized message")]
 pub(super) struct Malformed;
 
-/// Reads one such message, fed with whatever has arrived.
+/// An incremental parser for one oversized message.
+///
+/// | `remaining_columns` | State |
+/// |---|---|
+/// | `None` | It waits for the headers. |
+/// | `Some(1..)` | It reads the values of an Insert. |
+/// | `Some(0)` | It discards the rest of the message. |
 #[derive(Debug)]
 pub(super) struct Skim {
-    /// Bytes of the message still to come.
+    /// The bytes of the message that have not been consumed yet.
     left: usize,
-    /// The first of them, which belong to a large value.
+    /// How many of the next bytes belong to a large value that is being discarded.
     dropped: usize,
-    /// Columns still to come; `None` before the header.
     columns: Option<u16>,
-    /// The short message; empty for one that is dropped.
+    /// The shortened message so far. It stays empty if the whole message is discarded.
     short: BytesMut,
 }
 
 impl Skim {
-    /// The message's content has `length` bytes, none of which has been fed yet.
+    /// Starts reading a message whose CopyData body has `length` bytes.
     pub(super) fn new(length: usize) -> Self {
         Self { left: length, dropped: 0, columns: None, short: BytesMut::new() }
     }
 
-    /// Bytes that must be there together before [`Skim::feed`] gets any further.
+    /// Returns how many contiguous bytes [`Self::feed`] may need in order to make progress.
     pub(super) fn wanted(&self) -> usize {
         let wanted = match self.columns {
             None => XLOG_DATA_HEADER + WHOLE_LOGICAL_HEADER,
-            Some(left) if left > 0 && self.dropped == 0 => 5 + KEPT_VALUE,
+            Some(columns) if columns > 0 && self.dropped == 0 => VALUE_HEADER_BYTES + KEPT_VALUE,
             Some(_) => 1,
         };
         wanted.min(self.left).max(1)
     }
 
-    /// Takes what it can of `bytes`: gives how much, and at the message's end what is left of it.
+    /// Consumes as much of `bytes` as possible. Returns the number of bytes consumed and, once the message has ended, its
+    /// shortened form. The caller must pass the unconsumed bytes again.
     pub(super) fn feed(&mut self, bytes: &[u8]) -> Result<(usize, Option<Frame>), Malformed> {
-        let whole = bytes.get(..self.left).unwrap_or(bytes);
-        let mut rest = whole;
-        while !rest.is_empty() && self.step(&mut rest)? {}
-        let used = whole.len() - rest.len();
+        let available = bytes.get(..self.left).unwrap_or(bytes);
+        let mut rest = available;
+        while !rest.is_empty() {
+            let has_advanced = self.step(&mut rest)?;
+            if !has_advanced {
+                break;
+            }
+        }
+        let used = available.len() - rest.len();
         self.left -= used;
         if self.left > 0 {
             return Ok((used, None));
         }
+
         let frame = match (self.columns, self.dropped) {
             (Some(0), 0) if self.short.is_empty() => Frame::Other,
             (Some(0), 0) => Frame::Data(self.short.split().freeze()),
@@ -75,12 +91,12 @@ impl Skim {
         Ok((used, Some(frame)))
     }
 
-    /// One step; `false` if more must arrive first.
+    /// Consumes the next part of the message from `rest`. Returns `false` if more bytes must arrive first.
     fn step(&mut self, rest: &mut &[u8]) -> Result<bool, Malformed> {
         if self.dropped > 0 {
-            let dropped = self.dropped.min(rest.len());
-            self.dropped -= dropped;
-            *rest = rest.get(dropped..).unwrap_or_default();
+            let skipped = self.dropped.min(rest.len());
+            self.dropped -= skipped;
+            *rest = rest.get(skipped..).unwrap_or_default();
             return Ok(true);
         }
         match self.columns {
@@ -89,10 +105,11 @@ impl Skim {
                 *rest = &[];
                 Ok(true)
             }
-            Some(left) => self.column(rest, left),
+            Some(remaining_columns) => self.column(rest, remaining_columns),
         }
     }
 
+    /// Consumes the headers of the XLogData (`w`) and of its pgoutput message. Returns `false` if they are incomplete.
     fn header(&mut self, rest: &mut &[u8]) -> Result<bool, Malformed> {
         let Some((header, message)) = rest.split_at_checked(XLOG_DATA_HEADER) else {
             return Ok(false);
@@ -104,14 +121,18 @@ impl Skim {
                 let Some((header, values)) = message.split_first_chunk::<INSERT_HEADER>() else {
                     return Ok(false);
                 };
-                let [_, _, _, _, _, b'N', high, low] = *header else { return Err(Malformed) };
+                let [_, _, _, _, _, b'N', count_high, count_low] = *header else {
+                    return Err(Malformed);
+                };
                 self.short.put_slice(header);
-                self.columns = Some(u16::from_be_bytes([high, low]));
+                self.columns = Some(u16::from_be_bytes([count_high, count_low]));
                 *rest = values;
             }
             [b'M', ..] if message.len() < WHOLE_LOGICAL_HEADER => return Ok(false),
             [b'M', ..] => {
-                self.short.extend(logical_header(message).into_iter().flatten());
+                if let Some(shortened) = logical_header(message) {
+                    self.short.extend(shortened);
+                }
                 self.columns = Some(0);
                 *rest = &[];
             }
@@ -123,15 +144,19 @@ impl Skim {
         Ok(true)
     }
 
-    fn column(&mut self, rest: &mut &[u8], left: u16) -> Result<bool, Malformed> {
+    /// Consumes one value, or starts to skip it if it is too large. Returns `false` if more bytes must arrive first.
+    fn column(&mut self, rest: &mut &[u8], remaining_columns: u16) -> Result<bool, Malformed> {
         let Some((&kind, tail)) = rest.split_first() else { return Ok(false) };
         *rest = match kind {
+            // A NULL or an unchanged TOAST value has no data.
             b'n' | b'u' => {
                 self.short.put_u8(kind);
                 tail
             }
             b't' => {
-                let Some((length, tail)) = tail.split_first_chunk::<4>() else { return Ok(false) };
+                let Some((length, tail)) = tail.split_first_chunk::<LENGTH_BYTES>() else {
+                    return Ok(false);
+                };
                 let length = i32::from_be_bytes(*length);
                 let length = usize::try_from(length).map_err(|_| Malformed)?;
                 if length > KEPT_VALUE || self.short.len() + length > KEPT_ROW {
@@ -149,15 +174,17 @@ impl Skim {
             }
             _ => return Err(Malformed),
         };
-        self.columns = Some(left - 1);
+        self.columns = Some(remaining_columns - 1);
         Ok(true)
     }
 }
 
-/// What is kept of a logical message; `None` if no event has so long a prefix.
+/// Returns a logical message without its content, and with a private type byte in place of `M` to signal that. Returns
+/// `None` if the prefix is longer than any that can be configured, so that the message cannot be an event.
 fn logical_header(message: &[u8]) -> Option<impl Iterator<Item = u8>> {
-    let prefix = message.get(LOGICAL_HEADER..WHOLE_LOGICAL_HEADER - 4)?;
-    let end = LOGICAL_HEADER + prefix.iter().position(|byte| *byte == 0)? + 1 + 4;
+    let prefix_area = message.get(LOGICAL_HEADER..WHOLE_LOGICAL_HEADER - LENGTH_BYTES)?;
+    let prefix_bytes_with_nul = prefix_area.iter().position(|byte| *byte == 0)? + 1;
+    let end = LOGICAL_HEADER + prefix_bytes_with_nul + LENGTH_BYTES;
     let header = message.get(1..end)?;
     Some(std::iter::once(OMITTED_MESSAGE).chain(header.iter().copied()))
 }
@@ -168,6 +195,7 @@ mod tests {
     use crate::outbox::Tuple;
     use crate::postgres::replication::pgoutput::Message;
 
+    /// Builds the XLogData of an Insert into relation 77. `None` is a NULL value.
     fn message(values: &[Option<&[u8]>]) -> Vec<u8> {
         let mut bytes = vec![0; XLOG_DATA_HEADER];
         bytes[0] = b'w';
@@ -189,17 +217,18 @@ mod tests {
 
     /// Feeds `message` in pieces of `size` bytes, as a socket would.
     fn skim(message: &[u8], size: usize) -> Result<Frame, Malformed> {
-        let mut skim = Skim::new(message.len());
+        let mut reader = Skim::new(message.len());
         let mut arrived = Vec::new();
         for piece in message.chunks(size) {
             arrived.extend_from_slice(piece);
-            let (used, done) = skim.feed(&arrived)?;
+            let (used, done) = reader.feed(&arrived)?;
             arrived.drain(..used);
             if let Some(done) = done {
                 assert!(arrived.is_empty());
                 return Ok(done);
             }
-            assert!(arrived.len() < skim.wanted(), "stands still with what it wanted");
+            // The reader must make progress whenever it has the bytes that it asked for.
+            assert!(arrived.len() < reader.wanted(), "stands still with what it wanted");
         }
         panic!("the message ended without an outcome");
     }
@@ -226,6 +255,7 @@ mod tests {
     fn a_logical_message_leaves_its_prefix_and_length() {
         let mut message = vec![0; XLOG_DATA_HEADER];
         message[0] = b'w';
+        // The message is transactional, at LSN 9, and has the prefix `outbox`.
         message.extend(b"M\x01\0\0\0\0\0\0\0\x09outbox\0");
         message.put_u32(50_000);
         message.extend(vec![b'x'; 50_000]);
@@ -247,6 +277,7 @@ mod tests {
     #[test]
     fn a_row_that_ends_early_is_an_error() {
         let mut message = message(&[Some(b"a"), Some(b"b")]);
+        // This removes the second value: its kind, its length and one byte of data.
         message.truncate(message.len() - 6);
         assert!(skim(&message, message.len()).is_err());
     }
