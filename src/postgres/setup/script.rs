@@ -1,4 +1,4 @@
-//! The whole setup as a script for a DBA to review and run (`init --print`).
+//! Renders a relay's whole setup as a psql script that a DBA can review and run (`init --print`). It needs no connection.
 
 use std::time::Duration;
 
@@ -18,26 +18,34 @@ use crate::postgres::store::format;
 use crate::postgres::store::receipts::schema;
 use crate::postgres::table::mark_grant_sql;
 
-/// Makes the slot and its marker; not before the publication, and not in place of a slot that was
-/// lost. What may fail comes first: the slot stays, whatever becomes of its transaction.
+/// Creates the slot and the relay's state row. It refuses to do so before the publication exists, or to replace a lost
+/// slot. The steps that can fail come first, because a rollback does not remove a slot.
 ///
-/// The slot is made by a statement of its own: inside a block of PL/pgSQL the server fails where it has to wait
-/// for other transactions ("snapshot reference … is not owned by resource owner").
+/// The slot is created by a top-level statement. Inside a PL/pgSQL block, the server fails if it has to wait for other
+/// transactions ("snapshot reference … is not owned by resource owner").
 const SLOT: &str = include_str!("../../../migrations/0004_slot.sql");
 
-/// The marker of a relay that has no slot.
+/// Creates the state row of a polling relay, which has no slot.
 const POLLING: &str = include_str!("../../../migrations/0006_polling.sql");
+
+/// PostgreSQL truncates longer identifiers.
+const MAX_IDENTIFIER_BYTES: usize = 63;
+/// How much of a table's name fits into an identifier, together with a hash and the index suffix.
+const MAX_INDEX_PREFIX_BYTES: usize = 42;
 
 /// The options of `init` that affect the script.
 #[derive(Debug, Default)]
 pub struct ScriptOptions {
     pub create_table: bool,
+    /// Whether the outbox tables have daily partitions.
     pub partitioned: bool,
+    /// Whether to install the triggers that notify a polling relay of new rows.
     pub notify: bool,
+    /// How long the creation of the slot may wait for an open transaction.
     pub timeout: Duration,
 }
 
-/// Everything as one script for psql; running it twice does no harm.
+/// Returns the complete script, which is idempotent.
 pub fn script(
     config: &Config<PostgresConfig>,
     settings: &Settings,
@@ -61,6 +69,7 @@ pub fn script(
     if source.mode == SourceMode::Table {
         return script + &polling(config, settings, options);
     }
+
     script.push_str(&create_publication(source));
     for pattern in &source.patterns {
         script.push_str(&comment(&format!(
@@ -73,9 +82,11 @@ pub fn script(
         )));
     }
     if source.slot.is_some() {
+        // A relay with a persistent slot needs the state tables.
         script.push('\n');
         script.push_str(format::CREATE);
     }
+
     script.push_str(
         "\n-- Privileges for the relay's role; `pgoutbox init` skips those already granted.\n",
     );
@@ -87,14 +98,16 @@ pub fn script(
         grants(config, &source.tables, settings).into_iter().map(|(grant, _)| grant + ";\n"),
     );
     script.push_str(&mark_grants(&source.tables, settings));
-    script.push_str(&schema::script(source, &settings.user));
+    let receipt_tables = schema::script(source, &settings.user);
+    script.push_str(&receipt_tables);
     script.push_str(&schedules(source, settings));
     if options.partitioned {
         script.push_str(&partitions(&source.tables, settings));
     }
     script.push_str("\nCOMMIT;\n");
+
     if let Some(slot) = &source.slot {
-        // Zero would be no limit.
+        // A timeout that is rounded down to zero would be disabled.
         let seconds = options.timeout.as_secs().max(1);
         let publication = literal(&source.publication);
         let sql = fill(
@@ -102,6 +115,7 @@ pub fn script(
             &[
                 ("$slot$", &literal(slot)),
                 ("$publication$", &publication),
+                // The template's dollar quotes need a delimiter that does not occur in the publication's name.
                 ("$pgoutbox$", &dollar_quote(&publication)),
             ],
         );
@@ -110,7 +124,7 @@ pub fn script(
     script
 }
 
-/// Creates the publication unless it exists.
+/// Returns a block that creates the publication unless it exists.
 fn create_publication(source: &PostgresConfig) -> String {
     let body = format!(
         "BEGIN\nIF NOT EXISTS (SELECT FROM pg_publication WHERE pubname = {}) THEN\n{}END IF;\nEND",
@@ -121,7 +135,7 @@ fn create_publication(source: &PostgresConfig) -> String {
     format!("DO {quote}\n{body}\n{quote};\n")
 }
 
-/// What follows the tables for a relay that polls them.
+/// Returns the part of a polling relay's script that follows the outbox tables: state tables, grants, triggers and indexes.
 fn polling(
     config: &Config<PostgresConfig>,
     settings: &Settings,
@@ -132,11 +146,13 @@ fn polling(
     let grants = grants(config, &source.tables, settings);
     script.extend(grants.into_iter().map(|(grant, _)| grant + ";\n"));
     script.push_str(&mark_grants(&source.tables, settings));
-    script.push_str(&schema::script(source, &settings.user));
+    let receipt_tables = schema::script(source, &settings.user);
+    script.push_str(&receipt_tables);
     script.push_str(&schedules(source, settings));
     if options.partitioned {
         script.push_str(&partitions(&source.tables, settings));
     }
+
     let name = literal(source.slot.as_deref().unwrap_or_default());
     script.push_str(&POLLING.replace("$slot$", &name));
     script.push_str(
@@ -144,6 +160,7 @@ fn polling(
          -- A short lock timeout keeps writers from queueing. If it expires, run the script again.\n\
          SET lock_timeout = '500ms';\n",
 );
+
     if options.notify {
         let trigger = WakeupTrigger::of(source.slot.as_deref().unwrap_or_default());
         script.push_str(&format!(
@@ -151,68 +168,76 @@ fn polling(
         ));
         script.extend(source.tables.iter().map(|it| trigger.create_sql(&qualified(it)) + ";\n"));
     }
+
     script.push_str(
         "\n-- Without these indexes, every poll scans the whole table. A transaction ID column \
          other than `xid`,\n\
          -- or a status column, needs a different index, which `pgoutbox check` reports.\n",
     );
-    let (limit, how) = match options.partitioned {
+    // PostgreSQL cannot index a partitioned table concurrently.
+    let (set_timeout, concurrently) = match options.partitioned {
         true => (
             "-- This blocks writers. If the table has many rows, use `pgoutbox init` instead.\nSET statement_timeout = '1s';\n",
             "",
         ),
         false => ("SET lock_timeout = 0;\n", " CONCURRENTLY"),
     };
-    script.push_str(limit);
+    script.push_str(set_timeout);
     let index = |table: &TableConfig| {
         let name = escape_identifier(&index_name(&table.table));
         let table = qualified(table);
-        format!("CREATE INDEX{how} IF NOT EXISTS {name} ON {table} (xid, seq);\n")
+        format!("CREATE INDEX{concurrently} IF NOT EXISTS {name} ON {table} (xid, seq);\n")
     };
     script.extend(source.tables.iter().map(index));
     script
 }
 
-/// PostgreSQL's default name for the polling index, so that the script recognizes one that `init` created.
+/// Returns PostgreSQL's default name for the polling index, so that the script recognizes one that `init` created.
 ///
 /// A name over 63 bytes is shortened with a hash. Plain truncation could give two tables the same index name, and
 /// `IF NOT EXISTS` would then skip the second index.
 pub(super) fn index_name(table: &str) -> String {
     let name = format!("{table}_xid_seq_idx");
-    if name.len() <= 63 {
+    if name.len() <= MAX_IDENTIFIER_BYTES {
         return name;
     }
+
+    // This is the usual polynomial string hash, which gives the same name in every release.
     let hash =
         table.bytes().fold(0_u32, |hash, byte| hash.wrapping_mul(31).wrapping_add(byte.into()));
-    let prefix = (0..=42).rev().find_map(|end| table.get(..end)).unwrap_or_default();
+    // The prefix must end at a character boundary.
+    let prefix =
+        (0..=MAX_INDEX_PREFIX_BYTES).rev().find_map(|end| table.get(..end)).unwrap_or_default();
     format!("{prefix}_{hash:08x}_xid_seq_idx")
 }
 
+/// Returns the SQL that creates the schedule tables, in which events wait until they are due, and grants access to them.
 fn schedules(source: &PostgresConfig, settings: &Settings) -> String {
-    let tables = ScheduleTable::all(source).into_iter().map(|it| it.for_role(&settings.user));
-    tables.map(|it| it.guarded_create_sql(source) + &it.grant_sql()).collect()
+    let tables = ScheduleTable::all(source).into_iter().map(|table| table.for_role(&settings.user));
+    tables.map(|table| table.guarded_create_sql(source) + &table.grant_sql()).collect()
 }
 
-/// What lets the relay mark rows as sent.
+/// Returns the grants that let the relay update the status columns.
 fn mark_grants(tables: &[TableConfig], settings: &Settings) -> String {
     let grant = |table: &TableConfig| {
-        let grant =
-            mark_grant_sql(&TableName::from(table), &table.mark.as_ref()?.column, &settings.user);
+        let status_column = &table.mark.as_ref()?.column;
+        let grant = mark_grant_sql(&TableName::from(table), status_column, &settings.user);
         Some(format!("{grant}; -- `pgoutbox check` reports the required index\n"))
     };
     tables.iter().filter_map(grant).collect()
 }
 
-/// The same for a script that has just made the tables.
+/// Returns the SQL that creates each table's partition maintenance functions, lets the relay call them, and creates the
+/// partitions for the coming days.
 fn partitions(tables: &[TableConfig], settings: &Settings) -> String {
-    let of_table = |table: &TableConfig| {
+    let sql_for_table = |table: &TableConfig| {
         let grants = partition_grants(table, settings).into_iter();
         let grants: String = grants.map(|(grant, _)| grant + ";\n").collect();
         let functions = partitions_sql(table);
         let name = qualified(table);
         format!("\n{functions}{grants}SELECT pgoutbox.make_partitions(NULL::{name}, {AHEAD});\n")
     };
-    tables.iter().map(of_table).collect()
+    tables.iter().map(sql_for_table).collect()
 }
 
 #[cfg(test)]

@@ -1,4 +1,6 @@
-//! The statements that `init` and `init --print` share.
+//! Builds the statements that `init` runs and `init --print` prints: outbox tables, partition functions and grants.
+//!
+//! The templates are written for the table `public.outbox`, which is replaced with the configured name.
 
 use postgres_protocol::escape::escape_identifier;
 
@@ -7,25 +9,27 @@ use crate::postgres::client::Settings;
 use crate::postgres::jobs::retention::drop_function;
 use crate::postgres::replication::quote::{TableName, fill, literal, qualified};
 
-/// An advisory lock that nobody else is likely to take: the bytes of `pgoutbox`.
+/// The key of the advisory lock of `init`. It spells `pgoutbox`, so no other application is likely to use it.
 const INIT_LOCK: i64 = i64::from_be_bytes(*b"pgoutbox");
 
 const OUTBOX: &str = include_str!("../../../migrations/0001_outbox.sql");
 
 const PARTITIONS: &str = include_str!("../../../migrations/0009_partitions.sql");
 
-/// The function of the triggers that wake relays.
+/// Creates the trigger function that notifies polling relays of new rows.
 pub const NOTIFY: &str = include_str!("../../../migrations/0007_notify.sql");
 
-/// Creates the outbox table under the configured name.
+/// Returns the SQL that creates the outbox table, and its default partition if it is partitioned.
 pub fn table_sql(table: &TableConfig, is_partitioned: bool) -> String {
     let name = qualified(table);
     if !is_partitioned {
         return OUTBOX.replace("public.outbox", &name);
     }
-    let rest = TableName { table: format!("{}_default", table.table), ..TableName::from(table) };
-    // Each partition has its own keys, so an id is unique only together with its time.
-    let keys = fill(
+
+    let default_partition =
+        TableName { table: format!("{}_default", table.table), ..TableName::from(table) };
+    // The primary key of a partitioned table must include the partition key, so it becomes `(id, created_at)`.
+    let create_table = fill(
         OUTBOX,
         &[
             ("public.outbox", &name),
@@ -34,37 +38,41 @@ pub fn table_sql(table: &TableConfig, is_partitioned: bool) -> String {
         ],
     );
     format!(
-        "{keys}-- The default partition keeps inserts from failing when a daily partition is \
+        "{create_table}-- The default partition keeps inserts from failing when a daily partition is \
          missing.\n\
          CREATE TABLE IF NOT EXISTS {} PARTITION OF {name} DEFAULT;\n",
-        rest.sql()
+        default_partition.sql()
     )
 }
 
-/// The functions by which the relay looks after a table's daily partitions, and the first partitions.
+/// Returns the SQL that creates the functions with which the relay creates and drops the table's daily partitions.
 pub fn partitions_sql(table: &TableConfig) -> String {
     PARTITIONS.replace("public.outbox", &qualified(table))
 }
 
-/// What lets the relay call them: it drops partitions only where it may delete rows.
+/// Returns the grants that let the relay call the partition functions, as pairs like those of [`grants`]. The relay may
+/// drop partitions only if the table has retention.
 pub fn partition_grants(table: &TableConfig, settings: &Settings) -> Vec<(String, String)> {
     let name = qualified(table);
     let role = escape_identifier(&settings.user);
-    let make = format!("pgoutbox.make_partitions({name}, integer)");
-    let drop = table.retention.as_ref().map(|_| drop_function(&name));
+    let mut functions = vec![format!("pgoutbox.make_partitions({name}, integer)")];
+    if table.retention.is_some() {
+        functions.push(drop_function(&name));
+    }
+
     let grant = |function: String| {
-        let test = format!(
+        let is_granted_sql = format!(
             "SELECT has_function_privilege({}, {}, 'EXECUTE')",
             literal(&settings.user),
             literal(&function)
         );
-        (format!("GRANT EXECUTE ON FUNCTION {function} TO {role}"), test)
+        (format!("GRANT EXECUTE ON FUNCTION {function} TO {role}"), is_granted_sql)
     };
-    [make].into_iter().chain(drop).map(grant).collect()
+    functions.into_iter().map(grant).collect()
 }
 
-/// Everything that `run` needs as the configured role for these tables, apart from REPLICATION: statements, each with the query
-/// that says whether its privileges are there already.
+/// Returns the grants that the relay's role needs for `tables`, apart from REPLICATION. Each pair is a `GRANT` statement
+/// and a query that returns whether the role already has those privileges.
 pub fn grants(
     config: &Config<PostgresConfig>,
     tables: &[TableConfig],
@@ -72,14 +80,17 @@ pub fn grants(
 ) -> Vec<(String, String)> {
     let user = literal(&settings.user);
     let role = escape_identifier(&settings.user);
-    let grant = |privileges: &str, kind: &str, name: String, object: &str| {
-        let test = format!(
+    // `GRANT` takes the object's quoted name. The `has_…_privilege` functions take `lookup_name`, which is quoted only
+    // for a table.
+    let grant = |privileges: &str, kind: &str, quoted_name: String, lookup_name: &str| {
+        let is_granted_sql = format!(
             "SELECT bool_and(has_{kind}_privilege({user}, {}, privilege)) \
              FROM regexp_split_to_table('{privileges}', ', ') AS privilege",
-            literal(object)
+            literal(lookup_name)
         );
-        (format!("GRANT {privileges} ON {kind} {name} TO {role}"), test)
+        (format!("GRANT {privileges} ON {kind} {quoted_name} TO {role}"), is_granted_sql)
     };
+
     let database = &settings.dbname;
     let mut grants = vec![grant("CONNECT", "DATABASE", escape_identifier(database), database)];
     let mut schemas: Vec<&str> = Vec::new();
@@ -92,6 +103,7 @@ pub fn grants(
             grants.push(grant(privileges, "TABLE", table.to_owned(), table));
         }
     }
+
     for table in tables {
         let name = qualified(table);
         let privileges = if table.retention.is_some() { "SELECT, DELETE" } else { "SELECT" };
@@ -100,12 +112,14 @@ pub fn grants(
             schemas.push(&table.schema);
         }
     }
+
     let usage = |schema| grant("USAGE", "SCHEMA", escape_identifier(schema), schema);
     grants.extend(schemas.into_iter().map(usage));
     grants
 }
 
-/// SQL that creates what does not exist, while nobody else does, and without a word about what exists.
+/// Prefixes `sql` with an advisory lock that serializes concurrent runs of `init`, and suppresses the notices about
+/// objects that already exist.
 pub fn alone(sql: &str) -> String {
     format!(
         "SET LOCAL client_min_messages = warning; SELECT pg_advisory_xact_lock({INIT_LOCK});\n{sql}"

@@ -1,7 +1,10 @@
 //! Finds and removes a relay's database objects (`pgoutbox drop`).
 //!
-//! Triggers go first, because dropping one locks its table; a relay also works without them. Everything else goes in one
-//! transaction. A ROLLBACK does not restore a dropped slot, so the slot is last.
+//! [`DropTarget`] describes the relay, [`plan_steps`] lists what is dropped and what is kept, and [`execute`] runs that plan.
+//!
+//! Triggers are dropped first, each in its own transaction, because that locks their table. A relay still works without
+//! them if a later step fails. The other objects are dropped in one transaction, with the slot last, because a ROLLBACK
+//! does not restore a dropped slot.
 
 mod leaving;
 mod privileges;

@@ -1,13 +1,16 @@
-//! The outbox tables as a source: for polling, and for backfills in either mode.
+//! Reads events directly from the outbox tables, in polling mode and during every backfill.
+//!
+//! The backend starts a [`TableSource`], which is its handle to the *poller* task. Only the instance that holds the
+//! *lease*, a time-limited claim in the stored state, may poll.
 //!
 //! ```text
 //!  poller (task; ordinary connection, or a pooler's) ══ batches ══▶ relay
 //!     │  ▲                                                            │
 //!     │  └═════════════ watch of the confirmed position ══════════════┘
-//!     └── ledger: progress, lease and marks, written to PostgreSQL
+//!     └── ledger: writes the progress, the lease and the status columns to PostgreSQL
 //! ```
 //!
-//! Each statement stands by itself: no session holds anything, so a pooler may run each on another one.
+//! No statement depends on the state of an SQL session, so a pooler may run each one on a different connection.
 
 mod marks;
 mod ledger;
@@ -59,10 +62,10 @@ use crate::primitives::window::Window;
 use crate::relay::source::{Batch, Health};
 use crate::routing::Router;
 
-/// Batches on their way to the relay.
+/// How many batches may wait in the channel to the relay.
 const BATCHES: usize = 4;
 
-/// What is read, and where.
+/// The inputs of a session that reads the tables. A *digest* is a hash by which an event is recognized if it is read again.
 #[derive(Clone, Debug)]
 pub struct Polling {
     pub settings: Settings,
@@ -70,27 +73,30 @@ pub struct Polling {
     pub source: PostgresConfig,
     /// Receives the digests of the latest settled events, if a slot may stream them again.
     pub overlap: Option<Arc<Mutex<VecDeque<u64>>>>,
-    /// The tables that this session must not read, each with the reason.
+    /// The tables whose rows could not be compared with their parked events when the session started, each with the
+    /// failure. This session must not read them.
     pub uncompared: HashMap<TableName, Failure>,
-    /// By OID, the digests of the rows that were parked when the session started, if they were read then.
+    /// The digests of each table's parked events, by table OID, if they were read when the session started.
     pub kept_copies: HashMap<u32, Vec<u64>>,
 }
 
-/// Tables that are being read. Their changes come through a channel of their own.
+/// The handle to a running poller. The events arrive separately, on the channel that [`Self::start`] returns.
 #[derive(Debug)]
 pub struct TableSource {
     health: Arc<Mutex<Health>>,
+    /// Follows the time until which the lease allows sending. `None` if the session has no lease.
     owned_until: Option<watch::Receiver<Now>>,
-    /// Dropping it ends the poller.
+    /// Sends the confirmed position to the poller. Dropping the sender stops the poller.
     confirmed: Option<watch::Sender<Position>>,
-    /// `None` once the outcome was taken.
+    /// Receives the poller's result. `None` once that has been received.
     ended: Option<oneshot::Receiver<Result<(), Failure>>>,
-    /// It has ended at a row that the server cannot send.
+    /// Whether the poller failed at a row that the server cannot send.
     is_unsendable: bool,
 }
 
 impl TableSource {
-    /// Numbers its events from `start` on.
+    /// Spawns the poller, and returns its handle and its batches. The events get positions from `start` on. `owner` is the
+    /// session's exclusive right to write the stored state.
     pub fn start(
         polling: Polling,
         session: SqlSession,
@@ -100,47 +106,56 @@ impl TableSource {
         window: Window,
         router: Router,
     ) -> (Self, mpsc::Receiver<Batch>) {
-        let (batches_to, batches) = mpsc::channel(BATCHES);
-        let (confirmed, confirmed_seen) = watch::channel(start);
-        let (ended_to, ended) = oneshot::channel();
+        let (batch_sender, batches) = mpsc::channel(BATCHES);
+        let (confirmed, confirmed_receiver) = watch::channel(start);
+        let (result_sender, ended) = oneshot::channel();
         let health = Arc::new(Mutex::new(Health { heard: start, ..Health::default() }));
         let owned_until = owner.owned_until();
+
         let ledger = Ledger::new(owner, start, polling.overlap.clone());
         let feed = Feed {
             ledger,
             window,
             router,
-            batches: batches_to,
-            confirmed: confirmed_seen,
+            batches: batch_sender,
+            confirmed: confirmed_receiver,
             health: Arc::clone(&health),
         };
         let poller = Poller::new(polling, feed, catalog);
-        tokio::spawn(async move { drop(ended_to.send(Box::pin(poller.run(session)).await)) });
-        (
-            Self {
-                health,
-                owned_until,
-                confirmed: Some(confirmed),
-                ended: Some(ended),
-                is_unsendable: false,
-            },
-            batches,
-        )
+        tokio::spawn(async move {
+            let result = Box::pin(poller.run(session)).await;
+            drop(result_sender.send(result));
+        });
+
+        let source = Self {
+            health,
+            owned_until,
+            confirmed: Some(confirmed),
+            ended: Some(ended),
+            is_unsendable: false,
+        };
+        (source, batches)
     }
 
+    /// Tells the poller that all events up to `position` are settled. The confirmed position never moves backwards.
     pub fn confirm(&self, position: Position) {
         let Some(sender) = &self.confirmed else { return };
         sender.send_if_modified(|confirmed| {
-            let is_news = *confirmed < position;
+            let has_advanced = *confirmed < position;
             *confirmed = position.max(*confirmed);
-            is_news
+            has_advanced
         });
     }
 
+    /// Returns the poller's health, which shows a stall while the renewal of the lease is overdue.
     pub fn health(&self) -> Health {
         let mut health = self.health.lock().clone();
-        let is_open = self.owned_until.as_ref().is_some_and(|it| it.has_changed().is_ok());
-        if is_open && self.owned_until().is_some_and(|it| Now::read().has_reached(it)) {
+        // `has_changed` fails once the sender, which renews the lease, has been dropped.
+        let is_renewing =
+            self.owned_until.as_ref().is_some_and(|receiver| receiver.has_changed().is_ok());
+        if is_renewing
+            && self.owned_until().is_some_and(|deadline| Now::read().has_reached(deadline))
+        {
             health.stall.get_or_insert_with(|| {
                 Failure::transient("sending is paused until the polling lease is renewed")
             });
@@ -148,10 +163,12 @@ impl TableSource {
         health
     }
 
+    /// Returns the time from which another instance may hold the lease, so that the core must stop sending.
     pub fn owned_until(&self) -> Option<Now> {
         self.owned_until.as_ref().map(|it| *it.borrow())
     }
 
+    /// Waits until the poller exits, and returns the reason.
     pub async fn ended(&mut self) -> Failure {
         let failure =
             self.outcome().await.err().unwrap_or_else(|| Failure::transient("polling stopped"));
@@ -159,13 +176,16 @@ impl TableSource {
         failure
     }
 
+    /// Stops the poller, and waits for its result.
     pub async fn finish(mut self) -> Result<(), Failure> {
         self.confirmed = None;
         self.outcome().await
     }
 
-    /// The next session resumes from the stored state.
+    /// Stops the poller and ignores its result. The next session resumes from the stored state, so the return value only
+    /// tells it whether an unsendable row ended this one.
     pub async fn abandon(self) -> Remains {
+        // The field holds the commit LSN of the row. A polled row has none, so zero stands in for it.
         let unsendable = self.is_unsendable.then_some(Lsn::ZERO);
         drop(self.finish().await);
         Remains { unsendable, ..Remains::default() }
@@ -179,15 +199,16 @@ impl TableSource {
     }
 }
 
-/// Whether the SQLSTATE is that of a value that cannot be sent: its encoding, its size, or an internal error.
+/// Whether the server failed to send a value because of its encoding (SQLSTATE class 22), its size (54) or an internal
+/// error (XX).
 fn is_unsendable(failure: &Failure) -> bool {
-    failure
-        .peer_code()
-        .is_some_and(|code| ["22", "54", "XX"].iter().any(|class| code.starts_with(class)))
+    let Some(code) = failure.peer_code() else { return false };
+    ["22", "54", "XX"].iter().any(|class| code.starts_with(class))
 }
 
 /// Whether a statement failed because of its table, so that the connection and other tables are unaffected.
 pub(in crate::postgres) fn is_of_table(failure: &Failure) -> bool {
+    // Class 08 is a connection error, and 57P a shutdown or termination. Fencing means that another instance took over.
     let ends_session = |code: &str| code.starts_with("08") || code.starts_with("57P");
     !Owner::is_fenced(failure) && failure.peer_code().is_some_and(|code| !ends_session(code))
 }

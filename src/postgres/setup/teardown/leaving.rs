@@ -1,4 +1,6 @@
-//! The relay that goes, as its database shows it.
+//! Looks up the relay that `pgoutbox drop` is to remove, and decides whether its slot may be dropped.
+//!
+//! A slot is dropped only if the relay created it, or if the operator named it and it belongs to a relay.
 
 use crate::config::{Origin, PostgresConfig, Shard, TableConfig};
 use crate::postgres::client::SqlSession;
@@ -11,31 +13,33 @@ use crate::primitives::failure::Failure;
 
 const DATABASE: &str = "SELECT current_database()::text";
 
+/// A relay or shard that is to be dropped, as the database describes it.
 #[derive(Debug)]
 pub struct Leaving {
-    /// What the relay reads, with its slot, if it has one of its own. Of another relay than the configured one only
-    /// tables and publication are known; `None` if not even those are.
+    /// The relay's source configuration. For a relay other than the configured one, its tables and publication come
+    /// from the stored state, and this is `None` if the state does not have them.
     pub source: Option<PostgresConfig>,
-    /// The name of the slot.
+    /// The name of the slot, which also identifies the stored state. `None` for a relay with a temporary slot.
     pub name: Option<String>,
+    /// The slot of that name, if it exists.
     pub slot: Option<SlotInfo>,
     pub has_marker: bool,
     /// All relays of the database.
     pub relays: Vec<Stored>,
-    /// Whether the slot goes, if there is one.
+    /// Whether the slot exists and is to be dropped.
     pub drops_slot: bool,
-    /// The tables of `pgoutbox` that there are.
+    /// The names of the state tables that exist in the schema `pgoutbox`.
     pub tables: Vec<&'static str>,
-    /// See [`Leaving::keep_what_no_trial_created`].
+    /// Whether the slot and the publication are dropped only if a trial created them.
     pub(super) is_trial: bool,
 }
 
 impl Leaving {
-    /// The configured relay, or the one whose slot is `named`.
+    /// Looks up the relay with the slot `requested_slot`, or the configured relay if that is `None`.
     pub async fn find(
         session: &SqlSession,
         configured: &PostgresConfig,
-        named: Option<&str>,
+        requested_slot: Option<&str>,
     ) -> Result<Self, Failure> {
         let relays = Stored::all(session).await?;
         let states = store::table_states(session).await?;
@@ -47,32 +51,35 @@ impl Leaving {
                 Failure::fixable(message).fix(format!("upgrade it first: `{INIT} --url ADMIN`"))
             );
         }
-        let there = states.iter().filter(|(_, state)| *state == TableState::Ready);
-        let mut leaving = Self {
+
+        let existing_tables = states.iter().filter(|(_, state)| *state == TableState::Ready);
+        let mut target = Self {
             source: Some(configured.clone()),
-            name: named.map(str::to_owned).or_else(|| configured.slot.clone()),
+            name: requested_slot.map(str::to_owned).or_else(|| configured.slot.clone()),
             slot: None,
             has_marker: false,
             relays,
             drops_slot: false,
             is_trial: false,
-            tables: there.map(|(table, _)| *table).collect(),
+            tables: existing_tables.map(|(table, _)| *table).collect(),
         };
-        let Some(name) = leaving.name.clone() else { return Ok(leaving) };
-        leaving.slot = slot::describe(session, &name).await?;
-        let marker = leaving.relays.iter().find(|it| it.row.slot == name);
-        leaving.has_marker = marker.is_some();
+
+        let Some(name) = target.name.clone() else { return Ok(target) };
+        target.slot = slot::describe(session, &name).await?;
+        let stored = target.relays.iter().find(|it| it.row.slot == name);
+        target.has_marker = stored.is_some();
         let is_configured = configured.slot.as_ref() == Some(&name);
         if !is_configured {
-            leaving.source = read_by(session, configured, marker).await?;
+            target.source = read_by(session, configured, stored).await?;
         }
-        let Some(slot) = &leaving.slot else { return Ok(leaving) };
+
+        let Some(slot) = &target.slot else { return Ok(target) };
         let database: String =
             session.query_one("reading the database name", DATABASE, &[]).await?.get(0);
-        let is_readable =
+        let is_local_pgoutput =
             slot.plugin.as_deref() == Some(PLUGIN) && slot.database.as_ref() == Some(&database);
-        // Whoever names a slot means it; but a mistake must not cost a standby or another client its slot.
-        if named.is_some() && !leaving.has_marker && !is_configured {
+        // Naming a slot normally authorizes dropping it, but a typo must not drop a standby's or another client's slot.
+        if requested_slot.is_some() && !target.has_marker && !is_configured {
             let failure = Failure::definite(format!(
                 "slot `{name}` does not belong to a relay: it has no relay state in this database"
             ));
@@ -84,8 +91,10 @@ impl Leaving {
                 ),
             }));
         }
-        leaving.drops_slot = is_readable && (leaving.has_created_slot() || named.is_some());
-        Ok(leaving)
+
+        target.drops_slot =
+            is_local_pgoutput && (target.has_created_slot() || requested_slot.is_some());
+        Ok(target)
     }
 
     /// Limits the removal to a slot and a publication that `run --url` created. A polling trial may
@@ -95,22 +104,26 @@ impl Leaving {
         self.drops_slot = self.drops_slot && self.has_created_slot();
     }
 
+    /// Whether the relay created its slot. An adopted slot has no `created_at`, and a polling relay owns no slot.
     fn has_created_slot(&self) -> bool {
         let stored = self.relays.iter().find(|it| Some(&it.row.slot) == self.name.as_ref());
         stored.is_some_and(|stored| stored.row.created_at.is_some() && stored.may_own_slot())
     }
 
-    /// Its place in a set, if it has stored one.
+    /// Returns the relay's membership in a set of shards, if its stored state has one.
     pub fn membership(&self) -> Option<&Membership> {
         self.relays.iter().find(|it| Some(&it.row.slot) == self.name.as_ref())?.membership()
     }
 
     pub fn is_shard(&self) -> bool {
-        self.membership().is_some_and(|it| it.of > 1)
+        let Some(membership) = self.membership() else { return false };
+        let shard_count = membership.of;
+        shard_count > 1
     }
 }
 
-/// What another relay reads, according to its state.
+/// Reconstructs another relay's source configuration from its stored state. Returns `None` if the state is missing, is
+/// untrusted because it was restored from a dump, or names no publication.
 async fn read_by(
     session: &SqlSession,
     configured: &PostgresConfig,
@@ -118,14 +131,14 @@ async fn read_by(
 ) -> Result<Option<PostgresConfig>, Failure> {
     let Some(stored) = stored.filter(|it| it.is_trusted) else { return Ok(None) };
     let Some(publication) = stored.publication(session).await? else { return Ok(None) };
-    let read = relays::tables_of(session, stored).await?;
-    let table =
+    let table_names = relays::tables_of(session, stored).await?;
+    let to_config =
         |TableName { schema, table }| TableConfig { schema, table, ..TableConfig::default() };
     Ok(Some(PostgresConfig {
         slot: Some(stored.row.slot.clone()),
         publication,
         origin: Origin::Any,
-        tables: read.into_iter().map(table).collect(),
+        tables: table_names.into_iter().map(to_config).collect(),
         patterns: Vec::new(),
         messages: Vec::new(),
         ..configured.for_shard(Shard::WHOLE)

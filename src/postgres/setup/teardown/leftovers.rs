@@ -1,7 +1,7 @@
 //! Names what `drop` leaves on the application's tables: indexes, daily partitions and the privileges of the relay's role.
 //!
 //! `init` does not record what it has built or granted, and the application may have come to rely on it. So `drop`
-//! only prints the statements that remove these things. The exception is the labeled index of a trial, which it drops.
+//! only prints the statements that remove these things. It does drop an index whose comment says that a trial built it.
 
 use serde::Deserialize;
 
@@ -14,8 +14,11 @@ use crate::postgres::table::{Catalog, Mark, Table};
 use crate::primitives::failure::Failure;
 use crate::report::teardown::DropStep;
 
-/// The indexes of table `$1` that `init` may have built for one of the columns `$2`. `init` lets PostgreSQL choose the
-/// name, which is predictable unless it is truncated or the index has an expression.
+/// Lists the indexes of the table `$1` that `init` may have built for one of the columns `$2`.
+///
+/// A partial index must have the column in its predicate (`:varattno N`), and any other index must start with it. The index
+/// must also have PostgreSQL's default name, `TABLE_COLUMNS_idx`. Only the suffix is checked if the index has an
+/// expression, or its name is over 60 bytes and so may be truncated.
 const INDEXES: &str = "\
 SELECT format('%I.%I', nspname, index.relname) AS name, obj_description(indexrelid, 'pg_class') AS comment
 FROM pg_index
@@ -33,10 +36,10 @@ WHERE indrelid = $1 AND NOT indisunique AND index.relname ~ '_idx[0-9]*$'
            JOIN pg_attribute ON attrelid = indrelid AND attnum = number))
 ORDER BY 1";
 
-/// Starts a line below the text of a step, so that a statement can be copied by itself.
+/// Puts a statement on its own indented line below the text of a step, so that it is easy to copy.
 const STATEMENT_LINE: &str = "\n           ";
 
-/// Finds what stays after the `leaving` relay, or set of shards, is dropped.
+/// Finds what remains after `targets`, which are one relay or the shards of a set, are dropped.
 pub(super) struct LeftoverSearch<'a> {
     pub(super) session: &'a SqlSession,
     pub(super) leaving: &'a [Leaving],
@@ -54,7 +57,8 @@ struct FoundIndex {
 }
 
 impl LeftoverSearch<'_> {
-    /// A failure to list them becomes a step too, because it must not keep an operator from dropping a slot.
+    /// Returns a step for each leftover. A failed search becomes a step too, because it must not keep an operator from
+    /// dropping a slot.
     pub(super) async fn steps(&self) -> Vec<DropStep> {
         self.find().await.unwrap_or_else(|failure| {
             let what = "any indexes and privileges from `init`".to_owned();
@@ -81,7 +85,9 @@ impl LeftoverSearch<'_> {
             }
         }
         if let Some(role) = self.role {
-            let oids: Vec<u32> = tables.iter().flat_map(|it| it.members.iter().copied()).collect();
+            // The privileges on partitions and inheritance children count too.
+            let oids: Vec<u32> =
+                tables.iter().flat_map(|table| table.members.iter().copied()).collect();
             let privileges = Privileges::read(self.session, role, &oids, self.drops_schema).await?;
             steps.extend(privileges_step(role, &privileges, &remaining));
         }
@@ -92,10 +98,13 @@ impl LeftoverSearch<'_> {
         self.leaving.iter().any(|it| it.name.as_ref() == Some(&stored.row.slot))
     }
 
+    /// Returns a step for each index that `init` may have built on a status, transaction ID or order column of `table`.
+    /// `dropped` is the stored state of the relays that are being dropped.
     async fn indexes(&self, table: &Table, dropped: &[&Stored]) -> Result<Vec<DropStep>, Failure> {
-        let stored_marks = dropped.iter().filter_map(|stored| stored.entry(table)?.mark.clone());
-        let marks = stored_marks.chain(Mark::of(table).ok().flatten());
-        let mut columns: Vec<String> = marks.map(|mark| mark.column).collect();
+        let stored_status_columns =
+            dropped.iter().filter_map(|stored| stored.entry(table)?.mark.clone());
+        let status_columns = stored_status_columns.chain(Mark::of(table).ok().flatten());
+        let mut columns: Vec<String> = status_columns.map(|status| status.column).collect();
         columns.extend(table.xid.clone());
         columns.extend(table.order.clone());
 
@@ -124,6 +133,7 @@ impl LeftoverSearch<'_> {
         Ok(found.into_iter().map(step).collect())
     }
 
+    /// Returns a note that nothing maintains the table's daily partitions any more, if it has such partitions.
     async fn daily_partitions(&self, table: &Table) -> Result<Option<DropStep>, Failure> {
         if !table.is_partitioned || !live::partitioning(self.session, &table.name).await?.is_daily {
             return Ok(None);
@@ -136,7 +146,8 @@ impl LeftoverSearch<'_> {
     }
 }
 
-/// The state does not record a relay's role, so only the operator knows whether a `remaining` relay shares it.
+/// Returns the step that explains how to revoke the role's privileges, if it has any. The stored state does not record a
+/// relay's role, so only the operator knows whether a `remaining` relay shares it.
 fn privileges_step(role: &str, privileges: &Privileges, remaining: &[&Stored]) -> Option<DropStep> {
     if privileges.revocations.is_empty() {
         return None;

@@ -1,4 +1,6 @@
 //! Reads which of a role's privileges exist for the sake of a relay, and builds the statements that revoke them.
+//!
+//! `pgoutbox drop` prints these statements for the operator, and never runs them.
 
 use serde::Deserialize;
 
@@ -10,15 +12,17 @@ const QUERY: &str = include_str!("privileges.sql");
 /// What a relay's role keeps after the relay is dropped.
 #[derive(Debug, Default, Deserialize)]
 pub(super) struct Privileges {
-    /// Statements without a semicolon.
+    /// The statements that revoke the privileges, each without its semicolon.
     pub(super) revocations: Vec<String>,
     /// Whether the role owns an outbox table or inserts into it, so that revoking could fail the application's writes.
     pub(super) is_application_role: bool,
-    /// One other object that would still make `DROP ROLE` fail, in words.
+    /// Describes one object unrelated to the relay that the role owns or has privileges on, so that `DROP ROLE` would fail.
     pub(super) other_use: Option<String>,
 }
 
 impl Privileges {
+    /// Reads the privileges of `role`.
+    ///
     /// `tables` are the OIDs of the outbox tables and their partitions. If `drops_schema`, the objects in the schema
     /// `pgoutbox` are ignored, because they are about to be dropped.
     pub(super) async fn read(

@@ -1,4 +1,7 @@
-//! What goes, what stays and why.
+//! Plans and executes the steps of `pgoutbox drop`.
+//!
+//! Each [`DropStep`] describes an object, and has either the SQL that removes it or the reason why it is kept. An object
+//! that another relay or client may need is always kept.
 
 use std::time::Duration;
 
@@ -27,7 +30,7 @@ SELECT coalesce(obj_description(oid, 'pg_publication'), '')
 FROM pg_publication
 WHERE pubname = $1::text::name";
 
-/// What else is in our schema, such as somebody's function.
+/// Describes one object in the schema `pgoutbox` other than the relay's tables (`$1`), sequence and functions.
 const STRANGER: &str = "\
 SELECT pg_describe_object(classid, objid, objsubid)
 FROM pg_depend
@@ -40,14 +43,14 @@ WHERE refclassid = 'pg_namespace'::regclass
                          WHERE proname IN ('notify', 'make_partitions', 'drop_partition')))
 LIMIT 1";
 
-/// Ours, as DROP takes them.
+/// Lists the functions in the schema `pgoutbox`, in the syntax of `DROP FUNCTION`.
 const FUNCTIONS: &str = "\
 SELECT string_agg(oid::regprocedure::text, ', ')
 FROM pg_proc
 WHERE pronamespace = (SELECT oid FROM pg_namespace WHERE nspname = 'pgoutbox')";
 
 impl DropStep {
-    /// Its part of the main transaction, with the semicolon.
+    /// Returns the step's SQL with a semicolon, if the step belongs to the main transaction.
     fn statement(&self) -> Option<String> {
         match self {
             Self::Drop(_, sql) | Self::DropSlot(_, sql) | Self::End(_, sql) => {
@@ -58,10 +61,11 @@ impl DropStep {
     }
 }
 
-/// Drops each trigger and index in its own transaction, and then everything else in one. `slots` drops the slots, if `session` may not.
+/// Drops each trigger and index in its own transaction, and then everything else in one. If `session` lacks the
+/// REPLICATION privilege, the caller passes a `slot_session`, which drops the slots separately.
 pub async fn execute(
     session: &SqlSession,
-    slots: Option<&SqlSession>,
+    slot_session: Option<&SqlSession>,
     steps: &[DropStep],
 ) -> Result<(), Failure> {
     for step in steps {
@@ -69,14 +73,19 @@ pub async fn execute(
             session.ddl(&format!("dropping {what}"), sql, LOCK_RETRIES).await?;
         }
     }
-    let statements = |of_slots: bool| -> String {
-        let steps = steps
-            .iter()
-            .filter(|it| matches!(it, DropStep::DropSlot(..) | DropStep::End(..)) == of_slots);
-        steps.filter_map(DropStep::statement).collect()
-    };
-    let objects = statements(false);
-    let of_slots = statements(true);
+
+    let mut objects_sql = String::new();
+    let mut slots_sql = String::new();
+    for step in steps {
+        let Some(statement) = step.statement() else { continue };
+        if matches!(step, DropStep::DropSlot(..) | DropStep::End(..)) {
+            slots_sql.push_str(&statement);
+        } else {
+            objects_sql.push_str(&statement);
+        }
+    }
+
+    // Deleting receipts has its own timeouts.
     let removes_receipts =
         steps.iter().any(|step| matches!(step, DropStep::Drop(_, sql) if schema::is_removal(sql)));
     let limits = if removes_receipts {
@@ -85,14 +94,15 @@ pub async fn execute(
         Limits::INHERITED
     };
 
-    let Some(slots) = slots else {
-        return transaction(session, limits, &(objects + &of_slots)).await;
+    let Some(slot_session) = slot_session else {
+        return transaction(session, limits, &(objects_sql + &slots_sql)).await;
     };
-    // A trial shows that the rest can follow. The state goes last, because only it says that the slot is the relay's.
-    // BEGIN includes the preceding statements of the query.
-    transaction(session, limits, &format!("{objects}BEGIN; ROLLBACK")).await?;
-    transaction(slots, Limits::INHERITED, &of_slots).await?;
-    transaction(session, limits, &objects).await
+    // Dropping a slot cannot be undone, so a dry run first proves that the other objects can be dropped. Its ROLLBACK undoes
+    // them, because BEGIN takes the preceding statements of the same query into its transaction.
+    transaction(session, limits, &format!("{objects_sql}BEGIN; ROLLBACK")).await?;
+    transaction(slot_session, Limits::INHERITED, &slots_sql).await?;
+    // The stored state is removed last, because it is the only evidence that the slot belongs to the relay.
+    transaction(session, limits, &objects_sql).await
 }
 
 async fn transaction(session: &SqlSession, limits: Limits, sql: &str) -> Result<(), Failure> {
@@ -104,32 +114,39 @@ async fn transaction(session: &SqlSession, limits: Limits, sql: &str) -> Result<
         .await
 }
 
-/// The steps that remove a relay, or all shards of the set `set`, in the order in which they are done. They end with
-/// what stays, which includes the privileges of the relay's `role`, if that is known.
+/// Returns the steps that remove `targets`, which are one relay or the shards of a set, in the order of execution. If
+/// `set` is given, the wakeup triggers of that name are dropped too. The last steps list what is kept, which includes the
+/// privileges of the relay's `role`, if that is known.
 pub async fn steps(
     session: &SqlSession,
     set: Option<&str>,
-    all: &[Leaving],
+    targets: &[Leaving],
     role: Option<&str>,
 ) -> Result<Vec<DropStep>, Failure> {
     let mut steps = Vec::new();
-    let mut others = 0;
-    let names: Vec<&str> = all.iter().filter_map(|it| it.name.as_deref()).collect();
-    for leaving in all {
-        steps.extend(leaving.publication(session).await?);
+    let mut rows_of_other_relays = 0;
+    let target_names: Vec<&str> = targets.iter().filter_map(|it| it.name.as_deref()).collect();
+    for target in targets {
+        steps.extend(target.publication(session).await?);
     }
     if let Some(set) = set {
         steps.extend(triggers(session, &WakeupTrigger::of(set)).await?);
     }
-    for leaving in all {
-        others += leaving.rows(session, &names, &mut steps).await?;
+    for target in targets {
+        rows_of_other_relays += target.rows(session, &target_names, &mut steps).await?;
     }
-    let has_receipts = ReceiptAccess::read(session, None).await? != ReceiptAccess::Missing;
-    if let Some(first) = all.first().filter(|_| has_receipts) {
-        steps.extend(first.receipts(session, &names).await?);
+
+    let current_role = None;
+    let has_receipts = ReceiptAccess::read(session, current_role).await? != ReceiptAccess::Missing;
+    if has_receipts && let Some(first) = targets.first() {
+        steps.extend(first.receipts(session, &target_names).await?);
     }
+    // The schema is dropped with the last relay.
     let mut drops_schema = false;
-    if let Some(first) = all.first().filter(|it| others == 0 && !it.tables.is_empty()) {
+    if rows_of_other_relays == 0
+        && let Some(first) = targets.first()
+        && !first.tables.is_empty()
+    {
         let kept = |name| {
             DropStep::Keep(
                 format!("table {name}"),
@@ -141,8 +158,9 @@ pub async fn steps(
         drops_schema = matches!(schema_step, DropStep::Drop(..));
         steps.push(schema_step);
     }
-    steps.extend(all.iter().flat_map(Leaving::reader_and_slot));
-    steps.extend(LeftoverSearch { session, leaving: all, role, drops_schema }.steps().await);
+
+    steps.extend(targets.iter().flat_map(Leaving::reader_and_slot));
+    steps.extend(LeftoverSearch { session, leaving: targets, role, drops_schema }.steps().await);
     Ok(steps)
 }
 
@@ -155,18 +173,20 @@ async fn triggers(session: &SqlSession, trigger: &WakeupTrigger) -> Result<Vec<D
 }
 
 impl Leaving {
-    /// What becomes of the publication, if it exists.
+    /// Returns the step that drops or keeps the publication, if it exists. It is dropped only if its comment shows that
+    /// pgoutbox created it, and no other client may be reading it.
     pub async fn publication(&self, session: &SqlSession) -> Result<Option<DropStep>, Failure> {
         let Some(source) = &self.source else { return Ok(None) };
         let name = &source.publication;
-        let doing = format!("inspecting publication `{name}`");
-        let Some(row) = session.query_opt(&doing, PUBLICATION, &[name]).await? else {
+        let error_context = format!("inspecting publication `{name}`");
+        let Some(row) = session.query_opt(&error_context, PUBLICATION, &[name]).await? else {
             return Ok(None);
         };
+
         let what = format!("publication {name}");
         // No other client has a use for one shard's rows.
-        let is_of_shard = source.sharding.is_split() || self.is_shard();
-        let reader = if is_of_shard { None } else { self.other_reader(session, name).await? };
+        let belongs_to_shard = source.sharding.is_split() || self.is_shard();
+        let reader = if belongs_to_shard { None } else { self.other_reader(session, name).await? };
         let drop = format!("DROP PUBLICATION {}", escape_identifier(name));
         let comment: &str = row.get(0);
         let (is_ours, creator) = if self.is_trial {
@@ -184,78 +204,92 @@ impl Leaving {
         }))
     }
 
-    /// Who else may read the publication. A relay's state says what it reads; another client's slot may read any.
+    /// Returns the name of another slot or relay that may read the publication. A relay's stored state says which
+    /// publication it reads, whereas another client's slot may read any.
     async fn other_reader(
         &self,
         session: &SqlSession,
         publication: &str,
     ) -> Result<Option<String>, Failure> {
-        let mut names: Vec<String> = session
-            .query("listing slots", SLOTS, &[])
-            .await?
-            .iter()
-            .map(|row| row.get(0))
-            .collect();
+        let slots = session.query("listing slots", SLOTS, &[]).await?;
+        let mut names: Vec<String> = slots.iter().map(|row| row.get(0)).collect();
         names.extend(self.relays.iter().map(|relay| relay.row.slot.clone()));
         names.sort();
-        let leaves = self.name.as_ref().filter(|_| self.slot.is_none() || self.drops_slot);
-        for name in names.into_iter().filter(|name| Some(name) != leaves) {
-            match self.relays.iter().find(|relay| relay.row.slot == name) {
-                Some(relay)
-                    if relay.publication(session).await?.is_some_and(|it| it != publication) => {}
-                _ => return Ok(Some(name)),
+
+        // If the relay's own slot is kept, it counts as a reader too.
+        let keeps_slot = self.slot.is_some() && !self.drops_slot;
+        for name in names {
+            if !keeps_slot && self.name.as_ref() == Some(&name) {
+                continue;
+            }
+            let known_publication = match self.relays.iter().find(|relay| relay.row.slot == name) {
+                Some(relay) => relay.publication(session).await?,
+                None => None,
+            };
+            if known_publication.is_none_or(|known| known == publication) {
+                return Ok(Some(name));
             }
         }
         Ok(None)
     }
 
-    /// Adds the steps for the state and the parked events. Returns how many rows belong to relays that stay.
+    /// Adds the steps that delete the relay's stored state and parked events. Returns how many rows of the state tables
+    /// belong to relays other than `target_names`.
     async fn rows(
         &self,
         session: &SqlSession,
-        leaving: &[&str],
+        target_names: &[&str],
         steps: &mut Vec<DropStep>,
     ) -> Result<u64, Failure> {
-        let mut others = 0;
+        let mut rows_of_other_relays = 0;
         for table in &self.tables {
             let name = self.name.as_deref().unwrap_or_default();
-            let (own, foreign, delete) = relays::removal(session, table, name, leaving).await?;
-            others += foreign;
+            let (own_rows, other_rows, delete) =
+                relays::removal(session, table, name, target_names).await?;
+            rows_of_other_relays += other_rows;
             let what = match *table {
                 "relay" => format!("relay state for slot {name}"),
-                _ => format!("{} of slot {name}", counted(own, "parked event")),
+                _ => format!("{} of slot {name}", counted(own_rows, "parked event")),
             };
-            steps.extend((own > 0).then_some(DropStep::Drop(what, delete)));
+            if own_rows > 0 {
+                steps.push(DropStep::Drop(what, delete));
+            }
         }
-        Ok(others)
+        Ok(rows_of_other_relays)
     }
 
-    /// The receipts go with the last shard of their relay.
+    /// Returns the step that deletes the relay's receipts, if it has any. Shards share their receipts, so those are kept
+    /// unless every shard is among `target_names`.
     async fn receipts(
         &self,
         session: &SqlSession,
-        leaving: &[&str],
+        target_names: &[&str],
     ) -> Result<Option<DropStep>, Failure> {
         let Some(relay) = self.membership().map(|it| &it.set).or(self.name.as_ref()) else {
             return Ok(None);
         };
-        let stays =
-            self.relays.iter().any(|it| it.set() == relay && !leaving.contains(&&*it.row.slot));
-        let is_removed = !stays && schema::has_rows(session, relay).await?;
+        let has_remaining_shard = self.relays.iter().any(|stored| {
+            stored.set() == relay && !target_names.contains(&stored.row.slot.as_str())
+        });
+        let is_removed = !has_remaining_shard && schema::has_rows(session, relay).await?;
         Ok(is_removed
             .then(|| DropStep::Drop(format!("receipts of {relay}"), schema::removal_sql(relay))))
     }
 
-    /// The tables and the schema go with the last relay.
+    /// Returns the step that drops the schema `pgoutbox` with its tables and functions, or keeps it if it has other objects.
     async fn schema(&self, session: &SqlSession, has_receipts: bool) -> Result<DropStep, Failure> {
         let what = "schema pgoutbox".to_owned();
-        let receipts = schema::TABLES.into_iter().filter(|_| has_receipts);
-        let tables: Vec<_> = self.tables.iter().copied().chain(receipts).collect();
-        let stranger = session.query_opt("inspecting the schema", STRANGER, &[&tables]).await?;
-        Ok(match stranger {
+        let mut tables = self.tables.clone();
+        if has_receipts {
+            tables.extend(schema::TABLES);
+        }
+
+        let unrelated_object =
+            session.query_opt("inspecting the schema", STRANGER, &[&tables]).await?;
+        Ok(match unrelated_object {
             Some(row) => {
-                let stranger: &str = row.get(0);
-                DropStep::Keep(what, format!("it also contains {stranger}"))
+                let unrelated_object: &str = row.get(0);
+                DropStep::Keep(what, format!("it also contains {unrelated_object}"))
             }
             None => {
                 let tables: Vec<_> = tables.iter().map(|it| format!("pgoutbox.{it}")).collect();
@@ -272,22 +306,31 @@ impl Leaving {
         })
     }
 
+    /// Returns the steps that disconnect the slot's client and drop the slot, or the step that keeps the slot.
     fn reader_and_slot(&self) -> Vec<DropStep> {
         let (Some(name), Some(slot)) = (&self.name, &self.slot) else { return Vec::new() };
         let what = format!("slot {name}");
         let drop = format!("SELECT pg_drop_replication_slot({})", literal(name));
-        if let Some(database) = slot.database.as_ref().filter(|_| !slot.is_here) {
+        if !slot.is_here
+            && let Some(database) = &slot.database
+        {
             return vec![DropStep::Keep(what, format!("it belongs to database `{database}`"))];
         }
         if !self.drops_slot {
             let why = format!("another client created it; if it is no longer needed: `{drop}`");
             return vec![DropStep::Keep(what, why)];
         }
-        // Waits until it has ended: then nobody is as fast as the next statement.
-        let end = slot.holder.as_ref().map(|holder| {
-            let end = format!("SELECT pg_terminate_backend({}, 5000)", holder.pid);
-            DropStep::End(format!("the connection of {holder} to slot {name}"), end)
-        });
-        end.into_iter().chain([DropStep::DropSlot(what, drop)]).collect()
+
+        let mut steps = Vec::new();
+        if let Some(holder) = &slot.holder {
+            // This waits up to 5 s for the backend to exit. The next statement drops the slot before a client can reconnect.
+            let terminate = format!("SELECT pg_terminate_backend({}, 5000)", holder.pid);
+            steps.push(DropStep::End(
+                format!("the connection of {holder} to slot {name}"),
+                terminate,
+            ));
+        }
+        steps.push(DropStep::DropSlot(what, drop));
+        steps
     }
 }

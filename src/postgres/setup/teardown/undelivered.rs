@@ -1,4 +1,7 @@
-//! What would be lost.
+//! Finds the reasons for which `pgoutbox drop` refuses to remove a relay without `--force`: the relay is still running, or
+//! has undelivered events.
+//!
+//! Every fix here ends in a colon, after which the caller appends the command that forces the removal.
 
 use std::sync::Arc;
 
@@ -12,40 +15,41 @@ use crate::primitives::advice::{PARKED_LIST, RECOVER};
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 
-/// Of a relay of which only the slot is known.
+/// The problem to report for a relay whose tables and publication are unknown.
 const UNKNOWN: &str = "may have undelivered events: its relay state does not record its sources";
 
 const RUN: &str = "run the relay until all events are delivered, or discard them:";
 
 impl Leaving {
-    /// Why the relay should not go yet, if that is so. The fix ends where the command that does it all the same is
-    /// named. `slots` reads the slot.
+    /// Returns the reason not to drop the relay yet, if there is one. `slot_session` is used to peek into the slot, which
+    /// requires the REPLICATION privilege.
     pub async fn refusal(
         &self,
         session: &SqlSession,
-        slots: &SqlSession,
+        slot_session: &SqlSession,
     ) -> Result<Option<Failure>, Failure> {
         let Some(name) = &self.name else { return Ok(None) };
         if let Some(refusal) = self.refusal_while_running(session).await? {
             return Ok(Some(refusal));
         }
-        let lost = self.undelivered(session, slots, name).await?;
-        Ok(lost.map(|(lost, fix)| {
-            Failure::fixable(format!("the relay with slot `{name}` {lost}")).fix(fix)
+        let undelivered = self.undelivered(session, slot_session, name).await?;
+        Ok(undelivered.map(|(problem, fix)| {
+            Failure::fixable(format!("the relay with slot `{name}` {problem}")).fix(fix)
         }))
     }
 
-    /// The part of [`Self::refusal`] that is about a process that still uses the relay.
+    /// Returns a reason not to drop the relay if a process still reads its slot or polls its tables.
     pub async fn refusal_while_running(
         &self,
         session: &SqlSession,
     ) -> Result<Option<Failure>, Failure> {
         let Some(name) = &self.name else { return Ok(None) };
-        if let Some(holder) =
-            self.slot.as_ref().filter(|slot| slot.is_here).and_then(|slot| slot.holder.as_ref())
+        if let Some(slot) = &self.slot
+            && slot.is_here
+            && let Some(holder) = &slot.holder
         {
             let application = holder.application_name.as_deref().unwrap_or_default();
-            // A slot that stays may have any other reader.
+            // If the slot is kept, a client other than pgoutbox may continue to read it.
             if self.drops_slot || application.starts_with("pgoutbox:") {
                 let message = format!("slot `{name}` is in use by {holder}");
                 return Ok(Some(
@@ -63,7 +67,7 @@ impl Leaving {
         Ok(None)
     }
 
-    /// The relay process that holds the polling lease, as `pid 7 on web-1`.
+    /// Describes the relay process that holds the polling lease, such as `pid 7 on web-1`.
     pub async fn polling_process(&self, session: &SqlSession) -> Result<Option<String>, Failure> {
         match &self.name {
             Some(name) if self.has_marker => lease::other_holder(session, name).await,
@@ -71,10 +75,11 @@ impl Leaving {
         }
     }
 
+    /// Returns `(problem, fix)` if the relay `name` may have undelivered events: parked, in the slot, or in its tables.
     async fn undelivered(
         &self,
         session: &SqlSession,
-        slots: &SqlSession,
+        slot_session: &SqlSession,
         name: &str,
     ) -> Result<Option<(String, String)>, Failure> {
         if self.tables.contains(&"parked")
@@ -87,60 +92,65 @@ impl Leaving {
                 fix,
             )));
         }
+
         let Some(source) = &self.source else {
             return Ok(
                 (self.has_marker || self.drops_slot).then(|| (UNKNOWN.to_owned(), RUN.to_owned()))
             );
         };
+
         let view = View::read(session, source).await?;
         let has_slot = self.slot.as_ref().is_some_and(|slot| slot.is_local() && !slot.is_lost())
             && publication::exists(session, &source.publication).await?;
-        // A slot that stays delivers its events to another client.
+        // The events in a slot that is kept are not lost, because another client can read them.
         if has_slot
             && self.drops_slot
-            && let Some(waiting) = waiting(slots, source, view.as_ref()).await?
+            && let Some(problem) = waiting(slot_session, source, view.as_ref()).await?
         {
-            return Ok(Some((waiting, RUN.to_owned())));
+            return Ok(Some((problem, RUN.to_owned())));
         }
+
         let Some(View { stored, state, catalog, .. }) = &view else { return Ok(None) };
-        // A backfill that must be repeated counts as undelivered.
+        // Evaluate the state as if the slot were dropped. A backfill that would then have to be repeated counts as undelivered.
         let state = &mut state.clone();
         state.end_overlap();
-        // The slot is more exact than the stored progress, except for pinned tables.
+        // The slot, which was checked above, is more exact than the stored progress. With a slot, only pinned tables remain.
         let is_streamed = has_slot && state.checkpoint.source == Source::Slot;
-        let tables =
+        let oids =
             state.oids().into_iter().filter(|oid| !is_streamed || state.pin_of(*oid).is_some());
-        let unsent = Unsent::count_in(
-            session,
-            source,
-            state,
-            tables.filter_map(|oid| catalog.get(oid).map(Arc::clone)).collect(),
-        )
-        .await;
+        let tables = oids.filter_map(|oid| catalog.get(oid).map(Arc::clone)).collect();
+        let unprocessed = Unsent::count_in(session, source, state, tables).await;
+        if unprocessed.is_none() {
+            return Ok(None);
+        }
+
+        // A relay that reads its tables delivers these rows automatically, unless its state was restored from a dump.
         let fix = match stored.is_trusted && state.checkpoint.source == Source::Tables {
             true => RUN.to_owned(),
             false => format!("deliver them with `{RECOVER}`, or discard them:"),
         };
-        Ok((!unsent.is_none()).then(|| (format!("may have undelivered rows: {unsent}"), fix)))
+        Ok(Some((format!("may have undelivered rows: {unprocessed}"), fix)))
     }
 }
 
-/// What the slot has not streamed yet.
+/// Describes the events that are still in the slot, or returns `None` if there are none. A logical message counts if its
+/// prefix is in the configuration or in the stored state, which `view` holds.
 async fn waiting(
     session: &SqlSession,
     source: &PostgresConfig,
     view: Option<&View>,
 ) -> Result<Option<String>, Failure> {
-    let stored = view
-        .and_then(|view| view.stored.current())
-        .into_iter()
-        .flat_map(|state| state.registry.prefixes.clone());
-    let prefixes: Vec<String> =
-        source.messages.iter().map(|it| it.prefix().to_owned()).chain(stored).collect();
-    Ok(match slot::count_events(session, source, &prefixes, true).await {
+    let mut prefixes: Vec<String> =
+        source.messages.iter().map(|message| message.prefix().to_owned()).collect();
+    if let Some(state) = view.and_then(|view| view.stored.current()) {
+        prefixes.extend(state.registry.prefixes.iter().cloned());
+    }
+
+    let include_inserts = true;
+    Ok(match slot::count_events(session, source, &prefixes, include_inserts).await {
         Ok(0) => None,
         Ok(events) => Some(format!("has at least {} to deliver", counted(events, "event"))),
-        // `--force` would lack the same privilege.
+        // Suggesting `--force` would not help, because dropping the slot needs the same privilege.
         Err(failure) if !slot::is_permitted(session).await? => return Err(failure),
         Err(failure) => Some(format!("may have undelivered events: {failure}")),
     })
