@@ -1,4 +1,6 @@
 //! Runs one session: turns channels and timers into inputs of the core, and carries out its effects.
+//!
+//! The supervisor creates a [`Driver`] for each stream that it opens. Every delivery decision is left to the core.
 
 use std::iter;
 use std::time::Duration;
@@ -22,32 +24,33 @@ use crate::primitives::failure::Failure;
 
 /// How long a server that is shutting down may keep streaming before the relay disconnects.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
-/// How long a stopping relay waits for the source's last idle position.
+/// How long a stopping relay waits for the source's final position, and for its last store writes to be durable.
 const FINAL_POSITION_TIMEOUT: Duration = Duration::from_millis(500);
-/// Batches that one step may take before sink reports get their turn.
+/// The most batches that one step of the core takes before the sinks' reports are handled again.
 const BATCHES_PER_STEP: usize = 8;
 
 /// The channels of a relay that outlive a session.
 #[derive(Debug)]
 pub(super) struct Ports<'a> {
-    /// Notified by the mailbox of every sink.
+    /// Every sink notifies this when it puts a report into its mailbox.
     pub(super) sink_reports: &'a Notify,
+    /// Operators' requests, such as to retry or skip parked events.
     pub(super) requests: &'a mut Asks,
     pub(super) stop: &'a mut Stop,
     pub(super) publisher: &'a Publisher,
     pub(super) liveness: &'a Liveness,
 }
 
+/// How a session has ended, which tells the supervisor what to do next. `S` is the backend's source.
 #[derive(Debug)]
 pub(super) enum SessionEnd<S> {
+    /// The relay was asked to stop.
     Stopped,
-    /// Stopped in order to reopen immediately.
+    /// The session has closed cleanly, and the next one must start immediately.
     Reopen,
-    SourceLost {
-        source: S,
-        failure: Failure,
-        settled: Settled,
-    },
+    /// The source has failed. The backend gets it back, with the position up to which all events are settled.
+    SourceLost { source: S, failure: Failure, settled: Settled },
+    /// The relay must exit with this failure.
     Exit(Failure),
 }
 
@@ -58,20 +61,22 @@ pub(super) struct Driver<'a, S> {
     ports: Ports<'a>,
     source: S,
     batches: mpsc::Receiver<Batch>,
+    /// This is `None` if the backend cannot park events.
     store: Option<Store>,
+    /// The task that runs resends. It is `None` if the backend has none, and once the session drains.
     resender: Option<Resender>,
-    /// The operator who waits for [`Effects::reply`].
+    /// The channel of the operator's request in progress, which receives [`Effects::reply`].
     requester: Option<oneshot::Sender<Result<ParkedAnswer, Failure>>>,
 }
 
 impl<'a, S: Source> Driver<'a, S> {
-    pub(super) fn new(pipeline: &'a mut Pipeline, ports: Ports<'a>, stream: Stream<S>) -> Self {
+    pub(super) fn new(pipeline: &'a mut Pipeline, channels: Ports<'a>, stream: Stream<S>) -> Self {
         let Stream { source, batches, start, store, storage, resender } = stream;
         let core = Core::new(pipeline, start, storage, Now::read());
         Self {
             core,
             effects: Effects::default(),
-            ports,
+            ports: channels,
             source,
             batches,
             store,
@@ -99,12 +104,13 @@ impl<'a, S: Source> Driver<'a, S> {
         end
     }
 
+    /// Feeds the core with inputs until it ends the session.
     async fn run_core(&mut self) -> End {
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let wake_at = self.effects.wake_at;
-            // In this order: what frees memory comes before what takes it.
+            // The branches are in order of priority: inputs that free memory come before those that take it.
             tokio::select! {
                 biased;
                 () = self.ports.sink_reports.notified() => self.step(Input::SinkReports),
@@ -132,10 +138,13 @@ impl<'a, S: Source> Driver<'a, S> {
         }
     }
 
+    /// Updates the liveness heartbeat, passes the source's health to the core, and checks whether the source has ended.
     async fn tick(&mut self) {
         let health = self.source.health();
         self.ports.liveness.beat_with(health.turns);
         self.step(Input::Tick(health));
+
+        // While the window is full, `run_core` does not poll the batch channel, and would not notice that it has closed.
         // Batches that the window has no room for are read again by the next session.
         let has_more = !self.batches.is_empty() && self.core.accepts_batch();
         if self.batches.is_closed()
@@ -147,6 +156,7 @@ impl<'a, S: Source> Driver<'a, S> {
         }
     }
 
+    /// Passes `first`, and further batches that are already waiting, to the core in one step.
     async fn read(&mut self, first: Batch) {
         let ready = iter::from_fn(|| self.batches.try_recv().ok());
         let mut batches = iter::once(first).chain(ready).take(BATCHES_PER_STEP);
@@ -165,6 +175,7 @@ impl<'a, S: Source> Driver<'a, S> {
     }
 
     fn step(&mut self, input: Input<'_>) {
+        // The core must send nothing after this deadline, because another instance may own the stream by then.
         self.core.set_owned_until(self.source.owned_until());
         self.core.step(Now::read(), input, &mut self.effects);
         self.apply_effects();
@@ -178,35 +189,42 @@ impl<'a, S: Source> Driver<'a, S> {
         {
             effects.end = Some(End::SourceLost(failure));
         }
+
         if let Some(reply) = effects.reply.take()
             && let Some(requester) = self.requester.take()
         {
             // The request may have timed out.
             drop(requester.send(reply));
         }
-        if std::mem::take(&mut effects.wake_resender) {
-            self.resender.iter().for_each(Resender::wake);
+
+        let must_wake_resender = std::mem::take(&mut effects.wake_resender);
+        if must_wake_resender && let Some(resender) = &self.resender {
+            resender.wake();
         }
         if !self.core.is_running() {
-            // The next session resumes the job.
+            // Dropping the handle ends the resender's task. The next session resumes the resend.
             self.resender = None;
         }
+
         if let Some(snapshot) = effects.status.take() {
             self.ports.publisher.update(|status| snapshot.apply_to(status));
         }
     }
 
-    /// Confirms the final position and closes the source.
+    /// Confirms the final position, closes the source, and logs what will be redelivered. `reopens` is whether another
+    /// session follows immediately.
     async fn finish(mut self, reopens: bool) {
         let has_gap = self.source.health().gap.is_some();
-        let again = self.core.redeliveries();
+        let redeliveries = self.core.redeliveries();
         let is_idle = self.core.is_idle();
-        let last = self.source.close().await.unwrap_or_default();
-        drop(timeout(FINAL_POSITION_TIMEOUT, self.confirm_up_to(last)).await);
+
+        let final_position = self.source.close().await.unwrap_or_default();
+        drop(timeout(FINAL_POSITION_TIMEOUT, self.confirm_up_to(final_position)).await);
         drop(self.batches);
+
         let confirmed = self.effects.confirm;
         match self.source.finish().await {
-            Ok(()) if reopens => info!(%confirmed, again, "starting a new session"),
+            Ok(()) if reopens => info!(%confirmed, again = redeliveries, "starting a new session"),
             Ok(()) if self.core.in_transaction() => {
                 warn!(%confirmed, "stopped within a transaction; its events will be redelivered");
             }
@@ -215,15 +233,15 @@ impl<'a, S: Source> Driver<'a, S> {
                     "stopped with a gap in the publication; events since the gap will be redelivered"
                 );
             }
-            Ok(()) if again == 0 && self.core.awaits_barrier() => {
+            Ok(()) if redeliveries == 0 && self.core.awaits_barrier() => {
                 warn!(%confirmed, "stopped before the last parked events were confirmed; later events will be redelivered");
             }
             Ok(()) if is_idle => info!(%confirmed, "stopped, everything confirmed"),
-            Ok(()) if again == 0 => {
+            Ok(()) if redeliveries == 0 => {
                 info!(%confirmed, "stopped, everything confirmed that was read; later events remain for the next start");
             }
             Ok(()) => {
-                warn!(%confirmed, again, "stopped; unacknowledged events will be redelivered");
+                warn!(%confirmed, again = redeliveries, "stopped; unacknowledged events will be redelivered");
             }
             Err(failure) => {
                 warn!(%failure, "the last confirmed position may not have reached the server");
@@ -233,7 +251,8 @@ impl<'a, S: Source> Driver<'a, S> {
 
     /// Waits for the source's `last` position if the core can still confirm it, and for the last writes to be durable.
     async fn confirm_up_to(&mut self, last: Position) {
-        while self.effects.confirm < last && self.core.is_idle() || self.core.awaits_barrier() {
+        // The core is idle if everything that the source has sent is settled.
+        while (self.effects.confirm < last && self.core.is_idle()) || self.core.awaits_barrier() {
             let awaits_barrier = self.core.awaits_barrier();
             tokio::select! {
                 Some(batch) = self.batches.recv() => self.step(Input::FinalBatch(batch)),

@@ -1,4 +1,8 @@
 //! Collects receipts, and holds the confirmed position back until they are stored (guarantee 16).
+//!
+//! The core adds a receipt for each event that is acknowledged or discarded, and calls [`Recorder::advance`] to learn
+//! which position it may confirm. A receipt is first *pending*, then part of a write that the store has yet to answer,
+//! and finally *recorded*. Its *disposition* is the event's outcome with the details, such as the sink and topic.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,9 +21,10 @@ use crate::relay::store::StoreJob;
 use crate::routing::{Destination, RouteIndex, RoutedEvent};
 use crate::sink::{ClusterIdentity, RecordOffset};
 
-/// The time between two writes. It also bounds the duplicates after a crash.
+/// The longest interval between two writes of receipts. It also bounds the duplicates after a crash.
 const INTERVAL: Duration = Duration::from_millis(250);
-/// A session starts with this interval, so that a relay in a crash loop confirms the backlog that it sends.
+/// The write interval at the start of a session. It is short, so that a relay in a crash loop still confirms what it
+/// has sent. It grows by an eighth with each write.
 const FIRST_INTERVAL: Duration = Duration::from_millis(20);
 /// This many receipts are written without waiting for the interval.
 const FULL_BATCH: usize = 5000;
@@ -28,26 +33,27 @@ const MAX_PENDING: usize = 200_000;
 
 #[derive(Debug)]
 pub(super) struct Recorder {
+    /// Whether the store takes receipts. If not, every settled position may be confirmed immediately.
     is_enabled: bool,
     pending: Receipts,
-    /// The writes that the store has not answered, each with the position that it releases.
+    /// The writes that the store has not answered, oldest first, each with the position that may be confirmed after it.
     writes: VecDeque<(Arc<[ReceiptBatch]>, Position)>,
-    /// Every event before it has a stored receipt or is parked.
+    /// The position that may be confirmed: every event before it has a stored receipt or is parked.
     recorded: Position,
     next_write: Instant,
     interval: Duration,
-    /// A reused buffer.
+    /// The disposition of the latest acknowledged event. It is overwritten in place to avoid allocations per event.
     delivery: Disposition,
 }
 
 impl Recorder {
     pub(super) fn new(is_enabled: bool, start: Position, now: Instant) -> Self {
-        let (pending, writes) = Default::default();
-        let delivery = Disposition::new(FinalOutcome::Delivered, None, None);
+        let delivery =
+            Disposition::new(FinalOutcome::Delivered, /* by */ None, /* reason */ None);
         Self {
             is_enabled,
-            pending,
-            writes,
+            pending: Receipts::default(),
+            writes: VecDeque::new(),
             recorded: start,
             next_write: now,
             interval: FIRST_INTERVAL,
@@ -55,7 +61,8 @@ impl Recorder {
         }
     }
 
-    /// A broker has acknowledged the event, or its dead letter.
+    /// Adds a receipt for an event, or its dead letter, that a broker has acknowledged. `created` is the row's creation
+    /// time, if the caller knows it. `cluster` and `record` say where Kafka stored the event.
     pub(super) fn acknowledged(
         &mut self,
         event: &RoutedEvent,
@@ -63,12 +70,13 @@ impl Recorder {
         sink: &str,
         cluster: Option<&ClusterIdentity>,
         record: Option<RecordOffset>,
-        at: Timestamp,
+        acknowledged_at: Timestamp,
     ) {
         if !self.is_enabled {
             return;
         }
-        // A routing key can differ for every event.
+
+        // The receipt omits RabbitMQ's routing key, which can differ for every event, so that events share a disposition.
         let (Destination::Topic(name) | Destination::Exchange { exchange: name, .. }) =
             &event.destination;
         let disposition = &mut self.delivery;
@@ -81,12 +89,13 @@ impl Recorder {
         if disposition.cluster.as_ref() != cluster {
             disposition.cluster = cluster.cloned();
         }
+
         let created = created.or_else(|| event.event.receipt_time());
         let identity = EventIdentity { shape: &event.event.shape, id: &event.id, created };
-        self.pending.add_event(identity, disposition, at, record);
+        self.pending.add_event(identity, disposition, acknowledged_at, record);
     }
 
-    /// The event will not be delivered.
+    /// Adds a receipt for an event that will not be delivered. `disposition` is called only if receipts are enabled.
     pub(super) fn discarded(
         &mut self,
         event: &OutboxEvent,
@@ -94,11 +103,18 @@ impl Recorder {
         disposition: impl FnOnce() -> Disposition,
     ) {
         if self.is_enabled {
-            self.pending.add_event(EventIdentity::of(event), &disposition(), now.wall, None);
+            let record_offset = None;
+            self.pending.add_event(
+                EventIdentity::of(event),
+                &disposition(),
+                now.wall,
+                record_offset,
+            );
         }
     }
 
-    /// Submits the pending receipts if they are due. Everything up to `settled` is settled; returns what may be confirmed.
+    /// Adds a write of the pending receipts to `jobs` if one is due, and returns the position that may be confirmed.
+    /// All events up to `settled` are settled. While the session drains, writes do not wait for the interval.
     pub(super) fn advance(
         &mut self,
         settled: Position,
@@ -107,30 +123,42 @@ impl Recorder {
         jobs: &mut Vec<StoreJob>,
     ) -> Position {
         // A parked row accounts for its event, so the receipt must be stored before the row is removed.
-        let removal = jobs.iter().position(|job| matches!(job, StoreJob::Remove(..)));
-        let removal = removal.filter(|_| !sabotage::active(Fault::RemoveBeforeReceipt));
+        let mut first_removal = jobs.iter().position(|job| matches!(job, StoreJob::Remove(..)));
+        if first_removal.is_some() && sabotage::active(Fault::RemoveBeforeReceipt) {
+            first_removal = None;
+        }
+
         let is_due = self.writes.is_empty()
             && (is_draining || now >= self.next_write || self.pending.count() >= FULL_BATCH);
-        if self.pending.count() > 0 && (is_due || removal.is_some()) {
+        if self.pending.count() > 0 && (is_due || first_removal.is_some()) {
             let batches: Arc<[_]> = std::mem::take(&mut self.pending).into_batches().into();
-            jobs.insert(removal.unwrap_or(jobs.len()), StoreJob::Record(Arc::clone(&batches)));
+            jobs.insert(
+                first_removal.unwrap_or(jobs.len()),
+                StoreJob::Record(Arc::clone(&batches)),
+            );
             self.writes.push_back((batches, settled));
             self.next_write = now + self.interval;
             self.interval = (self.interval + self.interval / 8).min(INTERVAL);
         }
+
+        // With no receipt pending, `settled` waits only for the newest write, if there is one.
         if self.pending.count() == 0 {
-            *self.writes.back_mut().map_or(&mut self.recorded, |(_, position)| position) = settled;
+            match self.writes.back_mut() {
+                Some((_, position)) => *position = settled,
+                None => self.recorded = settled,
+            }
         }
         if sabotage::active(Fault::ConfirmBeforeReceipt) { settled } else { self.recorded }
     }
 
-    /// The store has answered the oldest write.
+    /// Advances the recorded position, because the store has answered the oldest write.
     pub(super) fn on_recorded(&mut self) {
         if let Some((_, position)) = self.writes.pop_front() {
             self.recorded = position;
         }
     }
 
+    /// Returns when the next write is due, or `None` if no receipt is pending or an earlier write is unanswered.
     pub(super) fn next_due(&self) -> Option<Instant> {
         (self.pending.count() > 0 && self.writes.is_empty()).then_some(self.next_write)
     }
@@ -143,25 +171,26 @@ impl Recorder {
         self.pending.count() >= MAX_PENDING
     }
 
-    /// The receipts that may not be stored.
+    /// Returns the receipts that are not known to be stored: those of unanswered writes, and the pending ones.
     pub(super) fn unrecorded(&self) -> impl Iterator<Item = &ReceiptBatch> {
         self.writes.iter().flat_map(|(batches, _)| &**batches).chain(self.pending.batches())
     }
 
-    /// How many of them belong to this ID, in the tables that `includes` selects by schema and name.
+    /// Counts the unrecorded receipts with this event ID, in the tables that `includes` selects by schema and name.
     pub(super) fn count_unrecorded(
         &self,
         id: &str,
         includes: impl Fn(&str, &str) -> bool,
     ) -> usize {
-        let wanted = ReceiptKey::new(id.as_bytes(), None);
+        let wanted = ReceiptKey::new(id.as_bytes(), /* created */ None);
         let batches = self.unrecorded();
         let batches = batches.filter(|it| includes(&it.schema, &it.table));
         batches.flat_map(|it| ReceiptKey::unpack(&it.keys)).filter(|it| it.matches(wanted)).count()
     }
 }
 
-/// The disposition of an event that a route drops. `None` stands for `on_unmatched`.
+/// Returns the disposition of an event that `route` drops. With `None`, no route matched, and the setting
+/// `on_unmatched` dropped it. The text numbers the routes from 1.
 pub(super) fn dropped_by(route: Option<RouteIndex>, reason: Option<&str>) -> Disposition {
     let by =
         route.map_or("`on_unmatched`".to_owned(), |it| format!("route {}", u32::from(it.0) + 1));
@@ -172,33 +201,44 @@ pub(super) fn dropped_by(route: Option<RouteIndex>, reason: Option<&str>) -> Dis
 mod tests {
     use super::*;
 
-    /// The milliseconds at which receipts are written if this many arrive in each.
-    fn writes(rate: usize, millis: u64) -> Vec<u64> {
+    /// Adds receipts at a steady rate, with a store that answers immediately. Returns the time of each write in ms.
+    fn writes(receipts_per_ms: usize, duration_ms: u64) -> Vec<u64> {
         let start = Instant::now();
         let position = Position::default();
         let mut recorder = Recorder::new(true, position, start);
-        let key = ReceiptKey::new(b"1", None);
-        Vec::from_iter((0..millis).filter(|at| {
-            for _ in 0..rate {
+        let created = None;
+        let key = ReceiptKey::new(b"1", created);
+        let is_draining = false;
+
+        let mut write_times = Vec::new();
+        for elapsed_ms in 0..duration_ms {
+            for _ in 0..receipts_per_ms {
                 recorder.pending.add_key(
                     ("s", "t"),
                     key,
-                    None,
+                    created,
                     &recorder.delivery,
                     Timestamp::from_micros(0),
                 );
             }
             let mut jobs = Vec::new();
-            recorder.advance(position, false, start + Duration::from_millis(*at), &mut jobs);
+            let now = start + Duration::from_millis(elapsed_ms);
+            recorder.advance(position, is_draining, now, &mut jobs);
             recorder.on_recorded();
-            !jobs.is_empty()
-        }))
+            if !jobs.is_empty() {
+                write_times.push(elapsed_ms);
+            }
+        }
+        write_times
     }
 
     #[test]
     fn writes_are_frequent_only_at_the_start_and_in_a_backlog() {
+        // The first two intervals are 20 ms and 22.5 ms.
         assert_eq!(writes(1, 50), [0, 20, 43]);
+        // In the fifth second, the interval has reached its maximum of 250 ms.
         assert_eq!(writes(1, 5000).iter().filter(|at| **at >= 4000).count(), 4);
+        // At 1,000 receipts per ms, `EARLY_WRITE_RECEIPTS` triggers a write every 5 ms.
         assert_eq!(writes(1000, 12), [0, 5, 10]);
     }
 }

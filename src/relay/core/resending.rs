@@ -1,4 +1,15 @@
-//! The live events that the keys of a resend receive meanwhile. They are *noted*, and sent again after the key's old events.
+//! Tracks the *live* events, which come from the source, that an ordering key receives while it is being resent.
+//!
+//! A resent key must end on its newest event. The *resender*, the backend's task that reads the old rows, therefore has
+//! the core *watch* the key. Its live events are delivered as usual, but also *noted*: their IDs are kept, so that the
+//! resender can send them again after the old events. A busy key would never end that way, so once few noted events
+//! remain, its new live events are briefly *held* here. The caller must send the held events that a method returns.
+//!
+//! | State of a key | Its live events | The state ends when |
+//! |---|---|---|
+//! | Not watched | Are sent | `watch` names the key |
+//! | Watched | Are noted and sent | `end_key` finds few noted events, or the key is unwatched |
+//! | Holding | Are held | `end_key` finds no noted events, or the hold is released or times out |
 
 mod reporter;
 
@@ -16,32 +27,35 @@ use crate::relay::resend::NotedEvent;
 use crate::relay::source::ReadFrom;
 use crate::routing::RoutedEvent;
 
-/// Queries may not see the latest transactions yet, but only one per connection can be in that state.
+/// How many streamed transaction IDs are remembered. The stream can deliver a transaction before queries see it, but
+/// each database connection has at most one transaction in that state.
 const MAX_RECENT: usize = 10_000;
-/// New events are held for the end of a key only once it has no more noted events than this.
+/// A key starts to hold its live events only if at most this many noted events remain to be resent.
 const MAX_NOTED_AT_END: usize = 500;
-/// Bounds the memory of a slow resend with busy keys.
+/// The limit on the noted events of all keys, which bounds the memory of a slow resend with busy keys.
 const MAX_NOTED: usize = 50_000;
+/// How long a key may hold its live events.
 const HOLD_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Default)]
 pub struct Resending {
     /// The IDs of the latest streamed transactions. A session that reads tables has none.
     recent: VecDeque<u32>,
+    /// The watched keys, by the hash of the ordering key.
     watched: HashMap<u64, WatchedKey, FixedState>,
     pub reporter: ResendReporter,
-    /// Numbers the resent events.
+    /// The last number that `next_number` returned.
     sequence: u32,
     held: usize,
     noted: usize,
-    /// Some live events were not noted, so that no key can end.
+    /// Whether `MAX_NOTED_EVENTS` was exceeded. Events are then no longer noted, so no key can end until the next `watch`.
     has_overflowed: bool,
 }
 
 #[derive(Debug, Default)]
 struct WatchedKey {
     noted: Vec<NotedEvent>,
-    /// Since when live events are held, and which.
+    /// The time at which the hold began, and the held events. It is `None` unless the key is holding.
     held: Option<(Instant, Vec<Unsettled>)>,
 }
 
@@ -62,12 +76,13 @@ impl Resending {
         self.recent.iter().copied().collect()
     }
 
-    /// The number of live events that wait for the end of their key.
+    /// Returns the number of live events that are held, over all keys.
     pub fn held(&self) -> usize {
         self.held
     }
 
-    /// Replaces the watched keys, and returns the events that were held. A key that stays watched keeps its noted events.
+    /// Replaces the watched keys, and returns the events that were held. A key that stays watched keeps its noted
+    /// events, unless an overflow has left them incomplete.
     pub fn watch(&mut self, keys: Vec<u64>) -> Vec<Unsettled> {
         let held = self.release_all();
         let mut earlier = std::mem::take(&mut self.watched);
@@ -80,7 +95,7 @@ impl Resending {
         held
     }
 
-    /// Returns the events that were held.
+    /// Stops watching a key, forgets its noted events, and returns the events that it held.
     pub fn unwatch(&mut self, key: u64) -> Vec<Unsettled> {
         let held = self.release_key(Some(key));
         self.noted -= self.watched.remove(&key).map_or(0, |it| it.noted.len());
@@ -92,10 +107,12 @@ impl Resending {
         self.note_id(event.ordering_key, &event.id, &event.transaction);
     }
 
-    /// The same for an event that is not routed yet.
+    /// Notes a live event by its ID if its ordering key is watched. The event need not be routed yet.
     pub fn note_id(&mut self, key: Option<u64>, id: &[u8], transaction: &Transaction) {
-        let key = key.filter(|_| !self.has_overflowed);
-        if let Some(watched) = key.and_then(|key| self.watched.get_mut(&key)) {
+        if !self.has_overflowed
+            && let Some(key) = key
+            && let Some(watched) = self.watched.get_mut(&key)
+        {
             let id = String::from_utf8_lossy(id).into_owned();
             let is_streaming = !self.recent.is_empty();
             let xid = is_streaming.then(|| transaction.id());
@@ -105,53 +122,68 @@ impl Resending {
         }
     }
 
-    /// Holds a live event if its key is about to end. Otherwise notes and returns it.
+    /// Keeps a live event and returns `None` if its key is holding. Otherwise returns the event for sending, after
+    /// noting it if its key is watched.
     pub fn hold_or_note(&mut self, event: Unsettled) -> Option<Unsettled> {
         let watched = event.event.ordering_key.and_then(|key| self.watched.get_mut(&key));
-        match watched.map(|it| &mut it.held) {
-            Some(Some((_, held))) => {
-                held.push(event);
-                self.held += 1;
-                return None;
-            }
-            Some(None) => self.note(&event.event),
-            None => {}
+        let Some(watched) = watched else { return Some(event) };
+        if let Some((_, held)) = &mut watched.held {
+            held.push(event);
+            self.held += 1;
+            return None;
         }
+        self.note(&event.event);
         Some(event)
     }
 
-    /// The key's old events are sent. Returns its noted events, and its held events if there are none.
+    /// Tries to end a key whose known rows have all been resent. Returns two lists:
+    ///
+    /// - The noted events, which must be resent next. The key has ended if there are none. `None` means that they are
+    ///   unknown, because the key is not watched or too many events were noted.
+    /// - The held events that are now released. They stay held if there are noted events to resend.
     pub fn end_key(&mut self, key: u64, now: Instant) -> (Option<Vec<NotedEvent>>, Vec<Unsettled>) {
-        let Some(watched) = self.watched.get_mut(&key).filter(|_| !self.has_overflowed) else {
+        if self.has_overflowed {
+            return (None, self.release_key(Some(key)));
+        }
+        let Some(watched) = self.watched.get_mut(&key) else {
             return (None, self.release_key(Some(key)));
         };
+
         let noted = std::mem::take(&mut watched.noted);
         self.noted -= noted.len();
         if noted.is_empty() || sabotage::active(Fault::EndStale) {
             return (Some(Vec::new()), self.release_key(Some(key)));
         }
+
         if noted.len() <= MAX_NOTED_AT_END {
             watched.held.get_or_insert((now, Vec::new()));
         }
         (Some(noted), Vec::new())
     }
 
+    /// Ends every hold, and returns the held events.
     pub fn release_all(&mut self) -> Vec<Unsettled> {
         self.release_if(|_| true)
     }
 
+    /// Ends the holds that have timed out, and returns their events. Does nothing while no event is held.
     pub fn release_overdue(&mut self, now: Instant) -> Vec<Unsettled> {
         let has_held = self.held > 0;
         self.release_if(|since| has_held && now - since >= HOLD_TIMEOUT)
     }
 
+    /// Ends the hold of one key, and returns its events. `None` stands for an event without a key, and releases nothing.
     pub fn release_key(&mut self, key: Option<u64>) -> Vec<Unsettled> {
         let held = key.and_then(|key| self.watched.get_mut(&key)?.held.take());
         self.release(held.map(|(_, events)| events).unwrap_or_default())
     }
 
+    /// Ends each hold whose start time satisfies `is_due`, and returns the held events.
     fn release_if(&mut self, is_due: impl Fn(Instant) -> bool) -> Vec<Unsettled> {
-        let due = self.watched.values_mut().filter_map(|it| it.held.take_if(|it| is_due(it.0)));
+        let due = self
+            .watched
+            .values_mut()
+            .filter_map(|watched| watched.held.take_if(|(since, _)| is_due(*since)));
         let events = due.flat_map(|(_, events)| events).collect();
         self.release(events)
     }
@@ -160,15 +192,19 @@ impl Resending {
     fn release(&mut self, mut events: Vec<Unsettled>) -> Vec<Unsettled> {
         self.held -= events.len();
         events.sort_by_key(|event| event.origin.number());
-        events.iter().for_each(|event| self.note(&event.event));
+        for event in &events {
+            self.note(&event.event);
+        }
         events
     }
 
+    /// Returns a new sequence number, which gives a resent event a place of its own.
     pub fn next_number(&mut self) -> u32 {
         self.sequence = self.sequence.wrapping_add(1);
         self.sequence
     }
 
+    /// Recomputes the counters, and panics at a difference. `origins` are those of the events queued or in flight.
     #[cfg(feature = "internals")]
     pub fn check_invariants(&self, origins: &[super::unsettled::Origin]) {
         let held = self.watched.values().flat_map(|it| &it.held).flat_map(|(_, events)| events);

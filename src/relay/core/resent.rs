@@ -1,4 +1,9 @@
-//! Classifies the outcomes of resent events. None of them is ever parked.
+//! Turns what happens to a resent event in the core into an outcome for the *resender*, the backend's task that runs
+//! the resend. A resent event is never parked, because the resender retries it from the table.
+//!
+//! A *ticket* identifies one attempt to resend an event. An outcome can *pause* the event's ordering key, whose later
+//! resent events are then withheld until the resender resumes it. A failed attempt carries `healthy_at`, the last time
+//! at which the destination was known to work, so that the resender can tell a failing key from an outage.
 
 use super::context::Context;
 use super::parking::Parker;
@@ -10,6 +15,8 @@ use crate::relay::resend::{
 };
 use crate::routing::{Destination, RouteIndex, SinkIndex};
 
+/// Reports a broker's acknowledgement: as the outcome of a resent event, or else as that of a live event, which came
+/// from the source. `key` is the hash of the event's ordering key.
 pub(super) fn on_ack(
     cx: &mut Context<'_>,
     origin: Origin,
@@ -31,6 +38,7 @@ pub(super) fn on_ack(
     }
 }
 
+/// Reports a failed delivery: as a final rejection if the event itself is at fault, or else as an attempt to retry.
 pub(super) fn on_failure(
     cx: &mut Context<'_>,
     ticket: ResendTicket,
@@ -47,7 +55,7 @@ pub(super) fn on_failure(
     report(cx, ticket, event, result);
 }
 
-/// The event's key is paused, or has parked events.
+/// Reports that an event was not sent, because its key is paused or has held or parked events.
 pub(super) fn on_blocked(
     cx: &mut Context<'_>,
     parker: &Parker,
@@ -57,6 +65,7 @@ pub(super) fn on_blocked(
     if cx.resending.reporter.must_withhold(ticket, event.event.ordering_key) {
         return report(cx, ticket, event, ResendResult::Withheld);
     }
+
     if parker.waits_behind_outage(cx, event) {
         let failure = Failure::transient(
             "events that an outage has delayed must be delivered first",
@@ -66,6 +75,7 @@ pub(super) fn on_blocked(
         let attempt = FailedAttempt { failure, healthy_at: None, is_blocked: true };
         return report(cx, ticket, event, ResendResult::Failed(attempt));
     }
+
     let sink = cx.pipeline.dispatch.sink_mut(event.event.sink);
     let is_healthy = !sink.is_away() && sink.breakers.why_open(&event.event, None).is_none();
     let failure = Failure::transient(
@@ -80,25 +90,25 @@ pub(super) fn on_blocked(
     report(cx, ticket, event, ResendResult::Failed(attempt));
 }
 
+/// Classifies a rejection. It is `Discarded` if the route's policy would drop or dead-letter the event for this failure.
 pub(super) fn rejection(
     cx: &Context<'_>,
     route: Option<RouteIndex>,
     failure: &Failure,
 ) -> ResendRejection {
-    match cx.pipeline.router.refused(route).gives_up(failure) {
-        true => ResendRejection::Discarded,
-        false => ResendRejection::Other,
-    }
+    let policy = cx.pipeline.router.refused(route);
+    if policy.gives_up(failure) { ResendRejection::Discarded } else { ResendRejection::Other }
 }
 
-/// Whether the receivers of this sink, or else of any, discard a repeated event. Those of webhooks and NATS do.
+/// Whether the receivers of `sink`, or with `None` of any sink, may discard a repeated event. Those of webhooks and
+/// NATS do.
 pub(super) fn may_deduplicate(cx: &Context<'_>, sink: Option<SinkIndex>) -> bool {
-    cx.pipeline
-        .dispatch
-        .sinks()
-        .any(|it| sink.is_none_or(|sink| sink == it.index) && it.sink.deduplicates())
+    cx.pipeline.dispatch.sinks().any(|dispatcher| {
+        sink.is_none_or(|sink| sink == dispatcher.index) && dispatcher.sink.deduplicates()
+    })
 }
 
+/// Reports the outcome of a resent event that was not acknowledged.
 pub(super) fn report(
     cx: &mut Context<'_>,
     ticket: ResendTicket,
@@ -108,7 +118,10 @@ pub(super) fn report(
     let Unsettled { event, place, .. } = event;
     let outcome = ResendOutcome {
         destination: Some(event.destination.name().into_owned()),
+        // A sink's doubts are the events that it has transmitted without learning the outcome.
         may_have_arrived: cx.pipeline.dispatch.sink_mut(event.sink).doubts.contains(*place),
+        // A key continues past a rejected event, unless the receiver deduplicates. The rejection must then be stored
+        // first: after a restart, the receiver could accept this event, and discard its successors as duplicates.
         pauses_key: !matches!(result, ResendResult::Rejected(..))
             || may_deduplicate(cx, Some(event.sink)),
         result,

@@ -1,4 +1,5 @@
-//! Commits the faults of [`crate::primitives::sabotage`] that concern what is delivered.
+//! Reorders, alters or invents events on their way to a sink, if a test has enabled that
+//! [sabotage](crate::primitives::sabotage). Otherwise the core's events pass through unchanged.
 
 use bytes::Bytes;
 
@@ -7,16 +8,18 @@ use crate::routing::RoutedEvent;
 
 #[derive(Debug, Default)]
 pub struct Saboteur {
+    /// The event that `Fault::Reorder` holds back until the next event of its key.
     late: Option<RoutedEvent>,
 }
 
 impl Saboteur {
-    /// What is delivered in place of `event`.
+    /// Returns the events to deliver in place of `event`.
     pub fn instead_of(&mut self, event: RoutedEvent) -> Vec<RoutedEvent> {
         if sabotage::active(Fault::Reorder) {
             return self.swapped(event);
         }
         if sabotage::active(Fault::ChangeCopy) {
+            // The event is followed by a duplicate whose payload differs by a trailing space.
             let value = [event.value.as_deref().unwrap_or_default(), b" "].concat();
             let copy = RoutedEvent { value: Some(Bytes::from(value)), ..event.clone() };
             return vec![event, copy];
@@ -27,12 +30,12 @@ impl Saboteur {
         vec![event]
     }
 
-    /// The first of two events of one key after the second.
+    /// Holds one event back, and returns it after the next event of the same key. Events of other keys pass meanwhile.
     fn swapped(&mut self, event: RoutedEvent) -> Vec<RoutedEvent> {
         match self.late.take() {
-            Some(late) if late.ordering_key == event.ordering_key => vec![event, late],
-            Some(late) => {
-                self.late = Some(late);
+            Some(delayed) if delayed.ordering_key == event.ordering_key => vec![event, delayed],
+            Some(delayed) => {
+                self.late = Some(delayed);
                 vec![event]
             }
             None => {
@@ -43,6 +46,7 @@ impl Saboteur {
     }
 }
 
+/// Gives the event an ID that no row has, also in every header that carries the ID.
 fn invented(mut event: RoutedEvent) -> RoutedEvent {
     let id = Bytes::from_static(b"00000000-0000-4000-8000-000000000000");
     for (_, value) in &mut event.headers.values {

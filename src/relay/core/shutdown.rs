@@ -1,4 +1,10 @@
-//! Whether a session is running or draining, and when it ends.
+//! Tracks for the core whether its session is running or draining, and decides when it ends.
+//!
+//! A *draining* session is about to end, and waits until a deadline for the events that it has already read.
+//!
+//! ```text
+//! running ── begin ──▶ draining ── drained, or deadline passed ──▶ ended
+//! ```
 
 use tokio::time::Instant;
 
@@ -8,19 +14,22 @@ use crate::primitives::failure::Failure;
 /// Why a session drains.
 #[derive(Debug)]
 pub(super) enum Drain {
+    /// The relay was asked to stop or to reload.
     Stop,
+    /// The relay needs a new session, which starts immediately.
     Reopen,
+    /// The connection to the source has failed or must be closed.
     SourceLost(Failure),
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Shutdown {
-    /// With the deadline.
+    /// The reason and the deadline of the drain, or `None` while the session is running.
     draining: Option<(Drain, Instant)>,
 }
 
 impl Shutdown {
-    /// Replaces any earlier reason and deadline.
+    /// Starts to drain. This replaces the reason and the deadline of a drain in progress.
     pub(super) fn begin(&mut self, reason: Drain, deadline: Instant) {
         self.draining = Some((reason, deadline));
     }
@@ -37,11 +46,12 @@ impl Shutdown {
         matches!(self.reason(), Some(Drain::Stop))
     }
 
+    /// Whether the session still has its source.
     pub(super) fn is_connected(&self) -> bool {
         !matches!(self.reason(), Some(Drain::SourceLost(_)))
     }
 
-    /// The session's end, once it has drained or its deadline has passed.
+    /// Returns how the session ends once it has drained or its deadline has passed, and `None` until then.
     pub(super) fn end(&self, now: Instant, is_drained: impl FnOnce() -> bool) -> Option<End> {
         let (reason, deadline) = self.draining.as_ref()?;
         (now >= *deadline || is_drained()).then(|| match reason {

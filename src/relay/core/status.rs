@@ -1,4 +1,4 @@
-//! Derives the relay's state and status from the parts of the core. Changes nothing.
+//! Derives the state and the status that the core publishes on each tick. This module only reads the core's parts.
 
 use tracing::debug;
 
@@ -14,48 +14,58 @@ use crate::relay::report::state::{
 };
 use crate::relay::source::Health;
 
+/// The parts of the core that determine the status.
 pub(super) struct StatusView<'a> {
     pub(super) cx: &'a Context<'a>,
+    /// The owner of the held and parked events.
     pub(super) parker: &'a Parker,
+    /// The source's latest report about itself.
     pub(super) health: &'a Health,
+    /// The failure that has stopped the source until an operator acts, if there is one.
     pub(super) source_halt: Option<&'a Failure>,
 }
 
 impl StatusView<'_> {
+    /// Collects the states that the source, parking, the sinks and the window imply, and returns the most severe one.
     pub(super) fn state(&self) -> State {
+        // A setback is a failure of an earlier session. It halts the relay until the stream gets past its position.
         let setback = self.cx.pipeline.setback.as_ref().map(|setback| &setback.failure);
         let Health { gap, stall, state_error, .. } = self.health;
-        let lost_state =
-            state_error.as_ref().filter(|it| stall.is_some() && it.class() == Class::Definite);
+        // The stored state counts as lost if its error stalls the source, and retrying cannot help.
+        let lost_state = state_error
+            .as_ref()
+            .filter(|error| stall.is_some() && error.class() == Class::Definite);
         let halts = [self.source_halt, setback, gap.as_ref(), lost_state].into_iter().flatten();
         let stall = stall.as_ref().map(|failure| State::Blocked {
             reason: failure
                 .known_fix()
                 .map_or(failure.to_string(), |fix| format!("{failure}: {fix}")),
         });
-        let own = self.draining().into_iter().chain(halts.map(State::halted)).chain(stall);
+
+        let session_states =
+            self.draining().into_iter().chain(halts.map(State::halted)).chain(stall);
         combine(
-            own.chain(self.parker.queues().halted_state())
+            session_states
+                .chain(self.parker.queues().halted_state())
                 .chain(self.outage())
                 .chain(self.window_stalled()),
         )
     }
 
-    /// A failing sink determines the state only if no other sink accepts events.
+    /// Returns the state during a total outage, or `None` if any sink accepts events.
     fn outage(&self) -> Option<State> {
         let dispatch = &self.cx.pipeline.dispatch;
         if !dispatch.is_any_reachable() {
             return Some(combine(dispatch.sinks().filter_map(Outgoing::state)));
         }
-        let reason = |sink: &Outgoing| {
-            let failure = self.parker.why_unavailable(self.cx, sink).or(self
-                .cx
-                .pipeline
-                .startup_failure
-                .as_ref())?;
-            Some(format!("sink `{}`: {failure}", sink.name))
-        };
-        let reasons: Vec<String> = dispatch.sinks().map(reason).collect::<Option<_>>()?;
+
+        let startup_failure = self.cx.pipeline.startup_failure.as_ref();
+        let mut reasons = Vec::new();
+        for sink in dispatch.sinks() {
+            // One sink without a failure is enough to rule out a total outage.
+            let failure = self.parker.why_unavailable(self.cx, sink).or(startup_failure)?;
+            reasons.push(format!("sink `{}`: {failure}", sink.name));
+        }
         let reason = format!("no destination is accepting events: {}", reasons.join("; "));
         Some(State::Blocked { reason })
     }
@@ -66,7 +76,8 @@ impl StatusView<'_> {
         let unsettled = self.parker.unsettled(self.cx);
         let confirmed = self.cx.marks.confirmed();
         debug!(unsettled, %confirmed, "tick");
-        let gap = |gap: &Failure| {
+
+        let describe_gap = |gap: &Failure| {
             PublicationGap::new(gap.to_string(), gap.known_fix().map(str::to_owned))
         };
         let sink_name = |index| pipeline.dispatch.name(index).unwrap_or_default();
@@ -85,7 +96,7 @@ impl StatusView<'_> {
             parked: queues.report(sink_name, is_reachable, self.cx.now.instant),
             wal_budget: pipeline.pressure.status,
             halted_events: queues.halted_events(),
-            publication_gap: self.health.gap.as_ref().map(gap),
+            publication_gap: self.health.gap.as_ref().map(describe_gap),
             state_error: self.health.state_error.as_ref().map(|failure| StateError {
                 reason: failure.to_string(),
                 fix: failure.known_fix().map(str::to_owned),
@@ -94,15 +105,18 @@ impl StatusView<'_> {
         }
     }
 
+    /// Whether a new event would be read and sent, even if other events are blocked or halted.
     fn can_deliver(&self) -> bool {
         let Health { stall, state_error, .. } = self.health;
+        let is_stalled_by_stored_state = stall.is_some() && state_error.is_some();
         let is_stopped = self.cx.shutdown.reason().is_some()
             || self.source_halt.is_some()
-            || stall.is_some() && state_error.is_some()
+            || is_stalled_by_stored_state
             || self.window_stalled().is_some();
         !is_stopped && self.cx.pipeline.dispatch.is_any_reachable()
     }
 
+    /// Returns the state of a session that is about to end, or `None` if there is nothing to report.
     fn draining(&self) -> Option<State> {
         match self.cx.shutdown.reason()? {
             // The relay streams again in a moment.
@@ -122,18 +136,21 @@ impl StatusView<'_> {
         }
     }
 
+    /// Returns a sink's own status, completed with the destinations that held or parked events wait for.
     fn sink_status(&self, sink: &Outgoing) -> SinkStatus {
         let mut status = sink.status();
-        status.blocked.extend(
-            self.cx.pipeline.startup_failure.iter().map(|it| BlockedDestination::new(None, it)),
-        );
+        if let Some(failure) = &self.cx.pipeline.startup_failure {
+            let whole_sink = None;
+            status.blocked.push(BlockedDestination::new(whole_sink, failure));
+        }
         status.throttled = sink.throttling(self.cx.now.instant);
+
         // A breaker whose events were all skipped stays open, but affects nothing.
-        if self.parker.queues().groups.failing(sink.index).next().is_some()
-            || !status.blocked.is_empty()
-        {
+        let has_failing_events = self.parker.queues().groups.failing(sink.index).next().is_some();
+        if has_failing_events || !status.blocked.is_empty() {
             status.open_breakers = sink.open_breakers();
         }
+
         for blocked in self.parker.queues().blocked(sink.index) {
             if !status.blocked.iter().any(|it| it.destination == blocked.destination) {
                 status.blocked.push(blocked);
@@ -142,22 +159,26 @@ impl StatusView<'_> {
         status
     }
 
-    /// The state if the window is full of events that can be neither sent nor parked.
+    /// Returns `Blocked` if the window is full of events that can be neither sent nor parked.
     fn window_stalled(&self) -> Option<State> {
         let pipeline = &self.cx.pipeline;
         let queues = self.parker.queues();
         if !self.parker.is_window_full(self.cx) || queues.held_count() == 0 {
             return None;
         }
-        let why = queues.write_failure();
-        let can_park = why.is_none()
+
+        let write_failure = queues.write_failure();
+        // In a total outage, parking may write only a capped amount of WAL, which must cover all events in memory.
+        let can_park = write_failure.is_none()
             && self.parker.has_store()
             && queues.halted_state().is_none()
             && (!self.parker.is_outage(self.cx) || pipeline.pressure.fits_cap);
         if can_park || pipeline.dispatch.sinks().any(Outgoing::is_moving) {
             return None;
         }
-        let why = why.map_or_else(String::new, |why| format!("; cannot park more events: {why}"));
+
+        let why = write_failure
+            .map_or_else(String::new, |why| format!("; cannot park more events: {why}"));
         let blocker = self.oldest_unsettled().map_or_else(String::new, |event| {
             let reason = event.reason.map_or_else(String::new, |reason| format!(", {reason}"));
             format!(": delivery is blocked by event `{}`{reason}", event.event)
@@ -167,6 +188,7 @@ impl StatusView<'_> {
         })
     }
 
+    /// Describes the event that holds back the confirmed position. A sink has it, or else it is held in memory.
     fn oldest_unsettled(&self) -> Option<HoldsBack> {
         let number = self.cx.marks.oldest()?;
         let dispatch = &self.cx.pipeline.dispatch;

@@ -46,7 +46,7 @@ impl UnconfirmedAge {
         }
     }
 
-    /// No unconfirmed event was read longer ago than this.
+    /// Returns an age that no unconfirmed event exceeds, measured from when the event was read.
     pub(super) fn upper_bound(&self, now: Instant) -> Duration {
         now - self.confirmed_until
     }
@@ -61,10 +61,14 @@ mod tests {
         let start = Instant::now();
         let mut age = UnconfirmedAge::new(start);
         for (second, read, in_transaction, confirmed, expected_age) in [
+            // Everything that was read is confirmed.
             (1, 10, false, 10, 0),
+            // The sample of second 2 is inside a transaction, so confirming its position is not enough.
             (2, 10, true, 10, 1),
             (50, 90, false, 10, 49),
+            // That sample is confirmed, so the age counts from second 2.
             (51, 90, false, 20, 49),
+            // The next sample, at position 90, is confirmed one second later.
             (52, 90, false, 80, 50),
             (53, 95, false, 90, 1),
         ] {

@@ -1,4 +1,5 @@
-//! A routed event that is queued for its sink or in flight.
+//! Defines [`Unsettled`], a routed event that is queued for its sink or in flight. The core's parts pass it to each
+//! other, and its [`Origin`] tells them what to do with its outcome.
 
 use super::queues::{QueueId, RetryId};
 use crate::outbox::Place;
@@ -12,30 +13,24 @@ pub struct Unsettled {
     pub origin: Origin,
     pub place: Place,
     pub event: RoutedEvent,
-    /// Its earlier rejections.
+    /// The record of the event's earlier rejections, if it has one.
     pub refusal: Option<Box<Refusal>>,
-    /// The buffer that the event is a part of.
+    /// The window space of the source buffer that holds the event. It stays reserved while the event is in memory.
     pub share: Share,
 }
 
 /// Where an event came from, which determines what waits for its outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// From the source. `number` counts in commit order.
-    Live {
-        number: u64,
-    },
-    /// From the memory of a blocked key.
-    Held {
-        number: u64,
-        retry: RetryId,
-    },
-    Stored {
-        retry: RetryId,
-    },
-    /// From a page of an operator's resend.
+    /// The event comes directly from the source. `number` is its sequence number in commit order.
+    Live { number: u64 },
+    /// The event was held in memory, and is now being retried. It keeps the `number` that it had as a live event.
+    Held { number: u64, retry: RetryId },
+    /// The event is parked, and was loaded from the store for a retry.
+    Stored { retry: RetryId },
+    /// The event belongs to an operator's resend. The ticket is the number under which its outcome is reported.
     Resent(ResendTicket),
-    /// From the lookahead. The next session reads it again, whatever its outcome.
+    /// The lookahead sends the event to test its destination. The next session reads it again, whatever its outcome.
     Probe,
 }
 
@@ -44,7 +39,7 @@ impl Origin {
         if let Self::Resent(ticket) = self { Some(ticket) } else { None }
     }
 
-    /// `None` if the confirmed position does not wait for the event.
+    /// Returns the event's sequence number, or `None` if the confirmed position does not wait for the event.
     pub fn number(self) -> Option<u64> {
         match self {
             Self::Live { number } | Self::Held { number, .. } => Some(number),
@@ -52,6 +47,7 @@ impl Origin {
         }
     }
 
+    /// Returns the retry of held or parked events that this event is part of, if any.
     pub fn retry(self) -> Option<RetryId> {
         match self {
             Self::Held { retry, .. } | Self::Stored { retry } => Some(retry),
@@ -73,7 +69,7 @@ impl Unsettled {
         self.refusal.as_ref().is_some_and(|it| it.attempts > 0)
     }
 
-    /// The queue that it joins if it has to wait.
+    /// Returns the parking queue that the event joins if it has to wait: that of its sink and ordering key.
     pub fn queue(&self) -> QueueId {
         QueueId::new(Some(self.event.sink), self.event.ordering_key, self.place)
     }

@@ -1,4 +1,11 @@
-//! Reports outcomes and live acknowledgements to the resender, and knows which keys they have paused.
+//! Sends the core's reports to the *resender*, the backend's task that reads the rows of a resend.
+//!
+//! The resender works on one set of ordering keys at a time, called a *watch*. Keys are identified by their hash. Each
+//! attempt to resend an event has a *ticket*, an increasing number under which its outcome is reported. A failure
+//! *pauses* the event's key: its later resent events are withheld until the resender resumes it, which keeps their order.
+//!
+//! A *live ack* is the acknowledgement of an event that came from the source. It tells the resender that a destination
+//! has a newer event of the key than the resent ones.
 
 use std::collections::{HashMap, HashSet};
 
@@ -8,25 +15,31 @@ use crate::primitives::sabotage::{self, Fault};
 use crate::relay::resend::{ReportSender, ResendOutcome, ResendReport, ResendTicket};
 use crate::routing::Destination;
 
-/// Bounds the reports for a key whose destinations contain event IDs.
+/// The most live acks that are reported for a watched key between two outcomes. Without this limit, a route that puts
+/// the event ID into the destination's name would cause a report for every event.
 const MAX_DESTINATIONS: usize = 16;
 
 #[derive(Debug, Default)]
 pub struct ResendReporter {
+    /// The channel to the resender, which is `None` before the first watch.
     reports: Option<ReportSender>,
     paused: HashSet<u64, FixedState>,
-    /// Smaller tickets precede the current watch.
+    /// The first ticket of the current watch. Events with smaller tickets are obsolete.
     first_ticket: ResendTicket,
     next_ticket: ResendTicket,
+    /// The number of accepted resent events that have no outcome yet.
     in_flight: usize,
-    /// By watched key: the destinations whose live acknowledgement was reported since its last outcome.
+    /// For each watched key, the destinations whose live ack has been reported since the key's last outcome.
     reported: HashMap<u64, Vec<Destination>, FixedState>,
+    /// For each incomplete key, the names of the destinations whose next live ack the resender awaits.
     incomplete: HashMap<u64, Vec<String>, FixedState>,
 }
 
 impl ResendReporter {
+    /// Starts a new watch of `keys`. `incomplete` pairs each incomplete key with a destination that lacks its newest event.
     pub fn watch(&mut self, keys: &[u64], incomplete: Vec<(u64, String)>, reports: ReportSender) {
-        (self.reports, self.first_ticket) = (Some(reports), self.next_ticket);
+        self.reports = Some(reports);
+        self.first_ticket = self.next_ticket;
         self.paused.clear();
         self.reported = keys.iter().map(|key| (*key, Vec::new())).collect();
         self.incomplete.clear();
@@ -35,6 +48,7 @@ impl ResendReporter {
         }
     }
 
+    /// Whether the core must pass the sinks' acknowledgements to this reporter.
     pub fn needs_acks(&self) -> bool {
         self.in_flight > 0 || !self.reported.is_empty() || !self.incomplete.is_empty()
     }
@@ -47,41 +61,62 @@ impl ResendReporter {
         self.paused.remove(&key);
     }
 
+    /// Whether a resent event must not be sent, because it belongs to an earlier watch or its key is paused.
     pub fn must_withhold(&self, ticket: ResendTicket, key: Option<u64>) -> bool {
         let is_paused = key.is_some_and(|key| self.paused.contains(&key));
-        ticket < self.first_ticket || is_paused && !sabotage::active(Fault::ResendPastFailure)
+        let is_obsolete = ticket < self.first_ticket;
+        is_obsolete || (is_paused && !sabotage::active(Fault::ResendPastFailure))
     }
 
+    /// Records that the core has taken an event from the resender. One call of `on_outcome` must follow.
     pub fn on_accepted(&mut self, ticket: ResendTicket) {
         self.next_ticket = ticket + 1;
         self.in_flight += 1;
     }
 
+    /// Reports the outcome of a resent event unless it is obsolete, and pauses its key if the outcome says so.
     pub fn on_outcome(&mut self, ticket: ResendTicket, key: Option<u64>, outcome: ResendOutcome) {
         self.in_flight -= 1;
         if ticket >= self.first_ticket {
-            self.paused.extend(key.filter(|_| outcome.pauses_key));
-            key.and_then(|key| self.reported.get_mut(&key)).into_iter().for_each(Vec::clear);
+            if let Some(key) = key {
+                if outcome.pauses_key {
+                    self.paused.insert(key);
+                }
+                // The resent event may have arrived after the reported live events, so the next live acks matter again.
+                if let Some(reported) = self.reported.get_mut(&key) {
+                    reported.clear();
+                }
+            }
             self.report(ResendReport::Outcome(ticket, outcome));
         }
     }
 
+    /// Reports a live ack if an incomplete key awaits it, or if it is new for a watched key.
     pub fn on_live_ack(&mut self, key: u64, destination: &Destination) {
-        let is_awaited = self
-            .incomplete
-            .get_mut(&key)
-            .is_some_and(|it| it.extract_if(.., |name| *name == destination.name()).count() > 0);
-        let reported = self
-            .reported
-            .get_mut(&key)
-            .filter(|it| it.len() < MAX_DESTINATIONS && !it.contains(destination));
-        if reported.map(|it| it.push(destination.clone())).is_some() || is_awaited {
+        let mut is_awaited = false;
+        if let Some(awaited) = self.incomplete.get_mut(&key) {
+            let removed = awaited.extract_if(.., |name| *name == destination.name()).count();
+            is_awaited = removed > 0;
+        }
+
+        let mut is_new = false;
+        if let Some(reported) = self.reported.get_mut(&key)
+            && reported.len() < MAX_DESTINATIONS
+            && !reported.contains(destination)
+        {
+            reported.push(destination.clone());
+            is_new = true;
+        }
+
+        if is_new || is_awaited {
             self.report(ResendReport::LiveAck(key, destination.name().into_owned()));
         }
     }
 
     pub fn report(&self, report: ResendReport) {
-        // The resender ends before a draining session does.
-        self.reports.as_ref().and_then(|it| it.try_send(report).ok());
+        if let Some(reports) = &self.reports {
+            // The channel may be closed, because the resender ends before a draining session does.
+            reports.try_send(report).ok();
+        }
     }
 }
