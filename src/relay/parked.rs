@@ -1,4 +1,6 @@
-//! Parked events, as the relay and its store exchange them.
+//! Defines the types in which the core, the backends' stores and the `parked` commands exchange parked events.
+//!
+//! The parked events of one ordering key and sink form a *queue*, which is retried in order.
 
 mod rerouting;
 
@@ -11,43 +13,48 @@ use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::routing::{DeadLetterCause, UNMATCHED};
 
-/// Why an event was not delivered, and since when that has been so.
+/// The history of an event's failed deliveries.
 #[derive(Clone, Debug)]
 pub struct Refusal {
+    /// The latest failure.
     pub failure: Failure,
-    /// How often it was tried.
+    /// The number of delivery attempts.
     pub attempts: u32,
     pub first_at: Timestamp,
     pub last_at: Timestamp,
-    /// Set if the event waits as a dead letter. The other fields are then about the letter's destination.
+    /// This is set if the event has become a dead letter that is not delivered yet. The other fields then describe the
+    /// failures of the dead-letter destination.
     pub letter: Option<Box<PendingLetter>>,
 }
 
+/// A dead letter that has yet to reach its dead-letter destination.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PendingLetter {
     #[serde(flatten)]
     pub cause: DeadLetterCause,
-    /// As of the rejection.
+    /// The name of the dead-letter destination, as it was configured when the event was rejected.
     pub destination: String,
 }
 
 impl Refusal {
+    /// Returns why the event became a dead letter, if it waits as one.
     pub fn letter(&self) -> Option<&DeadLetterCause> {
         self.letter.as_ref().map(|it| &it.cause)
     }
 }
 
-/// What becomes of an event in the table.
+/// The state of an event in the parking table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Fate {
-    /// It is sent once it can be, and the later events of its ordering key wait behind it.
+    /// The event is retried until it is delivered, and the later events of its ordering key wait behind it.
     Parked,
-    /// A copy: `refused: halt` keeps the event itself, and so the position, until an operator decides.
+    /// The event's route has `refused: halt`, and the stored row is only a copy. The event itself stays unsettled, and
+    /// holds back the confirmed position until an operator decides.
     Halted,
-    /// Its key has gone on without it; it is sent only if somebody asks for that.
+    /// The event is a dead letter, and its key has continued. It is sent only at an operator's request.
     Dead,
-    /// An operator gave it up.
+    /// An operator has chosen not to send the event.
     Skipped,
 }
 
@@ -62,7 +69,7 @@ impl Fate {
     }
 }
 
-/// One event as it is kept.
+/// One event in the parking table.
 #[derive(Clone, Debug)]
 pub struct ParkedEvent {
     pub place: Place,
@@ -74,55 +81,60 @@ pub struct ParkedEvent {
     pub sink: Option<String>,
     /// The topic, or the exchange with the routing key; empty if unknown.
     pub destination: String,
-    /// The parts of its ordering key as text; `None` for an event without one. No parts at all stand for every event
-    /// of its table (a logical message that cannot be read: its key may be any).
+    /// The parts of the ordering key as text, each `None` if it is NULL. The field is `None` for an event without a key.
+    /// An empty list means that the key is unknown, as in an unreadable logical message, and stands for every key of the
+    /// table.
     pub key: Option<Vec<Option<Bytes>>>,
-    /// `None` for an event that only waits behind an earlier one of its key.
+    /// This is `None` for an event that has not failed, and only waits behind an earlier one of its key.
     pub refusal: Option<Refusal>,
     pub fate: Fate,
 }
 
 impl ParkedEvent {
+    /// Returns why the event became a dead letter, if it waits as one.
     pub fn letter(&self) -> Option<&DeadLetterCause> {
         self.refusal.as_ref()?.letter()
     }
 }
 
-/// The parked events of one ordering key in one sink; an event without a key is one by itself.
+/// A summary of one queue. An event without an ordering key is a queue of its own.
 #[derive(Clone, Debug)]
 pub struct ParkedUnit {
-    /// `None` for events without a route.
+    /// The sink's name, or `None` for events without a route.
     pub sink: Option<String>,
     pub schema: String,
     pub table: String,
+    /// The ordering key, in the form of [`ParkedEvent::key`].
     pub key: Option<Vec<Option<Bytes>>>,
-    /// The place, refusal, destination and id of its first event.
+    /// The place of the queue's first event. `refusal`, `destination` and `id` also describe that event.
     pub first: Place,
     pub refusal: Option<Refusal>,
     pub destination: String,
     pub id: String,
+    /// The number of events in the queue.
     pub events: u64,
 }
 
-/// The next events of a unit.
+/// The oldest events of a queue, loaded for a retry.
 #[derive(Clone, Debug)]
 pub struct ParkedPage {
-    /// Where the unit began when it was asked for.
+    /// The place of the queue's first event when the page was requested, which identifies the queue.
     pub first: Place,
-    /// In order; none if somebody has removed them.
+    /// The events in order. The list is empty if they have been removed from the store meanwhile.
     pub events: Vec<ParkedEvent>,
-    /// Where the unit goes on after them.
+    /// The place of the first event after this page, or `None` if the queue has no more.
     pub next: Option<Place>,
 }
 
-/// What counts towards the limits of the table: what is parked, and what is dead.
+/// The number and size of the parked and dead events, which count towards the limits of the parking table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 pub struct ParkedTotals {
     pub events: u64,
     pub bytes: u64,
 }
 
-/// Which events are meant. Whatever is given must hold; without anything it is none.
+/// Selects the events that an operator's command applies to. An event must meet every condition that is set. A filter
+/// without conditions selects nothing, unless `all` is set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ParkedFilter {
@@ -131,7 +143,7 @@ pub struct ParkedFilter {
     pub key: Option<String>,
     /// A sink, topic, exchange or routing key.
     pub to: Option<String>,
-    /// The code of the event's own refusal, in any case; those that only wait behind it have none.
+    /// The error code of the event's own failure, compared case-insensitively. Events that only wait have no code.
     pub cause: Option<String>,
     /// A table, with or without its schema, or a logical message prefix. Older relays reject the field.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -157,16 +169,16 @@ impl ParkedFilter {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 pub struct EventName {
     pub id: String,
-    /// See [`qualified_name`].
+    /// The table's name, in the form of [`qualified_name`].
     pub table: String,
 }
 
-/// `schema.table`, or the prefix of a logical message, which has no schema.
+/// Returns `schema.table`. For a logical message, `schema` is empty, and the result is its prefix in `table`.
 pub fn qualified_name(schema: &str, table: &str) -> String {
     if schema.is_empty() { table.to_owned() } else { format!("{schema}.{table}") }
 }
 
-/// Skipping is suggested only if the event itself is the problem.
+/// Whether a fix may suggest skipping the event: only if the event itself is at fault, or no route matches it.
 pub fn may_skip(failure: &Failure) -> bool {
     failure.is_of_event() || failure.peer_code() == Some(UNMATCHED)
 }

@@ -1,4 +1,7 @@
-//! Receipts: the final outcome of each event, in the packed form in which they are stored (docs/receipts.md).
+//! Packs receipts, the final outcomes of events, into the batches in which they are stored (docs/receipts.md).
+//!
+//! The core collects them in [`Receipts`], the store writes each [`ReceiptBatch`] as one row, and the audit reads them
+//! back. To keep receipts small, an event is identified by digests, and a batch stores each distinct outcome only once.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,12 +15,17 @@ use crate::sink::{ClusterIdentity, RecordOffset};
 
 /// The most events in one batch, which bounds the size of a stored row.
 const BATCH_EVENTS: usize = 4096;
+/// The multiplier of Fibonacci hashing, 2^64 divided by the golden ratio. It mixes a number into the top bits.
+const FIBONACCI_MULTIPLIER: u64 = 0x9E37_79B9_7F4A_7C15;
+/// The digest of an unknown creation time. No known time has this digest.
+const UNKNOWN_TIME_DIGEST: u16 = 0;
 
 /// Identifies an event within its table. The digests are stored, so their computation must never change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReceiptKey {
+    /// A digest of the event's ID.
     pub id: u64,
-    /// A digest of the creation time, which tells reused IDs apart. 0 if the time is unknown.
+    /// A digest of the creation time, which tells reused IDs apart.
     version: u16,
 }
 
@@ -36,7 +44,7 @@ pub enum FinalOutcome {
     DeadLettered,
     Dropped,
     Skipped,
-    /// An operator has accepted that an unaccounted row is not sent.
+    /// The audit found a processed row without a receipt, and an operator has accepted that it is not sent.
     Accepted,
 }
 
@@ -49,10 +57,10 @@ pub struct Disposition {
     /// A topic or an exchange.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub destination: Option<String>,
-    /// Only Kafka sinks have one, and releases before 0.7.0 did not store it.
+    /// The Kafka cluster that acknowledged the event. Other sinks have none, and releases before 0.7.0 did not store it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<ClusterIdentity>,
-    /// The route, setting or operator that decided.
+    /// The route, setting or operator that decided not to deliver the event.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -63,8 +71,9 @@ pub struct Disposition {
 pub struct Receipt {
     pub key: ReceiptKey,
     pub disposition: Disposition,
-    /// Accurate to 1 ms.
+    /// When the event was settled, accurate to 1 ms.
     pub at: Timestamp,
+    /// Where Kafka stored the event, if that is known.
     pub record: Option<RecordOffset>,
 }
 
@@ -76,12 +85,18 @@ pub struct ReceiptBatch {
     pub table: String,
     /// The oldest and the newest creation time; `None` unless every event has one.
     pub created: Option<(Timestamp, Timestamp)>,
+    /// When the batch's first event was settled. The times in `details` are relative to this.
     pub settled_from: Timestamp,
+    /// The distinct dispositions of the batch's events.
     pub dispositions: Vec<Disposition>,
-    /// [`ReceiptKey::to_bytes`] of each event.
+    /// The concatenated [`ReceiptKey::to_bytes`] of the events.
     pub keys: Vec<u8>,
-    /// Unsigned LEB128 numbers for each event: the index of its disposition, the milliseconds since `settled_from`, and
-    /// either 0 or its partition plus 1 and its offset.
+    /// These unsigned LEB128 numbers for each event, in the order of `keys`:
+    ///
+    /// 1. The index of its disposition.
+    /// 2. The milliseconds since `settled_from`.
+    /// 3. Its Kafka partition plus 1, or 0 if it has no record offset.
+    /// 4. Its offset, unless the previous number is 0.
     pub details: Vec<u8>,
 }
 
@@ -89,12 +104,13 @@ pub struct ReceiptBatch {
 #[derive(Debug, Default)]
 pub struct Receipts {
     batches: Vec<ReceiptBatch>,
-    /// The batch that takes each table's next receipt.
+    /// By schema and table name, the index of the batch that takes the table's next receipt.
     open: HashMap<(String, String), usize>,
-    /// The same for the latest event, which usually shares its shape with the next one.
+    /// The shape and batch index of the latest event. The next one usually has that shape, which saves a lookup in `open`.
     latest: Option<(Arc<Shape>, usize)>,
-    /// For each batch, the indexes of its dispositions.
+    /// For each batch, a map from a disposition to its index in [`ReceiptBatch::dispositions`].
     indexes: Vec<foldhash::HashMap<Disposition, usize>>,
+    /// The number of receipts in all batches.
     count: usize,
 }
 
@@ -111,22 +127,25 @@ impl ReceiptKey {
     /// `id` is the column's text. Trailing spaces do not count, because `char(n)` adds them.
     pub fn new(id: &[u8], created: Option<Timestamp>) -> Self {
         let length = id.iter().rposition(|byte| *byte != b' ').map_or(0, |last| last + 1);
-        let version = |created: Timestamp| {
-            let mixed = created.as_micros().cast_unsigned().wrapping_mul(0x9E37_79B9_7F4A_7C15);
-            u16::try_from(mixed >> 48).unwrap_or_default().max(1)
+        let time_digest = |created: Timestamp| {
+            let mixed = created.as_micros().cast_unsigned().wrapping_mul(FIBONACCI_MULTIPLIER);
+            let top_16_bits = u16::try_from(mixed >> 48).unwrap_or_default();
+            top_16_bits.max(UNKNOWN_TIME_DIGEST + 1)
         };
         Self {
             id: SipHasher13::new().hash(id.get(..length).unwrap_or(id)),
-            version: created.map_or(0, version),
+            version: created.map_or(UNKNOWN_TIME_DIGEST, time_digest),
         }
     }
 
     /// Whether both can be the same event. A stream or a table may lack the creation time.
     pub fn matches(self, other: Self) -> bool {
-        self.id == other.id
-            && (self.version == other.version || self.version.min(other.version) == 0)
+        let is_time_unknown =
+            self.version == UNKNOWN_TIME_DIGEST || other.version == UNKNOWN_TIME_DIGEST;
+        self.id == other.id && (self.version == other.version || is_time_unknown)
     }
 
+    /// Returns the stored form: the ID's digest and then the time's, both big-endian.
     pub fn to_bytes(self) -> [u8; Self::BYTES] {
         let [a, b, c, d, e, f, g, h] = self.id.to_be_bytes();
         let [i, j] = self.version.to_be_bytes();
@@ -135,7 +154,8 @@ impl ReceiptKey {
 
     /// The keys in a concatenation of [`ReceiptKey::to_bytes`].
     pub fn unpack(bytes: &[u8]) -> impl Iterator<Item = Self> {
-        bytes.as_chunks().0.iter().map(|&[id @ .., high, low]: &[u8; Self::BYTES]| Self {
+        let (keys, _remainder) = bytes.as_chunks();
+        keys.iter().map(|&[id @ .., high, low]: &[u8; Self::BYTES]| Self {
             id: u64::from_be_bytes(id),
             version: u16::from_be_bytes([high, low]),
         })
@@ -149,13 +169,15 @@ impl Disposition {
 }
 
 impl ReceiptBatch {
-    /// Ends early if the batch is malformed.
+    /// Decodes the batch's receipts. The iterator ends early if the batch is malformed.
     pub fn receipts(&self) -> impl Iterator<Item = Receipt> {
         let mut details = self.details.iter().copied();
         ReceiptKey::unpack(&self.keys).map_while(move |key| {
             let index = usize::try_from(read_number(&mut details)?).ok()?;
-            let micros = i64::try_from(read_number(&mut details)?).ok()?.checked_mul(1000)?;
-            let record = match read_number(&mut details)?.checked_sub(1) {
+            let millis = i64::try_from(read_number(&mut details)?).ok()?;
+            let micros = millis.checked_mul(1000)?;
+            let partition_plus_one = read_number(&mut details)?;
+            let record = match partition_plus_one.checked_sub(1) {
                 None => None,
                 Some(partition) => Some(RecordOffset {
                     partition: partition.try_into().ok()?,
@@ -181,17 +203,18 @@ impl Receipts {
         &mut self,
         EventIdentity { shape, id, created }: EventIdentity<'_>,
         disposition: &Disposition,
-        at: Timestamp,
+        settled_at: Timestamp,
         record: Option<RecordOffset>,
     ) {
         let batch = match &self.latest {
             Some((latest, batch)) if Arc::ptr_eq(latest, shape) && self.has_room(*batch) => *batch,
             _ => {
-                let batch = self.open_batch(&shape.schema, &shape.table, at);
-                self.latest.insert((Arc::clone(shape), batch)).1
+                let batch = self.open_batch(&shape.schema, &shape.table, settled_at);
+                self.latest = Some((Arc::clone(shape), batch));
+                batch
             }
         };
-        self.push(batch, ReceiptKey::new(id, created), created, disposition, at, record);
+        self.push(batch, ReceiptKey::new(id, created), created, disposition, settled_at, record);
     }
 
     /// Adds a receipt for an event of which only the key and the creation time are known.
@@ -201,10 +224,10 @@ impl Receipts {
         key: ReceiptKey,
         created: Option<Timestamp>,
         disposition: &Disposition,
-        at: Timestamp,
+        settled_at: Timestamp,
     ) {
-        let batch = self.open_batch(schema, table, at);
-        self.push(batch, key, created, disposition, at, None);
+        let batch = self.open_batch(schema, table, settled_at);
+        self.push(batch, key, created, disposition, settled_at, /* record */ None);
     }
 
     pub fn batches(&self) -> &[ReceiptBatch] {
@@ -219,6 +242,7 @@ impl Receipts {
         self.batches.get(batch).is_some_and(|it| !it.is_full())
     }
 
+    /// Returns the index of a batch of this table that has room, and starts a new batch if necessary.
     fn open_batch(&mut self, schema: &str, table: &str, settled_from: Timestamp) -> usize {
         let name = (schema.to_owned(), table.to_owned());
         if let Some(batch) = self.open.get(&name).filter(|batch| self.has_room(**batch)) {
@@ -232,50 +256,65 @@ impl Receipts {
         batch
     }
 
+    /// Encodes a receipt, and appends it to the batch with this index.
     fn push(
         &mut self,
         batch: usize,
         key: ReceiptKey,
         created: Option<Timestamp>,
         disposition: &Disposition,
-        at: Timestamp,
+        settled_at: Timestamp,
         record: Option<RecordOffset>,
     ) {
         let Some((batch, indexes)) = self.batches.get_mut(batch).zip(self.indexes.get_mut(batch))
         else {
             return;
         };
-        // Most batches have one disposition, which needs no hash.
-        let first = (batch.dispositions.first() == Some(disposition)).then_some(0);
-        let index = first.or_else(|| indexes.get(disposition).copied()).unwrap_or_else(|| {
+
+        // Most batches have only one disposition, so comparing with the first usually saves the hash lookup.
+        let index = if batch.dispositions.first() == Some(disposition) {
+            0
+        } else if let Some(index) = indexes.get(disposition) {
+            *index
+        } else {
             indexes.insert(disposition.clone(), batch.dispositions.len());
             batch.dispositions.push(disposition.clone());
             batch.dispositions.len() - 1
-        });
-        let range = if batch.keys.is_empty() { created.zip(created) } else { batch.created };
-        batch.created =
-            range.zip(created).map(|((oldest, newest), it)| (oldest.min(it), newest.max(it)));
+        };
+
+        batch.created = match (batch.created, created) {
+            (_, Some(time)) if batch.keys.is_empty() => Some((time, time)),
+            (Some((oldest, newest)), Some(time)) => Some((oldest.min(time), newest.max(time))),
+            // This event or an earlier one has no creation time.
+            _ => None,
+        };
+
         batch.keys.extend_from_slice(&key.to_bytes());
-        let micros = at.as_micros().saturating_sub(batch.settled_from.as_micros());
+        let micros = settled_at.as_micros().saturating_sub(batch.settled_from.as_micros());
         write_number(&mut batch.details, index as u64);
         write_number(&mut batch.details, u64::try_from(micros / 1000).unwrap_or(0));
         write_number(&mut batch.details, record.map_or(0, |it| u64::from(it.partition) + 1));
-        record.into_iter().for_each(|it| write_number(&mut batch.details, it.offset));
+        if let Some(record) = record {
+            write_number(&mut batch.details, record.offset);
+        }
         self.count += 1;
     }
 }
 
+/// Appends a number in groups of 7 bits, lowest first. The top bit of a byte is set if another byte follows.
 fn write_number(bytes: &mut Vec<u8>, mut number: u64) {
     loop {
         let [low, ..] = number.to_le_bytes();
         number >>= 7;
         if number == 0 {
-            return bytes.push(low);
+            bytes.push(low);
+            return;
         }
         bytes.push(low | 0x80);
     }
 }
 
+/// Reads one number, or returns `None` if it is truncated or too long.
 fn read_number(bytes: &mut impl Iterator<Item = u8>) -> Option<u64> {
     let mut number = 0;
     for shift in (0..u64::BITS).step_by(7) {

@@ -1,4 +1,7 @@
-//! Decides which queue a stored event belongs to under the current configuration.
+//! Recomputes the sink, destination and ordering key of a parked event under the current configuration.
+//!
+//! A store does this for all its events before each session. Otherwise, new events would overtake those that are stored
+//! under an old sink name or ordering key.
 
 use bytes::Bytes;
 
@@ -7,19 +10,21 @@ use crate::config::Config;
 use crate::primitives::sabotage::{self, Fault};
 use crate::routing::{Routed, Router};
 
-/// A store applies this to all its events before each session. Otherwise, live events would overtake those stored under an
-/// old sink name or ordering key.
 #[derive(Debug)]
 pub struct Rerouter {
     router: Router,
+    /// The sinks' names, by sink index.
     sinks: Vec<String>,
 }
 
 /// The fields of a [`ParkedEvent`] that depend on the configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Assignment {
+    /// The sink's name, or `None` if no route delivers the event.
     pub sink: Option<String>,
     pub destination: String,
+    /// The parts of the ordering key, each `None` if it is NULL. The field is `None` for an event without a key, and an
+    /// empty list if the key is unknown.
     pub key: Option<Vec<Option<Bytes>>>,
 }
 
@@ -29,31 +34,34 @@ impl Rerouter {
         Self { router: Router::new(config), sinks }
     }
 
+    /// Returns the assignment that the current configuration gives a stored event.
     pub fn assign(&mut self, stored: &ParkedEvent) -> Assignment {
         if sabotage::active(Fault::SkipReroute) {
             return Assignment::of(stored);
         }
+
         let ParkedEvent { event, transaction, .. } = stored;
         let (sink, destination) =
             match self.router.reroute(event.clone(), transaction, stored.letter()) {
                 Routed::Deliver(it) => (Some(it.sink), it.destination.name().into_owned()),
                 Routed::Undeliverable(it) => (it.sink, it.destination),
-                // The core drops and counts it at its next retry.
+                // The core will drop the event, and count it as dropped, at its next retry.
                 Routed::Dropped(..) | Routed::Unmatched(_) => (None, String::new()),
             };
+
+        let is_table_row = !event.shape.schema.is_empty();
         Assignment {
             sink: sink.and_then(|sink| self.sinks.get(usize::from(sink.0))).cloned(),
             destination: match stored.fate {
                 Fate::Parked | Fate::Halted => destination,
-                // It records where the event was rejected.
+                // The stored destination records where the event was rejected.
                 Fate::Dead | Fate::Skipped => stored.destination.clone(),
             },
             key: match self.router.key_parts(event, transaction) {
+                // A dead letter has no key, because the events of its original key no longer wait for it.
                 _ if stored.letter().is_some() => None,
                 // The configuration no longer describes the row, so the stored key is all that is known.
-                Some(parts) if parts.is_empty() && !event.shape.schema.is_empty() => {
-                    stored.key.clone()
-                }
+                Some(parts) if parts.is_empty() && is_table_row => stored.key.clone(),
                 key => key,
             },
         }

@@ -1,3 +1,5 @@
+//! Tests the stored form of receipts: the digests that identify an event, and the batches that hold them.
+
 use proptest::prelude::*;
 
 use super::*;
@@ -8,6 +10,7 @@ fn time(micros: i64) -> Timestamp {
 
 #[test]
 fn the_stored_digests_never_change() {
+    // The ID and the creation time are arbitrary. Other bytes would no longer match the receipts of earlier releases.
     let key = ReceiptKey::new(b"order-17", Some(time(1_796_029_500_000_250)));
     insta::assert_snapshot!(format!("{:02x?}", key.to_bytes()), @"[d8, ea, 63, 69, 55, f0, 1e, 5c, c7, 15]");
 }
@@ -19,15 +22,25 @@ fn a_reused_id_matches_only_without_a_creation_time() {
     assert!(!first.matches(second));
     assert!(first.matches(unknown) && unknown.matches(second));
     assert!(!unknown.matches(ReceiptKey::new(b"8", None)));
+    // Trailing spaces are ignored, because a `char(n)` column adds them.
     assert_eq!(unknown, ReceiptKey::new(b"7  ", None));
 }
 
 #[test]
 fn a_batch_has_one_table_and_a_bounded_size() {
     let mut receipts = Receipts::default();
-    let accepted = Disposition::new(FinalOutcome::Accepted, None, None);
+    let accepted =
+        Disposition::new(FinalOutcome::Accepted, /* by */ None, /* reason */ None);
+    let created = None;
+    // The first batch of table `a` is filled, so that the table's last receipt needs a new one.
     for table in std::iter::repeat_n("a", BATCH_EVENTS).chain(["b", "a"]) {
-        receipts.add_key(("public", table), ReceiptKey::new(b"1", None), None, &accepted, time(0));
+        receipts.add_key(
+            ("public", table),
+            ReceiptKey::new(b"1", created),
+            created,
+            &accepted,
+            time(0),
+        );
     }
     let sizes: Vec<_> =
         receipts.batches().iter().map(|it| (&*it.table, it.receipts().count())).collect();
@@ -41,6 +54,8 @@ proptest! {
     fn receipts_read_back_as_written(entries in prop::collection::vec(any::<(u8, u32, Option<(u32, u64)>)>(), 1..50)) {
         let mut receipts = Receipts::default();
         let batch = receipts.open_batch("public", "outbox", time(0));
+        // An entry is an event ID, a time in ms, and an optional Kafka partition and offset. The IDs are spread over
+        // three routes, so that the batch has several dispositions and receipts share them.
         let receipt = |(id, millis, record): (u8, u32, Option<(u32, u64)>)| Receipt {
             key: ReceiptKey::new(&[id], Some(time(millis.into()))),
             disposition: Disposition::new(FinalOutcome::Dropped, Some(format!("route {}", id % 3)), None),
@@ -48,8 +63,9 @@ proptest! {
             record: record.map(|(partition, offset)| RecordOffset { partition, offset }),
         };
         let written: Vec<_> = entries.into_iter().map(receipt).collect();
-        for it in &written {
-            receipts.push(batch, it.key, None, &it.disposition, it.at, it.record);
+        let created = None;
+        for receipt in &written {
+            receipts.push(batch, receipt.key, created, &receipt.disposition, receipt.at, receipt.record);
         }
         prop_assert_eq!(receipts.batches()[0].receipts().collect::<Vec<_>>(), written);
     }

@@ -1,6 +1,7 @@
-//! What goes to each destination of a sink: its rate, its delays, and what last went wrong there.
+//! Keeps the web UI's traffic statistics for one sink: the rate, the delays and the last error of each destination.
 //!
-//! Counted only while somebody looks at the page, and for a bounded number of destinations.
+//! The core's dispatcher feeds it. Acknowledgements are counted only while the web UI is open, and only a bounded number
+//! of destinations is listed. An event's *delay* is the time from its commit to its acknowledgement.
 
 use std::time::Duration;
 
@@ -12,51 +13,66 @@ use crate::primitives::metrics::Delays;
 use crate::primitives::timestamp::Timestamp;
 use crate::routing::{Destination, RoutedEvent};
 
-/// Destinations with a row of their own; the others are only in the sum.
+/// The most destinations that have a row of their own. The others count only in the sink's total.
 const LISTED: usize = 20;
 
-/// Rates and delays are those of one to two of these.
+/// The length of a counting period. Rates and delays cover the current period and the previous one.
 const SPAN: Duration = Duration::from_secs(5);
+
+/// A rate is computed over at least this time, so that it does not spike just after counting has begun.
+const MIN_RATE_SECONDS: f64 = 0.25;
 
 #[derive(Debug)]
 pub struct Board {
     journal: Journal,
+    /// Whether the web UI is open, so that acknowledgements are counted.
     is_watched: bool,
     all: BoardRow,
     rows: Vec<(Destination, BoardRow)>,
-    /// Since when the counts of this span and of the last one have been kept.
-    began: [Instant; 2],
+    current_period_start: Instant,
+    previous_period_start: Instant,
 }
 
 #[derive(Debug, Default)]
 struct BoardRow {
-    /// Of this span and of the last one.
-    delays: [Delays; 2],
+    /// The histogram of delays in the current period.
+    current_delays: Delays,
+    previous_delays: Delays,
     last_error: Option<Happening>,
+    /// The number of events that are not acknowledged yet.
     waiting: u64,
+    /// The commit time of the oldest waiting event.
     oldest: Option<i64>,
 }
 
 impl Board {
     pub fn new(journal: Journal, now: Instant) -> Self {
-        let all = BoardRow::default();
-        let rows = Vec::new();
-        Self { journal, is_watched: false, all, rows, began: [now; 2] }
+        Self {
+            journal,
+            is_watched: false,
+            all: BoardRow::default(),
+            rows: Vec::new(),
+            current_period_start: now,
+            previous_period_start: now,
+        }
     }
 
-    pub fn acknowledged(&mut self, event: &RoutedEvent, delay: f64) {
+    /// Counts an acknowledged event, and offers it to the journal's sample of recent events.
+    pub fn acknowledged(&mut self, event: &RoutedEvent, delay_seconds: f64) {
         if self.journal.wants(SeenOutcome::Acknowledged) {
             let destination = event.destination.name();
-            self.journal.see(&event.event, &destination, SeenOutcome::Acknowledged, "");
+            let no_reason = "";
+            self.journal.see(&event.event, &destination, SeenOutcome::Acknowledged, no_reason);
         }
         if self.is_watched {
-            self.all.delays[0].add(delay);
+            self.all.current_delays.add(delay_seconds);
             if let Some(row) = self.row(&event.destination) {
-                row.delays[0].add(delay);
+                row.current_delays.add(delay_seconds);
             }
         }
     }
 
+    /// Records a failure as the last error of its destination and of the sink.
     pub fn failed(&mut self, destination: &Destination, failure: &Failure) {
         let error = Happening::now(Tone::Warning, failure.to_string());
         if let Some(row) = self.row(destination) {
@@ -65,6 +81,7 @@ impl Board {
         self.all.last_error = Some(error);
     }
 
+    /// Returns the destination's row, and adds it if necessary. Returns `None` if there is no room for another row.
     fn row(&mut self, destination: &Destination) -> Option<&mut BoardRow> {
         let known = self.rows.iter().position(|(it, _)| it == destination);
         let index = known.unwrap_or(self.rows.len());
@@ -74,50 +91,55 @@ impl Board {
         self.rows.get_mut(index).map(|(_, row)| row)
     }
 
-    /// The sink's rows, its sum first; `unsettled` are its events that are not acknowledged.
+    /// Returns the sink's total, followed by the statistics of each listed destination. It also starts the counting if
+    /// that was stopped. `unsettled` are the sink's events that are not acknowledged.
     pub fn traffic<'a>(
         &mut self,
         sink: &str,
         unsettled: impl Iterator<Item = &'a RoutedEvent>,
         now: Instant,
     ) -> Vec<Traffic> {
-        let is_new = !std::mem::replace(&mut self.is_watched, true);
-        if is_new {
-            self.began = [now; 2];
+        let starts_counting = !self.is_watched;
+        self.is_watched = true;
+        if starts_counting {
+            self.current_period_start = now;
         }
-        if is_new || now - self.began[0] >= SPAN {
-            self.turn(is_new, now);
+        if starts_counting || now - self.current_period_start >= SPAN {
+            self.turn(starts_counting, now);
         }
         self.count(unsettled);
-        let seconds = (now - self.began[1]).as_secs_f64();
-        let line = |destination, row: &BoardRow| {
-            let [current, last] = row.delays.clone();
-            let delays = current.with(&last);
+
+        let seconds = (now - self.previous_period_start).as_secs_f64();
+        let traffic_of = |destination, row: &BoardRow| {
+            let delays = row.current_delays.clone().with(&row.previous_delays);
             Traffic {
                 sink: sink.to_owned(),
                 destination,
-                rate: delays.count() as f64 / seconds.max(0.25),
+                rate: delays.count() as f64 / seconds.max(MIN_RATE_SECONDS),
                 waiting: row.waiting,
                 oldest: row.oldest.map(Timestamp::from_micros),
                 p99: delays.quantile(0.99),
                 last_error: row.last_error.clone(),
             }
         };
-        let rows = self.rows.iter().map(|(name, row)| line(Some(name.name().into_owned()), row));
-        std::iter::once(line(None, &self.all)).chain(rows).collect()
+        let rows =
+            self.rows.iter().map(|(name, row)| traffic_of(Some(name.name().into_owned()), row));
+        let total = traffic_of(None, &self.all);
+        std::iter::once(total).chain(rows).collect()
     }
 
-    /// Nobody looks any more.
+    /// Stops counting acknowledgements, because the web UI is no longer open.
     pub fn rest(&mut self) {
         self.is_watched = false;
     }
 
-    /// Begins the next span; afresh if nothing was counted before.
-    fn turn(&mut self, is_new: bool, now: Instant) {
-        self.began = [now, self.began[0]];
+    /// Starts the next period. The current counts become the previous ones, unless `discard_counts` is set.
+    fn turn(&mut self, discard_counts: bool, now: Instant) {
+        self.previous_period_start = self.current_period_start;
+        self.current_period_start = now;
         for row in self.rows.iter_mut().map(|(_, row)| row).chain([&mut self.all]) {
-            let [current, _] = std::mem::take(&mut row.delays);
-            row.delays[1] = if is_new { Delays::default() } else { current };
+            let current = std::mem::take(&mut row.current_delays);
+            row.previous_delays = if discard_counts { Delays::default() } else { current };
         }
     }
 
@@ -127,19 +149,19 @@ impl Board {
             row.oldest = None;
         }
         for event in unsettled {
-            let committed = event.transaction.commit_time_micros;
-            self.all.add(committed);
+            let commit_micros = event.transaction.commit_time_micros;
+            self.all.add(commit_micros);
             if let Some(row) = self.row(&event.destination) {
-                row.add(committed);
+                row.add(commit_micros);
             }
         }
     }
 }
 
 impl BoardRow {
-    /// One more event that waits, and when it was committed.
-    fn add(&mut self, committed: i64) {
+    /// Counts one more waiting event.
+    fn add(&mut self, commit_micros: i64) {
         self.waiting += 1;
-        self.oldest = Some(self.oldest.map_or(committed, |oldest| oldest.min(committed)));
+        self.oldest = Some(self.oldest.map_or(commit_micros, |oldest| oldest.min(commit_micros)));
     }
 }

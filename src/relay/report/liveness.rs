@@ -1,4 +1,5 @@
-//! Whether the relay's loop still turns.
+//! Provides the heartbeat that shows whether the relay's main loop is still running. The supervisor and the driver
+//! record heartbeats, and `/livez` checks them.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -7,44 +8,50 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
-/// A loop that has not turned for this long will not turn again by itself.
+/// A loop without a heartbeat for this long is considered stuck.
 const STALLED_AFTER: Duration = Duration::from_secs(30);
-/// Between two beats while something is waited for.
+/// How often [`Liveness::while_waiting`] records a heartbeat.
 const BEAT: Duration = Duration::from_secs(5);
 
-/// A beat that the relay's loop gives and a liveness probe looks at; cheap to clone.
+/// A shared handle to the relay's heartbeat. It is cheap to clone.
 ///
 /// It says nothing about PostgreSQL or a broker: a relay that waits for one is alive, and killing
-/// it would only send its window again.
+/// it would only cause its unconfirmed events to be redelivered.
 #[derive(Clone, Debug)]
 pub struct Liveness {
     origin: Instant,
+    /// The time of the last heartbeat, in milliseconds since `origin`.
     last_beat_millis: Arc<AtomicU64>,
+    /// The loop count of the source's reader when it was last checked.
     reader_turns: Arc<AtomicU64>,
 }
 
 impl Liveness {
-    /// Alive as of now.
+    /// Creates a heartbeat whose last beat is now.
     pub fn new() -> Self {
-        let (last_beat_millis, reader_turns) = Default::default();
-        Self { origin: Instant::now(), last_beat_millis, reader_turns }
+        Self {
+            origin: Instant::now(),
+            last_beat_millis: Arc::default(),
+            reader_turns: Arc::default(),
+        }
     }
 
-    /// Says that the loop turned. To be called at least every few seconds, idle or not.
+    /// Records a heartbeat. The loop must call this at least every few seconds, even when it is idle.
     pub fn beat(&self) {
         self.last_beat_millis.store(self.now_millis(), Ordering::Relaxed);
     }
 
-    /// The same, but only if the source's reader has turned as well since the last time: `reader_turns` counts
-    /// that. It is a thread of its own, and turns ten times a second, whatever it waits for.
-    pub fn beat_with(&self, reader_turns: u64) {
-        if self.reader_turns.swap(reader_turns, Ordering::Relaxed) != reader_turns {
+    /// Records a heartbeat only if the loop count of the source's reader has changed since the last call. The reader is
+    /// a separate thread, which iterates ten times a second even while it waits, so an unchanged count means it is stuck.
+    pub fn beat_with(&self, reader_iterations: u64) {
+        let previous = self.reader_turns.swap(reader_iterations, Ordering::Relaxed);
+        if previous != reader_iterations {
             self.beat();
         }
     }
 
-    /// Waits for what may take longer than a turn of the loop and has a bound of its own: a pause, a
-    /// server that reads much WAL before it answers.
+    /// Awaits a future, and records heartbeats meanwhile. Use it only for long waits that have a bound of their own, such
+    /// as a backoff, or a server that reads much WAL before it answers.
     pub async fn while_waiting<T>(&self, waiting: impl Future<Output = T>) -> T {
         let mut waiting = pin!(waiting);
         loop {

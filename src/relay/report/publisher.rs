@@ -1,4 +1,7 @@
-//! Publishes what the relay is doing. Gauges are worked out from that when they are asked for.
+//! Publishes the relay's status on a watch channel, for the HTTP endpoint, the metrics and the alerts.
+//!
+//! The supervisor and the driver make every change through [`Publisher::update`], which also records changes of state in
+//! the log and in the *journal*, the web UI's history. Gauges are computed from the status only when they are read.
 
 use tokio::sync::watch;
 use tracing::info;
@@ -15,6 +18,7 @@ pub struct Publisher {
 }
 
 impl Publisher {
+    /// `slot` names the replication slot. A source that has a lease instead names its consumer `group`.
     pub fn new(slot: Option<String>, group: Option<String>, journal: Journal) -> Self {
         let now = Timestamp::now();
         let status = RelayStatus {
@@ -31,31 +35,37 @@ impl Publisher {
         self.status.subscribe()
     }
 
-    /// Changes the state and leaves the rest.
     pub fn state(&self, state: State) {
         self.update(|status| status.state = state);
     }
 
+    /// Applies `change` to the status, logs what has changed, and maintains `state_since` and `last_error`.
     pub fn update(&self, change: impl FnOnce(&mut RelayStatus)) {
         self.status.send_modify(|status| {
-            let before = status.state.clone();
-            let sinks = status.sinks.clone();
+            let old_state = status.state.clone();
+            let old_sinks = status.sinks.clone();
             change(status);
-            self.note_sinks(&sinks, &status.sinks);
-            note_rejection(&sinks, status);
-            if status.state == before {
+            self.note_sinks(&old_sinks, &status.sinks);
+            note_rejection(&old_sinks, status);
+            if status.state == old_state {
                 return;
             }
+
             let name = status.state.name();
             let reason = status.state.reason().unwrap_or("");
             let reason = reason.to_owned();
             info!(state = name, reason, "state");
-            // The client's error changes with every attempt during an outage.
-            if !matches!((&before, &status.state), (State::Blocked { .. }, State::Blocked { .. })) {
+            // The reason changes with every attempt during an outage, so the journal gets only the first one.
+            let stays_blocked = matches!(
+                (&old_state, &status.state),
+                (State::Blocked { .. }, State::Blocked { .. })
+            );
+            if !stays_blocked {
                 let colon = if reason.is_empty() { "" } else { ": " };
                 self.journal.note(status.state.tone(), format!("{name}{colon}{reason}"));
             }
-            if name != before.name() {
+
+            if name != old_state.name() {
                 status.state_since = Timestamp::now();
             }
             let is_trouble = matches!(
@@ -68,7 +78,7 @@ impl Publisher {
         });
     }
 
-    /// A broker that was lost, or is back.
+    /// Adds a journal entry for each sink that has connected or lost its connection.
     fn note_sinks(&self, before: &[SinkStatus], now: &[SinkStatus]) {
         for (before, now) in before.iter().zip(now).filter(|(a, b)| a.connected != b.connected) {
             let (tone, verb) = match now.connected {
@@ -82,16 +92,22 @@ impl Publisher {
     }
 }
 
-/// Records a new failure of one sink or destination, which leaves the relay streaming.
+/// Sets `last_error` to the newest failure of a sink or destination. Such a failure leaves the relay streaming, so no
+/// change of state records it.
 fn note_rejection(before: &[SinkStatus], status: &mut RelayStatus) {
     if status.state != State::Streaming {
         return;
     }
+
     let mut blocked = status.sinks.iter().flat_map(|sink| &sink.blocked);
-    let blocked = blocked.find(|it| before.iter().all(|sink| !sink.blocked.contains(it)));
-    let blocked = blocked.map(|it| (Timestamp::now(), &it.reason));
+    let newly_blocked =
+        blocked.find(|destination| before.iter().all(|sink| !sink.blocked.contains(destination)));
+    let newly_blocked = newly_blocked.map(|it| (Timestamp::now(), &it.reason));
+    // An obstacle is a destination that rejects events for one reason.
     let rejected = status.parked.obstacles.iter().map(|it| (it.since, &it.reason));
-    if let Some((at, reason)) = rejected.chain(blocked).max()
+
+    let newest = rejected.chain(newly_blocked).max();
+    if let Some((at, reason)) = newest
         && status.last_error.as_ref().is_none_or(|last| last.at < at)
     {
         status.last_error = Some(LastError { at, reason: reason.clone() });
@@ -109,6 +125,7 @@ mod tests {
         for state in [blocked("refused"), blocked("timed out"), State::Streaming] {
             publisher.state(state);
         }
+        // Every entry has a sequence number above 0.
         let texts = Vec::from_iter(publisher.journal.happenings(0).into_iter().map(|it| it.text));
         assert_eq!(texts, ["blocked: refused", "streaming"]);
     }
