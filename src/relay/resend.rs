@@ -1,4 +1,11 @@
-//! The contract between the relay and a backend's resender, which finds delivered events and has the core send them again.
+//! Defines the contract between the core and a backend's *resender*, which finds delivered events and has the core send
+//! them again. The resender gives [`ResendOrder`]s, and receives [`ResendReport`]s. Keys are hashes of ordering keys.
+//!
+//! 1. The resender has the core *watch* some keys. Their *live* events, which come from the source, are delivered as
+//!    usual, but also *noted*: the core keeps their IDs.
+//! 2. It submits the keys' old events in pages, and gets an outcome for each. A failure *pauses* the key: the core
+//!    withholds its later resent events until the resender resumes it.
+//! 3. It *ends* a key to get its noted events, and resends those too, so that the key's newest event arrives last.
 
 mod attempts;
 
@@ -15,47 +22,50 @@ use crate::outbox::{OutboxEvent, Transaction};
 use crate::primitives::failure::Failure;
 use crate::routing::ResendTarget;
 
-/// Capacity of the order queue.
 const ORDERS: usize = 4;
 
-/// The capacity of a report queue, which allocates on demand. A watched key or an event in flight causes at most 17 reports
-/// before the next order, so the queue never fills.
+/// The capacity of a report queue, which allocates on demand. A watched key or an event in flight causes at most 17
+/// reports before the next order (one answer and 16 live acknowledgements), so the queue never fills.
 pub const MAX_REPORTS: usize = 1 << 20;
 
 pub type ReportSender = mpsc::Sender<ResendReport>;
 
-/// Identifies one attempt to resend an event. It grows within a session.
+/// Identifies one attempt to resend an event. Tickets increase within a session.
 pub type ResendTicket = u64;
 
-/// What the resender asks of the session. A session that is ending drops it.
+/// An instruction from the resender to the core. A session that is ending ignores it.
 #[derive(Debug)]
 pub enum ResendOrder {
     Watch(WatchRequest),
     Send(ResendPage),
 }
 
-/// Replaces the previous request, and withdraws the resent events that are still queued.
+/// Sets the watched keys. This replaces the previous watch, and withdraws the resent events that are still queued.
 #[derive(Debug)]
 pub struct WatchRequest {
     /// The ordering keys whose live events are noted.
     pub keys: Vec<u64>,
-    /// Further keys, each with the destination whose next live acknowledgement is reported.
+    /// The incomplete keys, each with a destination that lacks its newest event. The core reports when that destination
+    /// next acknowledges a live event of the key.
     pub incomplete: Vec<(u64, String)>,
     pub reports: ReportSender,
     pub reply: oneshot::Sender<WatchedKeys>,
 }
 
+/// The core's reply to a [`WatchRequest`].
 #[derive(Debug)]
 pub struct WatchedKeys {
-    /// Streamed transactions whose events were sent, and which a query may not see yet.
+    /// The IDs of recently streamed transactions, whose events were sent although a query may not see their rows yet.
     pub recent: Vec<u32>,
-    /// Keys with events that wait for something other than an outage or its catch-up.
+    /// The watched keys that have held or parked events, unless those only wait for an outage or the backlog after it.
     pub parked: HashSet<u64>,
 }
 
 #[derive(Debug, Default)]
 pub struct ResendPage {
+    /// The time at which the operator requested the resend. Each event carries it in a header.
     pub asked_at: String,
+    /// The destination that replaces the one from each event's route, if the operator named one.
     pub to: Option<ResendTarget>,
     /// Keys to unpause before the events are sent.
     pub resumed: Vec<u64>,
@@ -71,18 +81,19 @@ pub struct ResentEvent {
     pub ticket: ResendTicket,
     pub event: OutboxEvent,
     pub transaction: Transaction,
-    /// It is only routed, and reported as rejected.
+    /// Whether the resend has already failed for this event or its key. The event is then not sent, but only routed to
+    /// learn its destination, and reported as rejected.
     pub is_omitted: bool,
 }
 
-/// In the order in which the core has seen them.
+/// A message from the core to the resender. Reports arrive in the order in which the core observed their causes.
 #[derive(Debug)]
 pub enum ResendReport {
     Outcome(ResendTicket, ResendOutcome),
-    /// A key's live events since the last such report; `None` if there were too many. If they are few, the core briefly holds
-    /// back further ones.
+    /// Gives an ended key and the events noted since its last such report, or `None` if there were too many to note. If
+    /// they are few, the core briefly holds back the key's further live events, so that the resender can catch up.
     Noted(u64, Option<Vec<NotedEvent>>),
-    /// A destination has acknowledged a live event of the key.
+    /// Gives a key and the name of a destination that has acknowledged a live event of that key.
     LiveAck(u64, String),
 }
 
@@ -96,24 +107,23 @@ pub struct NotedEvent {
 #[derive(Clone, Debug)]
 pub struct ResendOutcome {
     pub result: ResendResult,
-    /// `None` without a route.
+    /// The destination's name, or `None` if the event has no route.
     pub destination: Option<String>,
     /// The destination has or may have received the event.
     pub may_have_arrived: bool,
-    /// The key's later events are withheld until it is resumed. A rejection does so if a receiver may deduplicate them.
+    /// Whether the event's key is now paused. A rejection pauses it only if a receiver may deduplicate events.
     pub pauses_key: bool,
 }
 
 #[derive(Clone, Debug)]
 pub enum ResendResult {
     /// `concurrency` is how many keys the destination currently takes in parallel, if that is limited.
-    Acknowledged {
-        concurrency: Option<usize>,
-    },
-    /// A retry would not help.
+    Acknowledged { concurrency: Option<usize> },
+    /// The event is permanently rejected, so a retry would not help.
     Rejected(ResendRejection, Failure),
+    /// This attempt has failed, but a retry may succeed.
     Failed(FailedAttempt),
-    /// Its key is paused.
+    /// The event was not sent, because its key is paused or a new watch has begun.
     Withheld,
 }
 
@@ -130,7 +140,7 @@ pub struct FailedAttempt {
     pub failure: Failure,
     /// When the destination was last known to work.
     pub healthy_at: Option<Instant>,
-    /// The event was not sent, because its key has parked events.
+    /// Whether the event was not sent at all, because its key or its destination has held or parked events.
     pub is_blocked: bool,
 }
 
@@ -140,6 +150,7 @@ pub fn log_not_sent(event: &str, reason: &Failure) -> String {
     format!("`{event}`: {}", with_fix(reason))
 }
 
+/// Returns the failure's message, followed by its fix if it has one.
 pub fn with_fix(failure: &Failure) -> String {
     failure.known_fix().map_or_else(|| failure.to_string(), |fix| format!("{failure}; {fix}"))
 }
@@ -153,6 +164,7 @@ pub struct Resender {
 }
 
 impl Resender {
+    /// Starts the task. `worker` receives the sender for its orders, and the signal that [`Self::wake`] notifies.
     pub fn spawn<F>(worker: impl FnOnce(mpsc::Sender<ResendOrder>, Arc<Notify>) -> F) -> Self
     where
         F: Future<Output = ()> + Send + 'static,
@@ -162,13 +174,13 @@ impl Resender {
         this
     }
 
-    /// For a resender that is part of another task.
+    /// Creates a handle and the sender for its orders without a task, for a resender that runs within another task.
     pub fn channel() -> (Self, mpsc::Sender<ResendOrder>) {
         let (sender, orders) = mpsc::channel(ORDERS);
         (Self { orders, wake: Arc::default(), worker: JoinSet::new() }, sender)
     }
 
-    /// Makes the task look for an open job.
+    /// Makes the task check for a resend that an operator has requested.
     pub fn wake(&self) {
         self.wake.notify_one();
     }

@@ -1,5 +1,5 @@
-//! The contract between the relay and an open stream: [`Batch`]es come through a bounded channel, and confirmed
-//! [`Position`]s go back.
+//! Defines the contract between the relay's driver and a backend's open stream: [`Batch`]es come through a bounded
+//! channel, and confirmed [`Position`]s go back through [`Source`].
 
 use std::time::Duration;
 
@@ -8,25 +8,26 @@ use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
 use crate::primitives::window::Share;
 
-/// One step of a source, in commit order.
+/// One item of a source's stream. Items arrive in commit order.
 #[derive(Debug)]
 pub enum Change {
-    /// The events that follow belong to this transaction, and the first of them has this number in it.
+    /// The events that follow belong to this transaction. The number is the first event's index within the transaction.
     Begin(Transaction, u32, ReadFrom),
     Event(OutboxEvent),
     /// An event from the part of the stream that a backfill has also read.
     Overlap {
         event: OutboxEvent,
-        /// The backfill has settled it, so it is needed only after an earlier event of its key.
+        /// Whether the backfill has already settled the event. If so, it is sent again only if the stream has sent an
+        /// earlier event of its key, so that the key still ends on its newest event.
         is_backfilled: bool,
     },
     /// The transaction is complete; everything before this position may be confirmed once settled.
     Commit(Position),
-    /// Nothing is open, and nothing was published up to here. Sent only while the source knows that
-    /// what it reads covers every configured table (guarantee 2).
+    /// The stream has reached this position without further events, and is not inside a transaction. The source sends
+    /// this only while it knows that its stream covers every configured table (guarantee 2).
     Progress(Position),
-    /// What comes next cannot be read as events, and only an operator can change that. The source
-    /// stands still, with its connection alive, until it is stopped; nothing else follows.
+    /// The stream cannot be decoded any further until an operator acts. This is the last item. The source keeps its
+    /// connection alive until it is stopped.
     Halt(Failure),
 }
 
@@ -43,59 +44,62 @@ pub enum ReadFrom {
 #[derive(Debug)]
 pub struct Batch {
     pub changes: Vec<Change>,
-    /// The share of the window that the changes' buffer takes; given back when it is dropped, which
-    /// the relay does once every event of the batch is settled.
+    /// The window space that the changes' buffer occupies. The relay drops it, which frees the space, once every event of
+    /// the batch is settled.
     pub share: Share,
 }
 
+/// What a source reports about itself. The driver passes it to the core on each tick.
 #[derive(Clone, Debug, Default)]
 pub struct Health {
-    /// The newest position that it has heard of.
+    /// The newest position that the server has reported.
     pub heard: Position,
-    /// What it cannot bring: events that are written now may be missing.
+    /// Why the stream may miss events that are written now, for example because the publication omits a table.
     pub gap: Option<Failure>,
     /// A recurring error or a long wait that delays reading. The source keeps retrying.
     pub stall: Option<Failure>,
-    /// A lasting failure to read or write its stored state. Unless it stalls, the source keeps reading.
+    /// A lasting failure to read or write the stored state. The source keeps reading unless `stall` is set too.
     pub state_error: Option<Failure>,
-    /// How often its reader has turned: several times a second while it is alive.
+    /// The loop count of the source's reader, for the liveness check. It rises several times a second, even when idle.
     pub turns: u64,
-    /// The next step needs a new session: a backfill starts or ends, or the stored state was migrated.
+    /// Whether the source needs a new session, because a backfill starts or ends, or the stored state was migrated.
     pub needs_reopen: bool,
-    /// It reads nothing more until all its events are settled, as at the end of a backfill.
+    /// Whether the source reads nothing more until all its events are settled, as at the end of a backfill.
     pub is_exhausted: bool,
     /// `None` unless the source retains a log for unconfirmed events, and has a budget for it.
     pub log: Option<RetainedLog>,
 }
 
-/// The log that a source keeps from the confirmed position on.
+/// The log, such as the WAL, that a source retains from the confirmed position on.
 #[derive(Clone, Copy, Debug)]
 pub struct RetainedLog {
-    /// Current even while the window is full.
+    /// The end of the log. It stays up to date even while the window is full and nothing is read.
     pub end: Position,
-    /// In bytes.
+    /// How many bytes may be retained before the relay parks waiting events to free the log.
     pub budget: u64,
 }
 
 /// The control handle of an open stream. Drop the stream's batches before `finish` or `abort`.
 pub trait Source {
-    /// Everything up to `position` is settled. Never waits.
+    /// Tells the source that all events up to `position` are settled. This never blocks.
     fn confirm(&self, position: Position);
 
     fn health(&self) -> Health;
 
-    /// From this moment on, another process may own the stream, so nothing is sent. `None` sets no limit.
+    /// Returns the deadline after which another process may own the stream, so that the core must stop sending. `None`
+    /// means that there is no deadline.
     fn owned_until(&self) -> Option<Now> {
         None
     }
 
-    /// Waits until the server has been shutting down for `grace`, and must be released. Safe to cancel.
+    /// Waits until the server has been shutting down for `grace`. The relay must then disconnect, because the shutdown
+    /// waits for it. Safe to cancel.
     async fn server_stops(&self, grace: Duration) -> Failure;
 
-    /// Waits until the stream has failed, and returns the reason once. Safe to cancel.
+    /// Waits until the stream has failed, and returns the reason, which only one call receives. Safe to cancel.
     async fn ended(&mut self) -> Failure;
 
-    /// Prepares a clean stop. Returns the last idle position, if one is still to come.
+    /// Prepares a clean stop. Returns the position of a final [`Change::Progress`], if one is still to come.
     async fn close(&mut self) -> Option<Position>;
 
     /// Stores the confirmed position and disconnects. After an error, the position may not be stored.

@@ -1,4 +1,4 @@
-//! The status of a relay that waits for another process to release the stream.
+//! Publishes the state of a relay while its supervisor waits for another instance to release the stream.
 //!
 //! An orchestrator stops the active relay as soon as its successor is ready. So a relay that has never streamed tests its
 //! brokers before it reports `standby`.
@@ -15,57 +15,69 @@ use crate::config::Config;
 use crate::primitives::failure::Failure;
 use crate::sink::start;
 
-/// Between two tests of brokers that reject what the routes name.
+/// How long to wait before a failed broker test is repeated.
 const RETEST: Duration = Duration::from_secs(5);
 
-/// The result of the last broker test, if there was one.
+/// Tracks whether a standby could deliver events if it took over.
 #[derive(Debug, Default)]
-pub(super) struct Readiness(Option<Result<(), Failure>>);
+pub(super) struct Readiness {
+    /// The result of the last broker test, or `None` before the first one.
+    last_test: Option<Result<(), Failure>>,
+}
 
 impl Readiness {
+    /// Returns the readiness of a relay that has already streamed, and so needs no broker test.
     pub(super) fn proven() -> Self {
-        Self(Some(Ok(())))
+        Self { last_test: Some(Ok(())) }
     }
 
-    /// Publishes each state that the backend reports while it waits, adjusted for readiness. Runs until it is cancelled.
+    /// Publishes each state that the backend reports while it opens the stream. A standby's state is replaced by
+    /// `Starting` until its brokers are tested, and by `Blocked` while the test fails. Runs until it is cancelled.
     pub(super) async fn report(
         &mut self,
         config: &Config,
-        mut waiting: watch::Receiver<State>,
+        mut backend_states: watch::Receiver<State>,
         publish: impl Fn(State),
     ) -> Infallible {
         let mut test = pin!(test_brokers(config, Duration::ZERO));
+        // Any state other than `Starting` means that the backend waits for another instance.
         let mut is_waiting = false;
         loop {
             tokio::select! {
-                Ok(()) = waiting.changed() => {
-                    is_waiting = !matches!(*waiting.borrow(), State::Starting { .. });
+                Ok(()) = backend_states.changed() => {
+                    is_waiting = !matches!(*backend_states.borrow(), State::Starting { .. });
                 }
-                result = &mut test, if is_waiting && !matches!(self.0, Some(Ok(()))) => {
-                    self.0 = Some(result);
+                result = &mut test, if is_waiting && !matches!(self.last_test, Some(Ok(()))) => {
+                    self.last_test = Some(result);
                     test.set(test_brokers(config, RETEST));
                 }
                 else => return std::future::pending().await,
             }
-            let reported = waiting.borrow().clone();
-            publish(match &self.0 {
+
+            let reported = backend_states.borrow().clone();
+            publish(match &self.last_test {
                 // The relay owns the stream, so its readiness to take over no longer matters.
                 _ if !is_waiting => reported,
                 Some(Ok(())) => reported,
                 Some(Err(failure)) => not_ready(failure),
+                // The default state is `Starting`.
                 None => State::default(),
             });
         }
     }
 }
 
+/// Waits for `delay`, and then probes every sink. Returns the first failure.
 async fn test_brokers(config: &Config, delay: Duration) -> Result<(), Failure> {
     sleep(delay).await;
-    let trials = start::try_sinks(config).await?;
-    trials.into_iter().try_for_each(|trial| trial.outcome.map(drop))
+    for probe in start::try_sinks(config).await? {
+        probe.outcome?;
+    }
+    Ok(())
 }
 
-/// The relay would still take over, since some events may flow, but nobody should stop the active one for it.
+/// Returns the state of a standby whose broker test has failed. It would still take over, because some events may
+/// flow, but an orchestrator should not stop the active instance for it.
 fn not_ready(failure: &Failure) -> State {
     let fix = failure.known_fix().map(|fix| format!("; fix: {fix}")).unwrap_or_default();
     State::Blocked { reason: format!("not ready to take over: {failure}{fix}") }

@@ -1,21 +1,22 @@
-//! A request to stop the relay.
+//! Provides the signal with which the process asks a relay to stop, on shutdown or before a reload.
 
 use tokio::sync::watch;
 
-/// A stop that may be asked for from outside; cheap to clone.
+/// The receiving end of a stop request. It is cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Stop(watch::Receiver<bool>);
 
 impl Stop {
-    /// A stop that is asked for by sending `true`.
+    /// Creates a signal and its sender. Sending `true` requests the stop.
     pub fn new() -> (watch::Sender<bool>, Self) {
         let (sender, receiver) = watch::channel(false);
         (sender, Self(receiver))
     }
 
-    /// Waits until it is asked for. Safe to drop and call again.
+    /// Waits until a stop is requested. Safe to cancel and to call again.
     pub async fn requested(&mut self) {
         if self.0.wait_for(|stop| *stop).await.is_err() {
+            // The sender was dropped without a request, so none can come.
             std::future::pending::<()>().await;
         }
     }

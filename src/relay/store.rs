@@ -1,14 +1,15 @@
-//! The contract between the relay and the store of its parked events.
+//! Defines the contract between the relay and a backend's store of parked events and receipts.
 //!
-//! A store runs jobs one at a time, in order, and answers each except [`StoreJob::Refuse`]. It retries
+//! A store runs jobs one at a time, in order, and answers each except [`StoreJob::RecordRejection`]. It retries
 //! [`StoreJob::Park`] and [`StoreJob::Remove`] until their outcome is certain. Once another process has opened the stream,
 //! every write is answered with [`StoreAnswer::Fenced`].
 //!
-//! Before a session, the store assigns its events to queues with a [`Rerouter`](super::parked::Rerouter).
+//! The parked events of one ordering key and sink form a *queue*. Before a session, the store assigns its events to
+//! queues with a [`Rerouter`](super::parked::Rerouter).
 //!
-//! A *barrier* is a position of the source from which on a write is as durable as the stream itself (guarantee 3). It is
-//! `None` if the write already is. Behind a backlog, the stream reaches a barrier only much later, so a store that has
-//! barriers also sends [`StoreAnswer::Durable`] as soon as it knows.
+//! A write's *barrier* is a position of the source. Once the stream has reached it, the write survives any failover that
+//! the stream survives (guarantee 3). The barrier is `None` if that is already so. With a backlog, the stream reaches it
+//! only much later, so a store that has barriers also sends [`StoreAnswer::Durable`] as soon as it knows.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -23,41 +24,44 @@ use crate::outbox::{Place, Position};
 use crate::primitives::failure::Failure;
 use crate::sink::Recoveries;
 
-/// Capacity of the job queue. The core has at most one job of each answered kind pending, or two of [`StoreJob::Record`].
+/// The capacity of the job queue and the answer queue. It is ample, because the core awaits at most one job of each
+/// kind, or two writes of receipts.
 const JOBS: usize = 64;
 
 #[derive(Debug)]
 pub enum StoreJob {
-    /// Stores events. An event that is already stored keeps its row and takes the newer refusal.
+    /// Stores events. An event that is already stored keeps its row, which is updated with the newer failure.
     Park(Vec<ParkedEvent>),
     /// Reads up to this many events from each queue that starts at one of the places.
     Load(Vec<Place>, usize),
-    /// Removes delivered events. Those in the second list were permanently rejected, and stay: as `dead`, or, if the refusal has a
-    /// letter, parked without a key.
+    /// Removes the delivered events in the first list. Those in the second list were permanently rejected, and leave
+    /// their queue but stay stored. They become `dead`, or are parked without a key if they have yet to reach a
+    /// dead-letter destination.
     Remove(Vec<Place>, Vec<(Place, Refusal)>),
     /// Records another rejection of a stored event. Best effort.
     Refuse(Place, Refusal),
     /// Applies an operator's request.
     Ask(ParkedRequest),
-    /// Stores receipts. Only if [`StoreContent::takes_receipts`].
+    /// Stores receipts. The core submits this only if [`StoreContent::takes_receipts`] is set.
     Record(Arc<[ReceiptBatch]>),
 }
 
 #[derive(Debug)]
 pub enum StoreAnswer {
-    /// After an error, nothing was written.
+    /// Answers [`StoreJob::Park`]. After an error, nothing was written.
     Parked(Result<ParkReceipt, Failure>),
     Loaded(Result<Vec<ParkedPage>, Failure>),
     Removed {
         events: usize,
         barrier: Option<Position>,
     },
-    /// The events that the request affected, and the store's content afterwards. After an error, the request may or may
-    /// not have been applied.
+    /// Answers [`StoreJob::ApplyRequest`] with the places of the affected events, and the store's content afterwards.
+    /// After an error, the request may or may not have been applied.
     Asked(Result<(Vec<Place>, StoreContent), Failure>),
-    /// The receipts are stored, or the store has discarded them and exempts their events.
+    /// Answers [`StoreJob::Record`]. The receipts are stored, or else their events are exempt from the audit.
     Recorded,
-    /// Every barrier up to this position has been met, also in later answers. This answers no job, and may never come.
+    /// Every write with a barrier up to this position is durable, even if its answer comes later. This answers no job,
+    /// and a store need not send it.
     Durable(Position),
     /// The session must end: another process owns the stream, or the outcome of a write cannot be determined.
     Fenced(Failure),
@@ -74,31 +78,39 @@ pub struct ParkReceipt {
 #[derive(Clone, Debug, Default)]
 pub struct StoreContent {
     pub units: Vec<ParkedUnit>,
+    /// The number and size of the parked and dead events.
     pub totals: ParkedTotals,
     /// Place and ID of the stored events that the source may redeliver.
     pub kept: HashSet<(Place, String)>,
-    /// Covers all of the content.
+    /// The barrier after which all of this content is durable.
     pub barrier: Option<Position>,
-    /// Read only at the start of a session.
+    /// Whether the store accepts receipts. The core reads this only at the start of a session.
     pub takes_receipts: bool,
     pub start: Box<SessionStart>,
 }
 
-/// What a backend tells the core once per session. Tables are named by schema and name.
+/// What a backend tells the core once per session.
+///
+/// After a backfill, the stream can *overlap* with it, and deliver the same events. The core omits those, unless it has
+/// sent an earlier event of their key from the stream. Such a key is *repeated*, so that it ends on its newest event.
 #[derive(Clone, Debug, Default)]
 pub struct SessionStart {
-    /// The source still flags the events that it flagged as backfilled in the previous session.
+    /// Whether the previous session's overlap continues, so that the core must remember which keys are repeated.
     pub continues_overlap: bool,
-    /// Keys whose last parked event came from the stream, and so may be older than a backfilled one.
+    /// The hashes of the keys that are repeated because their last parked event came from the stream, and so may be
+    /// older than a backfilled one.
     pub repeated_keys: HashSet<u64>,
-    /// Their parked events are not retried in this session, because unread rows may precede them.
+    /// The tables, by schema and name, whose parked events are not retried in this session, because unread rows may
+    /// precede them.
     pub deferred_tables: HashSet<(String, String)>,
+    /// For each table, how often `pgoutbox recover` has requested its processed rows again.
     pub recoveries: Recoveries,
 }
 
 impl StoreContent {
+    /// Returns the number of dead letters, which count in the totals but belong to no queue.
     pub fn dead_events(&self) -> u64 {
-        // The totals are read later than the units, and an operator may delete rows in between.
+        // The totals are read later than the queues, and an operator may delete rows in between.
         self.totals.events.saturating_sub(self.units.iter().map(|it| it.events).sum())
     }
 }
@@ -127,7 +139,7 @@ impl Store {
 
     /// Queues a job without waiting. Fails only if the worker is gone or stuck.
     pub fn submit(&self, job: StoreJob) -> Result<(), Failure> {
-        // Half of the queue is reserved for jobs that the core waits for.
+        // A best-effort job is dropped once the queue is half full, to leave room for the jobs that the core waits for.
         if matches!(job, StoreJob::Refuse(..)) && self.jobs.capacity() <= JOBS / 2 {
             return Ok(());
         }

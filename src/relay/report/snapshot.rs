@@ -1,4 +1,5 @@
-//! The part of a relay's status that a running session determines.
+//! Carries the part of a relay's status that a running session determines. The core computes a snapshot on each tick,
+//! and the driver copies it into the published [`RelayStatus`].
 
 use super::state::{
     BudgetStatus, HaltedEvent, HoldsBack, ParkedStatus, PublicationGap, RelayStatus, SinkStatus,
@@ -6,22 +7,32 @@ use super::state::{
 };
 use crate::outbox::Position;
 
-/// The fields have the meaning of those in [`RelayStatus`].
 #[derive(Debug)]
 pub struct SessionSnapshot {
     pub state: State,
+    /// The position that was last confirmed to the source.
     pub confirmed: Position,
+    /// The newest position that the source has reported.
     pub received: Position,
+    /// The number of unsettled events.
     pub window_events: u64,
+    /// The size of the source buffers that those events hold.
     pub window_bytes: u64,
+    /// Whether reading has stopped, because the window is full of events that can be neither sent nor parked.
     pub window_full: bool,
+    /// Whether a new event would be read and sent, even if others are blocked or halted.
     pub can_deliver: bool,
+    /// The oldest unsettled event, which holds back the confirmed position.
     pub blocked_by: Option<HoldsBack>,
     pub sinks: Vec<SinkStatus>,
     pub parked: ParkedStatus,
+    /// Whether events are being parked to free the WAL. It is `None` without a WAL budget.
     pub wal_budget: Option<BudgetStatus>,
+    /// The oldest undeliverable events that halt the relay.
     pub halted_events: Vec<HaltedEvent>,
+    /// What the publication leaves out, if it does not cover every outbox table.
     pub publication_gap: Option<PublicationGap>,
+    /// Why the relay's stored state cannot be read or written.
     pub state_error: Option<StateError>,
 }
 

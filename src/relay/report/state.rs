@@ -1,8 +1,11 @@
-//! What a relay is doing, in the words that operators see.
+//! Defines the state and the status of a relay, as operators see them.
 //!
-//! Several things can be reported at once: a sink that is blocked, an event that halts the relay, a stop
-//! that was asked for. [`combine`] makes one state of them. [`RelayStatus`] is what the relay publishes (by
-//! `tokio::sync::watch`) for the HTTP endpoint, the slot's monitor and the alerts.
+//! Several conditions can hold at once, such as a blocked sink, an event that halts the relay, and a requested stop.
+//! [`combine`] reduces them to one [`State`]. The relay publishes it in a [`RelayStatus`], on a watch channel, for the
+//! HTTP endpoint, the slot's monitor and the alerts.
+//!
+//! An *obstacle* is a destination that rejects events for one reason. With the route setting `refused: halt`, a rejected
+//! event stays unsettled instead of being parked, and so holds back the confirmed position.
 
 mod budget;
 mod parked;
@@ -22,22 +25,22 @@ pub use parked::{ObstacleStatus, ParkedStatus, decide};
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(tag = "state", rename_all = "lowercase")]
 pub enum State {
-    /// Not streaming yet, or not again since a connection was lost.
+    /// The relay is connecting, for the first time or after a lost connection.
     Starting { reason: String },
-    /// Everything but the slot was checked; another relay holds it, as PostgreSQL shows it.
+    /// The relay has passed its checks, but another instance holds the slot. `holder` describes that instance.
     Standby { holder: String },
-    /// Events flow, or would if there were any. Some may be parked, or wait behind one that was refused.
+    /// Events flow, or would if there were any. Some may be parked, or wait behind one that was rejected.
     Streaming,
-    /// Nothing flows until a broker takes events again, or the position waits for an event with `refused: halt` that it
-    /// may still take.
+    /// Nothing flows until a broker accepts events again, or the confirmed position waits for a `refused: halt` event
+    /// that the broker may still accept.
     Blocked { reason: String },
     /// An operator must act; nothing past the cause is confirmed.
     Halted {
         reason: String,
-        /// What to type.
+        /// The instruction that resolves the halt, if one is known.
         fix: Option<String>,
     },
-    /// A stop was asked for, or a reload; acknowledgements are waited for.
+    /// A stop or a reload was requested, and the relay waits for the last acknowledgements.
     Stopping { reason: String },
 }
 
@@ -48,17 +51,17 @@ impl Default for State {
 }
 
 impl State {
-    /// The names of all states, in rising rank: see [`combine`].
+    /// The names of all states, from the lowest rank to the highest. If several states apply, the highest is shown.
     pub const NAMES: [&'static str; 6] =
         ["streaming", "starting", "standby", "blocked", "halted", "stopping"];
 
-    /// An operator must act on this.
+    /// Returns the `Halted` state with the failure's message and fix.
     pub fn halted(failure: &Failure) -> Self {
         let fix = failure.known_fix().map(str::to_owned);
         Self::Halted { reason: failure.to_string(), fix }
     }
 
-    /// As in metrics, logs and `/status`.
+    /// Returns the name that metrics, logs and `/status` use.
     pub const fn name(&self) -> &'static str {
         match self {
             Self::Starting { .. } => "starting",
@@ -70,6 +73,7 @@ impl State {
         }
     }
 
+    /// Returns the severity, which determines the colour in which the state is shown.
     pub const fn tone(&self) -> Tone {
         match self {
             Self::Streaming | Self::Standby { .. } => Tone::Good,
@@ -95,19 +99,19 @@ impl State {
         }
     }
 
-    /// The higher rank is shown.
-    fn rank(&self) -> Option<usize> {
-        Self::NAMES.iter().position(|name| *name == self.name())
+    /// Returns the state's index in [`Self::NAMES`].
+    fn rank(&self) -> usize {
+        Self::NAMES.iter().position(|name| *name == self.name()).unwrap_or_default()
     }
 
-    /// One state for two: the higher rank; of one rank, both reasons.
+    /// Returns the state with the higher rank. Two `Blocked` or two `Halted` states become one with both reasons.
     fn merge(self, other: Self) -> Self {
         match (self, other) {
             (Self::Blocked { reason: one }, Self::Blocked { reason: other }) => {
                 Self::Blocked { reason: join(one, &other) }
             }
-            (Self::Halted { reason: one, fix }, Self::Halted { reason: other, fix: next }) => {
-                let fix = match (fix, next) {
+            (Self::Halted { reason: one, fix }, Self::Halted { reason: other, fix: other_fix }) => {
+                let fix = match (fix, other_fix) {
                     (Some(one), Some(other)) => Some(join(one, &other)),
                     (one, other) => one.or(other),
                 };
@@ -119,29 +123,29 @@ impl State {
     }
 }
 
-/// One state for everything that the parts of a relay report: the one of the highest rank, with all its
-/// reasons. If there is nothing to report, the relay is streaming.
+/// Returns the highest-ranking of `states`, with all its reasons. Without any state, the relay is streaming.
 pub fn combine(states: impl IntoIterator<Item = State>) -> State {
     states.into_iter().fold(State::Streaming, State::merge)
 }
 
-fn join(mut one: String, other: &str) -> String {
+/// Appends `other` to a list that is separated by semicolons, unless the list already has it.
+fn join(mut list: String, other: &str) -> String {
     // Two destinations can be blocked by one cause; it is named once.
-    if !one.split("; ").any(|reason| reason == other) {
-        one.push_str("; ");
-        one.push_str(other);
+    if !list.split("; ").any(|reason| reason == other) {
+        list.push_str("; ");
+        list.push_str(other);
     }
-    one
+    list
 }
 
-/// What a relay reports about itself; the JSON of `/status` shows it as it is.
+/// What a relay reports about itself. It is serialized directly into the JSON of `/status`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct RelayStatus {
     #[serde(flatten)]
     pub state: State,
     pub state_since: Timestamp,
-    /// The slot; `None` before a temporary one has its name.
+    /// The slot's name. It is `None` without a slot, and until a temporary slot has been named.
     pub slot: Option<String>,
     /// The consumer group of a source that has a lease instead of a slot.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -150,48 +154,50 @@ pub struct RelayStatus {
     pub confirmed: Position,
     /// The end of the server's WAL, as last heard from it.
     pub received: Position,
-    /// Unsettled events.
+    /// The number of unsettled events.
     pub window_events: u64,
     /// Bytes of source buffers that unsettled events hold.
     pub window_bytes: u64,
-    /// The window is full of events that cannot be delivered: until `blocked_by` is settled or parked, nothing more is
-    /// read. A window that is full while events flow is none of this.
+    /// Whether the window is full of events that cannot be delivered, so that nothing is read until `blocked_by` is
+    /// settled. It is false if the window is full while events flow.
     pub window_full: bool,
-    /// A new event would be read and sent, even if others are blocked or halted.
+    /// Whether a new event would be read and sent, even if others are blocked or halted.
     #[serde(skip)]
     pub can_deliver: bool,
     /// Commit time of the oldest unsettled event.
     pub oldest_unacknowledged: Option<Timestamp>,
     /// The event that holds back the confirmed position; `None` if nothing is unsettled.
     pub blocked_by: Option<HoldsBack>,
-    /// In the configuration's order.
+    /// The sinks, in the order of the configuration.
     pub sinks: Vec<SinkStatus>,
     /// What could not be delivered, and why.
     pub parked: ParkedStatus,
-    /// `None` without a budget, and unless this relay streams from the slot.
+    /// Whether events are being parked to free the WAL. It is set only if the relay has a budget and streams from a slot.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub wal_budget: Option<BudgetStatus>,
     /// The oldest events that halt the relay. Deprecated in favour of `parked.obstacles`.
     pub halted_events: Vec<HaltedEvent>,
-    /// What the publication leaves out: while it does, idle positions are not confirmed.
+    /// What the publication leaves out. During such a gap, the relay does not confirm the positions of an idle stream.
     pub publication_gap: Option<PublicationGap>,
     /// Why the stored state cannot be read or written.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub state_error: Option<StateError>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stale_schemas: Option<StaleSchemas>,
-    /// What last went wrong; it stays when that is over.
+    /// The most recent failure, which stays here after it is resolved.
     pub last_error: Option<LastError>,
-    /// When it began with the configuration in force.
+    /// When the relay started with its current configuration.
     pub started_at: Timestamp,
-    /// How often the replication connection was made again.
+    /// How often the relay has reconnected to its source.
     pub reconnects: u64,
 }
 
-/// The subjects whose last refresh has failed, with the first of them.
+/// Describes the schema registry subjects whose last refresh has failed.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct StaleSchemas {
+    /// The number of such subjects.
     pub subjects: u64,
+    /// The first of them, to which `reason` and `fix` refer.
     pub subject: String,
     pub reason: String,
     pub fix: String,
@@ -208,7 +214,7 @@ impl RelayStatus {
         self.window_events + self.parked.events
     }
 
-    /// Why the relay does not stream; of one in standby, who does.
+    /// Returns why the relay does not stream, or an empty string if it does. A standby names the active instance.
     pub fn reason(&self) -> String {
         match &self.state {
             State::Standby { holder } => format!("{} is held by {holder}", self.stream_name()),
@@ -225,7 +231,7 @@ impl RelayStatus {
         }
     }
 
-    /// [`SinkStatus::outage`] of the sink with this name.
+    /// Returns why the sink with this name accepts no events at all, if that is so.
     pub fn outage_of(&self, sink: &str) -> Option<&BlockedDestination> {
         self.sinks.iter().find(|it| it.name == sink)?.outage()
     }
@@ -257,29 +263,34 @@ impl RelayStatus {
         self.can_deliver = false;
         self.parked.catch_up_seconds_left = None;
         self.parked.retry_failure = None;
-        self.blocked_by
-            .iter_mut()
-            .for_each(|it| it.reason = Some("the relay is not reading".to_owned()));
-        // Another relay delivers these events.
+        if let Some(event) = &mut self.blocked_by {
+            event.reason = Some("the relay is not reading".to_owned());
+        }
+
+        // A standby reports no waiting events, because the active instance delivers them.
         if matches!(self.state, State::Standby { .. }) {
-            (self.window_events, self.window_bytes, self.oldest_unacknowledged, self.blocked_by) =
-                Default::default();
-            (self.parked, self.halted_events, self.publication_gap) = Default::default();
+            self.window_events = 0;
+            self.window_bytes = 0;
+            self.oldest_unacknowledged = None;
+            self.blocked_by = None;
+            self.parked = ParkedStatus::default();
+            self.halted_events = Vec::new();
+            self.publication_gap = None;
         }
     }
 
-    /// What the active relay holds, for messages.
+    /// Returns the term that messages use for the lock that makes one instance the active one.
     pub fn lock_name(&self) -> &'static str {
         if self.group.is_some() { "the lease" } else { "the slot" }
     }
 
-    /// Whether this sink, or a destination of it, takes nothing: as it reports itself, or since a refused event holds the
-    /// position that the broker may still take.
+    /// Whether the sink reports itself or a destination as blocked, or has [`Self::blocking_obstacles`].
     pub fn is_blocked(&self, sink: &SinkStatus) -> bool {
         !sink.blocked.is_empty() || self.holding(sink).next().is_some()
     }
 
-    /// What keeps events with `refused: halt` from this sink, while that may go away by itself.
+    /// Returns the sink's obstacles that have `refused: halt` events, but only while the relay is `Blocked`, which means
+    /// that they may clear without an operator.
     pub fn holding(&self, sink: &SinkStatus) -> impl Iterator<Item = &ObstacleStatus> {
         let is_blocked = matches!(self.state, State::Blocked { .. });
         let name = &sink.name;
@@ -294,12 +305,11 @@ impl RelayStatus {
 pub struct HoldsBack {
     /// The row's id as text.
     pub event: String,
-    /// The sink it goes to; empty if it has none.
+    /// The name of the event's sink, which is empty if the event has none.
     pub sink: String,
-    /// Within the sink.
     pub destination: String,
     pub committed_at: Timestamp,
-    /// Why it is not settled, if there is more to say than that it is under way.
+    /// Why the event is not settled, or `None` if it is simply queued or in flight.
     pub reason: Option<String>,
 }
 
@@ -316,9 +326,9 @@ pub struct SinkStatus {
     pub name: String,
     /// Whether its broker is connected.
     pub connected: bool,
-    /// What is blocked; a bounded number of it.
+    /// The blocked destinations. The length of the list is limited.
     pub blocked: Vec<BlockedDestination>,
-    /// Events that it acknowledged since the relay began.
+    /// The number of events that the sink has delivered since the relay started.
     pub delivered: u64,
     /// Topics whose number of partitions changed within the last ten minutes.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -326,17 +336,17 @@ pub struct SinkStatus {
     /// Topics that were recreated or truncated within the last hour.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub recreated_topics: Vec<String>,
-    /// A bounded number of its open circuit breakers.
+    /// The open circuit breakers. The length of the list is limited.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub open_breakers: Vec<BlockedDestination>,
-    /// Why it limits the rate of delivery, although it works.
+    /// Why the sink delivers at a reduced rate, for example because of a broker's quota.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub throttled: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct BlockedDestination {
-    /// `None` is the whole sink.
+    /// This is `None` if the whole sink is blocked.
     pub destination: Option<String>,
     pub reason: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -363,9 +373,9 @@ impl SinkStatus {
 /// A publication that does not publish every event.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct PublicationGap {
-    /// What it leaves out.
+    /// What the publication leaves out.
     pub reason: String,
-    /// What to type.
+    /// The instruction that closes the gap, if one is known.
     pub fix: Option<String>,
     /// Deprecated alias of `fix`.
     pub hint: Option<String>,
@@ -377,11 +387,12 @@ impl PublicationGap {
     }
 }
 
+/// A lasting failure to read or write the relay's stored state.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct StateError {
     pub reason: String,
     pub fix: Option<String>,
-    /// The source reads no events until it is resolved.
+    /// Whether the source reads no events until the error is resolved.
     pub stops_delivery: bool,
 }
 
@@ -415,7 +426,7 @@ mod tests {
 
     #[test]
     fn the_weightiest_state_wins_whatever_the_order() {
-        let by_weight = [
+        let by_rank = [
             State::Streaming,
             State::default(),
             standby(),
@@ -423,10 +434,10 @@ mod tests {
             halted("event `1`", None),
             stopping(),
         ];
-        for (index, heavier) in by_weight.iter().enumerate() {
-            for lighter in &by_weight[..index] {
-                assert_eq!(&combine([lighter.clone(), heavier.clone()]), heavier);
-                assert_eq!(&combine([heavier.clone(), lighter.clone()]), heavier);
+        for (index, higher) in by_rank.iter().enumerate() {
+            for lower in &by_rank[..index] {
+                assert_eq!(&combine([lower.clone(), higher.clone()]), higher);
+                assert_eq!(&combine([higher.clone(), lower.clone()]), higher);
             }
         }
     }

@@ -1,4 +1,6 @@
-//! When a resend gives up on a key. Failures during an outage do not count.
+//! Decides when a resend stops retrying an event, and gives up on its ordering key. Both backends use it.
+//!
+//! Only failures that are specific to the key count towards the limit, so that a resend outlasts an outage.
 
 use std::time::Duration;
 
@@ -8,17 +10,19 @@ use super::FailedAttempt;
 use crate::primitives::failure::FailureScope;
 use crate::primitives::sabotage;
 
-/// More failing keys than this, with no success beside them, are an outage.
+/// If more keys than this are failing, and the destination is not known to work, the failures count as an outage.
 pub const FEW_FAILURES: usize = 10;
-/// A key is stopped after this many attempts, but not before an unavailable receiver has had time to recover.
+/// The resend gives up on a key after this many key-specific failures.
 const MAX_ATTEMPTS: u32 = 4;
+/// While the receiver seems unavailable, retries continue for at least this long. Tests shorten it through `sabotage`.
 const RECOVERY_TIME: Duration = Duration::from_secs(30);
 
 /// The consecutive failures of one event.
 #[derive(Clone, Copy, Debug)]
 pub struct Attempts {
+    /// The number of failures, including those during an outage.
     pub total: u32,
-    /// The latest failure is not the key's own.
+    /// Whether the latest failure is attributed to an outage, and not to the key.
     pub is_outage: bool,
     counted: u32,
     since: Instant,
@@ -29,29 +33,42 @@ impl Attempts {
         Self { total: 0, is_outage: false, counted: 0, since: now }
     }
 
-    /// Records a failure while `failing` of `keys` keys fail. Returns whether the attempts are exhausted.
+    /// Records a failed attempt, and returns whether to give up. `total_keys` are being resent, of which `failing_keys`
+    /// currently fail.
     pub fn record(
         &mut self,
         attempt: &FailedAttempt,
-        failing: usize,
-        keys: usize,
+        failing_keys: usize,
+        total_keys: usize,
         now: Instant,
     ) -> bool {
         let FailedAttempt { failure, healthy_at, is_blocked } = attempt;
-        let is_rare = failing <= FEW_FAILURES;
-        let is_healthy = *healthy_at >= Some(self.since);
-        let is_own = match failure.retry_after() {
-            _ if *is_blocked => is_healthy,
-            _ if failure.scope() != FailureScope::Unknown => false,
-            // A rate limit is no fault of the key, but a server error for one key must not stall the others.
-            Some(_) => is_rare && failing < keys && (is_healthy || failure.is_in_doubt()),
-            None => is_rare || is_healthy,
+        let few_keys_fail = failing_keys <= FEW_FAILURES;
+        let destination_works = healthy_at.is_some_and(|healthy_at| healthy_at >= self.since);
+        let is_key_specific = if *is_blocked {
+            // The event was not sent, because it waits behind parked events.
+            destination_works
+        } else if failure.scope() != FailureScope::Unknown {
+            // The failure is known to affect the whole destination or sink.
+            false
+        } else if failure.retry_after().is_some() {
+            // A rate limit is no fault of the key. But a server error, which leaves the delivery in doubt, can also carry
+            // `Retry-After`, and one key's server error must not stall the others.
+            few_keys_fail
+                && failing_keys < total_keys
+                && (destination_works || failure.is_in_doubt())
+        } else {
+            few_keys_fail || destination_works
         };
+
         self.total += 1;
-        self.counted += u32::from(is_own);
-        self.is_outage = !is_own;
+        if is_key_specific {
+            self.counted += 1;
+        }
+        self.is_outage = !is_key_specific;
+
         let may_recover = failure.is_unavailability()
             && now < self.since + RECOVERY_TIME.min(sabotage::max_wait());
-        is_own && self.counted >= MAX_ATTEMPTS && !may_recover
+        is_key_specific && self.counted >= MAX_ATTEMPTS && !may_recover
     }
 }

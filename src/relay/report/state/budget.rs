@@ -1,4 +1,7 @@
-//! What `wal_budget` does at the moment.
+//! Describes the effect of the setting `wal_budget`, as part of the relay's status.
+//!
+//! Events that wait in memory for an unavailable destination keep the slot from advancing. Once the slot's lag exceeds
+//! the budget, the relay is under *pressure*, and parks them so that PostgreSQL can free the WAL.
 
 use std::fmt;
 
@@ -9,10 +12,11 @@ use crate::primitives::unit::show_bytes;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct BudgetStatus {
+    /// The budget, in bytes of lag.
     pub bytes: u64,
     pub state: BudgetState,
-    /// The WAL that can be written until parking is full, at the current share of events. `None` unless parking can release
-    /// the slot.
+    /// An estimate of how many more bytes of WAL can be written until the parking table is full, if events keep their
+    /// current fraction of the WAL. It is `None` unless parking can let the slot advance.
     #[serde(skip)]
     pub parking_headroom: Option<u64>,
 }
@@ -22,13 +26,15 @@ pub struct BudgetStatus {
 pub enum BudgetState {
     /// An event waits for an unavailable destination, but there is no pressure yet.
     Waiting,
+    /// The budget is exceeded, and waiting events are being parked.
     Parking,
-    /// Parking would cost more than its share of the WAL.
+    /// The budget is exceeded, but parking writes WAL itself, and is limited to a tenth of all WAL written.
     Capped,
-    /// The store is full, unwritable or missing.
+    /// The budget is exceeded, but the parking table is full, unwritable or missing.
     StoreUnavailable,
-    /// A `refused: halt` event holds the position.
+    /// The budget is exceeded, but a rejected event whose route has `refused: halt` holds back the confirmed position.
     Halted,
+    /// No event waits for an unavailable destination. An unknown state from a newer release is also read as this.
     #[default]
     #[serde(other)]
     Idle,

@@ -1,4 +1,5 @@
-//! What could not be delivered, as the relay publishes it, and the sentence that `status` and the alerts make of it.
+//! Describes the held and parked events in the relay's status, and words the messages about them for `status` and the
+//! alerts. Here, *the table* is `pgoutbox.parked`, and an *obstacle* is a destination that rejects events for one reason.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -9,93 +10,98 @@ use crate::primitives::advice::{PARKED_SHOW, PARKED_SKIP};
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::counted;
 
-/// The events that wait since a destination does not take them, in `pgoutbox.parked` and in memory.
+/// The events that wait, in the table or in memory, because a destination does not accept them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct ParkedStatus {
-    /// In the table, to be sent.
+    /// The number of events in the table that are still to be sent.
     pub events: u64,
-    /// Also in the table and counted by its limits, but not to be sent: what is dead, and what was just delivered.
+    /// The number of other events that count towards the table's limits: dead letters, and those just delivered.
     pub settled: u64,
-    /// Of all these.
+    /// The total size of the events that `events` and `settled` count.
     pub bytes: u64,
-    /// Ordering keys with events in the table; an event without one counts as a key.
+    /// The number of ordering keys with events in the table. An event without a key counts as one.
     pub keys: u64,
-    /// In memory: refused, or behind an earlier event of their key.
+    /// The number of events that are held in memory, because they or an earlier event of their key were rejected.
     pub waiting: u64,
-    /// What the table may hold; 0 while that is not known, and where nothing can be parked (a temporary slot).
+    /// The most events that the table may hold. Like `max_bytes`, it is 0 while it is unknown, and if nothing can be
+    /// parked, as with a temporary slot.
     pub max_events: u64,
     pub max_bytes: u64,
     /// Why nothing can be written to the table now.
     pub failure: Option<String>,
     /// Why parked events cannot be read or removed now, so that none of them is delivered.
     pub retry_failure: Option<String>,
-    /// When the events of the obstacles that are [catching up](ObstacleStatus::catching_up) should be delivered. `None`
-    /// unless their number has been falling for some seconds.
+    /// The estimated time until the obstacles that are [catching up](ObstacleStatus::catching_up) have no events left.
+    /// It is `None` unless the number of their events has been falling for several seconds.
     pub catch_up_seconds_left: Option<u64>,
-    /// What keeps events from their destinations, the oldest first; a bounded number of it.
+    /// The obstacles, oldest first. The length of the list is limited.
     pub obstacles: Vec<ObstacleStatus>,
-    /// How many more there are.
+    /// The number of obstacles that the list omits.
     pub more_obstacles: u64,
 }
 
-/// A destination that refuses events for one reason.
+/// A destination that rejects events for one reason.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct ObstacleStatus {
-    /// Empty for events without a route.
+    /// The sink's name, which is empty for events without a route.
     pub sink: String,
     /// The topic, or the exchange with the routing key; empty if unknown.
     pub destination: String,
     /// The failure's code, as `pgoutbox parked --cause` takes it.
     pub code: String,
     pub reason: String,
-    /// What to type.
+    /// The instruction that removes the obstacle, if one is known.
     pub fix: Option<String>,
-    /// When it refused the first of them.
+    /// When the destination first rejected an event for this reason.
     pub since: Timestamp,
     /// The id of the oldest event.
     pub event: String,
-    /// In memory and in the table, with those that only wait behind a refused one.
+    /// The number of affected events in memory and in the table, including those that only wait behind a rejected one.
     pub events: u64,
-    /// Of these, how many are in the table.
+    /// How many of those events are in the table.
     pub parked: u64,
+    /// The number of affected ordering keys.
     pub keys: u64,
-    /// `refused: halt`: they hold the position.
+    /// Whether the events hold back the confirmed position, because their route has `refused: halt`.
     pub halts: bool,
-    /// The destination accepts events again, so these only wait for their turn. `reason` then describes the past.
+    /// Whether the destination accepts events again, and the backlog is being delivered. `reason` then describes the past.
     pub catching_up: bool,
 }
 
 impl ParkedStatus {
-    /// `None` while the table's figures are not known.
+    /// Returns `self` if the table's totals and limits are known.
     pub fn table(&self) -> Option<&Self> {
         (self.max_events > 0).then_some(self)
     }
 
-    /// The largest obstacle with the most frequent error code.
+    /// Returns the largest obstacle among those with the error code that affects the most events.
     pub fn main_obstacle(&self) -> Option<&ObstacleStatus> {
-        let mut by_code = BTreeMap::<&str, u64>::new();
+        let mut events_by_code = BTreeMap::<&str, u64>::new();
         for obstacle in &self.obstacles {
-            *by_code.entry(&obstacle.code).or_default() += obstacle.events;
+            *events_by_code.entry(&obstacle.code).or_default() += obstacle.events;
         }
-        self.obstacles.iter().min_by_key(|it| Reverse((by_code.get(&*it.code), it.events)))
+        // Unlike `max_by_key`, this chooses the first, and so the oldest, of equal obstacles.
+        self.obstacles.iter().min_by_key(|obstacle| {
+            let events_with_code = events_by_code.get(&*obstacle.code);
+            Reverse((events_with_code, obstacle.events))
+        })
     }
 
-    /// The main cause, then the total: ``topic `a` does not exist: 27 events are parked, 1 for other causes``.
+    /// Returns the main cause and the total, as in ``topic `a` does not exist: 27 events are parked``, or `None` if
+    /// there is no obstacle.
     pub fn summary(&self) -> Option<String> {
         let main = self.main_obstacle()?;
-        // The list of obstacles is bounded, and the totals omit events that are being retried from memory.
-        let total =
-            self.obstacles.iter().map(|it| it.events).sum::<u64>().max(self.events + self.waiting);
-        let others = match self
-            .obstacles
-            .iter()
-            .filter(|it| it.reason != main.reason)
-            .map(|it| it.events)
-            .sum()
-        {
-            0u64 => String::new(),
+        // Either count can be too low: the list of obstacles is bounded, and the totals omit events that are being
+        // retried from memory.
+        let listed_events: u64 = self.obstacles.iter().map(|it| it.events).sum();
+        let total = listed_events.max(self.events + self.waiting);
+
+        let other_obstacles = self.obstacles.iter().filter(|it| it.reason != main.reason);
+        let other_events: u64 = other_obstacles.map(|it| it.events).sum();
+        let others = match other_events {
+            0 => String::new(),
             events => format!(", {events} of them for other causes"),
         };
         let are = if total == 1 { "is" } else { "are" };
@@ -103,25 +109,26 @@ impl ParkedStatus {
         Some(format!("{}: {} {are} {state}{others}", main.reason, counted(total, "event")))
     }
 
-    /// What the limits count.
+    /// Returns the number of events that count towards `max_events`.
     pub fn stored(&self) -> u64 {
         self.events + self.settled
     }
 
-    /// How full the table is, from 0 to 1, by the limit that is nearer; `None` if there is none.
+    /// Returns how full the table is, from 0 to 1, by events or by bytes, whichever is higher. It is `None` without limits.
     pub fn share(&self) -> Option<f64> {
-        let share = |part: u64, limit: u64| (limit > 0).then(|| part as f64 / limit as f64);
-        let of_events = share(self.stored(), self.max_events)?;
-        Some(of_events.max(share(self.bytes, self.max_bytes)?))
+        let ratio = |part: u64, limit: u64| (limit > 0).then(|| part as f64 / limit as f64);
+        let of_events = ratio(self.stored(), self.max_events)?;
+        Some(of_events.max(ratio(self.bytes, self.max_bytes)?))
     }
 }
 
 impl ObstacleStatus {
-    /// `43 events with 2 keys have been parked since 10:41 UTC, starting with event `7`: REASON`.
+    /// Describes the obstacle, as in
+    /// ``43 events with 2 keys have been parked since 10:41 UTC, starting with event `7`: REASON``.
     pub fn sentence(&self, now: Timestamp) -> String {
         let Self { events, parked, keys, since, reason, halts, .. } = self;
         let mut text = counted(*events, "event");
-        // Where each has a key of its own, there is nothing to say of them.
+        // The number of keys is left out if it equals the number of events.
         if keys < events {
             text.push_str(&format!(" with {}", counted(*keys, "key")));
         }
@@ -130,6 +137,7 @@ impl ObstacleStatus {
             let since = since.clock(now);
             return format!("{text} {are} left to deliver; the failure of {since} has ended");
         }
+
         let have = if *events == 1 { "has" } else { "have" };
         let state = match *parked {
             0 if *halts => "been waiting (`refused: halt`)".to_owned(),
@@ -145,14 +153,14 @@ impl ObstacleStatus {
         format!("{text} {have} {state} since {}{first}: {reason}", since.clock(now))
     }
 
-    /// What to type: the cause's own fix, after which the relay goes on by itself, or the commands that decide about the
-    /// oldest event. Only an invalid event can be without a fix.
+    /// Returns the obstacle's fix, after which the relay continues automatically. Only an invalid event can lack a fix,
+    /// and the result is then the commands that inspect and skip the oldest event.
     pub fn way_out(&self) -> String {
         self.fix.clone().unwrap_or_else(|| decide(&self.event))
     }
 }
 
-/// How to look at one event, and how to give it up.
+/// Returns a fix with the commands that show and skip the event with this ID.
 pub fn decide(event: &str) -> String {
     let show = PARKED_SHOW.with([event]);
     let skip = PARKED_SKIP.with(["--id", event]);
@@ -171,6 +179,7 @@ mod tests {
             events,
             ..ObstacleStatus::default()
         };
+        // `b` has 7 events, and the other codes have 8 together. Five more events belong to no listed obstacle.
         let obstacles = [("a", 1), ("b", 3), ("c", 5), ("b", 4), ("d", 2)].map(obstacle).into();
         let parked = ParkedStatus { events: 18, waiting: 2, obstacles, ..ParkedStatus::default() };
         assert_eq!(
@@ -187,6 +196,7 @@ mod tests {
         ObstacleStatus { events, parked, keys, reason, ..ObstacleStatus::default() }
     }
 
+    /// Asserts that the obstacle's description consists of `expected` and the reason.
     #[track_caller]
     fn says(obstacle: &ObstacleStatus, expected: &str) {
         let text = obstacle.sentence(Timestamp::from_micros(5 * MINUTE));
@@ -209,6 +219,7 @@ mod tests {
 
     #[test]
     fn a_cause_without_a_fix_leads_to_its_oldest_event() {
+        // The apostrophe in the ID must be quoted for the shell.
         let obstacle = ObstacleStatus { event: "it's".to_owned(), ..obstacle(2, 2, 1) };
         insta::assert_snapshot!(obstacle.way_out(), @r#"`pgoutbox parked show "$(printf 'it\047s')"`; to skip the event: `pgoutbox parked skip --id "$(printf 'it\047s')" --reason 'WHY'`"#);
         let fix = "kafka-topics.sh --create".to_owned();
