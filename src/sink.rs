@@ -1,9 +1,8 @@
-//! What all sinks have in common.
+//! Defines the interface between the relay and its sinks.
 //!
-//! A sink is handed events in order ([`SinkClient::enqueue`]) and reports through a [`Mailbox`], in batches and
-//! in any order. `enqueue` never waits: it takes as many events as there is room for. A sink never sends
-//! an event again by itself after it has reported it: what to send, and when, is decided by the relay
-//! with [`crate::relay::core::order`].
+//! The relay enqueues events in order ([`SinkClient::enqueue`]), and the sink reports through a [`Mailbox`], in batches
+//! and in any order. `enqueue` never blocks: it declines an event if there is no room. A sink never resends an event
+//! after it has reported it. The relay decides what to send, and when, in [`crate::relay::core::order`].
 //!
 //! ```text
 //!  relay ── enqueue ──▶ sink ──▶ broker client ──▶ broker
@@ -37,85 +36,83 @@ use crate::routing::RoutedEvent;
 pub use kafka::{ClusterIdentity, MAX_IN_FLIGHT};
 pub use mailbox::Mailbox;
 
-/// The code of a message that RabbitMQ returned because no queue is bound for it. The class is `Transient` if the sink is
-/// about to declare such a queue.
+/// The error code of a message that RabbitMQ returned because no queue is bound for it. The failure counts as transient
+/// if the sink is about to declare such a queue.
 pub const NO_ROUTE: &str = "NO_ROUTE";
 
-/// Number of a delivery (one event to one sink), given by the relay in commit order.
+/// Identifies a *delivery*, which is one event on its way to one sink. The relay assigns the numbers in commit order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DeliveryId(pub u64);
 
-/// What a sink sends in order: events of one lane never overtake each other.
+/// Identifies an ordered send queue. Events of one lane never overtake each other.
 ///
-/// For Kafka a topic's partition; for RabbitMQ the hash of the ordering key, or a lane of its own for an
-/// event without one. Two events of one ordering key and destination are always in one lane.
+/// For Kafka, a lane is a topic's partition. For RabbitMQ, it is the hash of the ordering key, and an event without a
+/// key has a lane of its own. Two events with the same ordering key and destination are always in the same lane.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Lane(pub u64);
 
-/// How many events of one lane a sink may be handed at once.
+/// How many events of one lane may be in flight in a sink.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lanes {
-    /// Any number: everything leaves in the order in which it came.
+    /// There is no limit, because the sink writes all events in the order in which it gets them.
     Unlimited,
-    /// As [`Pace`] says.
+    /// The limit follows the [`Pace`], which the sink sets with [`Report::Reset`].
     SlowStart,
-    /// This many, at least one. There are as many lanes as there are ordering keys, and an empty one is
-    /// forgotten.
+    /// The limit is this number, at least 1. Each ordering key has a lane, which the relay discards when it is empty.
     Fixed(usize),
 }
 
-/// The place of a record in its topic.
+/// The location of a Kafka record within its topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordOffset {
     pub partition: u32,
     pub offset: u64,
 }
 
-/// How a delivery ended. One that may or may not have been written has no outcome: a [`Report::Reset`]
-/// follows, after which it is sent again.
+/// How a delivery ended. If it is unknown whether the broker has the event, the sink reports no outcome, but a
+/// [`Report::Reset`], after which the relay enqueues the event again.
 #[derive(Clone, Debug)]
 pub enum Outcome {
-    /// The broker has stored it.
+    /// The broker has stored the event.
     Acknowledged,
-    /// The same, for a broker that says where.
+    /// The broker has stored the event at this partition and offset.
     Appended(RecordOffset),
-    /// The broker does not have it, and would not take it now (a nack, no route). It alone is sent again
-    /// after a pause, so only a sink with [`Lanes::Fixed`] may report this.
+    /// The broker has declined the event for now, for example with a nack or as unroutable. The relay retries only this
+    /// event, after a backoff, so only a sink with [`LaneLimit::Fixed`] may report this.
     Returned(Failure),
-    /// The broker does not have it, and another try at once would change nothing. The failure's class says whether
-    /// the event itself is to blame.
+    /// The broker does not have the event, and an immediate retry would not help. The failure's class says whether the
+    /// event itself is at fault.
     Rejected(Failure),
 }
 
-/// How many events of one lane may be with the broker at once.
+/// The current limit on the events in flight per lane, for a sink with [`LaneLimit::SlowStart`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pace {
-    /// One per lane until its first ack, then as many as there is room for.
+    /// A lane has one event in flight until its first acknowledgement, and then as many as there is room for.
     SlowStart,
-    /// Always one per lane: a refusal then names its event.
+    /// A lane always has at most one event in flight, so that a rejection identifies the event that caused it.
     OneByOne,
 }
 
-/// One thing that a sink reports to the relay.
+/// A message from a sink to the relay.
 #[derive(Clone, Debug)]
 pub enum Report {
     Outcome(DeliveryId, Outcome),
-    /// Nothing is with the broker client any more: every delivery that was handed over and has not been
-    /// reported as `Acknowledged` or `Rejected` must be handed over again, in order, at this pace. If
-    /// nothing is out, only the pace changes. Acks before the reset do not count as a lane's first ack
-    /// after it.
+    /// The sink's client no longer has any delivery. The relay must enqueue again, in order and at this pace, every
+    /// delivery that was neither acknowledged nor rejected. If there is none, only the pace changes. Each lane begins
+    /// its slow start again, whatever was acknowledged before.
     ///
     /// The broker may have those deliveries, unless [`Report::Withdrawn`] named them.
     Reset(Pace),
-    /// Precedes a reset: the broker does not have these deliveries, and will never receive them.
+    /// The broker does not have these deliveries, and will never receive them. A reset follows.
     Withdrawn(Vec<DeliveryId>),
-    /// `enqueue` may take something again, after it took less than it was given.
+    /// The sink has room again, after [`SinkClient::enqueue`] declined an event.
     Room,
-    /// [`SinkClient::lane`] may now give another answer for events that wait in this lane (a topic's partitions
-    /// became known, or a closed topic takes events again): ask again.
+    /// The relay must call [`SinkClient::lane`] again for the events that wait in this lane, because the answer may have
+    /// changed. For example, a topic's partitions have become known, or the topic accepts events again.
     Relane(Lane),
-    /// A destination (or, with `None`, the whole sink) is blocked; replaces an earlier report for the same
-    /// destination. The failure's class says whether the relay is `blocked` or `halted` by it.
+    /// A destination, or with `None` the whole sink, accepts no events. This replaces an earlier report for the same
+    /// destination. The failure's class says whether that blocks or halts the relay.
     Blocked {
         destination: Option<String>,
         failure: Failure,
@@ -133,29 +130,30 @@ pub enum Report {
 
 pub type Sink = Box<dyn SinkClient>;
 
-/// What a trial start has learned, for `check`.
+/// What a sink has learned in a *probe*, a test start that creates nothing. `pgoutbox check` prints it.
 #[derive(Clone, Debug, Default)]
 pub struct TrialDetails {
-    /// What `run` would create, in words.
+    /// Descriptions of the missing broker objects that `pgoutbox run` would create.
     pub missing: Vec<String>,
-    /// The largest message body that the broker takes, in bytes, if that is the same for all.
+    /// The largest message body that the broker accepts, if that limit is the same for all destinations.
     pub largest: Option<usize>,
     pub warnings: Vec<Failure>,
-    /// Limits of the broker's deployment that no destination can avoid. They are reported without a warning.
+    /// Limitations of the broker's deployment that affect every destination. They are shown as notes, not as warnings.
     pub notes: Vec<Failure>,
 }
 
 /// A running sink.
 pub trait SinkClient: Debug + Send + Sync {
-    /// The lane in which `event` must keep its order, and whether events of that lane may be handed over
-    /// now. By default each ordering key is a lane, as is each event without one.
+    /// Returns the event's lane, and whether events of that lane may be enqueued now. By default each ordering key is a
+    /// lane, as is each event without one.
     fn lane(&mut self, event: &RoutedEvent) -> (Lane, bool) {
-        let own = || foldhash::fast::FixedState::default().hash_one(&event.id);
-        (Lane(event.ordering_key.unwrap_or_else(own)), true)
+        let hash_of_id = || foldhash::fast::FixedState::default().hash_one(&event.id);
+        let is_open = true;
+        (Lane(event.ordering_key.unwrap_or_else(hash_of_id)), is_open)
     }
 
-    /// Whether events would have other lanes from now on (a topic has more partitions). They keep theirs
-    /// until [`SinkClient::take_new_lanes`].
+    /// Whether a new assignment of events to lanes is pending, because a topic's partition count has changed. The old
+    /// one stays in use until [`SinkClient::adopt_new_lanes`].
     fn has_new_lanes(&self) -> bool {
         false
     }
@@ -163,12 +161,12 @@ pub trait SinkClient: Debug + Send + Sync {
     /// Tells the sink that a restart would repeat only the events that were read within the last `age`.
     fn set_unconfirmed_age(&mut self, _age: Duration) {}
 
-    /// Topics whose partitions changed a short time ago, so that keys have moved.
+    /// Returns the topics whose partition count has changed recently, so that keys have moved.
     fn changed_topics(&self) -> Vec<String> {
         Vec::new()
     }
 
-    /// Topics that lost their records a short time ago.
+    /// Returns the topics that were recently recreated or truncated, and so have lost records.
     fn recreated_topics(&self) -> Vec<String> {
         Vec::new()
     }
@@ -178,14 +176,14 @@ pub trait SinkClient: Debug + Send + Sync {
         None
     }
 
-    /// Gives events their new lanes. Call it only before everything that is not confirmed is handed over
-    /// again from the beginning: otherwise an event could come after later ones of its key.
+    /// Switches to the pending assignment of events to lanes. Call it only just before all unconfirmed events are
+    /// enqueued again from the beginning. Otherwise, an event could arrive after later ones of its key.
     fn take_new_lanes(&mut self) {}
 
-    /// How many events of one lane it may be handed at once.
     fn lanes(&self) -> Lanes;
 
-    /// The most requests in flight, which the relay shares among destinations. Requires `Lanes::Fixed(1)`.
+    /// Returns the sink's limit on requests in flight, if it has one, which the relay shares among destinations. Such a
+    /// sink must have `LaneLimit::Fixed(1)`.
     fn concurrency(&self) -> Option<usize> {
         None
     }
@@ -195,12 +193,14 @@ pub trait SinkClient: Debug + Send + Sync {
         false
     }
 
-    /// The connections to each broker, which adaptive batching fills. It changes only with a [`Report::Reset`].
+    /// Returns the number of connections to each broker, which adaptive batching tries to keep busy. It changes only
+    /// with a [`Report::Reset`].
     fn connections(&self) -> usize {
         1
     }
 
-    /// Called at the start of each session.
+    /// Sets the tables' recovery counts at the start of each session. A sink whose receivers deduplicate includes them
+    /// in its deduplication IDs, so that recovered events are not discarded.
     fn set_recoveries(&mut self, _: &Recoveries) {}
 
     /// Describes the quota that the broker is enforcing, if any.
@@ -208,36 +208,37 @@ pub trait SinkClient: Debug + Send + Sync {
         None
     }
 
-    /// The window is full. Withdraws the deliveries of [stalled](Report::Stalled) lanes once they have timed out.
+    /// Withdraws the deliveries of [stalled](Report::Stalled) lanes once they have timed out. The relay calls this while
+    /// its window is full.
     fn withdraw_stalled(&mut self) {}
 
-    /// Hands one event over, in the lane that [`SinkClient::lane`] gave it. `false`: there is no room now, and a
-    /// [`Report::Room`] or [`Report::Reset`] follows.
+    /// Accepts one event for the lane that [`SinkClient::lane`] gave it. Returns `false` if there is no room now, in
+    /// which case a [`Report::Room`] or [`Report::Reset`] follows.
     fn enqueue(&mut self, id: DeliveryId, lane: Lane, event: &RoutedEvent) -> bool;
 
-    /// Says that everything there is for now has been handed over.
+    /// Signals that the relay has no more events to enqueue for now, so that the sink can send those it has buffered.
     fn seal(&mut self) {}
 
-    /// Ends every backoff, because an operator has fixed something. Called before the events to retry are handed over.
+    /// Ends every backoff, because an operator has fixed something. The relay then enqueues the events to retry.
     fn hurry(&mut self) {}
 
     /// Withdraws all deliveries from the client, so that they can be parked or skipped. A [`Report::Reset`] follows once
     /// the client will transmit none of them again; the broker can still store what was transmitted before.
     ///
-    /// Only for a sink that is unreachable or blocked as a whole. It accepts nothing until the broker answers again, and
-    /// then reports [`Report::Room`]. A sink that holds no deliveries does nothing.
+    /// The relay calls this only if the whole sink is unreachable or blocked. The sink then accepts nothing until the
+    /// broker answers again, when it reports [`Report::Room`]. A sink that holds no deliveries does nothing.
     fn give_back(&mut self) {}
 
     fn trial_details(&self) -> TrialDetails {
         TrialDetails::default()
     }
 
-    /// Sends what was handed over, for at most `grace`, and closes. What has not been acknowledged by then
-    /// may or may not be with the broker.
+    /// Keeps sending the enqueued events for at most `grace`, and closes the sink. The broker may or may not have the
+    /// events that it has not acknowledged by then.
     fn stop(self: Box<Self>, _grace: Duration) -> BoxFuture<'static, ()> {
         Box::pin(async {})
     }
 }
 
-/// By schema and table: how often `recover` has asked for published rows again.
+/// How often `pgoutbox recover` has requested a table's processed rows again, by schema and then by table name.
 pub type Recoveries = BTreeMap<String, BTreeMap<String, u32>>;

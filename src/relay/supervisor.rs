@@ -1,7 +1,11 @@
-//! One relay from start to stop: starts the sinks, then opens the backend and runs sessions with backoff between them.
+//! Runs one relay from start to stop: starts the sinks, then opens the backend and runs sessions with backoff between
+//! them. The service creates a new [`Relay`] at startup and for each reload.
 //!
-//! Before the first session, a failure that needs an operator ends the process. Afterwards it is a state, and the relay
-//! resumes automatically once it is fixed.
+//! Before the first session, a failure that needs an operator ends the process. Afterwards it halts the relay, which
+//! keeps retrying and resumes automatically once the cause is fixed.
+//!
+//! The *pipeline* is the state that outlives a session, such as the sinks, the router and the window. A *setback* is a
+//! failure that keeps the relay halted across reconnects, until a stream gets past the position where it occurred.
 
 mod startup;
 mod schemas;
@@ -40,13 +44,15 @@ const HALTED: Pauses = Pauses { first: Duration::from_secs(2), longest: Duration
 const STABLE: Duration = Duration::from_secs(10);
 /// Timeout for closing a sink's connections.
 const CLOSE_GRACE: Duration = Duration::from_secs(2);
+/// How often the status is updated between sessions.
+const IDLE_STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Settings of a run that are not in its configuration.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
-    /// The relay replaces a running one, so a failure at startup is a state and not an exit.
+    /// Whether the relay replaces a running one. A failure at startup then halts it instead of ending the process.
     pub is_reload: bool,
-    /// The history of earlier relays in this process.
+    /// The web UI's history, which is carried over from earlier relays in this process.
     pub journal: Journal,
     /// IDs of events to skip if they are undeliverable (`run --skip`).
     pub skip: Vec<String>,
@@ -62,33 +68,38 @@ pub struct Relay<B> {
     /// See [`Options::skip`].
     pub skip: Vec<String>,
     publisher: Publisher,
-    /// Set before [`Relay::run`] to record spans.
+    /// The queue for OpenTelemetry spans. To record spans, set it before [`Relay::run`].
     pub spans: Option<SpanQueue>,
-    /// Set once the registered schemas are loaded.
+    /// The schemas from the registries, once they are loaded.
     pub schemas: Arc<OnceLock<LoadedSchemas>>,
-    /// Notified by the mailbox of every sink.
+    /// Every sink notifies this when it puts a report into its mailbox.
     sink_reports: Arc<Notify>,
-    /// Until the pipeline takes them.
+    /// The sinks that have started so far. They move into the pipeline once all of them are running.
     started_sinks: Vec<(Sink, Mailbox, SinkMetrics)>,
-    /// Why the last attempt to start them failed.
+    /// Why the last attempt to start a sink failed.
     sink_failure: Option<Failure>,
-    /// The previous relay was parking under WAL pressure, so this one does not wait for the budget again.
+    /// Whether the previous relay had exceeded its WAL budget. If so, this one does not wait for the budget again before
+    /// it starts without its broker to park events.
     resumes_pressure: bool,
+    /// Whether this relay has run a session, or replaces another relay after a reload.
     has_streamed: bool,
+    /// Whether this instance has shown that it can deliver, which it must do before it reports `standby`.
     readiness: Readiness,
+    /// The sending end of `requests`.
     desk: Desk,
+    /// Operators' requests, such as to retry or skip parked events.
     requests: Asks,
 }
 
 impl<B: Backend> Relay<B> {
-    /// Connects to nothing.
+    /// Creates a relay without connecting to the database or a broker.
     pub fn new(config: Config, backend: B, options: Options) -> Result<Self, Failure> {
         let names = config.sinks.iter().map(|(name, _)| name.as_str());
         let metrics = Metrics::of_shard(&config.name, config.source.sharding().own.label(), names)
             .map_err(|error| {
                 Failure::configuration("cannot register the sinks' metrics").cause(error)
             })?;
-        let (desk, requests) = Desk::new();
+        let (request_sender, requests) = Desk::new();
         Ok(Self {
             publisher: Publisher::new(
                 backend.cursor_name(),
@@ -109,7 +120,7 @@ impl<B: Backend> Relay<B> {
             has_streamed: options.is_reload,
             schemas: Arc::default(),
             readiness: Readiness::default(),
-            desk,
+            desk: request_sender,
             requests,
         })
     }
@@ -127,7 +138,7 @@ impl<B: Backend> Relay<B> {
     ///
     /// # Errors
     ///
-    /// What prevented the start; or, with `on_halt: exit`, what halted the relay.
+    /// Returns the failure that prevented the start or, with `on_halt: exit`, that halted the relay.
     pub async fn run(mut self, mut stop: Stop) -> Result<(), Failure> {
         let mut attempts = 0;
         let liveness = self.liveness.clone();
@@ -139,12 +150,16 @@ impl<B: Backend> Relay<B> {
             match started {
                 Ok(pipeline) => break pipeline,
                 Err(failure) => {
-                    self.back_off(self.report(failure, false)?, &mut attempts, &mut stop).await;
+                    let stays_halted = false;
+                    let backoff = self.report(failure, stays_halted)?;
+                    self.back_off(backoff, &mut attempts, &mut stop).await;
                 }
             }
         };
-        let _refresh = self.refresh_schemas();
+
+        let _schema_refresh_task = self.refresh_schemas();
         let result = Box::pin(self.run_sessions(&mut pipeline, stop)).await;
+
         for sink in pipeline.dispatch.into_sinks() {
             // The session has waited for acknowledgements; this only closes the connections.
             sink.stop(CLOSE_GRACE).await;
@@ -152,6 +167,7 @@ impl<B: Backend> Relay<B> {
         result
     }
 
+    /// Opens the backend and runs sessions, until the relay is stopped or must exit.
     async fn run_sessions(
         &mut self,
         pipeline: &mut Pipeline,
@@ -164,6 +180,7 @@ impl<B: Backend> Relay<B> {
                 () = stop.requested() => return Ok(()),
                 opened = liveness.while_waiting(self.open(pipeline)) => opened,
             };
+
             let opened_at = Instant::now();
             let backoff = match opened {
                 Ok(Opened::Stream(stream)) => {
@@ -173,7 +190,8 @@ impl<B: Backend> Relay<B> {
                         SessionEnd::Stopped => return Ok(()),
                         SessionEnd::Exit(failure) => return Err(failure),
                         SessionEnd::Reopen => {
-                            // The next stream starts at the stored position, so each new lane gets all its events in order.
+                            // Keys may move to other lanes now, as after a change of a topic's partition count. The next
+                            // stream starts at the stored position, so each new lane gets all its events in order.
                             pipeline.dispatch.take_new_lanes();
                             continue;
                         }
@@ -183,6 +201,8 @@ impl<B: Backend> Relay<B> {
                             }
                             self.metrics.reconnects.with_label_values(&["source"]).inc();
                             self.publisher.update(|status| status.reconnects += 1);
+
+                            // The backend explains the failure. An earlier setback stays unless it finds a new one.
                             let closed =
                                 self.backend.closed(&self.config, source, failure, settled);
                             let (failure, setback) = liveness.while_waiting(closed).await;
@@ -197,6 +217,7 @@ impl<B: Backend> Relay<B> {
                 }
                 Err(failure) => self.report(failure, pipeline.setback.is_some())?,
             };
+
             tokio::select! {
                 () = self.back_off(backoff, &mut attempts, &mut stop) => {}
                 never = refresh_idle_status(&self.publisher, pipeline) => match never {},
@@ -204,10 +225,12 @@ impl<B: Backend> Relay<B> {
         }
     }
 
+    /// Opens the backend, and keeps the status up to date while that waits, for example for another instance's slot.
     async fn open(&mut self, pipeline: &Pipeline) -> Result<Opened<B::Source>, Failure> {
         if self.has_streamed {
             self.readiness = Readiness::proven();
         }
+
         let Self { config, backend, metrics, journal, publisher, readiness, .. } = self;
         let (waiting, states) = watch::channel(State::default());
         let window = pipeline.window();
@@ -220,6 +243,7 @@ impl<B: Backend> Relay<B> {
                 status.sinks = pipeline.dispatch.statuses();
             });
         };
+
         tokio::select! {
             opened = backend.open(context) => opened,
             never = readiness.report(config, states, publish) => match never {},
@@ -241,6 +265,7 @@ impl<B: Backend> Relay<B> {
     }
 
     /// Logs and publishes a failure. Returns the backoff before the next attempt, or the failure if the relay must exit.
+    /// With `stays_halted`, a transient failure does not replace the published state.
     fn report(&self, failure: Failure, stays_halted: bool) -> Result<Pauses, Failure> {
         if failure.class() == Class::Transient {
             warn!(%failure, "cannot stream; retrying");
@@ -251,6 +276,7 @@ impl<B: Backend> Relay<B> {
             }
             return Ok(RETRY);
         }
+
         if !self.has_streamed || self.config.on_halt == OnHalt::Exit {
             return Err(failure);
         }
@@ -274,6 +300,6 @@ async fn refresh_idle_status(publisher: &Publisher, pipeline: &Pipeline) -> Infa
             status.sinks = pipeline.dispatch.statuses();
             status.clear_session();
         });
-        sleep(Duration::from_secs(1)).await;
+        sleep(IDLE_STATUS_INTERVAL).await;
     }
 }

@@ -4,7 +4,7 @@ use super::{Mailbox, Report};
 use crate::config::SinkConfig;
 use crate::primitives::failure::{Class, Failure};
 
-/// A failed trial start of one sink.
+/// The failure of a *probe*, which starts one sink only to test it.
 #[derive(Debug)]
 pub struct SinkFault<'a> {
     pub failure: Failure,
@@ -14,7 +14,7 @@ pub struct SinkFault<'a> {
 }
 
 impl<'a> SinkFault<'a> {
-    /// `mailbox` is the one that the trial reported to.
+    /// Describes a failed probe. It takes the failing destination, if any, from the reports in the probe's `mailbox`.
     pub(super) fn new(sink: &'a SinkConfig, failure: Failure, mailbox: &Mailbox) -> Self {
         let mut reports = Vec::new();
         mailbox.take(&mut reports);
@@ -28,9 +28,11 @@ impl<'a> SinkFault<'a> {
     /// Whether both are the same error for the same brokers and destination.
     pub fn is_same_as(&self, other: &Self) -> bool {
         let class = self.failure.class();
+        // This is the broker's error code, if it sent one.
         let code = self.failure.peer_code();
-        // An error without a code comes from the client, so its settings identify it.
-        let same_brokers = self.sink.has_same_servers(other.sink, code.is_none());
+        // An error without a code comes from the client, so it is the same error only with the same client settings.
+        let compare_client_settings = code.is_none();
+        let same_brokers = self.sink.has_same_servers(other.sink, compare_client_settings);
         // One outage yields different codes from one attempt to the next.
         let same_code = class == Class::Transient || code == other.failure.peer_code();
         same_brokers
@@ -49,7 +51,7 @@ mod tests {
 
     #[test]
     fn a_fault_is_identified_by_brokers_destination_and_code_but_not_by_its_message() {
-        let [here, there] = ["a:9092", "b:9092"].map(|broker| {
+        let [sink_a, sink_b] = ["a:9092", "b:9092"].map(|broker| {
             SinkConfig::Kafka(KafkaConfig {
                 brokers: vec![broker.to_owned()],
                 properties: BTreeMap::new(),
@@ -68,10 +70,10 @@ mod tests {
             mailbox.put(Report::Blocked { destination, failure: failure.clone() });
             SinkFault::new(sink, failure, &mailbox)
         };
-        let known = fault(&here, "orders", "DENIED", "after 3 ms");
-        assert!(known.is_same_as(&fault(&here, "orders", "DENIED", "after 5 ms")));
-        assert!(!known.is_same_as(&fault(&there, "orders", "DENIED", "after 3 ms")));
-        assert!(!known.is_same_as(&fault(&here, "refunds", "DENIED", "after 3 ms")));
-        assert!(!known.is_same_as(&fault(&here, "orders", "MISSING", "after 3 ms")));
+        let known = fault(&sink_a, "orders", "DENIED", "after 3 ms");
+        assert!(known.is_same_as(&fault(&sink_a, "orders", "DENIED", "after 5 ms")));
+        assert!(!known.is_same_as(&fault(&sink_b, "orders", "DENIED", "after 3 ms")));
+        assert!(!known.is_same_as(&fault(&sink_a, "refunds", "DENIED", "after 3 ms")));
+        assert!(!known.is_same_as(&fault(&sink_a, "orders", "MISSING", "after 3 ms")));
     }
 }

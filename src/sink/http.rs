@@ -1,4 +1,7 @@
-//! Webhooks: one `POST` per event (docs/http.md). No message shows more of the configured URL than its origin.
+//! Implements the webhook sink, which sends one `POST` per event (docs/http.md). The shared driver in `sink::request`
+//! schedules the requests.
+//!
+//! The configured URL may contain a secret, so error messages show only its origin, the endpoint's `address`.
 
 mod connect;
 mod message;
@@ -20,8 +23,10 @@ use crate::net::tls;
 use crate::primitives::failure::{Failure, FailureScope};
 use crate::routing::RoutedEvent;
 
-/// A response body is read only to reuse the connection, which is closed beyond these limits.
+/// The most of a response body that is read. A body is read only so that the connection can be reused, and a larger
+/// one closes the connection.
 const MAX_BODY: usize = 64 << 10;
+/// How long to wait for a response body before the connection is closed instead.
 const BODY_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) async fn start(
@@ -39,6 +44,7 @@ struct HttpConnection {
 impl Connection for HttpConnection {
     async fn send(&self, event: &RoutedEvent, deduplication_id: &str) -> Reply {
         let reply = self.post(event, deduplication_id).await;
+        // Unless the event itself is at fault, new connections may reach a healthy server.
         if matches!(&reply, Reply::Failed(failure) if !failure.is_of_event()) {
             self.pool.on_failure();
         }
@@ -47,10 +53,12 @@ impl Connection for HttpConnection {
 }
 
 impl HttpConnection {
+    /// Posts one event, and retries once if the connection breaks. The reply is *unconfirmed* if the receiver may have
+    /// got the event without answering.
     async fn post(&self, event: &RoutedEvent, deduplication_id: &str) -> Reply {
         let HttpSinkConfig { endpoint, timeout: limit, .. } = &self.config;
         let address = &endpoint.address;
-        let mut was_sent = false;
+        let mut is_retry = false;
         loop {
             let request = match message::request(
                 &self.pool.client(),
@@ -61,13 +69,13 @@ impl HttpConnection {
                 Ok(request) => request,
                 Err(failure) => return Reply::Failed(failure),
             };
+
             let error = match timeout(*limit, request.send()).await {
                 Ok(Ok(response)) => {
                     let response = Response::<Body>::from(response);
                     let reply = status::reply(address, &response);
-                    timeout(BODY_TIMEOUT, Limited::new(response.into_body(), MAX_BODY).collect())
-                        .await
-                        .ok();
+                    let body = Limited::new(response.into_body(), MAX_BODY);
+                    timeout(BODY_TIMEOUT, body.collect()).await.ok();
                     return reply;
                 }
                 Ok(Err(error)) => error,
@@ -81,7 +89,8 @@ impl HttpConnection {
                     );
                 }
             };
-            if was_sent {
+
+            if is_retry {
                 let message = format!("no valid response from `{address}`: {}", reason(&error));
                 return Reply::unconfirmed(
                     Failure::transient(message).with_scope(FailureScope::Unknown),
@@ -89,8 +98,8 @@ impl HttpConnection {
             } else if error.is_connect() || tls::rustls_error(&error).is_some() {
                 return Reply::Unreachable(connect::unreachable(address, &reason(&error)));
             }
-            // A server may close an idle connection just as it is reused.
-            was_sent = true;
+            // A server may close an idle connection just as it is reused, so the request gets a second attempt.
+            is_retry = true;
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Apache Kafka, through librdkafka.
+//! Implements the sink for Apache Kafka, through librdkafka.
 //!
 //! ```text
 //!  relay ── lane, enqueue ─▶ KafkaSink ── send ──▶ producers ◀─ poll ── driver ── asks ─▶ inspector
@@ -7,11 +7,16 @@
 //!    └────────── Mailbox ◀────────────────────  Acknowledged     Rejected, Reset
 //! ```
 //!
-//! An event's lane is its partition, which is computed here as the Java client does. A topic's partition count changes only
-//! between sessions of the relay, or after the topic was retired. The relay sends the events of a lane in order. After a failure,
-//! no later event of that lane is written, because a producer that has failed is never used again (see [`replacement`]).
-//! [`failures`] finds the cause from all failed deliveries together. [`pipelining`] covers a broker that has forgotten the
-//! producer.
+//! An event's lane is its partition, which is computed here as the Java client does. A *lookup* requests a topic's
+//! metadata. A topic or partition is *closed* while it accepts no events, and an idle topic is *retired*: it is not looked
+//! up until its next event. The partition count in use changes only between sessions, or after the topic was retired.
+//!
+//! The relay sends the events of a lane in order. After a failure, no later event of that lane is written, because a
+//! producer that has failed is never used again (see [`replacement`]). [`failures`] finds the cause from all failed
+//! deliveries together. [`pipelining`] holds events back where a broker that has forgotten the producer could reorder them.
+//!
+//! Reports in the mailbox are numbered, and `mailbox.taken()` is how many the relay has read. The sink uses this to wait
+//! until the relay knows of a rejection, or of a partition count that was *announced* with `Report::Relane`.
 //!
 //! [`pool`] assigns partitions to producers, and decides when to resize or replace them, with the verdicts of [`health`]. The
 //! [`driver`] thread carries that out, and runs [`monitor`], which decides which topics accept events. Lookups can be slow, so
@@ -89,13 +94,17 @@ use crate::routing::{Destination, RoutedEvent};
 /// The most requests that an idempotent producer has in flight on a connection.
 pub const MAX_IN_FLIGHT: usize = 5;
 
-/// How long a changed partition count is reported.
+/// How long the status lists a topic after its partition count has changed.
 const PARTITION_CHANGE_REPORT_TIME: Duration = Duration::from_secs(600);
-/// How long a recreated topic is reported.
+/// How long the status lists a topic after it was recreated.
 const RECREATION_REPORT_TIME: Duration = Duration::from_secs(3600);
+/// How long the driver may take to close its connections, after the deadline for acknowledgements.
+const DRIVER_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub struct KafkaSink {
+    /// The state that is shared with the background threads and the producers' callbacks.
     shared: Arc<Shared>,
+    /// The current producers, and the state machine that assigns partitions to them.
     active: Arc<Mutex<ActivePool>>,
     /// A snapshot of the shared topic table. It is refreshed when an event names a new topic.
     topics: Arc<Topics>,
@@ -121,6 +130,7 @@ impl KafkaSink {
         if event.partition.is_some() && partition as usize >= partitions {
             return Some(error_context.partition(&topic.name, partition, partitions));
         }
+
         let now = Instant::now();
         // The limit is known only after the topic has rejected a timestamp.
         if let (Some(limit), Some(time)) = (&state.timestamp_limit, millis(event))
@@ -128,6 +138,7 @@ impl KafkaSink {
         {
             return Some(error_context.topic(&topic.name, Code::InvalidTimestamp));
         }
+
         match state.limit.judge(size, self.shared.is_compressed, now) {
             Fit::Fits => None,
             Fit::TooLarge => Some(error_context.too_large(
@@ -136,13 +147,16 @@ impl KafkaSink {
                 &state.limit,
                 self.shared.max_event_size,
             )),
+            // The topic has just rejected an event that was no larger, but this one may compress better.
             Fit::Unsure => Some(error_context.unsure(&topic.name, size)),
+            // The brokers recently did not answer a request with a similarly large event.
             Fit::Unanswered => Some(error_context.unanswered(&topic.name, size)),
         }
     }
 
     /// Rejects an event without sending it. No other event is accepted until the relay has taken the report.
     fn reject(&mut self, id: DeliveryId, failure: Failure) {
+        // The suspects are the events of rejected batches whose own outcome is still unknown.
         self.shared.suspects.lock().remove(&id);
         let reports = [Report::Outcome(id, Outcome::Rejected(failure)), Report::Room];
         let rejection_report = &mut self.rejection_report;
@@ -164,7 +178,8 @@ impl KafkaSink {
         }
     }
 
-    /// Returns whether the topic was retired after the event got its lane. `Report::Relane` then requeues the event.
+    /// Returns whether the event must wait, because its topic was retired after the event got its lane. In that case,
+    /// this also sends `Report::Relane`, which makes the relay requeue the event.
     fn defer_if_retired(&self, topic: &Arc<Topic>, lane: Lane) -> bool {
         let mut state = topic.lock();
         self.record_use(topic, &mut state);
@@ -223,7 +238,6 @@ impl SinkClient for KafkaSink {
         self.topics.list.iter().any(|topic| topic.lock().pending_count.is_some())
     }
 
-    /// The topics whose number of partitions changed a short time ago.
     fn changed_topics(&self) -> Vec<String> {
         let is_recent = |changed: Instant| changed.elapsed() < PARTITION_CHANGE_REPORT_TIME;
         let topics = self.topics.list.iter();
@@ -256,16 +270,18 @@ impl SinkClient for KafkaSink {
         if self.shared.mailbox.taken() < self.rejection_report {
             return false;
         }
-        let (topic, partition) = partition::parts(lane);
-        let Some(topic) = self.topics.at(topic) else { return false };
+        let (topic_index, partition) = partition::parts(lane);
+        let Some(topic) = self.topics.at(topic_index) else { return false };
         if self.defer_if_retired(topic, lane) {
             return false;
         }
+
         let size = size(event);
         if let Some(failure) = self.local_rejection(topic, partition, event, size) {
             self.reject(id, failure);
             return true;
         }
+
         let mut active = self.active.lock();
         let ActivePool { pool, producers: Some(producers) } = &mut *active else { return false };
         // If the partition has closed or a delivery has failed, a `Report::Reset` will make the relay offer the event again.
@@ -280,7 +296,8 @@ impl SinkClient for KafkaSink {
         match producers.submit(&record) {
             Ok(()) => {
                 topic.lock().on_sent(partition as usize, size);
-                if pool.on_sent(lane, Instant::now) {
+                let must_wake_driver = pool.on_sent(lane, Instant::now);
+                if must_wake_driver {
                     self.driver.unpark();
                 }
                 true
@@ -310,7 +327,7 @@ impl SinkClient for KafkaSink {
         }
     }
 
-    /// Wakes the driver if it can send held events.
+    /// Wakes the driver if it can now send events that [`pipelining`] has held back.
     fn seal(&mut self) {
         if self.active.lock().producers.as_ref().is_some_and(|it| it.can_release()) {
             self.driver.unpark();
@@ -343,7 +360,8 @@ impl SinkClient for KafkaSink {
 
     /// Purges the producers. Nothing is accepted until a broker answers.
     fn give_back(&mut self) {
-        if self.active.lock().pool.submit(Command::Withdraw) {
+        let must_wake_driver = self.active.lock().pool.submit(Command::Withdraw);
+        if must_wake_driver {
             self.driver.unpark();
         }
     }
@@ -352,8 +370,7 @@ impl SinkClient for KafkaSink {
     fn stop(mut self: Box<Self>, grace: Duration) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             self.request_stop(Instant::now() + grace);
-            // Beyond its deadline the driver only closes connections.
-            let timeout = grace + Duration::from_secs(5);
+            let timeout = grace + DRIVER_EXIT_TIMEOUT;
             if let Ok(Err(_)) = tokio::time::timeout(timeout, &mut self.driver_exit).await {
                 tracing::error!(sink = %self.shared.name, "the sink's thread panicked");
             }
@@ -373,6 +390,7 @@ impl fmt::Debug for KafkaSink {
     }
 }
 
+/// Passes an event to librdkafka. Its delivery report will carry `id`.
 fn send(
     producer: &Producer,
     id: DeliveryId,

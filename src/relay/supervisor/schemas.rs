@@ -1,4 +1,5 @@
-//! Refreshes the registered schemas in the background, and publishes the failures.
+//! Refreshes the schemas from their registries in the background while a relay runs. If a refresh fails, the relay keeps
+//! using the loaded versions, and its status shows the failure.
 
 use std::sync::Arc;
 
@@ -11,12 +12,12 @@ use crate::net::registry::{self, RefreshReport};
 use crate::relay::report::state::StaleSchemas;
 
 impl<B> Relay<B> {
-    /// The task ends when the result is dropped.
+    /// Starts the refresh task if any route follows a registry's new versions. Dropping the result ends the task.
     pub(super) fn refresh_schemas(&self) -> JoinSet<()> {
         let routes = self.config.routes.clone();
         let metrics = Arc::clone(&self.metrics);
         let publisher = self.publisher.clone();
-        let mut published = None;
+        let mut last_reported: Option<StaleSchemas> = None;
         let publish = move |RefreshReport { failures, fallbacks }| {
             metrics.schema_fallbacks.inc_by(fallbacks);
             let stale = failures.first().map(|(subject, failure)| StaleSchemas {
@@ -28,16 +29,19 @@ impl<B> Relay<B> {
                     .unwrap_or("restore access to the schema registry")
                     .to_owned(),
             });
-            if let Some(StaleSchemas { subject, reason, fix, .. }) =
-                stale.as_ref().filter(|_| published.is_none())
+
+            // Only the first failure of a series is logged.
+            if last_reported.is_none()
+                && let Some(StaleSchemas { subject, reason, fix, .. }) = &stale
             {
                 warn!(subject, reason, fix, "cannot refresh a schema; the loaded versions decide");
             }
-            if stale != published {
-                published.clone_from(&stale);
+            if stale != last_reported {
+                last_reported.clone_from(&stale);
                 publisher.update(|status| status.stale_schemas = stale);
             }
         };
+
         let mut task = JoinSet::new();
         if routes.iter().any(RouteConfig::follows_registry) {
             task.spawn(async move { registry::refresh(&routes, publish).await }.in_current_span());

@@ -1,4 +1,7 @@
-//! What precedes a relay's first session: the checks of a reload, the schemas and the sinks.
+//! Prepares a relay for its first session: checks the backend, loads the schemas and starts the sinks.
+//!
+//! On a reload, the service calls the public methods on the new relay, so that a faulty configuration is rejected while
+//! the old relay still runs.
 
 use std::sync::Arc;
 
@@ -20,19 +23,24 @@ impl<B: Backend> Relay<B> {
     ///
     /// # Errors
     ///
-    /// The first fault, except a sink's fault that the `running` configuration has too: that must not block an unrelated fix.
+    /// Returns the first failure. A sink's failure is ignored if the `running` configuration has it too, because an
+    /// existing problem must not block an unrelated change.
     pub async fn try_start(&mut self, running: &Config) -> Result<(), Failure> {
         self.backend.preflight(&self.config).await?;
-        let found = start::faults(&self.config).await?;
-        if !found.is_empty() {
-            let known = start::faults(running).await?;
-            let new = found.into_iter().find(|fault| !known.iter().any(|it| it.is_same_as(fault)));
-            new.map_or(Ok(()), |fault| Err(fault.failure))?;
+        let faults = start::faults(&self.config).await?;
+        if !faults.is_empty() {
+            let known_faults = start::faults(running).await?;
+            for fault in faults {
+                if !known_faults.iter().any(|known| known.is_same_as(&fault)) {
+                    return Err(fault.failure);
+                }
+            }
         }
         self.load_schemas().await
     }
 
-    /// Connects while the previous relay still runs, so that a healthy sink does not wait for an unreachable one.
+    /// Starts the sinks while the previous relay still runs, if there are several, so that a healthy sink does not wait
+    /// for an unreachable one. A sink without a broker keeps connecting in the background.
     pub async fn connect_early(&mut self) -> Result<(), Failure> {
         if self.config.sinks.len() > 1 {
             self.start_sinks(StartMode::Regardless).await?;
@@ -40,11 +48,13 @@ impl<B: Backend> Relay<B> {
         Ok(())
     }
 
-    /// Keeps reporting an outage of the previous relay until this one has its own figures.
+    /// Keeps reporting an outage of the previous relay until this one has a status of its own.
     pub fn inherit_outage(&mut self, mut previous: RelayStatus) {
         self.resumes_pressure = previous.wal_budget.is_some_and(|it| it.state.is_pressure());
         previous.sinks.retain(|sink| self.config.sinks.iter().any(|(name, _)| *name == sink.name));
-        previous.sinks.iter_mut().for_each(|sink| sink.delivered = 0);
+        for sink in &mut previous.sinks {
+            sink.delivered = 0;
+        }
         if previous.sinks.iter().any(|sink| sink.outage().is_some()) {
             self.publisher.update(|status| {
                 status.sinks = previous.sinks;
@@ -55,7 +65,8 @@ impl<B: Backend> Relay<B> {
         }
     }
 
-    /// Loads them once, so that a registry outage after a reload's validation does not stop delivery.
+    /// Loads the schemas unless that is already done, so that a registry outage after a reload's check does not stop
+    /// delivery.
     async fn load_schemas(&mut self) -> Result<(), Failure> {
         if self.schemas.get().is_none() {
             let loaded =
@@ -66,12 +77,15 @@ impl<B: Backend> Relay<B> {
         Ok(())
     }
 
+    /// Builds the *pipeline*: the sinks and the other state that outlives a session. The supervisor retries after an error.
     pub(super) async fn start_pipeline(&mut self) -> Result<Pipeline, Failure> {
         // The backend comes first, so that a relay that cannot run connects to no broker.
-        let notices = self.backend.preflight(&self.config).await;
-        for notice in
-            notices.inspect_err(|_| self.publisher.update(|status| status.sinks.clear()))?
-        {
+        let preflight = self.backend.preflight(&self.config).await;
+        if preflight.is_err() {
+            // No sink is tried, so the statuses from an earlier attempt or relay are out of date.
+            self.publisher.update(|status| status.sinks.clear());
+        }
+        for notice in preflight? {
             match notice {
                 Notice::Info(message) => info!("{message}"),
                 Notice::Warning { message, fix } => {
@@ -80,7 +94,9 @@ impl<B: Backend> Relay<B> {
             }
         }
         self.load_schemas().await?;
-        // Without its only broker, a relay leaves the stream to a healthy replica for as long as the budget allows.
+
+        // If its only sink cannot start, a relay leaves the stream to another instance, which may be healthy. Once the WAL
+        // budget is exceeded, or was before the reload, it starts without the broker so that it can park events.
         let startup_failure = match self.sink_failure.take() {
             Some(failure)
                 if self.resumes_pressure || self.backend.is_over_budget(&self.config).await? =>
@@ -89,15 +105,18 @@ impl<B: Backend> Relay<B> {
             }
             _ => None,
         };
-        let needs_broker = self.config.sinks.len() == 1 && startup_failure.is_none();
-        self.start_sinks(if needs_broker { StartMode::WithBroker } else { StartMode::Regardless })
-            .await?;
-        let mut dispatch =
-            Dispatch::new(self.config.max_rate, self.journal.clone(), rand::random());
+        let has_single_sink = self.config.sinks.len() == 1;
+        let needs_broker = has_single_sink && startup_failure.is_none();
+        let mode = if needs_broker { StartMode::WithBroker } else { StartMode::Regardless };
+        self.start_sinks(mode).await?;
+
+        let seed = rand::random();
+        let mut dispatch = Dispatch::new(self.config.max_rate, self.journal.clone(), seed);
         for ((name, config), (sink, mailbox, metrics)) in
             self.config.sinks.iter().zip(self.started_sinks.drain(..))
         {
             dispatch.add_sink(name.clone(), sink, mailbox, metrics, Instant::now());
+            // These settings apply to the sink that was just added.
             if let Some(queue) = &self.spans {
                 dispatch.record_spans(
                     queue.clone(),
@@ -109,6 +128,7 @@ impl<B: Backend> Relay<B> {
                 dispatch.batch_adaptively(self.config.max_sink_delay());
             }
         }
+
         let mut pipeline = Pipeline::new(
             &self.config,
             dispatch,
@@ -116,11 +136,11 @@ impl<B: Backend> Relay<B> {
             self.journal.clone(),
             self.skip.clone(),
         );
-        pipeline.startup_failure = startup_failure.filter(|_| self.config.sinks.len() == 1);
+        pipeline.startup_failure = if has_single_sink { startup_failure } else { None };
         Ok(pipeline)
     }
 
-    /// Starts those that are not running yet.
+    /// Starts the sinks that are not running yet, in the order of the configuration, and stops at the first failure.
     async fn start_sinks(&mut self, mode: StartMode) -> Result<(), Failure> {
         for (index, (name, _)) in
             self.config.sinks.iter().enumerate().skip(self.started_sinks.len())
@@ -137,7 +157,8 @@ impl<B: Backend> Relay<B> {
     }
 
     fn publish_failed_sink(&self, sink: &str, failure: &Failure) {
-        let blocked = vec![BlockedDestination::new(None, failure)];
+        let whole_sink = None;
+        let blocked = vec![BlockedDestination::new(whole_sink, failure)];
         let sink = SinkStatus { name: sink.to_owned(), blocked, ..SinkStatus::default() };
         self.publisher.update(|status| status.sinks = vec![sink]);
     }

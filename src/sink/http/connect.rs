@@ -1,4 +1,5 @@
-//! Builds the client, and tests the connection without sending a request.
+//! Builds the webhook sink's HTTP client, after testing that the receiver or its proxy can be reached. The test sends no
+//! request to the receiver. The driver in `sink::request` uses this module to connect.
 
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use crate::primitives::failure::Failure;
 use crate::sink::request::Connector;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// With TLS 1.3, a server rejects a client certificate only after the handshake.
+/// How long to wait for a TLS alert after the handshake. With TLS 1.3, a server rejects a client certificate only then.
 const ALERT_TIMEOUT: Duration = Duration::from_millis(200);
 
 pub(super) struct HttpConnector(pub HttpSinkConfig);
@@ -31,18 +32,24 @@ impl Connector for HttpConnector {
     }
 
     async fn connect(&self) -> Result<HttpConnection, Failure> {
-        let EndpointConfig { address, tls: files, .. } = &self.0.endpoint;
-        let tls = match tls::client_config(files) {
+        let EndpointConfig { address, tls: tls_settings, .. } = &self.0.endpoint;
+        let tls = match tls::client_config(tls_settings) {
+            // The client needs a TLS configuration even for plain HTTP, where one without trusted CAs is enough.
             Err(_) if address.starts_with("http:") => tls::trusting_nobody()?,
             tls => tls?,
         };
-        let proxy =
-            address.parse().ok().and_then(|url| proxy_for(&url)).filter(|_| !is_this_host(address));
+
+        let configured_proxy = address.parse().ok().and_then(|url| proxy_for(&url));
+        let proxy = match configured_proxy {
+            Some(_) if is_this_host(address) => None,
+            proxy => proxy,
+        };
         let is_direct = proxy.is_none();
         let peer = proxy.map_or_else(|| address.clone(), |proxy| format!("http://{proxy}"));
         timeout(CONNECT_TIMEOUT, self.probe(&peer))
             .await
             .map_err(|_| unreachable(&peer, "timed out"))??;
+
         let build = move || {
             let client = Client::builder()
                 .tls_backend_preconfigured(tls.clone())
@@ -58,6 +65,7 @@ impl Connector for HttpConnector {
 }
 
 impl HttpConnector {
+    /// Connects to `peer`, the receiver or its proxy, and tests the TLS handshake or the proxy's tunnel if there is one.
     async fn probe(&self, peer: &str) -> Result<(), Failure> {
         let url = peer.parse().unwrap_or_default();
         let (is_tls, host, port) =
@@ -68,15 +76,20 @@ impl HttpConnector {
         if !is_tls {
             return test_tunnel(&self.0.endpoint.address, peer, socket).await;
         }
+
         let mut stream = tls::connect(&self.0.endpoint.tls, "the receiver", host, socket).await?;
-        let error = timeout(ALERT_TIMEOUT, stream.read_u8()).await.ok().and_then(Result::err);
-        error
-            .and_then(|it| tls::refusal(&it, format!("`{peer}` closed the TLS connection")))
-            .map_or(Ok(()), Err)
+        if let Ok(Err(error)) = timeout(ALERT_TIMEOUT, stream.read_u8()).await
+            && let Some(failure) =
+                tls::refusal(&error, format!("`{peer}` closed the TLS connection"))
+        {
+            return Err(failure);
+        }
+        Ok(())
     }
 }
 
-/// If `address` needs a tunnel through the plain HTTP proxy `peer`, asks for one.
+/// Tests that the proxy `peer` grants a `CONNECT` tunnel to `address`. It does nothing unless `address` uses HTTPS
+/// through a plain HTTP proxy.
 async fn test_tunnel(address: &str, peer: &str, mut socket: TcpStream) -> Result<(), Failure> {
     let url: hyper::Uri = address.parse().unwrap_or_default();
     let needs_tunnel = url.scheme_str() == Some("https");
@@ -84,19 +97,24 @@ async fn test_tunnel(address: &str, peer: &str, mut socket: TcpStream) -> Result
         .intercept(&url)
         .filter(|it| needs_tunnel && it.uri().scheme_str() == Some("http"));
     let Some((proxy, host)) = proxy.zip(url.host()) else { return Ok(()) };
+
     let target = format!("{host}:{}", url.port_u16().unwrap_or(443));
     let login = proxy.basic_auth().and_then(|it| it.to_str().ok());
     let login = login.map_or_else(String::new, |it| format!("Proxy-Authorization: {it}\r\n"));
     let request = format!(
         "CONNECT {target} HTTP/1.1\r\nHost: {target}\r\nUser-Agent: {USER_AGENT}\r\n{login}\r\n"
     );
+
+    // The status line is read only up to the end of the status code.
     let mut line = [0; "HTTP/1.1 200".len()];
-    let lost = |error: std::io::Error| unreachable(peer, &error.to_string());
-    socket.write_all(request.as_bytes()).await.map_err(lost)?;
-    socket.read_exact(&mut line).await.map_err(lost)?;
-    if matches!(line, [.., b'2', _, _]) {
+    let connection_lost = |error: std::io::Error| unreachable(peer, &error.to_string());
+    socket.write_all(request.as_bytes()).await.map_err(connection_lost)?;
+    socket.read_exact(&mut line).await.map_err(connection_lost)?;
+    let is_status_2xx = matches!(line, [.., b'2', _, _]);
+    if is_status_2xx {
         return Ok(());
     }
+
     let message =
         format!("the proxy `{peer}` refused a tunnel to `{target}`: {}", line.escape_ascii());
     Err(Failure::transient(message)

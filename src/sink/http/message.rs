@@ -1,4 +1,4 @@
-//! An event as a request, signed as in the Standard Webhooks specification.
+//! Builds the webhook sink's HTTP request for an event, and signs it as the Standard Webhooks specification describes.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -13,26 +13,34 @@ use crate::primitives::timestamp::Timestamp;
 use crate::routing::{Content, RoutedEvent};
 use crate::sink::request::invalid_header;
 
+/// Builds the `POST` for an event. Its destination is a path, which is appended to the sink's URL.
 pub(super) fn request(
     client: &Client,
     config: &HttpSinkConfig,
     event: &RoutedEvent,
-    id: &str,
+    deduplication_id: &str,
 ) -> Result<RequestBuilder, Failure> {
     let path = event.destination.name();
-    let url = join(config.endpoint.url.expose(), if path == "/" { "" } else { &path });
+    // The path `/` means the sink's URL itself, without an added slash.
+    let suffix: &str = if path == "/" { "" } else { &path };
+    let url = join(config.endpoint.url.expose(), suffix);
     let url = url.map_err(|error| Failure::fixable(error.to_string()))?;
+
     let body = event.value.clone().unwrap_or_default();
-    let now = Timestamp::now().as_micros() / 1_000_000;
+    let unix_seconds = Timestamp::now().as_micros() / 1_000_000;
     let mut request = client
         .post(url)
         .headers(headers(config, event)?)
-        .header("webhook-id", id)
-        .header("webhook-timestamp", now);
+        .header("webhook-id", deduplication_id)
+        .header("webhook-timestamp", unix_seconds);
     if !config.signing_keys.is_empty() {
-        let signatures = config.signing_keys.iter().map(|key| signature(key, id, now, &body));
+        let signatures = config
+            .signing_keys
+            .iter()
+            .map(|key| signature(key, deduplication_id, unix_seconds, &body));
         request = request.header("webhook-signature", Vec::from_iter(signatures).join(" "));
     }
+
     let request = match &config.endpoint.credentials {
         Some(Credentials::Password { username, password }) => {
             request.basic_auth(username, Some(password.expose()))
@@ -44,16 +52,22 @@ pub(super) fn request(
     Ok(request.header("content-length", body.len()).body(body))
 }
 
-/// The sink's headers replace the event's.
+/// Returns the event's headers, a content type, and the sink's configured headers, which override the others.
 fn headers(config: &HttpSinkConfig, event: &RoutedEvent) -> Result<HeaderMap, Failure> {
     let mut headers = HeaderMap::new();
-    for (name, value) in event.headers.iter().filter_map(|(name, value)| Some((name, value?))) {
-        let valid = HttpSinkConfig::event_header(name)
-            .zip(HeaderValue::from_maybe_shared(value.clone()).ok());
-        let (name, value) = valid.ok_or_else(|| invalid_header(name))?;
-        // Names ignore case, and the route's headers precede those of `headers_from`.
-        headers.entry(name).or_insert(value);
+    for (name, value) in event.headers.iter() {
+        // HTTP cannot represent a NULL value.
+        let Some(value) = value else { continue };
+        let header_name = HttpSinkConfig::event_header(name);
+        let header_value = HeaderValue::from_maybe_shared(value.clone());
+        let (Some(header_name), Ok(header_value)) = (header_name, header_value) else {
+            return Err(invalid_header(name));
+        };
+        // Names that differ only in case collide here. The first wins, so that the route's own headers take precedence
+        // over those that its `headers_from` setting reads from the row.
+        headers.entry(header_name).or_insert(header_value);
     }
+
     let media_type =
         headers.entry(CONTENT_TYPE).or_insert(HeaderValue::from_static(event.content.media_type()));
     // Receivers would otherwise assume US-ASCII or Latin-1.

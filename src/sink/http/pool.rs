@@ -1,4 +1,5 @@
-//! Renews the pooled connections, so that they follow a change in DNS or at a load balancer.
+//! Renews the webhook sink's pooled connections, so that they follow a change in DNS or at a load balancer. Each
+//! `reqwest` client owns a connection pool, so this is done by replacing the client.
 
 use std::time::Duration;
 
@@ -6,14 +7,17 @@ use parking_lot::Mutex;
 use reqwest::Client;
 use tokio::time::Instant;
 
+/// How long a client is used before it is replaced.
 const MAX_AGE: Duration = Duration::from_secs(300);
-/// One failing key must not cost the others a handshake per request.
+/// A failed request replaces the client once it is this old. Without this minimum, one ordering key that keeps failing
+/// would force a new handshake for every request of the other keys.
 const MAX_AGE_AFTER_FAILURE: Duration = Duration::from_secs(10);
 
 type ClientFactory = Box<dyn Fn() -> reqwest::Result<Client> + Send + Sync>;
 
 pub(super) struct RenewedPool {
     build: ClientFactory,
+    /// The client in use, and when it was built.
     current: Mutex<(Client, Instant)>,
 }
 
@@ -30,15 +34,18 @@ impl RenewedPool {
         self.younger_than(MAX_AGE_AFTER_FAILURE);
     }
 
-    /// The requests in flight finish on the old connections.
-    fn younger_than(&self, age: Duration) -> Client {
+    /// Returns the client, after replacing it if it has reached `max_age`. The requests in flight finish on the old
+    /// connections. If no new client can be built, the old one stays in use.
+    fn younger_than(&self, max_age: Duration) -> Client {
         let mut current = self.current.lock();
-        if current.1.elapsed() >= age
-            && let Ok(client) = (self.build)()
+        let (client, built_at) = &mut *current;
+        if built_at.elapsed() >= max_age
+            && let Ok(new_client) = (self.build)()
         {
-            *current = (client, Instant::now());
+            *built_at = Instant::now();
+            *client = new_client;
         }
-        current.0.clone()
+        client.clone()
     }
 }
 
@@ -57,7 +64,9 @@ mod tests {
             Client::builder().tls_backend_preconfigured(trusting_nobody().unwrap()).build()
         };
         let pool = RenewedPool::new(Box::new(build)).unwrap();
-        for (seconds, fails, new) in
+        // Each step advances the clock, and makes a request. The first counts the initial client. A failure then replaces
+        // it at an age of 10 s but not of 9 s, and without a failure its successor lasts for 300 s.
+        for (seconds, fails, expected_builds) in
             [(0, false, 1), (9, true, 0), (1, true, 1), (299, false, 0), (1, false, 1)]
         {
             tokio::time::advance(Duration::from_secs(seconds)).await;
@@ -65,7 +74,7 @@ mod tests {
             if fails {
                 pool.on_failure();
             }
-            assert_eq!(builds.try_iter().count(), new, "{seconds}");
+            assert_eq!(builds.try_iter().count(), expected_builds, "{seconds}");
         }
     }
 }

@@ -1,4 +1,7 @@
-//! What a response means. Its body is never shown, because it may quote the URL or a header.
+//! Classifies a webhook's HTTP response by its status. The body is never shown, because it may quote the URL or a header.
+//!
+//! A failure is `Poison` if the event can never be accepted, `Transient` if a retry may succeed, and `Fixable` if an
+//! operator must act.
 
 use std::time::Duration;
 
@@ -10,16 +13,20 @@ use crate::sink::request::Reply;
 
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(300);
 
+/// Converts a response into the result of the delivery. `address` names the receiver in error messages.
 pub(super) fn reply<B>(address: &str, response: &Response<B>) -> Reply {
     let status = response.status();
     let (class, fix) = match status.as_u16() {
         200..=299 => return Reply::Accepted,
+        // The request is malformed or unprocessable, or its body, URI or headers are too large.
         400 | 413 | 414 | 422 | 431 => {
             (Class::Poison, "change the receiver so that it accepts the event, or skip the event")
         }
+        // These are Request Timeout, Conflict, Locked, Too Early, Too Many Requests and all server errors.
         408 | 409 | 423 | 425 | 429 | 500.. => {
             (Class::Transient, "check the receiver's log; the relay keeps retrying")
         }
+        // The receiver or a proxy has denied access.
         401 | 403 | 407 => (Class::Fixable, "check the sink's credentials and `signing_secrets`"),
         300..=399 => (
             Class::Fixable,
@@ -30,23 +37,27 @@ pub(super) fn reply<B>(address: &str, response: &Response<B>) -> Reply {
             "check that the sink's `url` and the route's `path` accept this POST request",
         ),
     };
-    // An application can answer with any status for some keys only.
+
+    // A receiver may return any status for only some ordering keys, so no status proves that the whole destination fails.
     let scope = if class == Class::Poison { FailureScope::Event } else { FailureScope::Unknown };
     let mut failure = Failure::new(class, format!("`{address}` responded with {status}"))
         .code(format!("HTTP_{}", status.as_u16()))
         .fix(fix)
         .with_scope(scope);
     if status.is_server_error() {
+        // The receiver may have processed the event before it failed.
         failure = failure.in_doubt();
     }
-    Reply::Failed(match retry_after(response).filter(|_| class == Class::Transient) {
-        Some(pause) => failure
+
+    let requested_backoff = retry_after(response);
+    // Too Many Requests, Bad Gateway, Service Unavailable and Gateway Timeout suggest an overloaded receiver.
+    let is_overloaded = matches!(status.as_u16(), 429 | 502..=504);
+    Reply::Failed(match requested_backoff {
+        Some(backoff) if class == Class::Transient => failure
             .fix("wait: the relay honors the `Retry-After` header")
-            .with_retry_after(pause.min(MAX_RETRY_AFTER)),
-        None if matches!(status.as_u16(), 429 | 502..=504) => {
-            failure.with_kind(FailureKind::Throttled)
-        }
-        None => failure,
+            .with_retry_after(backoff.min(MAX_RETRY_AFTER)),
+        _ if is_overloaded => failure.with_kind(FailureKind::Throttled),
+        _ => failure,
     })
 }
 
