@@ -1,4 +1,6 @@
-//! What brokers say about topics: metadata and settings.
+//! Reads the metadata and the settings of topics and brokers, for the Kafka sink's background threads and for
+//! `pgoutbox check`. A *lookup* is a metadata request for one topic. `TopicSettings` is a map of configuration entries,
+//! and is used for a broker's settings too.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -16,18 +18,19 @@ use super::error;
 use super::settings::TopicSettings;
 use crate::primitives::failure::Failure;
 
-/// How long one question may take.
+/// The timeout of one metadata or admin request.
 pub(super) const PATIENCE: Duration = Duration::from_secs(5);
 
-/// A topic in the brokers' metadata.
+/// The result of looking up a topic.
 #[derive(Debug)]
 pub(super) enum Lookup {
+    /// The topic exists, with one entry for each partition.
     Exists(Vec<Replicas>),
-    /// It is being created.
+    /// The topic is being created.
     Pending,
-    /// There is none for us.
+    /// The broker has returned this error, for example because the topic is missing or access is denied.
     Refused(Code),
-    /// There is none, and it cannot be created as the configuration says.
+    /// The topic is missing, and could not be created.
     Uncreated(Failure),
 }
 
@@ -42,17 +45,17 @@ pub(super) struct Replicas {
 }
 
 impl Replicas {
-    /// Why the partition can take nothing, if it has to have `least` replicas in sync.
-    pub(super) fn unavailability(&self, topic: &str, least: usize) -> Option<Failure> {
+    /// Returns why the partition cannot accept writes, or `None` if it has a leader and enough in-sync replicas.
+    pub(super) fn unavailability(&self, topic: &str, min_in_sync: usize) -> Option<Failure> {
         let Self { partition, leader, in_sync, .. } = self;
         if *leader < 0 {
             let message = format!("partition {partition} of topic `{topic}` has no leader");
             return Some(Failure::transient(message).code("LEADER_NOT_AVAILABLE"));
         }
-        (*in_sync < least).then(|| {
+        (*in_sync < min_in_sync).then(|| {
             Failure::transient(format!(
                 "partition {partition} of topic `{topic}` has {in_sync} in-sync replicas, but \
-                 `min.insync.replicas` requires {least}"
+                 `min.insync.replicas` requires {min_in_sync}"
             ))
             .code("NOT_ENOUGH_REPLICAS")
         })
@@ -76,13 +79,12 @@ impl Lookup {
     }
 }
 
-/// Looks `topic` up on the client's connections. If the brokers create topics by themselves, this makes
-/// them do it, as a first write would, unless the client
-/// [creates nothing](super::properties::client).
+/// Looks up `topic` on the client's connections. Like a first write, this makes brokers with `auto.create.topics.enable`
+/// create a missing topic, unless the client's [properties](super::properties::client) forbid that.
 ///
 /// # Errors
 ///
-/// The client's code if no broker answers.
+/// Returns librdkafka's error code if no broker answers.
 pub(super) fn look(client: &NativeClient<impl ClientContext>, topic: &str) -> Result<Lookup, Code> {
     let metadata =
         client.fetch_metadata(Some(topic), PATIENCE).map_err(|error| error::code(&error))?;
@@ -90,20 +92,21 @@ pub(super) fn look(client: &NativeClient<impl ClientContext>, topic: &str) -> Re
     Ok(found.map_or(Lookup::Pending, Lookup::of))
 }
 
-/// Asks on connections of its own, which are closed with it. It blocks, so it must not be used by a task.
+/// An admin client with its own connections, which close when it is dropped. Its methods block, so async tasks must not
+/// call them.
 pub(super) struct Admin {
     pub(super) client: AdminClient<Quiet>,
     pub(super) runtime: Handle,
-    /// Listed once for all missing topics.
+    /// The names of the cluster's topics, cached for checking whether a missing topic's name collides with one.
     pub(super) topic_names: OnceLock<Vec<String>>,
-    /// Read once for all missing topics.
+    /// One broker's settings, cached for choosing the settings of the topics that this client creates.
     pub(super) broker_defaults: OnceLock<TopicSettings>,
 }
 
 impl Admin {
     /// # Errors
     ///
-    /// The client's own, for example if a certificate can no longer be read.
+    /// Fails if librdkafka cannot create the client, for example because a certificate can no longer be read.
     pub(super) fn new(properties: &ClientConfig, runtime: Handle) -> Result<Self, KafkaError> {
         Ok(Self {
             client: AdminClient::from_config_and_context(properties, Quiet)?,
@@ -113,17 +116,17 @@ impl Admin {
         })
     }
 
-    /// All topics and brokers. A topic that is asked for by its name may be created.
+    /// Returns the metadata of all topics and brokers. Unlike a lookup by name, this never creates a topic.
     pub(super) fn metadata(&self) -> Result<Metadata, KafkaError> {
         self.client.inner().fetch_metadata(None, PATIENCE)
     }
 
-    /// Whether some broker answers, and names one that may be connected to.
+    /// Whether a broker answers a metadata request, and its answer lists at least one broker.
     pub(super) fn knows_brokers(&self) -> bool {
         self.metadata().is_ok_and(|found| !found.brokers().is_empty())
     }
 
-    /// The settings of each resource, in that order; none if they may not be read.
+    /// Returns the settings of each resource, in the same order. They are empty where access is denied.
     pub(super) fn settings(
         &self,
         resources: &[ResourceSpecifier<'_>],
@@ -159,7 +162,7 @@ impl Admin {
         Ok(answer.into_iter().map(|found| found.map(values).unwrap_or_default()).collect())
     }
 
-    /// The settings of one topic; none if they cannot or may not be read.
+    /// Returns the settings of one topic, which are empty if the request fails or is denied.
     pub(super) fn topic_settings(&self, topic: &str) -> TopicSettings {
         let found = self.settings(&[ResourceSpecifier::Topic(topic)]);
         let found = found.inspect_err(|error| {
@@ -175,7 +178,7 @@ impl Admin {
         settings.get("auto.create.topics.enable").is_some_and(|value| value == "true")
     }
 
-    /// The settings of the first broker of `metadata`; none if they cannot or may not be read.
+    /// Returns the settings of the first broker in `metadata`, which are empty if the request fails or is denied.
     pub(super) fn broker_settings(&self, metadata: &Metadata) -> TopicSettings {
         let Some(broker) = metadata.brokers().first() else { return TopicSettings::new() };
         let found = self.settings(&[ResourceSpecifier::Broker(broker.id())]);
@@ -183,7 +186,7 @@ impl Admin {
     }
 }
 
-/// The producer's callbacks report connections already.
+/// A client context that logs only at debug level, because the producer's callbacks already report connection errors.
 pub(super) struct Quiet;
 
 impl ClientContext for Quiet {

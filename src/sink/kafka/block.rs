@@ -1,7 +1,8 @@
 //! Tracks which destinations the monitor has reported as blocked, and what unblocks each.
 //!
-//! A *destination* is a topic or the whole sink. It is *blocked* from a `Report::Blocked`, which tells the relay why it cannot be written
-//! to, until a `Report::Unblocked`. Blocking it twice yields two reports, because the relay recognizes repeated ones.
+//! Here, a *destination* is a topic or the whole sink. It is *blocked* from a `Report::Blocked`, which gives the relay the
+//! reason why it cannot be written to, until a `Report::Unblocked`. Blocking it twice yields two reports, which is harmless
+//! because the later one replaces the earlier. A partition is *stalled* if an acknowledgement is overdue.
 
 use std::collections::BTreeMap;
 
@@ -93,6 +94,7 @@ mod tests {
     #[test]
     fn a_topic_is_blocked_until_it_has_acknowledged_more() {
         let mut blocks = Blocks::default();
+        // The topic has acknowledged three events when it is blocked, so the fourth unblocks it.
         let report = blocks.set(Some("t"), Failure::transient("does not move"), Until::Acked(3));
         assert!(matches!(report, Report::Blocked { .. }));
         assert!(blocks.clear(Some("t")).is_empty());

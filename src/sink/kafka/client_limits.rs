@@ -1,4 +1,5 @@
-//! Derives from a producer's properties how much librdkafka accepts as one message, and is certain to put into one batch.
+//! Derives two limits from a producer's properties: the largest message that librdkafka accepts, and how much it is
+//! certain to put into a single batch. The sink needs the latter to keep a partition to one batch in flight.
 
 use rdkafka::config::ClientConfig;
 
@@ -7,12 +8,14 @@ use super::properties;
 
 /// librdkafka's default of `batch.num.messages`.
 const DEFAULT_BATCH_RECORDS: usize = 10_000;
-/// The client counts a request's headers toward `batch.size`. This covers them with the longest topic name, but without the client ID.
+/// An upper bound on the size of a request's headers, which librdkafka counts toward `batch.size`. It allows for the
+/// longest possible topic name, but excludes the client ID.
 const REQUEST_HEADER_BYTES: usize = 400;
 
 /// The limits that a producer's properties set.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ClientLimits {
+    /// The number and total size of the records that are certain to fit into one batch.
     pub(super) batch: BatchLimit,
     pub(super) max_message_bytes: usize,
 }

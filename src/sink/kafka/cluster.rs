@@ -1,9 +1,9 @@
-//! What `check` asks a cluster: whether its brokers can be reached where they say that they are, and how its
-//! topics are set up.
+//! Inspects a Kafka cluster for `pgoutbox check`: whether its brokers can be reached at their advertised addresses, and
+//! how its topics are configured. It never creates a topic.
 //!
 //! A client asks any broker who leads a partition, and connects to the address that the leader advertises. If
-//! that address is meant for other clients (a container's name, an inner network), the bootstrap servers
-//! answer and no event arrives.
+//! that address is meant for other clients, such as a container name or an internal network, the bootstrap servers
+//! answer but no event arrives.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -31,36 +31,36 @@ use crate::primitives::failure::Failure;
 pub use super::error::ErrorContext;
 pub use super::settings::number;
 
-/// How long each step may take.
+/// How long it may take to discover the brokers, and then to connect to each.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Broker {
-    /// `node.id`
+    /// The broker's `node.id`.
     pub id: i32,
-    /// `host:port` that it advertises.
+    /// The `host:port` that the broker advertises.
     pub address: String,
-    /// Why it takes no connection from here.
+    /// Why a TCP connection to that address failed, or `None` if it succeeded.
     pub obstacle: Option<String>,
 }
 
-/// A cluster, as far as it concerns some topics.
+/// What a cluster has reported about itself and the requested topics.
 #[derive(Clone, Debug, Default)]
 pub struct Cluster {
+    /// The bootstrap servers and the principal, for error messages and their fixes.
     pub site: ErrorContext,
-    /// How many brokers there are.
     pub size: usize,
     /// Ids of the brokers that lead partitions of the topics.
     pub leaders: BTreeSet<i32>,
-    /// The topics that exist, in the order asked.
+    /// The requested topics that exist, in the order of the request.
     pub topics: Vec<FoundTopic>,
-    /// Those that do not.
+    /// The requested topics that do not exist.
     pub missing: Vec<String>,
-    /// Those that the relay may not describe, whether or not they exist.
+    /// The requested topics that the relay is not authorized to describe, whether or not they exist.
     pub forbidden: Vec<String>,
-    /// Whether the brokers say that they would create them.
+    /// Whether the brokers report `auto.create.topics.enable`. This is checked only if a topic is missing.
     pub creates_topics: bool,
-    /// How we would create them.
+    /// The sink's `create_topics` setting, with which the relay itself would create the missing topics.
     pub create_topics: Option<CreateTopics>,
     /// The service does not implement `DescribeConfigs`, so no permission makes the topics' settings readable.
     pub lacks_describe_configs: bool,
@@ -69,27 +69,29 @@ pub struct Cluster {
 #[derive(Clone, Debug, Default)]
 pub struct FoundTopic {
     pub name: String,
-    /// Copies of its partition with the fewest.
+    /// The lowest number of replicas among the topic's partitions.
     pub copies: usize,
-    /// The partition with the fewest copies in sync, and how many.
+    /// The ID of the partition with the fewest in-sync replicas, and their number.
     pub in_sync: (i32, usize),
-    /// Empty if they cannot or may not be read.
+    /// The topic's configuration, which is empty if it could not be read.
     pub settings: TopicSettings,
 }
 
-/// Connects to every broker of the cluster, all at once; none if no bootstrap server answers.
+/// Tests a TCP connection to every broker of the cluster, concurrently. The list is empty if no bootstrap server answers.
 ///
 /// # Errors
 ///
-/// If a property is wrong, or there is no token to log in with.
+/// Fails if a property is invalid, or no login token can be obtained.
 pub async fn brokers(config: &KafkaConfig, client_id: &str) -> Result<Vec<Broker>, Failure> {
-    let properties = properties::client(config, client_id, true);
+    let forbid_auto_creation = true;
+    let properties = properties::client(config, client_id, forbid_auto_creation);
     let token = token::get(config).await?;
+
     let mut attempts = JoinSet::new();
     for (id, address) in blocking(move || learn(properties, token)).await? {
         attempts.spawn(async move {
-            let obstacle = connect(&address).await.err().map(|error| error.to_string());
-            Broker { id, address, obstacle }
+            let connect_error = connect(&address).await.err().map(|error| error.to_string());
+            Broker { id, address, obstacle: connect_error }
         });
     }
     let mut brokers = attempts.join_all().await;
@@ -97,44 +99,49 @@ pub async fn brokers(config: &KafkaConfig, client_id: &str) -> Result<Vec<Broker
     Ok(brokers)
 }
 
-/// Asks about topics; none is created by that.
+/// Reads the metadata and the settings of `topics`.
 ///
 /// # Errors
 ///
-/// If a property is wrong, there is no token to log in with, or no broker answers.
+/// Fails if a property is invalid, no login token can be obtained, or no broker answers.
 pub async fn cluster(
     config: &KafkaConfig,
     client_id: &str,
     topics: Vec<String>,
 ) -> Result<Cluster, Failure> {
-    let properties = properties::client(config, client_id, true);
+    let forbid_auto_creation = true;
+    let properties = properties::client(config, client_id, forbid_auto_creation);
     let runtime = Handle::current();
     let create_topics = config.create_topics.clone();
-    let site = ErrorContext::of(config);
+    let error_context = ErrorContext::of(config);
     let token = token::get(config).await?;
     blocking(move || {
         let admin = Admin::new(&properties, runtime);
         let admin = admin.map_err(|error| error::creation(&error))?;
-        token.iter().for_each(|token| token.hand_to(admin.client.inner()));
-        let cluster = ask(&admin, &site, topics).map_err(|error| no_response(&site, &error))?;
+        if let Some(token) = &token {
+            token.hand_to(admin.client.inner());
+        }
+        let cluster = ask(&admin, &error_context, topics)
+            .map_err(|error| no_response(&error_context, &error))?;
         Ok(Cluster { create_topics, ..cluster })
     })
     .await
 }
 
+/// Runs a blocking request to the brokers on Tokio's pool of blocking threads.
 pub(super) async fn blocking<T: Send + 'static>(
-    ask: impl FnOnce() -> Result<T, Failure> + Send + 'static,
+    request: impl FnOnce() -> Result<T, Failure> + Send + 'static,
 ) -> Result<T, Failure> {
     let interrupted = |_| Failure::transient("the request to the brokers was interrupted");
-    spawn_blocking(ask).await.map_err(interrupted)?
+    spawn_blocking(request).await.map_err(interrupted)?
 }
 
-fn no_response(site: &ErrorContext, error: &KafkaError) -> Failure {
+fn no_response(error_context: &ErrorContext, error: &KafkaError) -> Failure {
     let code = error::code(error);
-    let message = format!("brokers `{}` are not responding: {code}", site.brokers);
+    let message = format!("brokers `{}` are not responding: {code}", error_context.brokers);
     let failure = Failure::transient(message).code(error::name(code));
-    // The admin client does not report why a login failed.
-    if site.uses_iam {
+    // The admin client does not report why a login failed, so the fix can only name the likely cause.
+    if error_context.uses_iam {
         return failure.fix("try again: Amazon MSK may be limiting the rate of new connections");
     }
     failure
@@ -144,22 +151,34 @@ async fn connect(address: &str) -> io::Result<TcpStream> {
     timeout(PATIENCE, TcpStream::connect(address)).await?
 }
 
-fn ask(admin: &Admin, site: &ErrorContext, topics: Vec<String>) -> Result<Cluster, KafkaError> {
+fn ask(
+    admin: &Admin,
+    error_context: &ErrorContext,
+    topics: Vec<String>,
+) -> Result<Cluster, KafkaError> {
     let metadata = admin.metadata()?;
-    let mut cluster =
-        Cluster { site: site.clone(), size: metadata.brokers().len(), ..Cluster::default() };
+    let mut cluster = Cluster {
+        site: error_context.clone(),
+        size: metadata.brokers().len(),
+        ..Cluster::default()
+    };
+
     for name in topics {
         let found = metadata.topics().iter().find(|found| found.name() == name);
-        // The list of all topics omits the forbidden ones.
-        let by_name = || look(admin.client.inner(), &name).map_err(KafkaError::MetadataFetch);
-        match found.map(Lookup::of).map_or_else(by_name, Ok)? {
+        let lookup = match found {
+            Some(topic) => Lookup::of(topic),
+            // The list of all topics omits the forbidden ones, which only a lookup by name distinguishes from missing ones.
+            None => look(admin.client.inner(), &name).map_err(KafkaError::MetadataFetch)?,
+        };
+        match lookup {
             Lookup::Exists(partitions) => {
-                cluster.leaders.extend(partitions.iter().map(|found| found.leader));
-                let copies = partitions.iter().map(|found| found.count).min();
-                let in_sync = partitions.iter().map(|found| (found.partition, found.in_sync));
+                cluster.leaders.extend(partitions.iter().map(|replicas| replicas.leader));
+                let fewest_replicas = partitions.iter().map(|replicas| replicas.count).min();
+                let in_sync =
+                    partitions.iter().map(|replicas| (replicas.partition, replicas.in_sync));
                 cluster.topics.push(FoundTopic {
                     name,
-                    copies: copies.unwrap_or_default(),
+                    copies: fewest_replicas.unwrap_or_default(),
                     in_sync: in_sync.min_by_key(|(_, count)| *count).unwrap_or_default(),
                     settings: TopicSettings::new(),
                 });
@@ -168,6 +187,7 @@ fn ask(admin: &Admin, site: &ErrorContext, topics: Vec<String>) -> Result<Cluste
             _ => cluster.missing.push(name),
         }
     }
+
     cluster.creates_topics = !cluster.missing.is_empty() && admin.creates_topics(&metadata);
     match read_settings(admin, &mut cluster.topics) {
         Ok(()) => {}
@@ -191,9 +211,10 @@ fn read_settings(admin: &Admin, topics: &mut [FoundTopic]) -> Result<(), KafkaEr
     Ok(())
 }
 
-/// Id and address of each broker that a client learns of, from its statistics. A question would not do: the
-/// client asks a broker that it has learned of if it can, so it would wait for just the one that is out of
-/// reach.
+/// Returns the ID and advertised address of each broker that a new client learns of, from librdkafka's statistics.
+///
+/// A metadata request would not work: librdkafka prefers to send it to an advertised address, so it would wait for
+/// exactly the broker that is unreachable.
 fn learn(
     mut properties: ClientConfig,
     token: Option<Token>,
@@ -202,7 +223,10 @@ fn learn(
     let client: BaseProducer<Learned> =
         BaseProducer::from_config_and_context(&properties, Learned::default())
             .map_err(|error| error::creation(&error))?;
-    token.iter().for_each(|token| token.hand_to(client.client()));
+    if let Some(token) = &token {
+        token.hand_to(client.client());
+    }
+
     let deadline = Instant::now() + PATIENCE;
     loop {
         client.poll(Duration::from_millis(50));
@@ -213,12 +237,13 @@ fn learn(
     }
 }
 
-/// Keeps what the last statistics say about brokers.
+/// A client context that keeps the ID and address of each broker in the latest statistics.
 #[derive(Default)]
 struct Learned(Mutex<Vec<(i32, String)>>);
 
 impl ClientContext for Learned {
     fn stats(&self, statistics: Statistics) {
+        // librdkafka calls a broker "learned" if it comes from the cluster's metadata, and not from the bootstrap list.
         let brokers = statistics.brokers.into_values().filter(|broker| broker.source == "learned");
         *self.0.lock() = brokers.map(|broker| (broker.nodeid, broker.nodename)).collect();
     }

@@ -1,11 +1,11 @@
-//! Creates missing topics, as `create_topics` says.
+//! Creates the topics that the Kafka sink finds to be missing, at its start or in a later *lookup* of their metadata.
 //!
-//! The brokers are asked, and none of them creates a topic by itself meanwhile. If another relay is faster, its
-//! topic is as good.
+//! With the setting `create_topics`, the sink sends `CreateTopics` requests, and keeps the brokers from auto-creating a
+//! topic meanwhile. If another relay creates the topic first, that counts as a success. Without the setting, the sink
+//! triggers the brokers' auto-creation.
 
 use rdkafka::admin::{AdminOptions, NewTopic, TopicReplication};
 use rdkafka::error::RDKafkaErrorCode as Code;
-use rdkafka::metadata::Metadata;
 
 use super::admin::{Admin, Lookup, PATIENCE, look};
 use super::error::{self, ErrorContext};
@@ -15,17 +15,21 @@ use super::shared::Shared;
 use crate::config::CreateTopics;
 use crate::primitives::failure::Failure;
 
-/// Leaves a number to the brokers.
+/// As a partition count or replication factor, this selects the broker's default.
 const THEIRS: i32 = -1;
 
 impl Shared {
-    /// Creates `topic` if it was `found` to be missing and the configuration says how. Otherwise leaves that to the brokers.
+    /// Has `topic` created if the lookup result `found` says that it is missing. Returns the updated result, which is
+    /// `Pending` after a creation, until a later lookup finds the topic.
     pub(super) fn create_missing(&self, admin: &Admin, topic: &str, found: Lookup) -> Lookup {
         match (&self.create_topics, found) {
-            (Some(how), Lookup::Refused(code)) if error::is_missing(code) => {
-                match admin.create(self, topic, how, false) {
+            (Some(options), Lookup::Refused(code)) if error::is_missing(code) => {
+                let validate_only = false;
+                match admin.create(self, topic, options, validate_only) {
                     Ok(is_new) => {
-                        if let Some(known) = self.topics().find(topic).filter(|_| is_new) {
+                        if let Some(known) = self.topics().find(topic)
+                            && is_new
+                        {
                             known.lock().on_created();
                         }
                         Lookup::Pending
@@ -46,7 +50,7 @@ impl Admin {
     /// `auto.create.topics.enable` create it.
     fn request_auto_creation(&self, topic: &str, code: Code) -> Lookup {
         let code = match look(self.client.inner(), topic) {
-            // The producer has yet to see the topic.
+            // The topic stays pending until a lookup through the producer finds it too.
             Ok(Lookup::Exists(_) | Lookup::Pending) => return Lookup::Pending,
             Ok(Lookup::Refused(newer_code)) => newer_code,
             Ok(Lookup::Uncreated(_)) => code,
@@ -62,11 +66,11 @@ impl Admin {
         Lookup::Refused(code)
     }
 
-    /// Kafka refuses to create a topic whose name differs from another only in `.` and `_`.
+    /// Returns a failure if another topic's name differs from `topic` only in `.` and `_`, which Kafka does not allow.
     fn collision(&self, topic: &str) -> Option<Failure> {
         let names = self.topic_names.get_or_init(|| self.list_topics());
-        let unified = topic.replace('.', "_");
-        let other = names.iter().find(|it| *it != topic && it.replace('.', "_") == unified)?;
+        let normalized = topic.replace('.', "_");
+        let other = names.iter().find(|it| *it != topic && it.replace('.', "_") == normalized)?;
         let message = format!(
             "topic `{topic}` cannot be created: its name collides with `{other}`, which differs only in `.` and `_`"
         );
@@ -76,83 +80,96 @@ impl Admin {
         )
     }
 
+    /// Returns the names of all topics, or none if the request fails.
     fn list_topics(&self) -> Vec<String> {
-        self.metadata().iter().flat_map(Metadata::topics).map(|it| it.name().to_owned()).collect()
+        let Ok(metadata) = self.metadata() else { return Vec::new() };
+        metadata.topics().iter().map(|topic| topic.name().to_owned()).collect()
     }
 
-    /// Creates `topic`; a trial only asks the brokers whether they would. Returns false if it exists.
+    /// Creates `topic`, or with `validate_only` checks that the brokers would. Returns `false` if it already exists.
     ///
     /// # Errors
     ///
-    /// Fixable: it is not allowed, or a setting is wrong. Transient: no broker answers in time.
+    /// The failure needs an operator if the creation is denied or a setting is invalid. It is transient if no broker
+    /// answers in time.
     pub(super) fn create(
         &self,
         shared: &Shared,
         topic: &str,
-        how: &CreateTopics,
-        is_trial: bool,
+        options: &CreateTopics,
+        validate_only: bool,
     ) -> Result<bool, Failure> {
-        let site = &shared.error_context;
-        let settings = pairs(&how.config);
+        let error_context = &shared.error_context;
+        let settings = pairs(&options.config);
         let broker = self.broker_defaults.get_or_init(|| {
             self.metadata().map(|metadata| self.broker_settings(&metadata)).unwrap_or_default()
         });
-        let added = safe_settings::additions(how, broker, shared.max_event_size);
+        // The relay adds settings of its own where the broker's defaults are unsafe.
+        let added = safe_settings::additions(options, broker, shared.max_event_size);
 
         let all_settings = [settings.clone(), pairs(&added)].concat();
-        let mut answer = self.request(topic, how, &all_settings, is_trial);
+        let mut answer = self.request(topic, options, &all_settings, validate_only);
         // Managed services cap or forbid some settings. That must not prevent the topic that the configuration asks for.
-        let is_refused = matches!(
+        let is_rejected = matches!(
             answer,
             Err(Code::InvalidConfig | Code::InvalidRequest | Code::PolicyViolation)
         );
-        if is_refused && !added.is_empty() {
+        if is_rejected && !added.is_empty() {
             tracing::debug!(
                 topic,
                 "the brokers refused the topic; retrying with only the configured settings"
             );
-            answer = self.request(topic, how, &settings, is_trial);
+            answer = self.request(topic, options, &settings, validate_only);
         }
 
         match answer {
             Ok(()) => {
-                if !is_trial {
+                if !validate_only {
                     tracing::info!(topic, "created the topic");
                 }
                 Ok(true)
             }
             Err(Code::TopicAlreadyExists) => Ok(false),
-            // The client keeps the brokers' explanation to itself: each setting is tried alone.
+            // The client does not expose the broker's explanation, so each setting is validated alone to find the bad one.
             Err(Code::InvalidConfig) => {
-                let is_refused = |setting: &&(&str, &str)| {
-                    self.request(topic, how, &[**setting], true) == Err(Code::InvalidConfig)
+                let is_rejected = |setting: &&(&str, &str)| {
+                    self.request(topic, options, &[**setting], /* validate_only */ true)
+                        == Err(Code::InvalidConfig)
                 };
-                let refused = settings.iter().find(is_refused);
-                Err(site.invalid_setting(topic, refused))
+                let rejected = settings.iter().find(is_rejected);
+                Err(error_context.invalid_setting(topic, rejected))
             }
-            Err(code) => Err(site.uncreated(topic, code, || {
-                self.metadata().map_or(1, |metadata| metadata.brokers().len())
-            })),
+            Err(code) => {
+                let count_brokers =
+                    || self.metadata().map_or(1, |metadata| metadata.brokers().len());
+                Err(error_context.uncreated(topic, code, count_brokers))
+            }
         }
     }
 
     fn request(
         &self,
         topic: &str,
-        how: &CreateTopics,
+        options: &CreateTopics,
         settings: &[(&str, &str)],
-        is_trial: bool,
+        validate_only: bool,
     ) -> Result<(), Code> {
-        let copies = TopicReplication::Fixed(how.replication_factor.unwrap_or(THEIRS));
-        let wanted = NewTopic::new(topic, how.partitions.unwrap_or(THEIRS), copies);
-        let wanted = settings.iter().fold(wanted, |wanted, (name, value)| wanted.set(name, value));
-        let options = AdminOptions::new()
+        let replication = TopicReplication::Fixed(options.replication_factor.unwrap_or(THEIRS));
+        let mut new_topic = NewTopic::new(topic, options.partitions.unwrap_or(THEIRS), replication);
+        for (name, value) in settings {
+            new_topic = new_topic.set(name, value);
+        }
+
+        let admin_options = AdminOptions::new()
             .request_timeout(Some(PATIENCE))
             .operation_timeout(Some(PATIENCE))
-            .validate_only(is_trial);
-        let answer = self.runtime.block_on(self.client.create_topics([&wanted], &options));
+            .validate_only(validate_only);
+        let answer = self.runtime.block_on(self.client.create_topics([&new_topic], &admin_options));
         let answer = answer.map_err(|error| error::code(&error))?;
-        answer.into_iter().try_for_each(|result| result.map(drop).map_err(|(_, code)| code))
+        for result in answer {
+            result.map_err(|(_topic, code)| code)?;
+        }
+        Ok(())
     }
 }
 
@@ -161,17 +178,17 @@ fn pairs(settings: &TopicSettings) -> Vec<(&str, &str)> {
 }
 
 impl ErrorContext {
-    /// A missing topic that the brokers do not create; `size` counts them.
-    fn uncreated(&self, topic: &str, code: Code, size: impl FnOnce() -> usize) -> Failure {
+    /// Explains why the brokers did not create a topic. `count_brokers` is called only if the fix needs their number.
+    fn uncreated(&self, topic: &str, code: Code, count_brokers: impl FnOnce() -> usize) -> Failure {
         let (why, fix) = match code {
             Code::TopicAuthorizationFailed | Code::ClusterAuthorizationFailed => {
                 ("not authorized", self.allow_on(topic, &["Create"]))
             }
             Code::InvalidReplicationFactor => (
                 "the replication factor exceeds the number of brokers",
-                format!("set `replication_factor: {}` under `create_topics`", size()),
+                format!("set `replication_factor: {}` under `create_topics`", count_brokers()),
             ),
-            // Up to Kafka 2.3, brokers have no defaults to offer.
+            // Up to Kafka 2.3, a request cannot select the broker's defaults.
             Code::UnsupportedFeature | Code::UnsupportedVersion | Code::InvalidPartitions => (
                 "the broker requires an explicit partition count and replication factor",
                 "set `partitions` and `replication_factor` under `create_topics`".to_owned(),
@@ -194,6 +211,7 @@ impl ErrorContext {
         Failure::fixable(message).fix(fix).code(error::name(code))
     }
 
+    /// Reports the name and value of a rejected topic setting. With `None`, no setting was rejected on its own.
     fn invalid_setting(&self, topic: &str, setting: Option<&(&str, &str)>) -> Failure {
         let setting = setting.map_or_else(
             || "this combination of settings".to_owned(),

@@ -1,5 +1,12 @@
-//! The Kafka sink's background thread. It polls the producers, runs the monitor, and carries out the actions of the
+//! Runs the Kafka sink's background thread. It polls the producers, runs the monitor, and carries out the actions of the
 //! [pool](super::pool).
+//!
+//! Producers change in two ways. A *replacement* purges and closes them, and then creates new ones. A *resize* connects
+//! new ones in the background, and switches once nothing is in flight. Both end with a `Report::Reset`, which makes the
+//! relay enqueue its unacknowledged events again, at a *pace* that limits the events in flight per partition.
+//!
+//! The pool, a topic or a lane is *closed* while it accepts no events. A *lookup* requests a topic's metadata. The events
+//! of a rejected batch are *suspects*, and *isolation* sends them one at a time to find the one that caused the rejection.
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};
@@ -71,6 +78,7 @@ impl Driver {
             let action = self.active.lock().pool.step(observed, Instant::now());
             match action {
                 Action::Wait(interval) => thread::park_timeout(interval.min(next_lookup)),
+                // The relay takes its events back to park them: all of them, or those that stall its full window.
                 Action::Run(Command::Withdraw) => self.monitor.health().on_withdrawal(),
                 Action::Run(Command::WithdrawStalled) => self.monitor.on_window_full(),
                 Action::Run(Command::Stop(deadline)) => return self.stop(deadline),
@@ -101,7 +109,8 @@ impl Driver {
         self.monitor.observe(&producers);
         self.check_for_stale_batches(&producers);
 
-        // The relay holds this lock from its check of a topic's gate until the event counts as in flight.
+        // The relay holds this lock from its check that a topic is open until the event counts as in flight. The lock
+        // therefore keeps a topic from being retired as idle in between.
         let active = self.active.lock();
         self.monitor.retire_idle_topics();
         drop(active);
@@ -119,11 +128,13 @@ impl Driver {
         }
     }
 
+    /// Collects the inputs for the pool's next decision.
     fn observe(&mut self) -> Observation {
         let producers = self.producers();
         let has_failed = producers.as_ref().is_some_and(|it| it.deliveries.has_failed());
         let is_outdated = producers.is_some_and(|it| it.has_outdated_properties());
         let accepts_events = self.monitor.health().accepts_events();
+        // Returning from isolation to the normal pace takes new producers.
         let planned = (accepts_events && self.isolation_is_over()).then_some(Replacement::Planned);
         let topics = self.monitor.active_topic_count();
         let replacement = if has_failed {
@@ -162,6 +173,7 @@ impl Driver {
         self.monitor.health().on_suspects(suspects.len(), is_in_flight, Instant::now())
     }
 
+    /// Purges and closes the current producers. The pool has new ones created after a backoff.
     fn replace(&mut self, why: Replacement) {
         close_in_background(self.next.take());
         let Some(producers) = self.active.lock().producers.take() else { return };
@@ -174,6 +186,8 @@ impl Driver {
         self.active.lock().pool.back_off(Instant::now() + backoff);
     }
 
+    /// Completes a replacement by creating `size` producers. If that fails, the sink is reported as blocked until its
+    /// next acknowledgement.
     fn create(&mut self, size: usize) {
         self.monitor.health().on_replaced(self.shared.suspects.lock().len(), Instant::now());
         match Producers::new(&self.shared, size, self.monitor.health().pace()) {
@@ -185,14 +199,15 @@ impl Driver {
         }
     }
 
+    /// Starts a resize by connecting `size` new producers on another thread.
     fn connect(&mut self, size: usize) {
         let (sender, result) = sync_channel(1);
         self.next = Some(NextProducers::Connecting(result));
-        // New topics are checked against the current batch size.
+        // The batch size must stay the same, because the size limits of topics that open meanwhile are checked against it.
         let Some(batch_size) = self.producers().map(|it| it.batch_size) else { return };
         let shared = Arc::clone(&self.shared);
         let driver = thread::current();
-        // Any failure drops the sender.
+        // Any failure drops the sender, which `has_connected` detects.
         spawn(move || {
             let Some(producers) = Producers::connect(&shared, size, batch_size) else { return };
             if sender.send(producers).is_ok() {
@@ -201,18 +216,21 @@ impl Driver {
         });
     }
 
+    /// Switches to the connected producers. `pause` is how long the pool has already accepted no events, for the log.
     fn switch(&mut self, pause: Duration) {
         let Some(NextProducers::Connected(producers)) = self.next.take() else {
             self.monitor.health().request_replacement(Replacement::Planned);
             return;
         };
+
         let from = self.active.lock().pool.size();
         let to = producers.size();
-        // With many topics, the old and the new producers together would double the memory.
+        // The old producers are closed first, because with many topics both sets together would double the memory.
         let old = self.active.lock().producers.take();
         let began = Instant::now();
         close_in_background(old).recv_timeout(CLOSE_TIMEOUT).ok();
         self.activate(producers);
+
         let pause = pause + began.elapsed();
         info!(sink = %self.shared.name, from, to, pause_ms = u64::try_from(pause.as_millis()).ok(), "resized the producer pool");
     }
@@ -222,27 +240,31 @@ impl Driver {
     fn activate(&mut self, producers: Producers) {
         self.monitor.on_producers_created();
         self.reports.push(Report::Reset(self.monitor.health().pace()));
-        // Closed lanes are announced after the reset, which first returns the events in flight to their lanes.
+        // The relay must learn of closed lanes after the reset, which first returns the events in flight to their lanes.
         self.reports.extend(
             self.shared.topics().list.iter().flat_map(|topic| topic.closed_lane_announcements()),
         );
+
         self.shared.metrics.set_producers(producers.size());
         let mut active = self.active.lock();
         active.pool.on_created(producers.size(), Instant::now());
         active.producers = Some(Arc::new(producers));
-        self.shared.mailbox.put_all_numbered(self.reports.drain(..), |number| {
+        self.shared.mailbox.put_all_numbered(self.reports.drain(..), |report_number| {
             if self.monitor.health().accepts_events() {
-                active.pool.open(number);
+                active.pool.open(report_number);
             }
         });
     }
 
+    /// Reports that there is room again, and accepts events once the relay has taken that report.
     fn resume(&mut self) {
         let mut active = self.active.lock();
-        self.shared.mailbox.put_all_numbered([Report::Room], |number| active.pool.open(number));
+        self.shared
+            .mailbox
+            .put_all_numbered([Report::Room], |report_number| active.pool.open(report_number));
         let interval = active.pool.poll_interval(self.monitor.health().pace(), Instant::now());
         drop(active);
-        // The queue may still be full.
+        // librdkafka's queue may still be full, so wait to avoid a busy loop with the relay.
         thread::park_timeout(interval);
     }
 
@@ -260,6 +282,7 @@ impl Driver {
 fn close_in_background(producers: Option<impl Send + 'static>) -> Receiver<()> {
     let (sender, closed) = sync_channel(0);
     if producers.is_some() {
+        // A tuple's fields are dropped in order, so the channel disconnects only after the producers have closed.
         spawn(move || drop((producers, sender)));
     }
     closed
