@@ -1,4 +1,8 @@
-//! Kafka's errors as an operator sees them: the names that they can be searched by, and what to type.
+//! Turns Kafka's errors into failures for an operator, each with a searchable error code and, if possible, a fix. The
+//! Kafka sink and the commands that inspect a cluster use it. Every name in a suggested command is quoted for the shell.
+//!
+//! A failure is *poison* if the event can never be delivered, *fixable* if an operator must act, and *transient* if a
+//! retry may succeed.
 
 use std::borrow::Cow;
 
@@ -26,7 +30,7 @@ pub(super) fn is_missing(code: Code) -> bool {
 
 /// The code's name as Kafka and librdkafka write it (`MSG_SIZE_TOO_LARGE`, `_ALL_BROKERS_DOWN`).
 pub(super) fn name(code: Code) -> Cow<'static, str> {
-    // The crate's names are longhand; these are the ones an operator will search for.
+    // For these codes, the `rdkafka` crate's name differs from the one that an operator would search for.
     Cow::Borrowed(match code {
         Code::MessageSizeTooLarge => "MSG_SIZE_TOO_LARGE",
         Code::MessageBatchTooLarge => "RECORD_LIST_TOO_LARGE",
@@ -43,9 +47,11 @@ pub(super) fn name(code: Code) -> Cow<'static, str> {
     })
 }
 
-/// `NotEnoughReplicas` as `NOT_ENOUGH_REPLICAS`; codes of the client itself begin with `_`.
+/// Converts a name like `NotEnoughReplicas` to `NOT_ENOUGH_REPLICAS`. librdkafka's internal codes begin with `_`.
 fn longhand(code: Code) -> String {
-    let mut name = String::from(if (code as i32) < -1 { "_" } else { "" });
+    // The codes of Kafka's protocol start at -1, and librdkafka's own are below that.
+    let is_internal = (code as i32) < -1;
+    let mut name = String::from(if is_internal { "_" } else { "" });
     for (index, letter) in format!("{code:?}").chars().enumerate() {
         if letter.is_ascii_uppercase() && index > 0 {
             name.push('_');
@@ -55,7 +61,7 @@ fn longhand(code: Code) -> String {
     name
 }
 
-/// A client that could not be made: a certificate that cannot be read, for one.
+/// Explains why a client could not be created, for example because a certificate cannot be read.
 pub(super) fn creation(error: &KafkaError) -> Failure {
     match error {
         KafkaError::ClientConfig(_, reason, key, _) => {
@@ -68,7 +74,7 @@ pub(super) fn creation(error: &KafkaError) -> Failure {
     }
 }
 
-/// An event that the client itself does not take.
+/// Reports an event of `size` bytes that exceeds librdkafka's own limit.
 pub(super) fn too_large_for_client(size: usize) -> Failure {
     let message = format!("an event of {size} bytes exceeds the Kafka producer's size limit");
     Failure::new(Class::Poison, message)
@@ -76,16 +82,16 @@ pub(super) fn too_large_for_client(size: usize) -> Failure {
         .fix("raise the source's `max_event_size`, which determines that limit")
 }
 
-/// Where an operator's commands connect to, and who we are there.
+/// The brokers and the identity of a sink, which its error messages and suggested commands must name.
 #[derive(Clone, Debug, Default)]
 pub struct ErrorContext {
     /// The bootstrap servers, comma-separated.
     pub brokers: String,
-    /// Our principal, if the properties say it.
+    /// The sink's principal, if `sasl.username` is set.
     pub user: Option<String>,
-    /// We log in with a token.
+    /// Whether the sink logs in with a token.
     pub has_token: bool,
-    /// Access is granted by an IAM policy, not by ACLs.
+    /// Whether access is granted by an AWS IAM policy instead of ACLs.
     pub uses_iam: bool,
 }
 
@@ -106,7 +112,6 @@ impl ErrorContext {
         self.command("kafka-configs.sh", &[&entity[..], &["--add-config", settings]].concat())
     }
 
-    /// The command that creates a topic.
     pub fn create(&self, topic: &str) -> String {
         self.command("kafka-topics.sh", &["--create", "--topic", topic])
     }
@@ -119,7 +124,7 @@ impl ErrorContext {
         )
     }
 
-    /// The fix that allows our principal these ACL operations on a topic.
+    /// Returns the fix that grants the sink's principal these ACL operations on a topic.
     pub fn allow_on(&self, topic: &str, operations: &[&str]) -> String {
         if self.uses_iam {
             return allow_in_iam(operations, &format!("topic `{topic}`"));
@@ -138,8 +143,8 @@ impl ErrorContext {
         shell::command([tool, "--bootstrap-server", &self.brokers].iter().chain(arguments))
     }
 
-    /// An event of `size` bytes that exceeds its topic's `limit`. The fix makes room for every event up to
-    /// `max_event_size`, as that of `check` does, so that the next larger event does not need another one.
+    /// Reports an event of `size` bytes that exceeds its topic's `limit`. Like the fix of `pgoutbox check`, this one
+    /// raises the limit for every event up to `max_event_size`, so that the next larger event needs no further change.
     pub(super) fn too_large(
         &self,
         topic: &str,
@@ -147,6 +152,7 @@ impl ErrorContext {
         limit: &SizeLimit,
         max_event_size: usize,
     ) -> Failure {
+        // These are the names of the exceeded topic settings, and the lowest of their values if it is known.
         let (settings, bytes) = limit.culprits(size);
         let bytes = bytes.map_or_else(String::new, |bytes| format!(" of {bytes} bytes"));
         let message = format!(
@@ -159,19 +165,20 @@ impl ErrorContext {
             .fix(format!("`{}`", self.configure(topic, &raised_settings)))
     }
 
-    /// An event that failed the broker's validation.
+    /// Reports an event that failed the broker's validation.
     pub(super) fn invalid(&self, topic: &str, failed: &Failed) -> Failure {
         self.rejection(Class::Poison, "rejected the event", topic, failed)
     }
 
-    /// A topic that refuses one event after the other, whatever their size; `failed` is the last.
+    /// Reports a topic that rejects one event after another, whatever their size. `failed` is the latest of them.
     pub(super) fn refuses_all(&self, topic: &str, failed: &Failed) -> Failure {
         self.rejection(Class::Fixable, "rejects all events", topic, failed)
     }
 
-    fn rejection(&self, class: Class, what: &str, topic: &str, failed: &Failed) -> Failure {
+    fn rejection(&self, class: Class, verb_phrase: &str, topic: &str, failed: &Failed) -> Failure {
         let failure = |why: String| {
-            Failure::new(class, format!("topic `{topic}` {what}: {why}")).code(name(failed.code))
+            Failure::new(class, format!("topic `{topic}` {verb_phrase}: {why}"))
+                .code(name(failed.code))
         };
         if !failed.lacks_key() {
             return failure(failed.code.to_string());
@@ -183,8 +190,8 @@ impl ErrorContext {
         ))
     }
 
-    /// An event that waits since its topic has just refused one that was no larger: compressed, this one may
-    /// be smaller.
+    /// Reports an event that must wait, because its topic has just rejected one that was no larger. The failure is
+    /// transient, because this event may compress better.
     pub(super) fn unsure(&self, topic: &str, size: usize) -> Failure {
         Failure::transient(format!(
             "an event of {size} bytes may exceed the size limit for topic `{topic}`, which just \
@@ -193,8 +200,8 @@ impl ErrorContext {
         .code("maybe_too_large")
     }
 
-    /// An event above [`MAX_REQUEST`], after the brokers left such a request unanswered. That is no proof, so the event is
-    /// never dropped.
+    /// Reports an event above [`MAX_REQUEST`], after the brokers did not answer a request of such a size. That does not
+    /// prove that the event is too large, so the failure is transient and the event is never dropped.
     pub(super) fn unanswered(&self, topic: &str, size: usize) -> Failure {
         Failure::transient(format!(
             "an event of {size} bytes may exceed the request size limit of brokers `{}`, which did \
@@ -208,7 +215,7 @@ impl ErrorContext {
         ))
     }
 
-    /// An event for a partition that its topic does not have.
+    /// Reports an event that is routed to a partition that its topic does not have.
     pub(super) fn partition(&self, topic: &str, partition: u32, partitions: usize) -> Failure {
         let needed = (u64::from(partition) + 1).to_string();
         let alter = self
@@ -220,7 +227,7 @@ impl ErrorContext {
         Failure::new(Class::Poison, message).code("no_partition").fix(format!("`{alter}`"))
     }
 
-    /// A topic that takes nothing.
+    /// Explains an error code that prevents writes to a topic until an operator acts.
     pub(super) fn topic(&self, topic: &str, code: Code) -> Failure {
         let (message, fix) = match code {
             Code::TopicAuthorizationFailed => (
@@ -236,18 +243,18 @@ impl ErrorContext {
                  the service supports; the topic needs the record format of Kafka 0.11 or later"
                     .to_owned(),
             ),
-            // An event keeps its commit's time, so an old one is refused until the topic takes it.
+            // A retry has the same timestamp, so an old event is rejected until the topic's limits are raised.
             Code::InvalidTimestamp => {
                 let before = "message.timestamp.before.max.ms";
                 let after = "message.timestamp.after.max.ms";
-                let most = i64::MAX;
+                let unlimited = i64::MAX;
                 (
                     format!(
                         "topic `{topic}` rejected the event's timestamp (`{before}`, `{after}`)"
                     ),
                     format!(
                         "`{}`",
-                        self.configure(topic, &format!("{before}={most},{after}={most}"))
+                        self.configure(topic, &format!("{before}={unlimited},{after}={unlimited}"))
                     ),
                 )
             }
@@ -260,7 +267,7 @@ impl ErrorContext {
         Failure::fixable(message).fix(fix).code(name(code))
     }
 
-    /// Something that the client noticed about its connections; `reason` is librdkafka's text.
+    /// Explains an error of the client or its connections, which concerns no single topic. `reason` is librdkafka's text.
     pub(super) fn client(&self, code: Code, reason: &str) -> Failure {
         let brokers = &self.brokers;
         let fixable = |what: &str, fix: &str| {
@@ -317,7 +324,7 @@ impl ErrorContext {
             Code::AllBrokersDown => {
                 Failure::transient(format!("all brokers of `{brokers}` are unreachable"))
             }
-            // A broker that restarts ends connections in these states too.
+            // A restarting broker causes the same messages, so the failure stays transient.
             Code::BrokerTransportFailure if speaks_otherwise(reason) => {
                 transient().fix("if this persists, check the port and `security.protocol`")
             }
@@ -359,7 +366,8 @@ fn asks_for_certificate(reason: &str) -> bool {
         .any(|text| reason.contains(text))
 }
 
-/// TLS on a listener without it, or plain text on one with it, ends before anything else is said.
+/// Whether librdkafka's text suggests a TLS client on a plaintext listener, or the reverse. Such a connection ends
+/// during the handshake or the first request.
 fn speaks_otherwise(reason: &str) -> bool {
     ["listener?", "in state SSL_HANDSHAKE", "in state APIVERSION_QUERY"]
         .iter()
@@ -375,49 +383,66 @@ mod tests {
     #[test]
     fn pasted_fixes_pass_each_name_as_one_argument() {
         for name in AWKWARD_NAMES {
-            let site = ErrorContext {
+            let context = ErrorContext {
                 brokers: name.to_owned(),
                 user: Some(name.to_owned()),
                 ..ErrorContext::default()
             };
-            let runs = |failure: Failure, tool: &str, arguments: &str| {
+            // This runs the failure's fix in a shell with stubs for Kafka's tools, and checks the arguments that the tool
+            // receives. In `arguments`, `@` is a placeholder for the name, which may contain shell metacharacters.
+            let assert_fix_runs = |failure: Failure, tool: &str, arguments: &str| {
                 let line = format!("kafka-{tool}.sh --bootstrap-server @ {arguments}");
                 let words: Vec<_> = line.split(' ').map(|word| word.replace('@', name)).collect();
                 assert_eq!(paste(&failure), [words]);
             };
-            runs(site.topic(name, Code::UnknownTopic), "topics", "--create --topic @");
-            let down = Failure::transient("no leader").fix(site.start_brokers(name));
-            runs(down, "topics", "--describe --topic @");
-            runs(site.partition(name, 3, 1), "topics", "--alter --topic @ --partitions 4");
+            assert_fix_runs(
+                context.topic(name, Code::UnknownTopic),
+                "topics",
+                "--create --topic @",
+            );
+            let down = Failure::transient("no leader").fix(context.start_brokers(name));
+            assert_fix_runs(down, "topics", "--describe --topic @");
+            // Partition 3 of a topic that has only one requires four partitions.
+            assert_fix_runs(
+                context.partition(name, 3, 1),
+                "topics",
+                "--alter --topic @ --partitions 4",
+            );
 
             let add = "--add --allow-principal User:@ --operation";
-            let denied = site.topic(name, Code::TopicAuthorizationFailed);
-            runs(denied, "acls", &format!("{add} Write --operation Describe --topic @"));
-            let denied = site.client(Code::ClusterAuthorizationFailed, "");
-            runs(denied, "acls", &format!("{add} IdempotentWrite --cluster"));
+            let denied = context.topic(name, Code::TopicAuthorizationFailed);
+            assert_fix_runs(denied, "acls", &format!("{add} Write --operation Describe --topic @"));
+            let denied = context.client(Code::ClusterAuthorizationFailed, "");
+            assert_fix_runs(denied, "acls", &format!("{add} IdempotentWrite --cluster"));
 
             let alter = "--alter --entity-type topics --entity-name @ --add-config";
-            let large = site.too_large(name, 8, &SizeLimit::default(), 8);
-            runs(large, "configs", &format!("{alter} max.message.bytes=1033"));
+            // For an event of 8 bytes, the fix adds a margin of one eighth and 1,024 bytes.
+            let large = context.too_large(name, 8, &SizeLimit::default(), 8);
+            assert_fix_runs(large, "configs", &format!("{alter} max.message.bytes=1033"));
+
+            // A rejection suggests compaction as its cause only if the event has no key.
             let id = DeliveryId(0);
             let lane = Lane(0);
             let code = Code::InvalidRecord;
             let keyless = Failed { id, lane, code, size: 8, has_key: false, may_be_written: false };
             assert!(
-                site.refuses_all(name, &Failed { has_key: true, ..keyless }).known_fix().is_none()
+                context
+                    .refuses_all(name, &Failed { has_key: true, ..keyless })
+                    .known_fix()
+                    .is_none()
             );
-            let compacted = site.refuses_all(name, &keyless);
-            runs(compacted, "configs", &format!("{alter} cleanup.policy=delete"));
+            let compacted = context.refuses_all(name, &keyless);
+            assert_fix_runs(compacted, "configs", &format!("{alter} cleanup.policy=delete"));
         }
     }
 
     #[test]
     fn fixes_for_msk_name_iam_actions() {
-        let site = ErrorContext { uses_iam: true, has_token: true, ..ErrorContext::default() };
+        let context = ErrorContext { uses_iam: true, has_token: true, ..ErrorContext::default() };
         for (failure, action) in [
-            (site.topic("t", Code::TopicAuthorizationFailed), "WriteData"),
-            (site.client(Code::ClusterAuthorizationFailed, ""), "WriteDataIdempotently"),
-            (site.client(Code::SaslAuthenticationFailed, ""), "Connect"),
+            (context.topic("t", Code::TopicAuthorizationFailed), "WriteData"),
+            (context.client(Code::ClusterAuthorizationFailed, ""), "WriteDataIdempotently"),
+            (context.client(Code::SaslAuthenticationFailed, ""), "Connect"),
         ] {
             let fix = failure.known_fix().unwrap();
             assert!(fix.contains(&format!("`kafka-cluster:{action}`")), "{fix}");
@@ -430,14 +455,14 @@ mod tests {
             "sasl_ssl://b:9098/1: SASL authentication error: [446c81dc]: Too many connects";
         // A token for MSK can also come from a command.
         for uses_iam in [true, false] {
-            let site = ErrorContext { uses_iam, has_token: true, ..ErrorContext::default() };
+            let context = ErrorContext { uses_iam, has_token: true, ..ErrorContext::default() };
             for code in [Code::Authentication, Code::SaslAuthenticationFailed] {
-                let failure = site.client(code, reason);
+                let failure = context.client(code, reason);
                 assert_eq!(failure.class(), Class::Transient);
                 assert!(failure.to_string().contains("rate of new connections"), "{failure}");
                 assert!(!failure.known_fix().unwrap().contains("policy"));
 
-                let denied = site.client(code, "[446c81dc]: Access denied");
+                let denied = context.client(code, "[446c81dc]: Access denied");
                 assert_eq!(denied.class(), Class::Fixable);
             }
         }
@@ -466,12 +491,12 @@ mod tests {
 
     #[test]
     fn a_missing_client_certificate_is_for_the_operator() {
-        let site = ErrorContext { brokers: "b:9093".to_owned(), ..ErrorContext::default() };
+        let context = ErrorContext { brokers: "b:9093".to_owned(), ..ErrorContext::default() };
         let reason = "ssl://b:9093: SSL alert number 42 (after 5ms in state APIVERSION_QUERY)";
-        let failure = site.client(Code::BrokerTransportFailure, reason);
+        let failure = context.client(Code::BrokerTransportFailure, reason);
         assert_eq!(failure.class(), Class::Fixable);
         let reason = "ssl://b:9093: Disconnected";
-        let failure = site.client(Code::BrokerTransportFailure, reason);
+        let failure = context.client(Code::BrokerTransportFailure, reason);
         assert_eq!(failure.class(), Class::Transient);
     }
 }

@@ -25,6 +25,7 @@ const SINK_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const READ_INTERVAL: Duration = Duration::from_secs(5 * 60);
 const RETRY_BACKOFF: Pauses =
     Pauses { first: Duration::from_secs(2), longest: Duration::from_secs(60) };
+/// A warning is logged if the expiry is still unknown after this many consecutive failures.
 const RETRIES_BEFORE_WARNING: u32 = 4;
 
 /// One broker's response to `DescribeConfigs`. Here, `TopicSettings` holds the broker's own settings.
@@ -43,11 +44,12 @@ pub(super) fn spawn(shared: &Arc<Shared>, stated_expiry: Option<Duration>) -> io
 }
 
 struct ExpiryReader {
-    /// This is never upgraded during a request or a pause, which would keep a stopped sink alive.
+    /// The sink's state. No strong reference is held during a request or a wait, as it would keep a stopped sink alive.
     sink: Weak<Shared>,
     stated_expiry: Option<Duration>,
     /// How many consecutive readings have failed or were incomplete.
     retries: u32,
+    /// Whether the advice on how to make the expiry known has been logged, which happens only once.
     has_logged_remedies: bool,
 }
 
@@ -66,11 +68,11 @@ impl ExpiryReader {
             if Instant::now() >= next_reading && self.is_connected() {
                 let reading = self.read();
                 let Some(shared) = self.sink.upgrade() else { return };
-                let pause = match reading {
+                let delay = match reading {
                     Some(reading) => self.on_reading(&shared, &reading),
                     None => self.on_missing_metadata(&shared),
                 };
-                next_reading = Instant::now() + pause;
+                next_reading = Instant::now() + delay;
             }
             thread::park_timeout(SINK_CHECK_INTERVAL);
         }
@@ -80,7 +82,7 @@ impl ExpiryReader {
         self.sink.upgrade().is_some_and(|shared| shared.mailbox.is_connected())
     }
 
-    /// Returns `None` if the brokers cannot be listed, or the sink is gone.
+    /// Requests the expiry from every broker. Returns `None` if the brokers cannot be listed, or the sink is gone.
     fn read(&self) -> Option<ExpiryReading> {
         let admin = self.sink.upgrade()?.admin().ok()?;
         let metadata = admin.metadata().ok()?;
@@ -103,7 +105,7 @@ impl ExpiryReader {
         Some(ExpiryReading::new(&responses, self.stated_expiry))
     }
 
-    /// Passes the expiry to the sink. Returns the pause before the next reading.
+    /// Passes the expiry to the sink. Returns the delay before the next reading.
     fn on_reading(&mut self, shared: &Shared, reading: &ExpiryReading) -> Duration {
         let known = shared.learn_producer_expiry(reading.shortest);
         if known == ProducerExpiry::Unknown && !self.has_logged_remedies {
@@ -123,9 +125,9 @@ impl ExpiryReader {
         READ_INTERVAL
     }
 
-    /// Returns the pause before the next reading.
+    /// Counts a failure to list the brokers, and warns if that persists. Returns the delay before the next reading.
     fn on_missing_metadata(&mut self, shared: &Shared) -> Duration {
-        let pause = self.next_backoff();
+        let delay = self.next_backoff();
         let is_unknown = *shared.producer_expiry.lock() == ProducerExpiry::Unknown;
         if is_unknown && self.retries == RETRIES_BEFORE_WARNING {
             tracing::warn!(
@@ -133,13 +135,13 @@ impl ExpiryReader {
                 "cannot read the cluster's metadata to learn its producer expiry; sending one batch at a time per partition until then"
             );
         }
-        pause
+        delay
     }
 
     fn next_backoff(&mut self) -> Duration {
-        let pause = RETRY_BACKOFF.after(self.retries);
+        let delay = RETRY_BACKOFF.after(self.retries);
         self.retries += 1;
-        pause
+        delay
     }
 }
 
@@ -156,7 +158,8 @@ impl ExpiryReading {
             let expiry = match response {
                 // The client reports a denied request as a success without settings.
                 Ok(settings) if settings.is_empty() => ProducerExpiry::Unknown,
-                // If a service lacks the setting or the whole request, its users cannot change the expiry.
+                // A Kafka-compatible service may lack the setting, or `DescribeConfigs` altogether. Its users then cannot
+                // lower the expiry, so Kafka's default is assumed.
                 Ok(settings) => {
                     configured_expiry(settings).unwrap_or(ProducerExpiry::KAFKA_DEFAULT)
                 }
@@ -167,6 +170,7 @@ impl ExpiryReading {
                     ProducerExpiry::Unknown
                 }
             };
+            // Merging keeps the shorter expiry, and ignores an unknown one.
             shortest = shortest.merge(expiry);
         }
         Self { shortest, is_complete }

@@ -27,16 +27,18 @@ pub(super) struct Failed {
 impl Failed {
     /// Returns the topic's index in the sink's topic table.
     pub(super) fn topic(&self) -> u32 {
-        partition::parts(self.lane).0
+        let (topic_index, _partition) = partition::parts(self.lane);
+        topic_index
     }
 
-    /// Whether a compacted topic rejected it for its null key. Before version 2.4, Kafka answers `CORRUPT_MESSAGE`.
+    /// Whether the error suggests that a compacted topic rejected the event for its null key. Before version 2.4, Kafka
+    /// answers `CORRUPT_MESSAGE`, which is `InvalidMessage` here.
     pub(super) fn lacks_key(&self) -> bool {
         !self.has_key && matches!(self.code, Code::InvalidRecord | Code::InvalidMessage)
     }
 }
 
-/// Whether an event or its batch was refused for its size.
+/// Whether an event or its batch was rejected for its size.
 pub(super) fn is_size_error(code: Code) -> bool {
     matches!(code, Code::MessageSizeTooLarge | Code::MessageBatchTooLarge)
 }
@@ -44,8 +46,8 @@ pub(super) fn is_size_error(code: Code) -> bool {
 /// The events of rejected batches, each with its lane.
 pub(super) type Suspects = BTreeMap<DeliveryId, Lane>;
 
-/// Removes an acknowledged event from the suspects, with the earlier suspects of its lane. The relay has taken those out of the
-/// lane, because an event with the same key was rejected.
+/// Removes an acknowledged event from the suspects, together with the earlier suspects of its lane. A lane is sent in
+/// order, so those will get no outcome: the relay has taken them out to wait behind a rejected event of their key.
 pub(super) fn clear(suspects: &mut Suspects, id: DeliveryId, lane: Lane) {
     suspects.retain(|suspect, suspect_lane| *suspect > id || *suspect_lane != lane);
 }
@@ -55,9 +57,10 @@ pub(super) fn clear(suspects: &mut Suspects, id: DeliveryId, lane: Lane) {
 pub(super) struct Diagnosis {
     /// The events that were rejected individually.
     pub(super) culprits: Vec<Failed>,
-    /// Events of batches that were refused as a whole.
+    /// The events of batches that were rejected as a whole.
     pub(super) suspects: Suspects,
-    /// The topics that rejected a size, each with its largest rejected batch of several events, or 0 if there was none.
+    /// The topics that reported a size error, each with the size in bytes of its largest rejected batch of several
+    /// events. The size is 0 if only single events were rejected.
     pub(super) too_large: BTreeMap<u32, usize>,
     /// The topics that reject all writes, each with its error code.
     pub(super) closed: BTreeMap<u32, Code>,
@@ -68,10 +71,10 @@ pub(super) struct Diagnosis {
 }
 
 impl Diagnosis {
-    /// Reads the failures of one producer together.
+    /// Attributes each failure of one producer to an event, a batch, a topic, or none of them.
     pub(super) fn of(failures: &[Failed]) -> Self {
         let mut diagnosis = Self::default();
-        let mut refused: BTreeMap<Lane, Vec<Failed>> = BTreeMap::new();
+        let mut rejected_by_lane: BTreeMap<Lane, Vec<Failed>> = BTreeMap::new();
         for failed in failures {
             match failed.code {
                 // The event is not at fault: it was purged, or shared a batch with an invalid record (KIP-467).
@@ -83,7 +86,7 @@ impl Diagnosis {
                 | Code::InvalidMessageSize
                 | Code::InvalidRecord
                 | Code::InvalidTimestamp => {
-                    refused.entry(failed.lane).or_default().push(*failed);
+                    rejected_by_lane.entry(failed.lane).or_default().push(*failed);
                     continue;
                 }
                 // The topic currently rejects all of the sink's writes.
@@ -104,13 +107,13 @@ impl Diagnosis {
             }
             diagnosis.codes.push(failed.code);
         }
-        for batch in refused.into_values() {
+        for batch in rejected_by_lane.into_values() {
             diagnosis.add_rejected_batch(&batch);
         }
         diagnosis
     }
 
-    /// Judges the events of one lane that were refused.
+    /// Records the rejected events of one lane: a single one as a culprit, or several as suspects.
     fn add_rejected_batch(&mut self, batch: &[Failed]) {
         let mut size = 0;
         if let [only] = batch {
@@ -126,7 +129,8 @@ impl Diagnosis {
         }
     }
 
-    /// Adds the new suspects, and removes the culprits. It also removes the suspects of closed topics, which cannot be tested.
+    /// Adds the new suspects, and removes the culprits. It also removes the suspects that cannot be tested, because
+    /// `is_closed` says that the topic with their index accepts no writes.
     ///
     /// The other suspects in a culprit's lane remain, because the batch may have held a second culprit.
     pub(super) fn update(&self, suspects: &mut Suspects, is_closed: impl Fn(u32) -> bool) {
@@ -134,7 +138,10 @@ impl Diagnosis {
         for culprit in &self.culprits {
             suspects.remove(&culprit.id);
         }
-        suspects.retain(|_, lane| !is_closed(partition::parts(*lane).0));
+        suspects.retain(|_, lane| {
+            let (topic_index, _partition) = partition::parts(*lane);
+            !is_closed(topic_index)
+        });
     }
 }
 
@@ -142,6 +149,7 @@ impl Diagnosis {
 mod tests {
     use super::*;
 
+    /// Returns a failed delivery of 100 bytes to a partition of topic 0.
     fn failed(id: u64, partition: u32, code: Code) -> Failed {
         let id = DeliveryId(id);
         let lane = partition::lane(0, partition);
@@ -168,6 +176,7 @@ mod tests {
             failed(3, 1, Code::InvalidRecord),
         ]);
         assert_eq!(diagnosis.suspects.len(), 2);
+        // Each size of 100 bytes includes the batch header of 61 bytes, which the two events share.
         assert_eq!(diagnosis.too_large.get(&0), Some(&139));
         let ids: Vec<u64> = diagnosis.culprits.iter().map(|failed| failed.id.0).collect();
         assert_eq!(ids, [3], "the other partition's batch held one event");
@@ -192,18 +201,25 @@ mod tests {
     #[test]
     fn suspects_are_cleared_by_what_is_acknowledged_in_their_lane() {
         let mut suspects = Suspects::default();
+        // Each suspect has a delivery ID, and the topic and partition of its lane.
         let batch = [(1, (0, 0)), (2, (0, 0)), (3, (0, 1)), (4, (1, 0))];
         let lane = |(topic, partition)| partition::lane(topic, partition);
-        let refused = batch.map(|(id, place)| (DeliveryId(id), lane(place))).into();
-        Diagnosis { suspects: refused, ..Diagnosis::default() }.update(&mut suspects, |_| false);
-        let left = |suspects: &Suspects| Vec::from_iter(suspects.keys().map(|id| id.0));
+        let rejected = batch.map(|(id, place)| (DeliveryId(id), lane(place))).into();
+        Diagnosis { suspects: rejected, ..Diagnosis::default() }.update(&mut suspects, |_| false);
+        let remaining = |suspects: &Suspects| Vec::from_iter(suspects.keys().map(|id| id.0));
+
+        // A culprit is no longer a suspect.
         let culprits = vec![failed(1, 0, Code::InvalidRecord)];
         Diagnosis { culprits, ..Diagnosis::default() }.update(&mut suspects, |_| false);
-        assert_eq!(left(&suspects), [2, 3, 4]);
+        assert_eq!(remaining(&suspects), [2, 3, 4]);
+
+        // An acknowledgement clears the suspects of its lane, up to its own ID.
         clear(&mut suspects, DeliveryId(9), lane((0, 0)));
-        assert_eq!(left(&suspects), [3, 4], "the second has left its lane with the first");
+        assert_eq!(remaining(&suspects), [3, 4], "the second has left its lane with the first");
         clear(&mut suspects, DeliveryId(3), lane((0, 1)));
-        assert_eq!(left(&suspects), [4]);
+        assert_eq!(remaining(&suspects), [4]);
+
+        // Closing topic 1 clears the last suspect.
         Diagnosis::default().update(&mut suspects, |topic| topic == 1);
         assert!(suspects.is_empty());
     }

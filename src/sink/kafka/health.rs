@@ -3,7 +3,13 @@
 //! A *lookup* requests a topic's metadata. A leader *serves* a partition when it acknowledges one of its events. The relay *withdraws* the
 //! events in flight when it takes them back to park them. A *suspect* is an event of a rejected batch, and may have caused the rejection.
 //!
-//! Pure: the time is an argument. The [monitor](super::monitor) and the [driver](super::driver) supply the observations.
+//! This module is pure: the time is an argument. The [monitor](super::monitor) and the [driver](super::driver) supply the
+//! observations. It has two small state machines:
+//!
+//! ```text
+//! Reachability:  Reachable ── a lookup fails ──▶ Unreachable ── a broker answers ──▶ Reachable
+//! Admission:     Open ── withdrawal ──▶ Withdrawn ── a broker answers ──▶ Resuming ── resume ──▶ Open
+//! ```
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,16 +21,21 @@ use crate::sink::Pace;
 
 /// A partition is stalled once its oldest delivery has been in flight for this long.
 pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// The least time for which a leader may normally be silent, or neglect a partition. It also limits a search among suspects that makes no
-/// progress, and how long the waits of served partitions are remembered.
+/// How long a leader may be silent, or serve only other partitions, before it times out or the partition counts as
+/// starved. A longer socket timeout takes precedence.
 pub(super) const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
-/// A busy leader explains a partition's wait up to this multiple of the longest wait among the partitions that it has recently served.
+/// How long a search among suspects may continue without a change in their number.
+const ISOLATION_TIMEOUT: Duration = PROGRESS_TIMEOUT;
+/// How long a partition's wait for an acknowledgement is remembered after it has ended.
+const SERVED_WAIT_MAX_AGE: Duration = PROGRESS_TIMEOUT;
+/// A partition is assumed to be queueing behind others of its leader for up to this multiple of the longest wait among
+/// the partitions that the leader has recently served.
 const MAX_QUEUE_ROUNDS: u32 = 4;
 /// Lookups may fail for this long before the cluster is reported as unreachable.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(10);
 const LOOKUP_BACKOFF: Duration = Duration::from_secs(1);
-/// How long brokers may answer another client but not the producer. librdkafka waits up to 15 s between two attempts to
-/// connect, and stops permanently once a broker says that the cluster has none.
+/// How long brokers may answer another client but not the producer, before the producer is replaced. librdkafka waits up
+/// to 15 s between two attempts to connect, and stops permanently after a metadata response that lists no brokers.
 const DISCONNECTED_TIMEOUT: Duration = Duration::from_secs(15);
 /// If no suspect's partition has had an event in flight for this long, the relay is assumed to have parked the remaining suspects.
 const SUSPECT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -38,7 +49,7 @@ pub(super) enum Replacement {
     TimedOut,
     /// The producer reaches no broker, although another client does.
     Disconnected,
-    /// Nothing has failed. For example, the batches are too large for a topic, or a topic was closed.
+    /// Nothing has failed. For example, the batches are too large for a topic, or a topic no longer accepts writes.
     Planned,
     /// The relay withdraws its events. Purging them leaves gaps in the producer's sequence numbers.
     Withdrawn,
@@ -102,11 +113,14 @@ struct BrokerActivity {
 
 #[derive(Debug, Default)]
 pub(super) struct ProducerHealth {
+    /// The client's `socket.timeout.ms`.
     socket_timeout: Duration,
     reachability: Reachability,
     admission: Admission,
     isolation: Option<Isolation>,
+    /// The activity of each broker, by its ID.
     brokers: BTreeMap<i32, BrokerActivity>,
+    /// The reason for the pending request to replace the producers, if there is one.
     replacement: Option<Replacement>,
     /// How many failures that no event or topic explains have occurred without an acknowledgement in between.
     unexplained_failures: u32,
@@ -142,7 +156,7 @@ impl ProducerHealth {
     pub(super) fn on_served(&mut self, broker: i32, wait: Duration, now: Instant) {
         self.on_acknowledged(broker, now);
         let waits = &mut self.brokers.entry(broker).or_default().served_waits;
-        waits.retain(|_, served_at| now < *served_at + PROGRESS_TIMEOUT);
+        waits.retain(|_, served_at| now < *served_at + SERVED_WAIT_MAX_AGE);
         waits.insert(wait.as_secs(), now);
     }
 
@@ -161,7 +175,8 @@ impl ProducerHealth {
     /// Records that a throttling broker reads no request before `until`.
     pub(super) fn on_throttled(&mut self, broker: i32, until: Instant) {
         let broker = self.brokers.entry(broker).or_default();
-        broker.throttled_until = broker.throttled_until.max(Some(until));
+        let latest = broker.throttled_until.map_or(until, |known| known.max(until));
+        broker.throttled_until = Some(latest);
     }
 
     /// Whether any broker is throttling, or was within the last `STALL_TIMEOUT`.
@@ -172,13 +187,16 @@ impl ProducerHealth {
     /// Judges a partition of `leader` that has been stalled for `age`, and requests a replacement if the leader has timed out.
     pub(super) fn on_stall(&mut self, leader: i32, age: Duration, now: Instant) -> StallVerdict {
         let broker = self.brokers.entry(leader).or_default();
-        let active_at = broker.acknowledged_at.max(broker.throttled_until);
+        // The leader has been silent since its last acknowledgement or throttling, but at most since the stall began.
+        let active_at =
+            [broker.acknowledged_at, broker.throttled_until].into_iter().flatten().max();
         let silence = active_at.map_or(age, |at| age.min(now.saturating_duration_since(at)));
         if silence < STALL_TIMEOUT {
             let timeout = PROGRESS_TIMEOUT.max(self.socket_timeout).max(broker.max_queue_wait());
             let is_starved = age >= timeout && !broker.is_throttled(now);
             return if is_starved { StallVerdict::Starved } else { StallVerdict::Slow };
         }
+
         broker.hanging_since = Some(now - silence);
         if silence >= PROGRESS_TIMEOUT.max(self.socket_timeout) {
             self.request_replacement(Replacement::TimedOut);
@@ -245,13 +263,13 @@ impl ProducerHealth {
     /// Records a lookup that no broker answered. `others_answered` is whether a broker has answered another client of this sink. If that
     /// continues for `DISCONNECTED_TIMEOUT`, a replacement is requested.
     pub(super) fn on_lookup_failed(&mut self, others_answered: bool, now: Instant) {
-        let (since, others) = match self.reachability {
+        let (since, first_answered_at) = match self.reachability {
             Reachability::Reachable => (now, None),
             Reachability::Unreachable { since, others_answered_since, .. } => {
                 (since, others_answered_since)
             }
         };
-        let others_answered_since = others_answered.then(|| others.unwrap_or(now));
+        let others_answered_since = others_answered.then(|| first_answered_at.unwrap_or(now));
         if others_answered_since.is_some_and(|since| now >= since + DISCONNECTED_TIMEOUT) {
             self.request_replacement(Replacement::Disconnected);
         }
@@ -321,7 +339,7 @@ impl ProducerHealth {
         }
         suspects == 0
             || now >= isolation.in_flight_at + SUSPECT_TIMEOUT
-            || now >= isolation.narrowed_at + PROGRESS_TIMEOUT
+            || now >= isolation.narrowed_at + ISOLATION_TIMEOUT
     }
 
     /// Asks the driver to replace the producers. This overwrites the reason of a pending request.
