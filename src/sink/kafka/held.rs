@@ -1,4 +1,5 @@
-//! An event that the sink has accepted, but that [`pipelining`](super::pipelining) keeps from the client for now.
+//! Defines the record of an event that the Kafka sink has accepted, but not yet passed to librdkafka.
+//! [`pipelining`](super::pipelining) holds events back while their partition may not have another batch in flight.
 
 use std::sync::Arc;
 
@@ -12,12 +13,14 @@ use crate::sink::Lane;
 /// An event that waits for its partition's next batch.
 pub(super) struct HeldRecord {
     pub(super) topic: Arc<str>,
+    /// The index, within the pool, of the producer that will send the event.
     pub(super) producer_index: usize,
     /// The event is boxed to keep the entries small, because a partition's queue retains its capacity after it is drained.
     pub(super) event: Box<RoutedEvent>,
 }
 
 impl HeldRecord {
+    /// Describes this event as a failed delivery. It was never transmitted, so the broker cannot have written it.
     pub(super) fn failure(&self, lane: Lane, record: RecordSummary, code: Code) -> Failed {
         let has_key = self.event.key.is_some();
         Failed { id: record.id, lane, code, size: record.size, has_key, may_be_written: false }

@@ -1,4 +1,9 @@
-//! Looks up topics for the driver on a separate thread, because the brokers may answer slowly.
+//! Looks up topics for the Kafka sink's driver on a separate thread, because the brokers may answer slowly.
+//!
+//! A *lookup* requests a topic's metadata. A topic's *gate* says whether it accepts events, which it does only while
+//! `Open`. A new topic is `Unknown`, and one that went missing or rejects all writes is `Closed`. An idle topic is *retired*
+//! and not looked up. Its next event *reactivates* it, and its gate stays `Stale` until the next lookup. A partition is
+//! *stalled* if an acknowledgement is overdue, and *suspended* while it lacks a leader or replicas.
 
 use std::cell::OnceCell;
 use std::collections::HashMap;
@@ -19,7 +24,7 @@ use super::topic::Topic;
 use super::tracker::Gate;
 use super::usage::TopicUsage;
 
-/// If more retired topics than this get events together, one request for all of the cluster's topics replaces their lookups.
+/// If more topics than this are reactivated together, one request for all of the cluster's topics replaces their lookups.
 const MAX_SEPARATE_REACTIVATIONS: usize = 16;
 
 /// The result of looking up one topic. The lookup may have created the topic.
@@ -31,7 +36,7 @@ pub(super) struct LookupResult {
     pub(super) was_stalled: bool,
     /// The topic's metadata, or librdkafka's error code if no broker answered.
     pub(super) found: Result<Lookup, Code>,
-    /// The lookup shared its connection with deliveries.
+    /// Whether the lookup used the producer's connection, which it shares with deliveries.
     pub(super) used_producer: bool,
     /// Whether a broker answered a new client after the lookup had failed. This is tested only on request.
     pub(super) others_answered: bool,
@@ -40,34 +45,38 @@ pub(super) struct LookupResult {
 }
 
 /// Looks up the topics in turn on a new thread, and unparks the calling thread for each answer and at the end. It stops at the
-/// first lookup that no broker answers, because the others would time out too. With `doubts_producer`, it then tests whether a broker
-/// answers a new client.
+/// first lookup that no broker answers, because the others would time out too. With `test_new_client`, it then tests
+/// whether a broker answers a new client, which would show that only the producer is disconnected.
 pub(super) fn inspect(
     shared: &Arc<Shared>,
     producer: &Arc<Producer>,
     topics: Vec<Arc<Topic>>,
-    doubts_producer: bool,
+    test_new_client: bool,
 ) -> io::Result<Receiver<LookupResult>> {
     let (answers, receiver) = sync_channel(topics.len());
     let shared = Arc::clone(shared);
     let producer = Arc::downgrade(producer);
     let driver = thread::current();
-    let inspect = move || {
+
+    let look_up_all = move || {
         let admins = LookupAdmins::default();
         let mut prefetched = prefetch_reactivated(&producer, &topics);
         for topic in topics {
             if topic.lock().usage == TopicUsage::Retired {
                 continue;
             }
-            // A replaced producer must not outlive a long list. The remaining topics stay due.
+            // The reference is weak, so that a long list does not keep a replaced producer alive. The driver will request
+            // the remaining lookups again.
             let Some(producer) = producer.upgrade() else { break };
             let known = prefetched.remove(&*topic.name);
             let mut answer = LookupResult::new(&shared, topic, known, &producer, &admins);
             shared.identify_cluster(producer.client());
-            let is_last = answer.found.is_err();
-            answer.others_answered =
-                doubts_producer && is_last && shared.admin().is_ok_and(|it| it.knows_brokers());
-            if answers.send(answer).is_err() || is_last {
+
+            let is_unanswered = answer.found.is_err();
+            answer.others_answered = test_new_client
+                && is_unanswered
+                && shared.admin().is_ok_and(|it| it.knows_brokers());
+            if answers.send(answer).is_err() || is_unanswered {
                 break;
             }
             driver.unpark();
@@ -75,11 +84,12 @@ pub(super) fn inspect(
         drop(answers);
         driver.unpark();
     };
-    thread::Builder::new().name("kafka-inspector".to_owned()).spawn(inspect)?;
+    thread::Builder::new().name("kafka-inspector".to_owned()).spawn(look_up_all)?;
     Ok(receiver)
 }
 
-/// Returns the metadata of all topics, by name, if many of `topics` were retired. Their events would otherwise wait for a round trip each.
+/// Returns the metadata of all topics, by name, if many of `topics` were reactivated, and otherwise nothing. Without
+/// this, their events would wait for one round trip per topic.
 fn prefetch_reactivated(
     producer: &Weak<Producer>,
     topics: &[Arc<Topic>],
@@ -105,6 +115,8 @@ struct LookupAdmins {
 }
 
 impl LookupResult {
+    /// Looks up a topic unless its metadata was `prefetched`, creates it if it is missing and that is safe, and reads its
+    /// settings if they are needed.
     fn new(
         shared: &Shared,
         topic: Arc<Topic>,
@@ -120,25 +132,28 @@ impl LookupResult {
                 || state.limit.was_ever_exceeded();
             (state.tracker.gate, was_stalled, needs_settings)
         };
-        let is_busy = was_stalled || shared.is_throttled.load(Ordering::Relaxed);
-        // A topic that was deleted while open is closed first: its producer still has events for it, and a new topic
-        // accepts whichever of them comes first.
+        let is_producer_busy = was_stalled || shared.is_throttled.load(Ordering::Relaxed);
+
+        // A topic that was deleted while open must be closed before it is created again. Its producer still has events for
+        // it, and a new topic would accept them starting from any sequence number, which could reorder them.
         let may_create = matches!(gate, Gate::Unknown | Gate::Closed);
         let admin = if may_create {
             admins.creating.get_or_init(|| shared.admin().ok()).as_ref()
-        } else if needs_settings || is_busy {
+        } else if needs_settings || is_producer_busy {
             admins.reading.get_or_init(|| shared.admin_without_auto_creation().ok()).as_ref()
         } else {
             None
         };
-        let used_producer = !is_busy || admin.is_none();
+
+        let used_producer = !is_producer_busy || admin.is_none();
         let found = match (prefetched, admin) {
             (Some(found), _) => Ok(found),
             // A broker answers the requests of a connection in order. A lookup behind stalled deliveries would time out, and the
             // broker would seem unreachable.
-            (None, Some(admin)) if is_busy => look(admin.client.inner(), &topic.name),
+            (None, Some(admin)) if is_producer_busy => look(admin.client.inner(), &topic.name),
             _ => look(producer.client(), &topic.name),
         };
+
         let found = match admin {
             Some(admin) if may_create => {
                 found.map(|found| shared.create_missing(admin, &topic.name, found))
@@ -164,22 +179,23 @@ pub(super) enum ProbeResult {
 }
 
 /// Asks for the cluster's metadata on another thread, and unparks the calling one afterwards. The request names no topic, so
-/// it creates none. With `doubts_producer`, a failed request is repeated with a new client.
+/// it creates none. With `test_new_client`, a failed request is repeated with a new client.
 pub(super) fn probe(
     shared: &Arc<Shared>,
     producer: &Arc<Producer>,
-    doubts_producer: bool,
+    test_new_client: bool,
 ) -> io::Result<Receiver<ProbeResult>> {
     let (sender, receiver) = sync_channel(1);
     let shared = Arc::clone(shared);
     let producer = Arc::clone(producer);
     let driver = thread::current();
-    let ask = move || {
+
+    let request_metadata = move || {
         let result = match producer.client().fetch_metadata(None, PATIENCE) {
             Ok(_) => ProbeResult::Answered,
             Err(cause) => ProbeResult::Failed {
                 code: error::code(&cause),
-                others_answered: doubts_producer
+                others_answered: test_new_client
                     && shared.admin().is_ok_and(|it| it.knows_brokers()),
             },
         };
@@ -187,6 +203,6 @@ pub(super) fn probe(
         sender.send(result).ok();
         driver.unpark();
     };
-    thread::Builder::new().name("kafka-inspector".to_owned()).spawn(ask)?;
+    thread::Builder::new().name("kafka-inspector".to_owned()).spawn(request_metadata)?;
     Ok(receiver)
 }

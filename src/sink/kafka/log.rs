@@ -1,7 +1,7 @@
-//! Topics as they can be read back: for a comparison with the tables, never by the relay itself.
+//! Reads records back from Kafka topics, for `pgoutbox verify` and `pgoutbox trace`. The relay itself never does that.
 //!
-//! Nothing is created, no group is joined and no offset is committed: partitions are assigned, each from one offset to the end
-//! that it had at first.
+//! Reading creates no topic, joins no consumer group and commits no offset. Partitions are assigned directly, and each is
+//! read over a *span* of offsets that is fixed beforehand, so that records written meanwhile are ignored.
 
 mod sample;
 
@@ -25,18 +25,21 @@ use super::{error, partition, properties};
 use crate::config::KafkaConfig;
 use crate::primitives::failure::Failure;
 
-/// How long one question may take.
+/// The timeout of one request for metadata or offsets.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// How long it may be silent.
+/// A read fails if it receives nothing for this long.
 const SILENCE: Duration = Duration::from_secs(60);
 
-/// Records that are handed over together.
+/// The most records that are passed to the caller at once.
 const BATCH: usize = 1000;
+
+/// How many batches may be read ahead of the caller.
+const MAX_QUEUED_BATCHES: usize = 4;
 
 impl ConsumerContext for Quiet {}
 
-/// The topics of a cluster.
+/// A reader for the topics of one cluster, with the metadata that it fetched when it connected.
 #[derive(Clone, Debug)]
 pub struct TopicLogs {
     properties: ClientConfig,
@@ -46,67 +49,74 @@ pub struct TopicLogs {
     partitions: HashMap<String, u32>,
 }
 
-/// What is read of a partition.
+/// The range of offsets to read from one partition.
 #[derive(Clone, Copy, Debug)]
 pub struct PartitionSpan {
     pub partition: u32,
     pub start: i64,
-    /// The offset after the last one.
+    /// The offset after the last record to read.
     pub end: i64,
-    /// It begins at the first record that is left, and there were earlier ones.
+    /// Whether records of the requested period may have been deleted: the span starts at the partition's oldest remaining
+    /// record, and that is not at offset 0.
     pub is_cut: bool,
 }
 
-/// What identifies a record.
+/// The parts of a record that identify its event. The value is left out.
 #[derive(Clone, Debug)]
 pub struct TopicRecord {
     pub partition: u32,
     pub offset: i64,
-    /// Milliseconds since 1970.
+    /// The record's timestamp, in milliseconds since the Unix epoch.
     pub time: Option<i64>,
     pub key: Option<Vec<u8>>,
-    /// The first of the headers that were asked for.
+    /// The event's ID, from the first of [`WantedHeaders::ids`] that the record has.
     pub id: Option<Vec<u8>>,
-    /// These headers of ours, by their place in the names that were asked for.
+    /// The values of [`WantedHeaders::extra`], in the same order. A missing header is `None`.
     pub marks: Vec<Option<String>>,
 }
 
-/// The headers that are wanted of each record.
+/// The names of the headers to extract from each record.
 #[derive(Clone, Debug)]
 pub struct WantedHeaders {
-    /// Whichever comes first has the event's id.
+    /// The headers that can carry the event's ID, in order of preference.
     pub ids: Vec<String>,
+    /// Further headers to return as text, such as the one that the relay adds to resent events.
     pub marks: Vec<&'static str>,
 }
 
 impl TopicLogs {
+    /// Connects to the cluster, and fetches its identity and the partition counts of its topics.
+    ///
     /// # Errors
     ///
-    /// If a property is wrong, or no broker answers.
+    /// Fails if a property is invalid, or no broker answers.
     pub async fn find(config: &KafkaConfig, client_id: &str) -> Result<Self, Failure> {
-        let mut properties = properties::client(config, client_id, true);
+        let forbid_auto_creation = true;
+        let mut properties = properties::client(config, client_id, forbid_auto_creation);
         properties
-            // The client wants to know one, though no group is joined.
+            // librdkafka requires a group ID, although no group is joined.
             .set("group.id", client_id)
             .set("enable.auto.commit", "false")
             .set("enable.auto.offset.store", "false")
             .set("enable.partition.eof", "true")
-            // Where retention has taken what was to come next.
+            // If Kafka's retention deletes the next record during a read, continue with the oldest remaining one.
             .set("auto.offset.reset", "earliest")
             .set("isolation.level", "read_committed")
             .set("queued.max.messages.kbytes", "16384");
-        let site = ErrorContext::of(config);
+
+        let error_context = ErrorContext::of(config);
         blocking(move || {
             let client = consumer(&properties)?;
-            let found = client.fetch_metadata(None, PATIENCE);
-            let found = found.map_err(|error| silent(&site, &error))?;
+            let metadata = client.fetch_metadata(None, PATIENCE);
+            let metadata = metadata.map_err(|error| silent(&error_context, &error))?;
             let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
-            let topics = found.topics().iter();
+            let topics = metadata.topics().iter();
             let partitions =
                 topics.map(|it| (it.name().to_owned(), count(it.partitions().len()))).collect();
+            // The metadata response has already supplied the ID, so there is no need to wait.
             let cluster_id = client.client().fetch_cluster_id(Duration::ZERO);
-            let cluster = cluster_id.map(|id| ClusterIdentity::new(id, &site.brokers));
-            Ok(Self { properties, site, cluster, partitions })
+            let cluster = cluster_id.map(|id| ClusterIdentity::new(id, &error_context.brokers));
+            Ok(Self { properties, site: error_context, cluster, partitions })
         })
         .await
     }
@@ -116,22 +126,23 @@ impl TopicLogs {
         self.cluster.as_ref()
     }
 
-    /// How many partitions a topic has; none if it does not exist, or may not be seen.
+    /// Returns a topic's partition count, or 0 if the topic does not exist or access to it is denied.
     pub fn partitions(&self, topic: &str) -> u32 {
         self.partitions.get(topic).copied().unwrap_or_default()
     }
 
-    /// The names of all topics that may be seen, in no order.
+    /// Returns the names of all topics that the client may describe, in arbitrary order.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.partitions.keys().map(String::as_str)
     }
 
-    /// Where the relay puts an event of this key, or of this id if it has none.
+    /// Returns the partition that the relay chooses for this message key. For an event without a key, pass its ID.
     pub fn partition_of(&self, topic: &str, key: &[u8]) -> u32 {
         partition::of_key(key, self.partitions(topic))
     }
 
-    /// The records of this time (in ms) and later, of all partitions; without a time, all.
+    /// Returns each partition's span from `since`, in milliseconds since the Unix epoch, to its current end. With `None`,
+    /// the spans cover all remaining records.
     pub async fn spans(
         &self,
         topic: &str,
@@ -158,95 +169,107 @@ impl TopicLogs {
             let (start, end) = client.fetch_watermarks(topic, partition.cast_signed(), PATIENCE)?;
             spans.push(PartitionSpan { partition, start, end, is_cut: start > 0 });
         }
+
         let Some(since) = since else { return Ok(spans) };
         let firsts = first_offsets(client, topic, &spans, since)?;
         for (span, first) in spans.iter_mut().zip(firsts) {
-            // If an earlier record is left, nothing of this time was deleted.
-            span.is_cut &= first <= span.start;
+            // If an earlier record remains, no record of the requested period was deleted.
+            if first > span.start {
+                span.is_cut = false;
+            }
             span.start = first;
         }
         Ok(spans)
     }
 
-    /// Reads these parts of a topic, each in its order. It ends with them, or when nobody listens any more.
+    /// Reads the spans of a topic in the background, each in offset order. It stops early if the receiver is dropped.
     pub fn read(
         &self,
         topic: &str,
         spans: &[PartitionSpan],
         headers: &WantedHeaders,
     ) -> mpsc::Receiver<Result<Vec<TopicRecord>, Failure>> {
-        let (records_to, records) = mpsc::channel(4);
+        let (sender, records) = mpsc::channel(MAX_QUEUED_BATCHES);
         let this = self.clone();
         let topic = topic.to_owned();
         let headers = headers.clone();
         let spans = spans.to_vec();
         spawn_blocking(move || {
-            let to = |batch| records_to.blocking_send(Ok(batch)).is_ok();
-            if let Err(failure) = this.read_all(&topic, &spans, &headers, to) {
-                // Nobody may listen any more.
-                records_to.blocking_send(Err(failure)).ok();
+            let send_batch = |batch| sender.blocking_send(Ok(batch)).is_ok();
+            if let Err(failure) = this.read_all(&topic, &spans, &headers, send_batch) {
+                // The receiver may already be gone.
+                sender.blocking_send(Err(failure)).ok();
             }
         });
         records
     }
 
+    /// Passes the records of `spans` to `send_batch`, which returns whether to continue.
     fn read_all(
         &self,
         topic: &str,
         spans: &[PartitionSpan],
         headers: &WantedHeaders,
-        to: impl Fn(Vec<TopicRecord>) -> bool,
+        send_batch: impl Fn(Vec<TopicRecord>) -> bool,
     ) -> Result<(), Failure> {
         let mut batch = Vec::new();
         self.each_message(&consumer(&self.properties)?, topic, spans, |message| {
             batch.push(TopicRecord::of(message, headers));
-            batch.len() < BATCH || to(std::mem::take(&mut batch))
+            if batch.len() < BATCH {
+                return true;
+            }
+            send_batch(std::mem::take(&mut batch))
         })?;
-        to(batch);
+        send_batch(batch);
         Ok(())
     }
 
-    /// Passes the messages of `spans` to `take` until it returns false. A client can read each topic only once.
+    /// Passes the messages of `spans` to `on_message`, until that returns `false`. Finished partitions stay paused, so a
+    /// client can read each topic only once.
     fn each_message(
         &self,
         client: &BaseConsumer<Quiet>,
         topic: &str,
         spans: &[PartitionSpan],
-        mut take: impl FnMut(&BorrowedMessage<'_>) -> bool,
+        mut on_message: impl FnMut(&BorrowedMessage<'_>) -> bool,
     ) -> Result<(), Failure> {
         let spans = spans.iter().filter(|span| span.start < span.end);
         let ends: HashMap<u32, i64> = spans.clone().map(|it| (it.partition, it.end)).collect();
-        let mut left: HashSet<u32> = ends.keys().copied().collect();
+        let mut unfinished: HashSet<u32> = ends.keys().copied().collect();
         let failed = |error: &KafkaError| self.unreadable(topic, error::code(error));
-        let mut list = TopicPartitionList::new();
+
+        let mut assignment = TopicPartitionList::new();
         for PartitionSpan { partition, start, .. } in spans {
             let offset = Offset::Offset(*start);
-            list.add_partition_offset(topic, partition.cast_signed(), offset)
+            assignment
+                .add_partition_offset(topic, partition.cast_signed(), offset)
                 .map_err(|error| failed(&error))?;
         }
-        client.assign(&list).map_err(|error| failed(&error))?;
-        let mut heard = Instant::now();
-        while !left.is_empty() {
-            let (partition, is_over) = match client.poll(Duration::from_millis(200)) {
+        client.assign(&assignment).map_err(|error| failed(&error))?;
+
+        let mut last_progress = Instant::now();
+        while !unfinished.is_empty() {
+            let (partition, is_finished) = match client.poll(Duration::from_millis(200)) {
                 Some(Ok(message)) => {
                     let partition = message.partition().cast_unsigned();
                     let end = ends.get(&partition).copied().unwrap_or_default();
                     let next = message.offset() + 1;
-                    if next <= end && !take(&message) {
+                    if next <= end && !on_message(&message) {
                         return Ok(());
                     }
                     (partition, next >= end)
                 }
-                // Also behind what is no record: the end of a transaction.
+                // A span can end with a transaction marker, which is never delivered as a message.
                 Some(Err(KafkaError::PartitionEOF(partition))) => (partition.cast_unsigned(), true),
                 Some(Err(error)) if is_lasting(error::code(&error)) => return Err(failed(&error)),
-                Some(Err(_)) | None if heard.elapsed() < SILENCE => continue,
+                Some(Err(_)) | None if last_progress.elapsed() < SILENCE => continue,
                 Some(Err(error)) => return Err(failed(&error)),
                 None => return Err(self.unreadable(topic, Code::OperationTimedOut)),
             };
-            heard = Instant::now();
-            if is_over && left.remove(&partition) {
-                // What is written meanwhile is not wanted.
+
+            last_progress = Instant::now();
+            if is_finished && unfinished.remove(&partition) {
+                // Pause the partition, so that records beyond its span are not fetched.
                 let mut done = TopicPartitionList::new();
                 done.add_partition(topic, partition.cast_signed());
                 client.pause(&done).map_err(|error| failed(&error))?;
@@ -285,33 +308,36 @@ impl TopicRecord {
     }
 }
 
-/// For each span, the offset within it of the first record at or after `time` (in ms), or else its end.
+/// Returns for each span the offset of its first record at or after `time_ms`, or its end if it has no such record.
 fn first_offsets(
     client: &BaseConsumer<Quiet>,
     topic: &str,
     spans: &[PartitionSpan],
-    time: i64,
+    time_ms: i64,
 ) -> Result<Vec<i64>, KafkaError> {
     if spans.is_empty() {
         return Ok(Vec::new());
     }
+
+    // `offsets_for_times` takes timestamps in place of offsets, and negative values have special meanings.
     let mut wanted = TopicPartitionList::new();
     for span in spans {
         wanted.add_partition_offset(
             topic,
             span.partition.cast_signed(),
-            Offset::Offset(time.max(0)),
+            Offset::Offset(time_ms.max(0)),
         )?;
     }
     let found = client.offsets_for_times(wanted, PATIENCE)?;
-    let first = |span: &PartitionSpan| match found
-        .find_partition(topic, span.partition.cast_signed())
-        .map(|it| it.offset())
-    {
-        Some(Offset::Offset(first)) => first.max(span.start).min(span.end),
-        _ => span.end,
+
+    let first_offset = |span: &PartitionSpan| {
+        let partition = found.find_partition(topic, span.partition.cast_signed());
+        match partition.map(|it| it.offset()) {
+            Some(Offset::Offset(first)) => first.max(span.start).min(span.end),
+            _ => span.end,
+        }
     };
-    Ok(spans.iter().map(first).collect())
+    Ok(spans.iter().map(first_offset).collect())
 }
 
 fn consumer(properties: &ClientConfig) -> Result<BaseConsumer<Quiet>, Failure> {
@@ -319,13 +345,14 @@ fn consumer(properties: &ClientConfig) -> Result<BaseConsumer<Quiet>, Failure> {
         .map_err(|error| error::creation(&error))
 }
 
-fn silent(site: &ErrorContext, error: &KafkaError) -> Failure {
+fn silent(error_context: &ErrorContext, error: &KafkaError) -> Failure {
     let code = error::code(error);
-    Failure::transient(format!("brokers `{}` are not responding: {code}", site.brokers))
+    Failure::transient(format!("brokers `{}` are not responding: {code}", error_context.brokers))
         .code(error::name(code))
 }
 
-/// The client tries all else again by itself. It may not ask for a group, and needs none.
+/// Whether a consumer error ends the read. librdkafka retries after all others. Denied access to the consumer group is
+/// harmless, because no group is used.
 fn is_lasting(code: Code) -> bool {
     matches!(code, Code::TopicAuthorizationFailed | Code::UnknownPartition)
         || error::is_missing(code)

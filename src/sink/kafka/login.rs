@@ -1,7 +1,8 @@
-//! What clients log in with where that changes: tokens, which a task renews before they expire, and a password in a file.
+//! Keeps the Kafka sink's rotating credentials up to date. A background task renews a token before it expires, or rereads
+//! a password from its file, and the sink's clients subscribe to the result.
 //!
-//! Whether or not anything is sent: so nobody waits for a token while events are out, and a broker that ends a session
-//! meets a client that has the next one.
+//! The task runs even while the sink is idle. Deliveries therefore do not wait for a token, and a client already has the
+//! next one when a broker requires it to authenticate again.
 
 use std::ffi::CString;
 use std::path::PathBuf;
@@ -20,13 +21,13 @@ use crate::net::password;
 use crate::primitives::backoff::Pauses;
 use crate::primitives::failure::Failure;
 
-/// The part of a token's life after which it is renewed.
+/// The fraction of a token's lifetime after which it is renewed.
 const RENEW_AT: f64 = 0.75;
 
-/// Between two tries to get one.
+/// The backoff after a failure to obtain a token. Its first delay is also the shortest time between two renewals.
 const RETRY: Pauses = Pauses { first: Duration::from_secs(2), longest: Duration::from_secs(60) };
 
-/// Between two looks at a password's file.
+/// How often the password file is checked for a change.
 const LOOK: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug)]
@@ -35,7 +36,7 @@ enum Login {
     Password { username: String, password: Secret },
 }
 
-/// The newest login of a sink. It is renewed until this is dropped.
+/// A handle to the task that keeps a sink's credentials up to date. Dropping it ends the task.
 pub(super) struct Renewal {
     newest: watch::Receiver<Newest>,
     task: AbortHandle,
@@ -43,8 +44,9 @@ pub(super) struct Renewal {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Newest {
+    /// This is `None` until the first token is obtained, or the password first changes.
     login: Option<Login>,
-    /// Why there is none that is newer.
+    /// Why the last attempt to obtain a token failed, if it did.
     failure: Option<Failure>,
 }
 
@@ -55,7 +57,7 @@ impl Drop for Renewal {
 }
 
 impl Renewal {
-    /// `None`: the sink's login stays as it is.
+    /// Starts the task, or returns `None` if the sink has neither tokens nor a password file. `sink` is its name, for logs.
     pub(super) fn start(config: &KafkaConfig, sink: &str) -> Option<Self> {
         let (sender, newest) = watch::channel(Newest::default());
         let config = config.clone();
@@ -68,23 +70,26 @@ impl Renewal {
         Some(Self { newest, task: task.abort_handle() })
     }
 
-    /// Where one client looks for a login that it does not have yet.
+    /// Returns a receiver on which one client can watch for new credentials.
     pub(super) fn follow(&self) -> watch::Receiver<Newest> {
         self.newest.clone()
     }
 
-    /// Why there is no token that is still good, if there is none.
+    /// Returns why the last renewal failed, unless the sink still has valid credentials.
     pub(super) fn failure(&self) -> Option<Failure> {
         let newest = self.newest.borrow();
-        newest.failure.clone().filter(|_| match &newest.login {
-            Some(Login::Token(token)) => token.expires <= SystemTime::now(),
-            Some(Login::Password { .. }) => false,
-            None => true,
-        })
+        let failure = newest.failure.clone()?;
+        let has_valid_login = match &newest.login {
+            Some(Login::Token(token)) => token.expires > SystemTime::now(),
+            Some(Login::Password { .. }) => true,
+            None => false,
+        };
+        if has_valid_login { None } else { Some(failure) }
     }
 }
 
 impl Newest {
+    /// Makes the client use these credentials for its next authentication.
     pub(super) fn hand_to(&self, client: &Client<impl ClientContext>) {
         match &self.login {
             Some(Login::Token(token)) => token.hand_to(client),
@@ -97,31 +102,31 @@ impl Newest {
 }
 
 async fn renew(config: KafkaConfig, sink: String, newest: watch::Sender<Newest>) {
-    let mut tries = 0;
+    let mut failed_attempts = 0;
     loop {
-        let pause = match token::get(&config).await {
-            // No other sink comes here.
+        let delay = match token::get(&config).await {
+            // The sink has no token source, which `start` has ruled out.
             Ok(None) => return,
             Ok(Some(token)) => {
-                tries = 0;
-                let left = token.expires.duration_since(SystemTime::now()).unwrap_or_default();
-                tracing::debug!(%sink, seconds = left.as_secs(), "obtained a new Kafka token");
+                failed_attempts = 0;
+                let lifetime = token.expires.duration_since(SystemTime::now()).unwrap_or_default();
+                tracing::debug!(%sink, seconds = lifetime.as_secs(), "obtained a new Kafka token");
                 newest.send_replace(Newest { login: Some(Login::Token(token)), failure: None });
-                left.mul_f64(RENEW_AT).max(RETRY.first)
+                lifetime.mul_f64(RENEW_AT).max(RETRY.first)
             }
             Err(failure) => {
                 let fix = failure.known_fix().unwrap_or_default();
                 tracing::warn!(%sink, %failure, fix, "cannot refresh the Kafka token; retrying");
                 newest.send_modify(|newest| newest.failure = Some(failure));
-                tries += 1;
-                RETRY.after(tries - 1)
+                failed_attempts += 1;
+                RETRY.after(failed_attempts - 1)
             }
         };
-        sleep(pause).await;
+        sleep(delay).await;
     }
 }
 
-/// Looks at the file of the property `sasl.password`, which the client has read once.
+/// Rereads the file behind `sasl.password`, and sends each new password. Clients get the first one from their properties.
 async fn follow(file: PathBuf, config: KafkaConfig, sink: String, newest: watch::Sender<Newest>) {
     let source = PasswordSource::File(file);
     let property = |name: &str| config.properties.get(name);
@@ -129,7 +134,7 @@ async fn follow(file: PathBuf, config: KafkaConfig, sink: String, newest: watch:
     let mut last = property("sasl.password").cloned();
     loop {
         sleep(LOOK).await;
-        // One that cannot be read is being replaced.
+        // A file that cannot be read is probably being replaced, so the current password stays in use.
         let Ok(password) = password::wait_for(&source, "sasl").await else { continue };
         if last.as_ref() != Some(&password) {
             tracing::info!(%sink, "the Kafka password changed; new connections will use it");
@@ -140,12 +145,13 @@ async fn follow(file: PathBuf, config: KafkaConfig, sink: String, newest: watch:
     }
 }
 
-/// Has the client log in with it from now on.
+/// Sets the SASL credentials for the client's future logins. It does nothing if either contains a NUL byte.
 #[expect(unsafe_code, reason = "rdkafka has no safe way")]
 fn set_password(client: &Client<impl ClientContext>, username: &str, password: &Secret) {
     let texts = [username, password.expose()].map(CString::new);
     let [Ok(username), Ok(password)] = texts else { return };
-    // SAFETY: the client lives, both texts end with a zero and are copied, and the error, which may be null, is ours.
+    // SAFETY: The client outlives the call. Both strings are NUL-terminated, and librdkafka copies them. The caller owns
+    // the returned error, which is destroyed once unless it is null.
     unsafe {
         let error = rd_kafka_sasl_set_credentials(
             client.native_ptr(),

@@ -7,10 +7,12 @@
 //! A lookup is *refused* if the broker answers with an error for the topic, for example because it is missing. A partition is *stalled*
 //! once an event has waited 10 s for its acknowledgement. A *retired* topic is not monitored until its next event.
 //!
+//! A new topic's gate is `Unknown`, that of a healthy retired topic is `Stale`, and that of a failing one is `Closed`.
+//!
 //! | A topic's gate | Input | Next gate | Effect |
 //! |---|---|---|---|
 //! | `Unknown`, `Stale`, `Closed` | A lookup finds the topic | `Open` | Its lanes are announced, and it is unblocked |
-//! | `Unknown`, `Closed` | A lookup is refused | The same | It is blocked |
+//! | `Unknown`, `Closed` | A lookup is refused | Unchanged | It is blocked |
 //! | `Open` | A lookup or a write is refused | `Closed` | It is blocked, and the producers are replaced |
 //! | `Open` | A stalled partition lacks a leader or replicas | `Open` | It is blocked, the partition suspended, and the producers replaced |
 //! | `Open` | A stalled partition's leader is silent | `Open` | It is blocked with the error code `NO_PROGRESS` |
@@ -25,8 +27,9 @@
 //! A lane with events in flight closes only together with a replacement of the producers, which returns those events to the
 //! relay. A lane that opens is always announced, because the relay does not ask again otherwise.
 //!
-//! Pure: the time and the state of a topic are arguments. The [shell](super::monitor_shell) supplies them, and carries out
-//! the actions in order. The state of the cluster and its brokers is in [`ProducerHealth`].
+//! This module is pure: the time and the state of a topic are arguments. The [shell](super::monitor_shell) supplies them,
+//! and carries out the actions in order. It also periodically *samples* each partition's progress, to detect stalls. The
+//! state of the cluster and its brokers is in [`ProducerHealth`].
 
 mod reachability;
 mod stalls;
@@ -55,6 +58,7 @@ pub(super) struct TopicMonitor {
     error_context: ErrorContext,
     /// How often a healthy topic is looked up, to notice added partitions.
     refresh_interval: Duration,
+    /// The topics that are reported as blocked, and the sink if it is, each with the condition that ends the block.
     blocks: Blocks,
     /// Whether the relay has reported a full memory window since progress was last sampled. A hanging leader may then time out sooner.
     is_window_full: bool,
@@ -123,10 +127,11 @@ impl TopicMonitor {
     }
 
     pub(super) fn is_sink_blocked(&self) -> bool {
-        self.blocks.contains(None)
+        let whole_sink = None;
+        self.blocks.contains(whole_sink)
     }
 
-    /// Reports a topic as blocked, or with `None` the whole sink.
+    /// Reports a topic, or with `None` the whole sink, as blocked. `until` is the condition that ends the block.
     pub(super) fn block(&mut self, topic: Option<&str>, failure: Failure, until: Until) {
         let blocked = self.blocks.set(topic, failure, until);
         self.report(vec![blocked]);

@@ -1,35 +1,53 @@
+//! Tests how `ProducerHealth` judges stalled partitions and failed *lookups* (metadata requests), and when it requests
+//! new producers.
+//!
+//! `on_stall` takes a partition's leader, how long the partition has waited for an acknowledgement, and the time. A
+//! leader is `Hanging` after 10 s of silence, and times out after 60 s. If the leader is active, the partition is `Slow`,
+//! or `Starved` after 60 s.
+
 use super::*;
+
+const LEADER: i32 = 1;
+const OTHER_LEADER: i32 = 2;
+const SOCKET_TIMEOUT_SECONDS: u64 = 18;
 
 fn seconds(count: u64) -> Duration {
     Duration::from_secs(count)
 }
 
+/// Returns a new `ProducerHealth`, and a function that converts seconds since the start into an instant.
 fn start() -> (ProducerHealth, impl Fn(u64) -> Instant) {
     let start = Instant::now();
-    (ProducerHealth::new(seconds(18)), move |count| start + seconds(count))
+    (ProducerHealth::new(seconds(SOCKET_TIMEOUT_SECONDS)), move |count| start + seconds(count))
 }
 
 #[test]
 fn a_throttling_leader_keeps_the_producer_and_hides_no_other() {
     let (mut health, at) = start();
-    health.on_throttled(1, at(100));
-    assert_eq!(health.on_stall(1, seconds(90), at(90)), StallVerdict::Slow);
+    let throttled_until = at(100);
+    health.on_throttled(LEADER, throttled_until);
+    assert_eq!(health.on_stall(LEADER, seconds(90), at(90)), StallVerdict::Slow);
     health.on_window_full(at(90));
     assert_eq!(health.replacement(), None);
-    assert_eq!(
-        [true, false].map(|it| health.explains_lookup_timeout(seconds(5), it, at(90))),
-        [true, false]
-    );
-    assert_eq!(health.on_stall(2, seconds(10), at(90)), StallVerdict::Hanging);
-    assert_eq!(health.on_stall(1, seconds(110), at(110)), StallVerdict::Hanging);
+
+    // Throttling explains a lookup's timeout only if the lookup shared the producer's connection.
+    let lookup_timeout = seconds(5);
+    for used_producer in [true, false] {
+        let is_explained = health.explains_lookup_timeout(lookup_timeout, used_producer, at(90));
+        assert_eq!(is_explained, used_producer);
+    }
+
+    // Another leader is not excused, and neither is this one 10 s after its throttling has ended.
+    assert_eq!(health.on_stall(OTHER_LEADER, seconds(10), at(90)), StallVerdict::Hanging);
+    assert_eq!(health.on_stall(LEADER, seconds(110), at(110)), StallVerdict::Hanging);
 }
 
 #[test]
 fn a_leader_that_acknowledges_other_partitions_keeps_the_producer() {
     let (mut health, at) = start();
     for (time, verdict) in [(30, StallVerdict::Slow), (300, StallVerdict::Starved)] {
-        health.on_acknowledged(1, at(time - 2));
-        assert_eq!(health.on_stall(1, seconds(time), at(time)), verdict);
+        health.on_acknowledged(LEADER, at(time - 2));
+        assert_eq!(health.on_stall(LEADER, seconds(time), at(time)), verdict);
         health.on_window_full(at(time));
         assert_eq!(health.replacement(), None);
     }
@@ -37,17 +55,20 @@ fn a_leader_that_acknowledges_other_partitions_keeps_the_producer() {
 
 #[test]
 fn a_silent_leader_times_out_sooner_if_the_window_is_full() {
-    for (is_full, timeout) in [(true, 18), (false, 60)] {
+    for (is_full, timeout) in [(true, SOCKET_TIMEOUT_SECONDS), (false, 60)] {
         let (mut health, at) = start();
-        let replaced = (10..).find(|time| {
-            health.on_stall(1, seconds(*time), at(*time));
+        // The stall is reported every second, until a replacement is requested.
+        let replaced_at = (10..).find(|time| {
+            health.on_stall(LEADER, seconds(*time), at(*time));
             if is_full {
                 health.on_window_full(at(*time));
             }
             health.replacement() == Some(Replacement::TimedOut)
         });
-        assert_eq!(replaced, Some(timeout));
-        health.on_replaced(0, at(60));
+        assert_eq!(replaced_at, Some(timeout));
+
+        // The old stall does not count against the new producers.
+        health.on_replaced(/* suspects */ 0, at(60));
         health.on_window_full(at(99));
         assert_eq!(health.replacement(), None);
     }
@@ -56,19 +77,27 @@ fn a_silent_leader_times_out_sooner_if_the_window_is_full() {
 #[test]
 fn an_unreachable_cluster_costs_the_producer_only_if_it_answers_others() {
     let (mut health, at) = start();
-    health.on_lookup_failed(false, at(0));
+    // The cluster counts as unreachable after lookups have failed for 10 s.
+    let other_client_answered = false;
+    health.on_lookup_failed(other_client_answered, at(0));
     assert!(!health.is_unreachable(at(9)) && health.is_unreachable(at(10)));
-    health.on_lookup_failed(true, at(100));
+
+    // The producer is replaced after brokers have answered another client for 15 s.
+    let other_client_answered = true;
+    health.on_lookup_failed(other_client_answered, at(100));
     assert_eq!(health.replacement(), None);
-    health.on_lookup_failed(true, at(115));
+    health.on_lookup_failed(other_client_answered, at(115));
     assert_eq!(health.replacement(), Some(Replacement::Disconnected));
-    assert!(health.on_lookup_answered() && health.is_available());
+
+    let was_unreachable = health.on_lookup_answered();
+    assert!(was_unreachable && health.is_available());
 }
 
 #[test]
 fn a_withdrawal_lasts_until_a_broker_answers() {
     let (mut health, _) = start();
     health.on_withdrawal();
+    // `resume` returns whether it has resumed the sink.
     assert!(!health.resume() && !health.accepts_events());
     health.on_lookup_answered();
     assert!(health.resume() && health.accepts_events());
@@ -76,11 +105,20 @@ fn a_withdrawal_lasts_until_a_broker_answers() {
 
 #[test]
 fn isolation_ends_without_suspects_or_progress() {
-    for (suspects, is_in_flight, time, is_over) in
-        [(0, true, 0, true), (5, false, 1, true), (5, true, 60, true), (4, true, 60, false)]
-    {
+    // The suspects are the events of a rejected batch. Isolation sends them one by one to find the cause.
+    let initial_suspects = 5;
+    for (suspects, is_in_flight, time, is_over) in [
+        // Every suspect has an outcome.
+        (0, true, 0, true),
+        // Nothing has been in flight for a second, so the relay must have parked the suspects.
+        (5, false, 1, true),
+        // No suspect was cleared in 60 s.
+        (5, true, 60, true),
+        // One suspect was cleared, so the search continues.
+        (4, true, 60, false),
+    ] {
         let (mut health, at) = start();
-        health.on_replaced(5, at(0));
+        health.on_replaced(initial_suspects, at(0));
         assert_eq!(health.pace(), Pace::OneByOne);
         assert_eq!(health.on_suspects(suspects, is_in_flight, at(time)), is_over);
     }
@@ -89,5 +127,8 @@ fn isolation_ends_without_suspects_or_progress() {
 #[test]
 fn an_acknowledgement_resets_the_backoff() {
     let (mut health, _) = start();
-    assert_eq!([7, 7, 7, 8].map(|it| health.on_unexplained_failure(it)), [0, 1, 2, 0]);
+    // Each failure comes with the sink's total of acknowledged events, which rises before the last one.
+    let acknowledged_totals = [7, 7, 7, 8];
+    let backoff_steps = acknowledged_totals.map(|total| health.on_unexplained_failure(total));
+    assert_eq!(backoff_steps, [0, 1, 2, 0]);
 }

@@ -1,4 +1,6 @@
-//! The newest records of several topics, with their values and all headers.
+//! Reads complete Kafka records, with their values and all headers: a sample of each topic's newest records, with which
+//! `pgoutbox verify` checks a migration, or a single record for `pgoutbox trace`. A *span* is the range of offsets to read
+//! from one partition.
 
 use std::sync::Arc;
 
@@ -21,7 +23,9 @@ const BATCH_BYTES: usize = 4 << 20;
 /// Which records to read. Times are milliseconds since 1970.
 #[derive(Clone, Copy, Debug)]
 pub struct SampleRange {
+    /// The inclusive start of the time range, if it has one.
     pub since: Option<i64>,
+    /// The exclusive end of the time range, if it has one.
     pub until: Option<i64>,
     /// How many offsets to read from the end of each partition's time range.
     pub count: u32,
@@ -36,7 +40,7 @@ pub struct WholeRecord {
     pub headers: Vec<(String, Option<Vec<u8>>)>,
 }
 
-/// Some records of a topic, or the reason why it cannot be read.
+/// A topic's name with some of its records, or with the reason why it cannot be read.
 type Batch = (Arc<str>, Result<Vec<WholeRecord>, Failure>);
 
 impl TopicLogs {
@@ -44,19 +48,28 @@ impl TopicLogs {
     pub fn sample(&self, topics: Vec<String>, range: SampleRange) -> mpsc::Receiver<Batch> {
         let (sender, batches) = mpsc::channel(1);
         let mut this = self.clone();
-        // The next topic's fetch waits for the last one, which finds no more records.
+        // A topic's last fetch finds no more records, and waits this long at the broker, which delays the next topic.
         this.properties.set("fetch.wait.max.ms", "10");
+
         spawn_blocking(move || {
-            let mut kept = None;
+            let mut reusable_client = None;
             for topic in topics.into_iter().map(Arc::<str>::from) {
                 let send = |batch| sender.blocking_send((Arc::clone(&topic), batch)).is_ok();
                 // A client that has failed is replaced, since it may have queued more errors.
-                let client = kept.take().map_or_else(|| consumer(&this.properties), Ok);
+                let client = match reusable_client.take() {
+                    Some(client) => Ok(client),
+                    None => consumer(&this.properties),
+                };
                 let read = client.and_then(|client| {
                     this.sample_topic(&client, &topic, range, |records| send(Ok(records)))?;
                     Ok(client)
                 });
-                kept = read.map_err(|failure| send(Err(failure))).ok();
+                match read {
+                    Ok(client) => reusable_client = Some(client),
+                    Err(failure) => {
+                        send(Err(failure));
+                    }
+                }
                 if sender.is_closed() {
                     break;
                 }
@@ -65,20 +78,21 @@ impl TopicLogs {
         batches
     }
 
-    /// The record at this place, if the topic still has it.
+    /// Returns the record at this partition and offset, if the topic still has it.
     pub async fn record(
         &self,
         topic: &str,
-        place: RecordOffset,
+        location: RecordOffset,
     ) -> Result<Option<WholeRecord>, Failure> {
-        let offset = place.offset.cast_signed();
-        let spans = self.spans(topic, None).await?;
+        let offset = location.offset.cast_signed();
+        let spans = self.spans(topic, /* since */ None).await?;
         let mut spans = spans.into_iter();
-        let Some(span) = spans
-            .find(|it| it.partition == place.partition && (it.start..it.end).contains(&offset))
-        else {
+        let Some(span) = spans.find(|span| {
+            span.partition == location.partition && (span.start..span.end).contains(&offset)
+        }) else {
             return Ok(None);
         };
+
         let this = self.clone();
         let topic = topic.to_owned();
         let span = PartitionSpan { start: offset, end: offset + 1, ..span };
@@ -86,6 +100,7 @@ impl TopicLogs {
             let mut found = None;
             this.each_message(&consumer(&this.properties)?, &topic, &[span], |message| {
                 found = Some(WholeRecord::of(message));
+                // Stop after the first message.
                 false
             })?;
             Ok(found.filter(|record| record.offset == offset))
@@ -93,6 +108,7 @@ impl TopicLogs {
         .await
     }
 
+    /// Reads one topic's sample, and passes it in batches to `send`, which returns whether to continue.
     fn sample_topic(
         &self,
         client: &BaseConsumer<Quiet>,
@@ -102,8 +118,10 @@ impl TopicLogs {
     ) -> Result<(), Failure> {
         let spans = self.newest_spans(client, topic, range);
         let spans = spans.map_err(|error| self.unreadable(topic, error::code(&error)))?;
+
         let mut batch = Vec::new();
         let mut bytes = 0;
+        // The closure returns whether to keep reading.
         self.each_message(client, topic, &spans, |message| {
             // Timestamps need not ascend with offsets.
             if message.timestamp().to_millis().is_some_and(|time| !range.contains(time)) {
@@ -122,6 +140,7 @@ impl TopicLogs {
         Ok(())
     }
 
+    /// Returns the last `range.count` offsets of each partition within the time range.
     fn newest_spans(
         &self,
         client: &BaseConsumer<Quiet>,
@@ -131,7 +150,9 @@ impl TopicLogs {
         let mut spans = self.ask_spans(client, topic, range.since)?;
         if let Some(until) = range.until {
             let ends = first_offsets(client, topic, &spans, until)?;
-            spans.iter_mut().zip(ends).for_each(|(span, end)| span.end = end);
+            for (span, end) in spans.iter_mut().zip(ends) {
+                span.end = end;
+            }
         }
         for span in &mut spans {
             span.start = span.start.max(span.end - i64::from(range.count));
@@ -147,7 +168,8 @@ impl SampleRange {
 }
 
 impl WholeRecord {
-    /// The value of the last header with this name, as Java's `lastHeader` returns it.
+    /// Returns the value of the last header with this name, like Java's `lastHeader`. The result is `None` if there is no
+    /// such header, and `Some(None)` if its value is null.
     pub fn header(&self, name: &str) -> Option<Option<&[u8]>> {
         self.headers.iter().rfind(|(other, _)| other == name).map(|(_, value)| value.as_deref())
     }

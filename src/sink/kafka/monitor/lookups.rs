@@ -2,7 +2,9 @@
 //!
 //! The *gate* says whether the topic accepts events, which it does only while `Open`. A new topic is `Unknown`, and one that went missing or
 //! rejects all writes is `Closed`. A healthy topic becomes `Stale` when it is *retired*: it is idle, and not looked up until its next event.
-//! To *block* a topic is to report to the relay why it cannot be written to.
+//! To *block* a topic is to report to the relay why it cannot be written to. A block with `Until::Cleared` lasts until the
+//! monitor lifts it, as when the topic opens. A partition is *stalled* if an acknowledgement is overdue, and *suspended*
+//! while it lacks a leader or replicas. A `Planned` replacement of the producers is one that no failed delivery has caused.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,7 +38,7 @@ pub(in crate::sink::kafka) struct TopicAnswer {
     /// Whether a partition was stalled when the lookup began.
     pub was_stalled: bool,
     /// The topic's partitions (`Exists`), or why there are none: it is being created (`Pending`), the broker returned an error for it
-    /// (`Refused`), or the sink could not create it (`Uncreated`).
+    /// (`Refused`), or the sink could not create it (`CreationFailed`).
     pub found: Lookup,
     /// Empty if the settings were not needed, or cannot be read.
     pub settings: TopicSettings,
@@ -45,10 +47,12 @@ pub(in crate::sink::kafka) struct TopicAnswer {
 impl TopicMonitor {
     /// Returns when the topic must be looked up next.
     pub fn next_lookup(&self, topic: &TopicState, is_connected: bool, now: Instant) -> Instant {
-        // Deliveries can resume before lookups do, but only a lookup unblocks the sink.
+        // While the cluster counts as unavailable, healthy topics are rechecked too, because only a lookup unblocks the
+        // sink, even if deliveries have already resumed.
         let has_problem = !self.is_cluster_available(is_connected) || topic.has_problem(now);
         let interval = if has_problem { RECHECK_INTERVAL } else { self.refresh_interval };
-        topic.tracker.due(interval).max(self.health.next_lookup(now))
+        let end_of_backoff = self.health.next_lookup(now);
+        topic.tracker.due(interval).max(end_of_backoff)
     }
 
     /// Opens, closes or blocks the topic according to a lookup's answer, and requests new producers if the current ones cannot continue.
@@ -59,8 +63,8 @@ impl TopicMonitor {
         client: &ClientState,
         now: Instant,
     ) {
-        let time_in_gate = topic.state.tracker.on_lookup(now);
-        let may_be_propagating = time_in_gate < PROPAGATION_TIME;
+        let since_gate_change = topic.state.tracker.on_lookup(now);
+        let may_be_propagating = since_gate_change < PROPAGATION_TIME;
         // The answer may be older than whatever changed the gate.
         if topic.state.tracker.gate != answer.gate || topic.state.usage == TopicUsage::Retired {
             return;
@@ -101,7 +105,7 @@ impl TopicMonitor {
         }
     }
 
-    /// Accepts no events for the topic until a lookup opens it again.
+    /// Closes and blocks the topic because of the error `code`. It accepts no events until a lookup opens it again.
     pub fn close(&mut self, topic: &mut LockedTopic<'_>, code: Code, now: Instant) {
         let acked = topic.state.acked();
         topic.state.tracker.close(code, acked, now);
@@ -189,6 +193,7 @@ impl TopicMonitor {
         was_retired && !needs_new_producers
     }
 
+    /// Opens and unblocks the topic, and announces its lanes, so that the relay sends the events that wait for it.
     fn open(&mut self, topic: &mut LockedTopic<'_>, now: Instant) {
         topic.state.tracker.open(now);
         topic.state.suspended_partitions.clear();
