@@ -50,3 +50,33 @@ fn a_rewrite_between_the_snapshot_and_the_catalog_is_published() {
         Rewrite(Legacy),
     ]);
 }
+
+#[test]
+fn a_parked_row_is_backfilled_again_after_an_earlier_row_of_its_key() {
+    let other_table = Write(Legacy, 0, Event);
+    let park = [Write(Orders, 0, Poison), other_table, Write(Orders, 0, Event), Run];
+    // The deleted row ends the queue, so the parked event before it cannot be removed.
+    let extend_queue = [Write(Orders, 0, Event), Write(Orders, 0, Poison), other_table, Delete(2)];
+    replay(&[&park[..], &extend_queue, &[Unpublish(Orders)]].concat());
+}
+
+#[test]
+fn a_new_row_waits_for_a_backfill_that_is_repeated() {
+    // Transaction 0 begins before the table is published, so its row makes the relay repeat the backfill.
+    let gap = [Insert(0, Legacy, 1, Event), Publish(Tenant), Write(Tenant, 1, Event), Read(50)];
+    let survey = [Check, Survey, Survey, Wait(2500), Check, Wait(10)];
+    let backfill = [Read(1), RunSink, Read(2), Insert(0, Tenant, 0, Event), RunStore, Flush];
+    let repeat = [Commit(0), Wait(300), Check, Run, Write(Tenant, 0, Event)];
+    replay(&[&gap[..], &survey, &backfill, &repeat].concat());
+}
+
+#[test]
+fn a_backfill_that_overtakes_a_parked_event_is_repeated_if_the_slot_is_lost() {
+    let poison = Write(Orders, 1, Poison);
+    let delete_row = [poison, Publish(Tenant), Run, Delete(2)];
+    let park_unconfirmed = [Stop, Wait(10), Write(Tenant, 0, Poison), RunStore];
+    let gap = [Unpublish(Orders), Publish(Orders), poison, Run];
+    let backfill = [Wait(11000), Unpublish(Orders), Run, Publish(Orders)];
+    let lose_slot = [Delete(1), Write(Orders, 1, Event), Failover(5, false)];
+    replay(&[&delete_row[..], &park_unconfirmed, &gap, &backfill, &lose_slot].concat());
+}

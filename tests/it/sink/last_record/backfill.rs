@@ -120,3 +120,24 @@ async fn a_backfill_is_repeated_if_the_slot_is_lost_while_it_repeats_a_key() {
         (vec![3, 1, 3], vec![3, 1])
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_parked_row_is_backfilled_again_after_an_earlier_row_of_its_key() {
+    let scene = Scene::new("wal", XID).await;
+    scene.respond(|n| if n == 2 { 422 } else { 204 });
+    let mut relay = Relay::streaming(&scene.outbox.settings).await;
+    scene.write(1..=3).await;
+    scene.wait_for_row("SELECT 1 FROM pgoutbox.parked HAVING count(*) = 2").await;
+    scene.wait_for_row("SELECT 1 FROM pg_replication_slots, pgoutbox.parked WHERE slot_name = slot HAVING bool_and(confirmed_flush_lsn > commit_lsn)").await;
+    relay.terminate().await;
+
+    // Event 3 now exists only in the parking table, so event 2 must stay parked ahead of it.
+    scene.outbox.database.sql().run("DELETE FROM outbox WHERE seq = 3").await;
+    scene.expect(0, "recover --all", "");
+    let _relay = scene.start();
+    scene.wait_for_row("SELECT 1 FROM pgoutbox.parked HAVING count(*) > 2").await;
+
+    scene.respond(|_| 204);
+    scene.expect(0, "parked retry --all", "");
+    assert_eq!(scene.history().await, [1, 2, 3, 1, 2]);
+}
