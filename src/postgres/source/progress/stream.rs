@@ -114,7 +114,9 @@ impl StreamState {
 
     /// Whether the relation's next row must pass [`StreamState::admit`].
     pub fn is_gated(&self, relation: u32, event: &OutboxEvent, transaction: &Transaction) -> bool {
+        // A table whose backfill must be repeated becomes held without a new Relation message.
         self.unchecked.contains(&relation)
+            || self.permit.held.contains(&relation)
             || self.report.rewinds.is_some()
             || self.rewound_table(relation, event, transaction).is_some()
     }

@@ -197,6 +197,8 @@ impl Reader {
             }
             match self.stream.fill()? {
                 Filled::Some => {
+                    // A table may have become held while the read was waiting.
+                    self.take_permit();
                     self.read_frames()?;
                     waits_for_more = self.waits_for_more();
                 }
