@@ -65,8 +65,8 @@ pub mod internals {
         pub use crate::outbox::Place;
         pub use crate::postgres::replication::quote::TableName;
         pub use crate::postgres::store::parked::{
-            OTHER_HOLDER, ParkingHolder, find, kept_since, load, needed_rows, park, refuse, remove,
-            rename_tables, reroute, revive, show, skip, totals, units,
+            CopyFilter, OTHER_HOLDER, ParkingHolder, find, kept_since, load, needed_rows, park,
+            refuse, remove, rename_tables, reroute, revive, show, skip, totals, units,
         };
         pub use crate::postgres::table::Catalog;
         pub use crate::relay::parked::{

@@ -15,7 +15,7 @@ use crate::config::{Config, PostgresConfig, SourceMode};
 use crate::postgres::client::{Settings, SqlSession, connect};
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::source::poll::is_of_table;
-use crate::postgres::store::parked::ParkingHolder;
+use crate::postgres::store::parked::{CopyFilter, ParkingHolder};
 use crate::postgres::store::state::{Source, State};
 use crate::postgres::store::{Owner, View};
 use crate::postgres::table::page::CHANGED;
@@ -31,8 +31,8 @@ const RETRY: Pauses = Pauses { first: Duration::from_millis(500), longest: Durat
 #[derive(Debug, Default)]
 pub struct UncomparedTables {
     pub(super) failures: HashMap<TableName, Failure>,
-    /// By OID, the digests of the copies that stay. They are read now, because the core may deliver some before the backfill starts.
-    pub(super) kept_copies: HashMap<u32, Vec<u64>>,
+    /// By OID, the copies that stay. They are read now, because the core may deliver some before the backfill starts.
+    pub(super) kept_copies: HashMap<u32, CopyFilter>,
     has_recovered: Arc<AtomicBool>,
     probe: JoinSet<()>,
 }
@@ -117,7 +117,7 @@ async fn compare(
     state: &State,
     table: &Table,
     is_dry: bool,
-) -> Result<Option<Vec<u64>>, Failure> {
+) -> Result<Option<CopyFilter>, Failure> {
     let will_be_read = match (state.checkpoint.source, table.transaction_columns()) {
         // The slot may have passed parked rows that came after the backfill was measured.
         (Source::Slot, _) if state.backfills(source, table) => {

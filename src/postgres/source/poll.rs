@@ -51,6 +51,7 @@ use crate::postgres::client::{Settings, SqlSession};
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::source::wal::Remains;
 use crate::postgres::store::Owner;
+use crate::postgres::store::parked::CopyFilter;
 use crate::postgres::table::Catalog;
 use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
@@ -73,7 +74,7 @@ pub struct Polling {
     /// The tables that this session must not read, each with the reason.
     pub uncompared: HashMap<TableName, Failure>,
     /// By OID, the digests of the rows that were parked when the session started, if they were read then.
-    pub kept_copies: HashMap<u32, Vec<u64>>,
+    pub kept_copies: HashMap<u32, CopyFilter>,
 }
 
 /// Tables that are being read. Their changes come through a channel of their own.

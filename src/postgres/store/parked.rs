@@ -12,11 +12,13 @@ mod write;
 mod read;
 mod renamed_columns;
 mod rerouting;
+mod copy_filter;
 mod copies;
 mod keys;
 mod inquiry;
 mod operator;
 
+pub use copy_filter::CopyFilter;
 pub use holder::{OTHER_HOLDER, ParkingHolder};
 pub use inquiry::{ahead_of, undelivered_before};
 pub use keys::{StoredIdentity, stored_identities};

@@ -1,11 +1,12 @@
 //! Plays the poller's part in a backfill: reads pages, and stores each cursor once its page is settled.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 
 use pgoutbox::internals::config::Config;
 use pgoutbox::internals::outbox::{Position, Transaction};
+use pgoutbox::internals::parked::CopyFilter;
 use pgoutbox::internals::progress::{
     Action, BackfillCursor, Catalog, Phase, Progress, Repair, State, Table, digest,
 };
@@ -32,8 +33,8 @@ pub struct Backfill {
     position: Position,
     /// The unwritten pages: their end, the state after them, and their digests.
     pages: VecDeque<(Position, State, Vec<u64>)>,
-    /// The rows that are parked already.
-    parked: Vec<RowId>,
+    /// The events that were parked when the backfill began, by the OID of their table.
+    copies: BTreeMap<u32, CopyFilter>,
 }
 
 impl Backfill {
@@ -50,7 +51,7 @@ impl Backfill {
             state: data.state.clone(),
             position: start,
             pages: VecDeque::new(),
-            parked: data.parked.rows.values().map(row_id).collect(),
+            copies: TableId::ALL.map(|table| (table.oid(), copies(&world.server, table))).into(),
         }
     }
 
@@ -72,11 +73,10 @@ impl Backfill {
         if self.has_failed {
             return Vec::new();
         }
-        let unsent = pending(&world.server, &self.state, id);
         let mut rows = if target.repeats_keys {
             with_rest_of_keys(&world.server, &self.state, id)
         } else {
-            unsent.clone()
+            pending(&world.server, &self.state, id)
         };
         if let Some((first, last)) = target.bounds() {
             rows.retain(|row| (first..=last).contains(&(*row as i64)));
@@ -95,7 +95,9 @@ impl Backfill {
             }
             None => self.state.backfilled(oid, &target.progress),
         }
-        rows.retain(|row| !(self.parked.contains(row) && unsent.contains(row)));
+        let copies = self.copies.entry(oid).or_default();
+        let ordering = table.ordering();
+        rows.retain(|row| copies.should_send(&world.server.event(*row, &table), &ordering));
         world.print(("backfilled", &rows, self.position));
         world.coverage.mark_if(Reached::Backfilled, !rows.is_empty());
         let (first, events) =
@@ -135,6 +137,27 @@ impl Backfill {
             world.server.execute(server::Change::State(state, self.fence.epoch));
         }
     }
+}
+
+/// Models the SQL of `ParkingHolder::copies`, which finds the parked events whose rows a backfill will read.
+fn copies(server: &Server, table: TableId) -> CopyFilter {
+    let will_be_read = pending(server, &server.data.state, table);
+    let order_value = |row: RowId| table.is_ordered().then_some(row as i64);
+    let mut filter = CopyFilter::default();
+    let mut queue_ends = BTreeMap::new();
+    for event in server.data.parked.rows.values() {
+        let row = row_id(event);
+        if will_be_read.contains(&row) {
+            filter.add_copy(event, order_value(row));
+        }
+        if server.rows[row].table == table {
+            queue_ends.insert(&event.key, event);
+        }
+    }
+    for event in queue_ends.into_values() {
+        filter.add_queue_end(event, order_value(row_id(event)));
+    }
+    filter
 }
 
 /// `State::pending`, which is SQL.

@@ -14,9 +14,10 @@ use super::ledger::Ledger;
 use super::marks::{MarkedRows, SettledRow};
 use crate::outbox::{Place, Position, Role, Transaction};
 use crate::postgres::client::SqlSession;
+use crate::postgres::store::parked::CopyFilter;
 use crate::postgres::store::state::Source;
 use crate::postgres::table::page::PolledRow;
-use crate::postgres::table::{Digests, Table, digest};
+use crate::postgres::table::{Table, digest};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::window::{Share, Window};
@@ -59,13 +60,13 @@ impl Feed {
         }
     }
 
-    /// Sends the rows, except those in `stored`. Nothing has changed after a failure or a cancellation.
+    /// Sends the rows, except those that `stored` omits. Nothing has changed after a failure or a cancellation.
     pub(super) async fn dispatch(
         &mut self,
         session: &SqlSession,
         table: &Arc<Table>,
         mut rows: Vec<PolledRow>,
-        stored: Option<&mut Digests>,
+        stored: Option<&mut CopyFilter>,
     ) -> Result<(), Failure> {
         if rows.is_empty() {
             return Ok(());
@@ -85,7 +86,8 @@ impl Feed {
         self.ledger.owner.flush(session).await?;
         let marked = self.marked(table, &mut rows);
         if let Some(stored) = stored {
-            rows.retain(|row| !stored.take(&row.event));
+            let ordering = table.ordering();
+            rows.retain(|row| stored.should_send(&row.event, &ordering));
         }
         let digested = rows.iter().filter(|_| self.ledger.wants_digests());
         let digests = digested.map(|row| digest(&row.event)).collect();

@@ -19,8 +19,9 @@ use tokio::time::Instant;
 
 use super::is_unsendable;
 use super::round::ReadCursor;
+use crate::postgres::store::parked::CopyFilter;
 use crate::postgres::store::state::{Repair, State};
-use crate::postgres::table::{Catalog, Digests};
+use crate::postgres::table::Catalog;
 use crate::primitives::backoff::Pauses;
 use crate::primitives::failure::{Class, Failure};
 use crate::primitives::sabotage::{self, Fault};
@@ -48,13 +49,13 @@ pub(super) struct PolledTable {
 pub(super) enum StoredCopies {
     #[default]
     Unlisted,
-    /// The digests of the events that were parked when the session started. The poller may still add dead and skipped ones.
-    FoundAtStart(Vec<u64>),
+    /// The events that were parked when the session started. The poller may still add dead and skipped ones.
+    FoundAtStart(CopyFilter),
     /// The table was pinned for a backfill during this session, so its copies must be listed again. If there are any, the poller
     /// restarts the session, because the backfill could otherwise queue an older event behind a parked one of its key.
     Outdated,
     /// The events whose rows the read has not reached yet.
-    Listed(Digests),
+    Listed(CopyFilter),
 }
 
 #[derive(Debug, Default)]
@@ -79,14 +80,14 @@ pub(super) enum AfterFailedRead {
 }
 
 impl PolledTables {
-    /// Continues the reads of an earlier session. `kept_copies` has the digests of each table's parked events.
-    pub(super) fn resume(state: &State, kept_copies: HashMap<u32, Vec<u64>>) -> Self {
+    /// Continues the reads of an earlier session. `kept_copies` has each table's parked events.
+    pub(super) fn resume(state: &State, kept_copies: HashMap<u32, CopyFilter>) -> Self {
         let mut tables = Self::default();
         for (oid, cursor) in ReadCursor::resume(state) {
             tables.entry(oid).cursor = Some(cursor);
         }
-        for (oid, digests) in kept_copies {
-            tables.entry(oid).copies = StoredCopies::FoundAtStart(digests);
+        for (oid, copies) in kept_copies {
+            tables.entry(oid).copies = StoredCopies::FoundAtStart(copies);
         }
         tables
     }
@@ -132,7 +133,7 @@ impl PolledTable {
         // The poller lists the copies before a page unless it knows that the table has none. Record that as an empty list, so
         // that it does not look for them before later pages.
         if !matches!(self.copies, StoredCopies::Listed(_)) {
-            self.on_copies_listed(Vec::new());
+            self.on_copies_listed(CopyFilter::default());
         }
     }
 
@@ -160,14 +161,14 @@ impl PolledTable {
         &self.copies
     }
 
-    pub(super) fn on_copies_listed(&mut self, digests: Vec<u64>) {
-        self.copies = StoredCopies::Listed(digests.into_iter().collect());
+    pub(super) fn on_copies_listed(&mut self, copies: CopyFilter) {
+        self.copies = StoredCopies::Listed(copies);
     }
 
     /// The events that the next page must omit, if they were listed.
-    pub(super) fn copies_to_omit(&mut self) -> Option<&mut Digests> {
-        let StoredCopies::Listed(digests) = &mut self.copies else { return None };
-        Some(digests)
+    pub(super) fn copies_to_omit(&mut self) -> Option<&mut CopyFilter> {
+        let StoredCopies::Listed(copies) = &mut self.copies else { return None };
+        Some(copies)
     }
 
     /// Whether the table was suspended and has not been read since, even if its retry is due.
@@ -237,7 +238,9 @@ mod tests {
 
     fn partly_read() -> PolledTable {
         let mut table = PolledTable::default();
-        table.on_copies_listed(vec![DIGEST]);
+        let mut copies = CopyFilter::default();
+        copies.add_discarded(&[DIGEST]);
+        table.on_copies_listed(copies);
         table.on_page_sent(Some(ReadCursor::Round(PgSnapshot::default(), 10)));
         table
     }
@@ -283,7 +286,7 @@ mod tests {
         let mut table = partly_read();
         table.on_pinned(Repair::Poll);
         assert!(table.cursor.is_some());
-        assert!(table.copies_to_omit().unwrap().remove(DIGEST));
+        assert!(!table.copies_to_omit().unwrap().is_empty());
     }
 
     #[test]

@@ -238,9 +238,7 @@ impl Poller {
             self.must_reopen = true;
         }
         if state.target(source, table).is_some_and(|it| it.repeats_keys) {
-            let pending: HashSet<_> = copies.iter().copied().collect();
-            let discarded = holder.discarded(session, source, &table.name).await?;
-            copies.extend(discarded.into_iter().filter(|it| !pending.contains(it)));
+            copies.add_discarded(&holder.discarded(session, source, &table.name).await?);
         }
         polled.on_copies_listed(copies);
         Ok(())

@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use postgres_protocol::escape::escape_identifier;
 
-use super::ParkingHolder;
 use super::own_row::{ENCODING, stored_forms};
 use super::read::event;
 use super::rerouting::rename_tables;
 use super::stored::{IS_LETTER, StoredEvent, text_of};
+use super::{CopyFilter, ParkingHolder};
 use crate::config::PostgresConfig;
-use crate::outbox::Place;
+use crate::outbox::{Place, Value};
 use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::replication::quote::{TableName, literal};
 use crate::postgres::table::page::KEPT_VALUE;
@@ -103,20 +103,40 @@ impl ParkingHolder {
         session.execute(DOING, Limits::SCAN, &sql).await
     }
 
-    /// The digests of the parked, dead and skipped events whose rows meet `condition`. A read must omit these rows.
+    /// Finds the parked, dead and skipped events whose rows meet `condition`, so that a read can omit those rows.
     pub async fn copies(
         &self,
         session: &SqlSession,
         source: &PostgresConfig,
         table: &Table,
         condition: &str,
-    ) -> Result<Vec<u64>, Failure> {
+    ) -> Result<CopyFilter, Failure> {
         let sql = format!(
             "{} SELECT to_json(parked) FROM pgoutbox.parked
              WHERE ctid = ANY (ARRAY(SELECT location FROM matched WHERE is_copy AND fate <> 'halted'))",
             self.matched(table, &table.name, condition)
         );
-        digests(session, source, Limits::SCAN, &sql).await
+        let mut filter = CopyFilter::default();
+        let add_copy = |stored: &ParkedEvent| filter.add_copy(stored, order_value(table, stored));
+        each_event(session, source, Limits::SCAN, &sql, add_copy).await?;
+        if filter.is_empty() {
+            return Ok(filter);
+        }
+
+        // This selects the last event of each key that has several parked events.
+        let sql = format!(
+            "SELECT to_json(parked) FROM pgoutbox.parked WHERE ctid = ANY (ARRAY(
+                 SELECT (array_agg(ctid ORDER BY commit_lsn DESC, ordinal DESC))[1] FROM pgoutbox.parked
+                 WHERE slot = {} AND table_schema IN ({}) AND table_name IN ({}) AND fate = 'parked' AND NOT {IS_LETTER}
+                 GROUP BY key HAVING count(*) > 1))",
+            literal(&self.slot),
+            stored_forms(&table.name.schema),
+            stored_forms(&table.name.table)
+        );
+        let add_end =
+            |stored: &ParkedEvent| filter.add_queue_end(stored, order_value(table, stored));
+        each_event(session, source, Limits::SCAN, &sql, add_end).await?;
+        Ok(filter)
     }
 
     /// The digests of the table's skipped and dead-lettered events, whether or not their rows are published.
@@ -133,7 +153,10 @@ impl ParkingHolder {
             stored_forms(&table.schema),
             stored_forms(&table.table)
         );
-        digests(session, source, Limits::INHERITED, &sql).await
+        let mut digests = Vec::new();
+        let add = |stored: &ParkedEvent| digests.push(digest(&stored.event));
+        each_event(session, source, Limits::INHERITED, &sql, add).await?;
+        Ok(digests)
     }
 
     /// Visits the stored events before `position` in order. If a backfill read them, the slot may stream them again.
@@ -291,15 +314,11 @@ fn in_row(column: &str) -> String {
     hashed(&format!("concat({})", escape_identifier(column)))
 }
 
-async fn digests(
-    session: &SqlSession,
-    source: &PostgresConfig,
-    limits: Limits,
-    sql: &str,
-) -> Result<Vec<u64>, Failure> {
-    let mut digests = Vec::new();
-    each_event(session, source, limits, sql, |it| digests.push(digest(&it.event))).await?;
-    Ok(digests)
+/// Returns the event's value of the table's order column, or `None` if the event was stored without one.
+fn order_value(table: &Table, stored: &ParkedEvent) -> Option<i64> {
+    let column = stored.event.shape.column(table.order.as_ref()?)?;
+    let Value::Text(text) = stored.event.tuple.value(column)? else { return None };
+    std::str::from_utf8(text).ok()?.parse().ok()
 }
 
 async fn each_event(

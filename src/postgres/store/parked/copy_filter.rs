@@ -1,0 +1,95 @@
+//! Decides which rows a backfill or a polling round omits, because the parking table has a *copy* of their event.
+//!
+//! The row of a dead or skipped event is always omitted. The row of a parked event is omitted unless its key is *rewound*,
+//! which means that an older event of the key is queued behind the copy. The row must then be sent again, or the key would
+//! end on that older event. Rows and copies are matched by a *digest*, which is a hash of the event.
+
+use std::collections::{HashMap, HashSet};
+
+use crate::outbox::OutboxEvent;
+use crate::postgres::table::{Digests, digest};
+use crate::relay::parked::{Fate, ParkedEvent};
+use crate::routing::{Ordering, ordering_hash};
+
+/// The copies of one table's rows that a read has not reached yet.
+#[derive(Clone, Debug, Default)]
+pub struct CopyFilter {
+    /// The dead and skipped events, and the parked events that have no known order.
+    always_omitted: Digests,
+    /// The other parked events.
+    parked: Digests,
+    /// For the hash of each ordering key in `parked`, the highest value of the order column among its copies.
+    newest_copies: HashMap<u64, i64>,
+    rewound_keys: HashSet<u64>,
+}
+
+impl CopyFilter {
+    /// Adds a stored event whose row the read will return. `order` is its value of the table's order column, if it has one.
+    pub fn add_copy(&mut self, stored: &ParkedEvent, order: Option<i64>) {
+        let digest = digest(&stored.event);
+        if let Some(key) = queue_key(stored)
+            && let Some(order) = order
+        {
+            self.parked.insert(digest);
+            let newest = self.newest_copies.entry(key).or_insert(order);
+            *newest = order.max(*newest);
+        } else {
+            self.always_omitted.insert(digest);
+        }
+    }
+
+    /// Records the last parked event of a key, which rewinds the key if it is older than a copy. Add all copies first.
+    pub fn add_queue_end(&mut self, stored: &ParkedEvent, order: Option<i64>) {
+        if let Some(key) = queue_key(stored)
+            && let Some(&newest_copy) = self.newest_copies.get(&key)
+            && order.is_some_and(|order| order < newest_copy)
+        {
+            self.rewound_keys.insert(key);
+        }
+    }
+
+    /// Adds the digests of dead and skipped events. Those that were already added as copies are not counted twice.
+    pub fn add_discarded(&mut self, digests: &[u64]) {
+        for &digest in digests {
+            self.always_omitted.remove(digest);
+        }
+        for &digest in digests {
+            self.always_omitted.insert(digest);
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.always_omitted.distinct() == 0 && self.parked.distinct() == 0
+    }
+
+    /// Takes the next row of the read, and returns whether to send it. `ordering` finds the row's ordering key.
+    pub fn should_send(&mut self, row: &OutboxEvent, ordering: &Ordering) -> bool {
+        if self.always_omitted.take(row) {
+            return false;
+        }
+        if self.parked.distinct() == 0 {
+            return true;
+        }
+
+        let key = ordering.of_event(row);
+        if self.parked.take(row) {
+            return key.is_some_and(|key| self.rewound_keys.contains(&key));
+        }
+        // This row will queue behind the copies of its key, although it precedes those that are still to be read.
+        if let Some(key) = key
+            && self.newest_copies.contains_key(&key)
+        {
+            self.rewound_keys.insert(key);
+        }
+        true
+    }
+}
+
+/// Returns the hash of the event's ordering key, or `None` if it has none or no longer waits for its destination.
+fn queue_key(stored: &ParkedEvent) -> Option<u64> {
+    if stored.fate != Fate::Parked || stored.letter().is_some() {
+        return None;
+    }
+    let shape = &stored.event.shape;
+    Some(ordering_hash(&shape.schema, &shape.table, stored.key.as_ref()?))
+}
