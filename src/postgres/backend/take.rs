@@ -112,6 +112,9 @@ impl Postgres {
         let uncompared =
             UncomparedTables::release_copies(session, &self.settings, config, &owner, &catalog)
                 .await?;
+        if action == Action::Backfill {
+            note_overtaken_events(session, &mut owner, &catalog).await?;
+        }
         let pair = |name: &TableName| (name.schema.clone(), name.table.clone());
         let mut start = SessionStart {
             continues_overlap,
@@ -126,6 +129,25 @@ impl Postgres {
         }
         Ok(Takeover { owner, catalog, uncompared, start })
     }
+}
+
+/// Stores which tables still have parked events after the stored position, because a backfill is queued ahead of those.
+async fn note_overtaken_events(
+    session: &SqlSession,
+    owner: &mut Owner,
+    catalog: &Catalog,
+) -> Result<(), Failure> {
+    let position = owner.state().checkpoint.position;
+    let overtaken = owner.holder.tables_parked_from(session, position).await?;
+    if overtaken.is_empty() {
+        return Ok(());
+    }
+    let update = owner.update(session, |state| {
+        for table in catalog.tables.values().filter(|table| overtaken.contains(&table.name)) {
+            state.note_overtaken_event(table.oid);
+        }
+    });
+    update.await
 }
 
 /// Publishes the state `starting` if the session must first read many parked events. The relay would otherwise keep its previous

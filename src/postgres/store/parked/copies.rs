@@ -46,6 +46,17 @@ impl ParkingHolder {
         self.tables_where(session, &format!("fate = 'parked' AND NOT {IS_LETTER}")).await
     }
 
+    /// Returns the tables that have a parked event at or after `position`.
+    pub async fn tables_parked_from(
+        &self,
+        session: &SqlSession,
+        position: Lsn,
+    ) -> Result<HashSet<TableName>, Failure> {
+        let condition =
+            format!("fate = 'parked' AND NOT {IS_LETTER} AND commit_lsn >= '{position}'");
+        self.tables_where(session, &condition).await
+    }
+
     async fn tables_where(
         &self,
         session: &SqlSession,

@@ -82,6 +82,20 @@ impl State {
         self.edit(table.oid, |entry| entry.closed_gap = Some(gap.into()));
     }
 
+    /// Records that the table's backfill is queued ahead of a parked event, which may be older than the backfilled rows.
+    ///
+    /// That rewinds the event's key, just as if the slot had sent the event after the backfill. If the slot is lost before it
+    /// has sent the rest of the key, the backfill must therefore be repeated.
+    pub fn note_overtaken_event(&mut self, oid: u32) {
+        self.edit(oid, |entry| {
+            if let Some(gap) = &mut entry.closed_gap
+                && gap.stage == GapStage::Overlapping
+            {
+                gap.stage = GapStage::Rewound;
+            }
+        });
+    }
+
     /// The slot was lost, replaced or advanced, so the tables must complete the keys that it has rewound.
     pub(super) fn interrupt_overlap(&mut self) {
         let streamed = self.checkpoint.progress.clone();

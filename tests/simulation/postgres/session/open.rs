@@ -143,7 +143,24 @@ fn take(
     }
     store.reroute(&world.settings.config());
     catalog.tables.values().for_each(|table| release_copies(world, &mut store, state, table));
+    if action == progress::Action::Backfill {
+        note_overtaken_events(world, &store, state, &fence);
+    }
     (fence, own_transactions, store, SessionStart { continues_overlap, ..SessionStart::default() })
+}
+
+/// Stores which tables still have parked events after the stored position, because a backfill is queued ahead of those.
+fn note_overtaken_events(
+    world: &mut World<'_>,
+    store: &MemoryStore,
+    state: &mut State,
+    fence: &Fence,
+) {
+    let position = state.checkpoint.position;
+    for event in store.rows.values().filter(|event| event.place.commit_lsn >= position) {
+        state.note_overtaken_event(world.server.rows[row_id(event)].table.oid());
+        world.server.execute(server::Change::State(state.clone(), fence.epoch));
+    }
 }
 
 /// The events that a backfill has settled, and that a stream from `start` may repeat.
