@@ -54,6 +54,7 @@ use crate::postgres::client::{Settings, SqlSession};
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::source::wal::Remains;
 use crate::postgres::store::Owner;
+use crate::postgres::store::parked::CopyFilter;
 use crate::postgres::table::Catalog;
 use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
@@ -76,8 +77,8 @@ pub struct Polling {
     /// The tables whose rows could not be compared with their parked events when the session started, each with the
     /// failure. This session must not read them.
     pub uncompared: HashMap<TableName, Failure>,
-    /// The digests of each table's parked events, by table OID, if they were read when the session started.
-    pub kept_copies: HashMap<u32, Vec<u64>>,
+    /// Each table's parked events, by table OID, if they were read when the session started.
+    pub kept_copies: HashMap<u32, CopyFilter>,
 }
 
 /// The handle to a running poller. The events arrive separately, on the channel that [`Self::start`] returns.
