@@ -20,7 +20,7 @@ use crate::config::{Config, PostgresConfig, SourceMode};
 use crate::postgres::client::{Settings, SqlSession, connect};
 use crate::postgres::replication::quote::TableName;
 use crate::postgres::source::poll::is_of_table;
-use crate::postgres::store::parked::ParkingHolder;
+use crate::postgres::store::parked::{CopyFilter, ParkingHolder};
 use crate::postgres::store::state::{Source, State};
 use crate::postgres::store::{Owner, View};
 use crate::postgres::table::page::CHANGED;
@@ -36,9 +36,9 @@ const RETRY: Pauses = Pauses { first: Duration::from_millis(500), longest: Durat
 #[derive(Debug, Default)]
 pub struct UncomparedTables {
     pub(super) failures: HashMap<TableName, Failure>,
-    /// The digests (identifying hashes) of the kept copies, by table OID. They are read during the comparison, because the
+    /// The kept copies, by table OID. They are read during the comparison, because the
     /// core may deliver some copies before the backfill starts.
-    pub(super) kept_copies: HashMap<u32, Vec<u64>>,
+    pub(super) kept_copies: HashMap<u32, CopyFilter>,
     has_recovered: Arc<AtomicBool>,
     probe: JoinSet<()>,
 }
@@ -142,7 +142,7 @@ async fn compare(
     state: &State,
     table: &Table,
     is_dry_run: bool,
-) -> Result<Option<Vec<u64>>, Failure> {
+) -> Result<Option<CopyFilter>, Failure> {
     // This SQL condition selects those unprocessed rows that are certain to be read from the table.
     let will_be_read = match (state.checkpoint.source, table.transaction_columns()) {
         // A backfill beside the slot reads only its measured extent, the target. The slot may have passed later parked rows.
