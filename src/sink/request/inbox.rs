@@ -4,7 +4,6 @@
 //! unsettled events again. If the inbox refuses an event, `Report::Room` later tells the relay to continue.
 
 use std::collections::VecDeque;
-use std::mem;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
