@@ -1,6 +1,7 @@
-//! As much of RabbitMQ's management API as tests need to set a scene.
+//! A minimal client of RabbitMQ's management API, with which tests set up virtual hosts, users, exchanges and queues.
 //!
-//! It blocks, for some milliseconds: so a scene can also be taken down where nothing can be awaited.
+//! Each request blocks for a few milliseconds. The client is synchronous so that a fixture can clean up in `Drop`.
+//! A `path` is the list of URL segments after `/api`, such as `["queues", vhost, name]`.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -10,10 +11,10 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::Value;
 
-/// A broker that does not answer within this time does not answer.
+/// How long to wait for the broker's response.
 const PATIENCE: Duration = Duration::from_secs(15);
 
-/// The API of one node, as its administrator.
+/// A client for the management API of one node, which logs in as the administrator `guest`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Management {
     port: u16,
@@ -28,40 +29,40 @@ impl Management {
         self.port
     }
 
-    /// Its address, as the relay's configuration has it.
+    /// Returns the base URL, for use in a relay's configuration.
     pub(crate) fn url(self) -> String {
         format!("http://127.0.0.1:{}", self.port)
     }
 
-    /// Creates or replaces what the path names.
+    /// Creates or replaces the resource at `path`.
     ///
     /// # Panics
     ///
-    /// Where the broker refuses, with its words.
+    /// Panics with the broker's response if the request fails.
     pub(crate) fn put(self, path: &[&str], body: &Value) {
         self.demand("PUT", path, body);
     }
 
-    /// Adds to what the path names; panics as [`Management::put`] does.
+    /// Posts `body` to the resource at `path`, and panics if the request fails.
     pub(crate) fn post(self, path: &[&str], body: &Value) {
         self.demand("POST", path, body);
     }
 
-    /// What the path names; `None` where it is not there.
+    /// Returns the resource at `path`, or `None` if it does not exist. Panics if the broker is unavailable.
     pub(crate) fn get(self, path: &[&str]) -> Option<Value> {
         let (code, body) = self.request("GET", path, "").expect("the management API");
         (code == 200).then(|| serde_json::from_str(&body).unwrap())
     }
 
-    /// The same where it does not matter that the broker may not answer.
+    /// Returns the JSON response for `path` whatever its status, or `None` if there is none. It never panics.
     pub(crate) fn try_get(self, path: &[&str]) -> Option<Value> {
         let (_code, body) = self.request("GET", path, "").ok()?;
         serde_json::from_str(&body).ok()
     }
 
-    /// Deletes what the path names, if it and the broker are there.
+    /// Deletes the resource at `path`. A missing resource or an unavailable broker is ignored.
     pub(crate) fn delete(self, path: &[&str]) {
-        let _gone = self.request("DELETE", path, "");
+        let _ignored = self.request("DELETE", path, "");
     }
 
     fn demand(self, method: &str, path: &[&str], body: &Value) {
@@ -71,19 +72,21 @@ impl Management {
         assert!((200..300).contains(&code), "{method} {path:?} {body}: {code} {answer}");
     }
 
-    /// Status code and body. The parts of the path may hold any character.
+    /// Sends one request, and returns the status code and the body. The segments of `path` may contain any character.
     fn request(self, method: &str, path: &[&str], body: &str) -> std::io::Result<(u16, String)> {
         let mut stream = TcpStream::connect(("127.0.0.1", self.port))?;
         stream.set_read_timeout(Some(PATIENCE))?;
+
         let path: String = path.iter().map(|part| format!("/{}", escape(part))).collect();
         let login = BASE64_STANDARD.encode("guest:guest");
-        // Version 1.0: the body ends with the connection, and is not sent in chunks.
+        // With HTTP/1.0, the response is not chunked, and ends when the connection closes.
         let request = format!(
             "{method} /api{path} HTTP/1.0\r\nHost: localhost\r\nAuthorization: Basic {login}\r\n\
              Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
             body.len()
         );
         stream.write_all(request.as_bytes())?;
+
         let mut response = String::new();
         stream.read_to_string(&mut response)?;
         let (head, body) = response.split_once("\r\n\r\n").unwrap_or((&response, ""));
@@ -92,11 +95,11 @@ impl Management {
     }
 }
 
-/// One part of a path or a URL, with all but the plainest characters as `%XX`.
+/// Percent-encodes one component of a URL.
 pub(crate) fn escape(part: &str) -> String {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte);
-    let escape = |byte: u8| {
-        if plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") }
+    let is_unreserved = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte);
+    let encode_byte = |byte: u8| {
+        if is_unreserved(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") }
     };
-    part.bytes().map(escape).collect()
+    part.bytes().map(encode_byte).collect()
 }

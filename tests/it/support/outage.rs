@@ -1,4 +1,7 @@
-//! A server of its own, whose WAL a test or benchmark controls, and a sink that can fail.
+//! The fixture for tests and benchmarks of sink outages.
+//!
+//! It combines a sink that can be stopped with a private PostgreSQL server, to whose WAL no other test writes.
+//! It writes numbered events, and checks that all of them are delivered in the order of their keys.
 
 use std::collections::{HashMap, HashSet};
 
@@ -13,15 +16,18 @@ use super::{
 use crate::common::proxy::Proxy;
 use crate::common::webhook_server::{SIGNING_SECRET, WebhookServer};
 
+/// A broker or receiver that a test can make unavailable.
 pub(crate) enum OutageSink {
     Kafka(Topics, PrivateKafka),
-    /// The shared broker, which is cheaper than a private one.
+    /// The shared broker behind a proxy that can be closed, which is cheaper than a private broker.
     ProxiedKafka(Topics, Proxy),
+    /// A virtual host, and the private node that it is on.
     Rabbit(Box<(Rabbit, PrivateRabbit)>),
-    /// It fails with 503.
+    /// An HTTP receiver, which responds with 503 during the outage.
     Webhook(WebhookServer),
 }
 
+/// A database on which `init` has run, and the configuration of a relay from it to `sink`.
 pub(crate) struct OutageScene {
     pub(crate) database: Database,
     pub(crate) settings: Settings,
@@ -51,30 +57,42 @@ impl OutageSink {
         Self::Webhook(WebhookServer::start("").await)
     }
 
+    /// Begins the outage. The private Kafka cluster has a single broker, whose index is 0.
     pub(crate) async fn stop(&mut self) {
         match self {
             Self::Kafka(_, kafka) => kafka.stop(0).await,
             Self::ProxiedKafka(_, proxy) => proxy.close().await,
-            Self::Rabbit(it) => it.1.stop().await,
+            Self::Rabbit(rabbit) => {
+                let (_vhost, node) = &mut **rabbit;
+                node.stop().await;
+            }
             Self::Webhook(server) => server.respond_with(|_| 503),
         }
     }
 
+    /// Ends the outage.
     pub(crate) async fn start(&mut self) {
         match self {
             Self::Kafka(_, kafka) => kafka.start_again(0).await,
             Self::ProxiedKafka(_, proxy) => proxy.listen().await,
-            Self::Rabbit(it) => it.1.start_again().await,
+            Self::Rabbit(rabbit) => {
+                let (_vhost, node) = &mut **rabbit;
+                node.start_again().await;
+            }
             Self::Webhook(server) => server.respond_with(|_| 204),
         }
     }
 
+    /// Returns the configuration of a relay from `database` to this sink.
     fn settings(&self, database: &Database) -> Settings {
         match self {
             Self::Kafka(topics, _) => Settings::new(database, topics),
             Self::ProxiedKafka(topics, proxy) => Settings::new(database, topics)
                 .with("sinks.events.kafka.brokers", format!("127.0.0.1:{}", proxy.port())),
-            Self::Rabbit(it) => Settings::rabbit(database, &it.0),
+            Self::Rabbit(rabbit) => {
+                let (vhost, _node) = &**rabbit;
+                Settings::rabbit(database, vhost)
+            }
             Self::Webhook(server) => {
                 let url = format!("http://127.0.0.1:{}", server.nginx.port);
                 Settings::stdout(database)
@@ -88,6 +106,7 @@ impl OutageSink {
     }
 }
 
+/// Creates the topic `order` with six partitions and a replication factor of 1.
 async fn topics(brokers: &str) -> Topics {
     let topics = Topics::new(brokers, "outage");
     topics.create("order", 6, 1, &[]).await;
@@ -95,7 +114,7 @@ async fn topics(brokers: &str) -> Topics {
 }
 
 impl OutageScene {
-    /// `source` has further keys of `source.postgres`.
+    /// Starts the server and runs `init`. `source` is an object of additional settings under `source.postgres`.
     pub(crate) async fn new(server: Server, sink: OutageSink, source: Value) -> Self {
         let server = PrivatePostgres::start(server, &[]).await;
         let database = Database::create_on(&server.cluster(), "outage").await;
@@ -103,25 +122,28 @@ impl OutageScene {
         for (key, value) in source.as_object().unwrap() {
             settings = settings.with(&format!("source.postgres.{key}"), value.clone());
         }
+
         let output =
             Relay::command(&settings, "init", &["--url", &database.admin_url(), "--create-table"]);
         assert!(output.status.success(), "{output:?}");
+        // This sequence numbers the events.
         database.sql().run("CREATE SEQUENCE number").await;
         Self { database, settings, sink, server }
     }
 
-    /// Commits events of about 400 bytes, spread over `keys`, and then `other` bytes of unrelated WAL.
-    pub(crate) async fn write(&self, events: u64, keys: u64, other: u64) {
+    /// Commits `events` events of about 400 bytes, spread over `keys` ordering keys, and then writes unrelated WAL.
+    /// Each payload contains the event's `key` and its number `n`.
+    pub(crate) async fn write(&self, events: u64, keys: u64, unrelated_bytes: u64) {
         let sql = format!(
             "BEGIN; INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload)
              SELECT 'order', n % {keys}, 'happened', jsonb_build_object('key', n % {keys}, 'n', n, 'text', repeat(md5(n::text), 10))
              FROM (SELECT nextval('number') AS n FROM generate_series(1, {events})) AS events; COMMIT;
-             SELECT pg_logical_emit_message(true, 'other', repeat('x', {other})) WHERE {other} > 0"
+             SELECT pg_logical_emit_message(true, 'other', repeat('x', {unrelated_bytes})) WHERE {unrelated_bytes} > 0"
         );
         self.database.sql().run(&sql).await;
     }
 
-    /// The value of an SQL expression.
+    /// Evaluates an SQL expression or scalar query as an integer. `NULL` counts as 0.
     pub(crate) async fn number(&self, sql: &str) -> u64 {
         self.database
             .sql()
@@ -136,20 +158,23 @@ impl OutageScene {
         self.number("SELECT count(*) FROM pgoutbox.parked").await
     }
 
-    /// Makes PostgreSQL invalidate the slot, and lifts the limit again.
+    /// Lowers `max_slot_wal_keep_size` until PostgreSQL has invalidated the slot, and then removes the limit.
     pub(crate) async fn invalidate_slot(&self) {
         let sql = self.database.sql();
-        let holder = self.database.connect().await;
-        holder.run("BEGIN; SELECT pg_logical_emit_message(true, 'other', '')").await;
+        // An open transaction that has written WAL keeps the slot's `restart_lsn` from advancing.
+        let open_transaction = self.database.connect().await;
+        open_transaction.run("BEGIN; SELECT pg_logical_emit_message(true, 'other', '')").await;
+
         sql.set("max_slot_wal_keep_size", "1MB").await;
         wait_until("the slot to be invalidated", async || {
             sql.run("SELECT pg_logical_emit_message(true, 'other', ''), pg_switch_wal(); CHECKPOINT").await;
-            let valid = "SELECT count(*) FROM pg_replication_slots WHERE wal_status <> 'lost' AND confirmed_flush_lsn IS NOT NULL";
-            (self.number(valid).await == 0).then_some(())
+            let count_valid_slots = "SELECT count(*) FROM pg_replication_slots WHERE wal_status <> 'lost' AND confirmed_flush_lsn IS NOT NULL";
+            (self.number(count_valid_slots).await == 0).then_some(())
         })
         .await;
+
         sql.set("max_slot_wal_keep_size", "-1").await;
-        holder.run("ROLLBACK").await;
+        open_transaction.run("ROLLBACK").await;
     }
 
     /// Waits for every event, checks each key's order, and returns the number of duplicates.
@@ -158,26 +183,32 @@ impl OutageScene {
         self.verify_count(written).await
     }
 
-    /// The same for a known number of events, without asking the database.
+    /// Like [`Self::verify`], but expects `written` events instead of querying the database for their number.
     pub(crate) async fn verify_count(&self, written: usize) -> usize {
         let mut arrivals = Arrivals::default();
         match &self.sink {
             OutageSink::Kafka(topics, _) | OutageSink::ProxiedKafka(topics, _) => {
                 block_in_place(|| {
-                    Reader::new(topics).read_until("all events", |all| {
-                        arrivals.add(all, |it| it.text().as_bytes()) == written
+                    Reader::new(topics).read_until("all events", |records| {
+                        let distinct = arrivals.add(records, |record| record.text().as_bytes());
+                        distinct == written
                     });
                 });
             }
-            OutageSink::Rabbit(it) => {
-                let mut reader = RabbitReader::new(&it.0, &["order"]).await;
+            OutageSink::Rabbit(rabbit) => {
+                let (vhost, _node) = &**rabbit;
+                let mut reader = RabbitReader::new(vhost, &["order"]).await;
                 reader
-                    .read_until("all events", |all| arrivals.add(all, |it| &it.body) == written)
+                    .read_until("all events", |messages| {
+                        let distinct = arrivals.add(messages, |message| &message.body);
+                        distinct == written
+                    })
                     .await;
             }
             OutageSink::Webhook(server) => {
                 wait_while_moving("all events", async || {
-                    let count = arrivals.add(&server.read(0), |it| &it.body);
+                    let all_requests = server.read(0);
+                    let count = arrivals.add(&all_requests, |request| &request.body);
                     if count == written { Ok(()) } else { Err(count) }
                 })
                 .await;
@@ -187,22 +218,30 @@ impl OutageScene {
     }
 }
 
+/// Counts the events that have arrived at the sink, and checks their order.
 #[derive(Default)]
 struct Arrivals {
+    /// The number of messages examined so far, including duplicates.
     read: usize,
     seen: HashSet<u64>,
     newest: HashMap<u64, u64>,
 }
 
 impl Arrivals {
-    /// Takes all messages so far, and returns the number of distinct events.
+    /// Examines the new messages at the end of `all`, and returns the number of distinct events so far.
+    /// `body` extracts a message's payload. Panics if an event first arrives after a later event of its key.
     fn add<T>(&mut self, all: &[T], body: fn(&T) -> &[u8]) -> usize {
-        for message in &all[std::mem::replace(&mut self.read, all.len())..] {
+        let new_messages = &all[self.read..];
+        self.read = all.len();
+
+        for message in new_messages {
             let payload: Value = serde_json::from_slice(body(message)).unwrap();
             let [key, number] = ["key", "n"].map(|it| payload[it].as_u64().unwrap());
-            if self.seen.insert(number) {
+            let is_first_arrival = self.seen.insert(number);
+            if is_first_arrival {
+                let previous = self.newest.insert(key, number);
                 assert!(
-                    self.newest.insert(key, number) < Some(number),
+                    previous.is_none_or(|previous| previous < number),
                     "event {number} was overtaken"
                 );
             }

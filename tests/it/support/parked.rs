@@ -1,4 +1,6 @@
-//! What a relay keeps in `pgoutbox.parked`, as `psql` shows it, and the command that acts on it.
+//! Lets tests query the table `pgoutbox.parked` and run the `pgoutbox parked` commands.
+//!
+//! Tests identify an event by its *number*, which is the field `n` of its payload.
 
 use std::process::Output;
 
@@ -7,12 +9,13 @@ use serde_json::Value;
 use super::{Database, Relay, Settings, wait_while_moving};
 
 impl Database {
-    /// Numbers of the events in the table that have this fate, in the order of their commits.
-    pub(crate) async fn parked(&self, fate: &str) -> Vec<u32> {
+    /// Returns the numbers of the events in `pgoutbox.parked` that are in `state`, in commit order.
+    /// The column `fate` holds the state: `parked`, `skipped` or `dead`.
+    pub(crate) async fn parked(&self, state: &str) -> Vec<u32> {
         let query = format!(
             "SELECT outbox.payload->>'n' FROM pgoutbox.parked
              JOIN outbox ON outbox.id::text = parked.id
-             WHERE parked.fate = '{fate}' ORDER BY parked.commit_lsn, parked.ordinal"
+             WHERE parked.fate = '{state}' ORDER BY parked.commit_lsn, parked.ordinal"
         );
         let rows = self.sql().rows(&query).await;
         rows.into_iter().map(|row| row[0].as_ref().unwrap().parse().unwrap()).collect()
@@ -29,28 +32,28 @@ impl Database {
     }
 }
 
-/// Runs `pgoutbox parked …` to its end, however that is.
-pub(crate) fn run_parked(settings: &Settings, words: &[&str]) -> Output {
-    tokio::task::block_in_place(|| Relay::subcommand(settings, "parked", words))
+/// Runs `pgoutbox parked` with `arguments`, and returns its output whether or not it succeeds.
+pub(crate) fn run_parked(settings: &Settings, arguments: &[&str]) -> Output {
+    tokio::task::block_in_place(|| Relay::subcommand(settings, "parked", arguments))
 }
 
-/// The same where it must succeed, and what it printed.
+/// Runs `pgoutbox parked` with `arguments`, asserts that it succeeds, and returns its standard output.
 #[track_caller]
-pub(crate) fn parked(settings: &Settings, words: &[&str]) -> String {
-    let output = run_parked(settings, words);
+pub(crate) fn parked(settings: &Settings, arguments: &[&str]) -> String {
+    let output = run_parked(settings, arguments);
     let [out, errors] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
-    assert!(output.status.success(), "parked {words:?}: {}\n{out}{errors}", output.status);
+    assert!(output.status.success(), "parked {arguments:?}: {}\n{out}{errors}", output.status);
     out
 }
 
-/// Gives events up on the running relay.
+/// Makes the running relay skip the parked events with these IDs.
 #[track_caller]
 pub(crate) fn skip(settings: &Settings, ids: &[&str]) {
     let ids: Vec<&str> = ids.iter().flat_map(|id| ["--id", id]).collect();
     parked(settings, &[&["skip", "--reason", "a test"], &ids[..]].concat());
 }
 
-/// What `pgoutbox parked list --json` gives, with further options.
+/// Returns the events that `pgoutbox parked list --json` prints with the additional `options`.
 #[track_caller]
 pub(crate) fn listed(settings: &Settings, options: &[&str]) -> Vec<Value> {
     let lines = parked(settings, &[&["list", "--json"], options].concat());

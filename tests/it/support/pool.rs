@@ -13,7 +13,8 @@ use tokio::time::Instant;
 
 use crate::common::blocking::pause;
 
-/// Tests run in the order of their names, so those that borrow a server come in groups. This bridges the gaps within a group.
+/// How long a returned server keeps running. Tests run in the order of their names, so those that borrow a server come
+/// in groups, and this time is long enough to keep the server between the tests of a group.
 const MAX_IDLE_TIME: Duration = Duration::from_secs(120);
 
 /// All servers of one kind.
@@ -30,6 +31,7 @@ struct Idle<T> {
 
 /// A server that belongs to one test until it is dropped. If that test fails, the server is stopped and not reused.
 pub(crate) struct Lent<T: Send + 'static> {
+    /// This is `None` only after `drop` has returned the server to the pool.
     server: Option<T>,
     pool: &'static Pool<T>,
     _permit: SemaphorePermit<'static>,
@@ -62,6 +64,7 @@ impl<T: Send> Pool<T> {
         Lent { server: Some(server), pool: self, _permit: permit }
     }
 
+    /// Adds `server` to the idle servers, and stops it after [`MAX_IDLE_TIME`] unless it has been borrowed since.
     fn take_back(&'static self, server: T) {
         self.idle.lock().unwrap().push(Idle { server, since: Instant::now() });
 

@@ -1,4 +1,4 @@
-//! An Alertmanager of a test's own, and what it has been told.
+//! Runs an Alertmanager for a single test, and reads the alerts that it has received.
 
 use std::fs;
 use std::path::Path;
@@ -11,17 +11,17 @@ use super::{Certificates, http, wait_until};
 use crate::common::port::free_port;
 use crate::common::process::{Process, give_away, server_command, server_directory};
 
-/// One that tells nobody, and has the shipped inhibition rules.
+/// A configuration that sends no notifications, and includes the inhibition rules that pgoutbox ships.
 const CONFIGURATION: &str = concat!(
     "route: {receiver: nobody}\nreceivers: [{name: nobody}]\n",
     include_str!("../../../deploy/alertmanager/inhibit-rules.yml")
 );
 
-/// Whom one with TLS lets in.
+/// The basic authentication user of an Alertmanager that was started with TLS.
 pub(crate) const USER: &str = "relay";
 pub(crate) const PASSWORD: &str = "U*U";
 
-/// bcrypt of the password: a test vector of its first implementation.
+/// The bcrypt hash of [`PASSWORD`], which is one of bcrypt's well-known test vectors.
 const HASH: &str = "$2a$05$CCCCCCCCCCCCCCCCCCCCC.E5YPO9kmyuRGyh0XouQYb4YMJKvyOeW";
 
 /// An Alertmanager; dropping it kills it.
@@ -32,7 +32,7 @@ pub(crate) struct PrivateAlertmanager {
 }
 
 impl PrivateAlertmanager {
-    /// Starts one.
+    /// Starts an Alertmanager without TLS or authentication, and waits until it is ready.
     pub(crate) async fn start() -> Self {
         let dir = server_directory();
         let port = free_port();
@@ -44,7 +44,7 @@ impl PrivateAlertmanager {
         this
     }
 
-    /// Starts one that listens with TLS as `localhost`, and lets in [`USER`] with [`PASSWORD`].
+    /// Starts an Alertmanager that serves TLS as `localhost`, and requires [`USER`] and [`PASSWORD`].
     pub(crate) async fn start_with_tls(certificates: &Certificates) -> Self {
         let dir = server_directory();
         let port = free_port();
@@ -67,12 +67,12 @@ impl PrivateAlertmanager {
         self.port
     }
 
-    /// Its address, as a configuration has it.
+    /// Returns the plain HTTP URL, for use in a relay's configuration.
     pub(crate) fn url(&self) -> String {
         format!("http://127.0.0.1:{}", self.port)
     }
 
-    /// `kill -9`; what it was told goes with it.
+    /// Kills the process with SIGKILL, which loses the alerts that it has received.
     pub(crate) fn kill(&mut self) {
         self.process.kill();
     }
@@ -83,19 +83,21 @@ impl PrivateAlertmanager {
         self.wait_ready().await;
     }
 
-    /// The alerts that fire there (its API, version 2).
+    /// Returns the firing alerts.
     pub(crate) async fn alerts(&self) -> Vec<Value> {
         let (code, body) = http::get(self.port, "/api/v2/alerts").await.expect("an answer");
         assert_eq!(code, 200, "{body}");
         serde_json::from_str(&body).unwrap()
     }
 
-    /// The sorted names of the alerts in this state: `active` or `suppressed`.
+    /// Returns the sorted names of the alerts in `state` (`active` or `suppressed`), without the prefix `Pgoutbox`.
     pub(crate) async fn names(&self, state: &str) -> Vec<String> {
-        let alerts = self.alerts().await.into_iter().filter(|it| it["status"]["state"] == state);
-        let mut names = Vec::from_iter(
-            alerts.map(|it| it["labels"]["alertname"].as_str().unwrap().replace("Pgoutbox", "")),
-        );
+        let alerts =
+            self.alerts().await.into_iter().filter(|alert| alert["status"]["state"] == state);
+        let mut names =
+            Vec::from_iter(alerts.map(|alert| {
+                alert["labels"]["alertname"].as_str().unwrap().replace("Pgoutbox", "")
+            }));
         names.sort();
         names
     }
@@ -120,7 +122,7 @@ fn launch(dir: &Path, port: u16) -> Process {
         .arg(format!("--config.file={}", dir.join("alertmanager.yml").display()))
         .arg(format!("--storage.path={}", dir.join("data").display()))
         .arg(format!("--web.listen-address=127.0.0.1:{port}"))
-        // It has no peers.
+        // An empty address disables clustering.
         .arg("--cluster.listen-address=");
     let web = dir.join("web.yml");
     if web.exists() {

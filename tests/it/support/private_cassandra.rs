@@ -1,4 +1,4 @@
-//! A Cassandra node of a test's own, which it may stop and start.
+//! Runs Cassandra nodes for a single test, which may stop and restart them.
 
 use std::fs;
 
@@ -7,20 +7,23 @@ use tempfile::TempDir;
 use crate::common::port::free_port;
 use crate::common::process::{Process, give_away, server_command, server_directory};
 
+/// The shell script that configures and runs a node.
 const NODE: &str = include_str!("../../../dev/lib/cassandra-node");
 
+/// One node. Dropping it kills the process and deletes its data.
 pub(crate) struct PrivateCassandra {
+    /// This is `None` while the node is stopped.
     process: Option<Process>,
     dir: TempDir,
-    /// Its address is `127.0.0.N`.
+    /// The node's number in its cluster, from 1. The node listens on `127.0.0.{number}`.
     number: u8,
     datacenter: &'static str,
-    /// For storage and for CQL. A cluster's nodes share them.
+    /// The storage port and the CQL port, which are the same for all nodes of a cluster.
     ports: [u16; 2],
 }
 
 impl PrivateCassandra {
-    /// `yaml` is added to its configuration.
+    /// Starts the first node of a new cluster, in the data center `dc1`. `yaml` is added to its configuration.
     pub(crate) async fn start(yaml: &str) -> Self {
         Self::create(1, "dc1", [free_port(), free_port()], yaml).await
     }
@@ -39,15 +42,18 @@ impl PrivateCassandra {
         this
     }
 
+    /// Returns the `host:port` for CQL clients.
     pub(crate) fn address(&self) -> String {
-        format!("127.0.0.{}:{}", self.number, self.ports[1])
+        let [_storage_port, cql_port] = self.ports;
+        format!("127.0.0.{}:{}", self.number, cql_port)
     }
 
-    /// In an orderly way: a lone replica that is killed loses acknowledged writes.
+    /// Stops the node gracefully, because killing the only replica would lose acknowledged writes.
     pub(crate) async fn stop(&mut self) {
         self.end("TERM").await;
     }
 
+    /// Sends `signal`, such as `KILL`, and waits for the node to exit. Does nothing if the node is stopped.
     pub(crate) async fn end(&mut self, signal: &str) {
         if let Some(mut process) = self.process.take() {
             process.signal(signal);
@@ -55,16 +61,20 @@ impl PrivateCassandra {
         }
     }
 
+    /// Stops the node if it is running, starts it, and waits until it is ready.
     pub(crate) async fn restart(&mut self) {
         self.stop().await;
+
         let mut command = server_command("bash");
         let number = self.number;
         command.args(["-c", NODE, "cassandra-node"]).arg(self.dir.path());
         command
             .args([format!("127.0.0.{number}"), self.datacenter.to_owned()])
             .args(self.ports.map(|it| it.to_string()));
-        // Otherwise a killed peer returns without its keyspaces.
-        command.env("CASSANDRA_FLUSH_SCHEMA", (number > 1).to_string());
+        // Tests kill peers, which would restart without their keyspaces unless they flush schema changes to disk.
+        let is_peer = number > 1;
+        command.env("CASSANDRA_FLUSH_SCHEMA", is_peer.to_string());
+
         let process = self.process.insert(Process::start(command, &self.dir.path().join("log")));
         process.wait_ready(async |log| log.contains("Startup complete")).await;
     }

@@ -1,4 +1,6 @@
-//! A Kafka cluster of a test's own: brokers that may be stopped, killed, and told whom to trust.
+//! Runs a Kafka cluster for one test at a time, which may stop or kill its brokers and configure their authentication.
+//!
+//! Methods take a broker's index, from 0. Kafka's node ID is the index plus one. Broker 0 is also the KRaft controller.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -18,46 +20,47 @@ use super::{Topics, wait_while_moving};
 use crate::common::port::free_port;
 use crate::common::process::{Process, run, server_command, server_directory};
 
-/// Any 16 bytes in Kafka's base64.
+/// The ID of every private cluster. Kafka accepts any 16 bytes in base64.
 const CLUSTER_ID: &str = "cGdvdXRib3gtdGVzdHMtMQ";
 
-/// The file of [`TokenCheck::Keys`].
+/// The file in a broker's directory that holds the key set of [`TokenCheck::Keys`].
 const TOKEN_KEYS: &str = "keys.json";
 
-/// The folder of [`TokenCheck::SignedUrls`].
+/// The folder in a broker's directory that holds the compiled Java validator of [`TokenCheck::SignedUrls`].
 const CLASSES: &str = "classes";
 
-/// How a private cluster differs from a plain broker.
+/// The options of a private cluster. The default is one broker without TLS or authentication.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct KafkaOptions {
-    /// Brokers besides the first, which are no controllers and may be stopped.
+    /// The number of brokers besides the first. They are not controllers, so the cluster survives their loss.
     pub(crate) more_brokers: usize,
-    /// The JIT compiler, collector and heap of `kafka-server-start.sh`, instead of those that start quickly.
+    /// Whether to use the JIT compiler, collector and heap of `kafka-server-start.sh`, not those that start quickly.
     pub(crate) production_jvm: bool,
-    /// A listener where `relay` logs in by SASL PLAIN and may do what an ACL says.
+    /// Whether to add a SASL PLAIN listener, on which the user `relay` may do only what ACLs allow.
     pub(crate) acls: bool,
-    /// Listeners with TLS: where everybody may come, where only a client certificate may, and where
-    /// `relay` logs in by SCRAM.
+    /// If set, adds three TLS listeners: an anonymous one, one for mutual TLS, and one where `relay` uses SCRAM.
     pub(crate) tls: Option<KafkaTls>,
-    /// A listener for tokens (SASL OAUTHBEARER).
+    /// If set, adds a SASL OAUTHBEARER listener that validates tokens in this way.
     pub(crate) tokens: Option<TokenCheck>,
     /// Further lines of `server.properties`.
     pub(crate) properties: Vec<(&'static str, String)>,
 }
 
-/// Which tokens let in.
+/// How a broker validates OAUTHBEARER tokens.
 #[derive(Clone, Debug)]
 pub(crate) enum TokenCheck {
-    /// Those that one of these keys has signed, for the audience `kafka`.
+    /// Accepts JWTs for the audience `kafka` that are signed by a key in this JSON Web Key Set.
     Keys(Value),
-    /// Those of Amazon MSK: URLs that are signed as `SignedUrls.java` says.
+    /// Accepts presigned URLs, as Amazon MSK does. The tests' own `SignedUrls.java` checks their signatures.
     SignedUrls,
 }
 
-/// Files of a broker with TLS.
+/// The PEM files of a broker with TLS.
 #[derive(Clone, Debug)]
 pub(crate) struct KafkaTls {
+    /// The broker's private key and certificate.
     identity: PathBuf,
+    /// The certificate of the CA that the broker trusts.
     authority: PathBuf,
 }
 
@@ -67,14 +70,14 @@ impl From<&Certificates> for KafkaTls {
     }
 }
 
-/// Where clients come in.
+/// A listener to which clients can connect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum KafkaListener {
-    /// Everybody may do everything.
+    /// Plaintext, without authentication or access restrictions.
     Plain,
     /// SASL PLAIN without TLS.
     Sasl,
-    /// TLS.
+    /// TLS without client authentication.
     Tls,
     /// TLS, and the client has to show a certificate.
     Mutual,
@@ -82,12 +85,12 @@ pub(crate) enum KafkaListener {
     Scram,
     /// SASL OAUTHBEARER without TLS.
     Token,
-    /// As plain, but the brokers advertise another port, where nobody listens unless a test does.
+    /// Like `Plain`, but the brokers advertise another port, which is closed unless the test listens on it.
     Elsewhere,
 }
 
 impl KafkaListener {
-    /// Kafka's name of it and the protocol there.
+    /// Returns the listener's name and security protocol, as written in `server.properties`.
     fn name(self) -> (&'static str, &'static str) {
         match self {
             Self::Plain => ("PLAIN", "PLAINTEXT"),
@@ -101,7 +104,7 @@ impl KafkaListener {
     }
 }
 
-/// One or two brokers; dropping them kills them and deletes their data.
+/// A running cluster. Dropping it kills its brokers and deletes their data.
 pub(crate) struct PrivateKafka {
     brokers: Vec<Broker>,
 }
@@ -109,38 +112,47 @@ pub(crate) struct PrivateKafka {
 struct Broker {
     process: Process,
     controller: u16,
+    /// Each listener with the port that it is bound to.
     listeners: Vec<(KafkaListener, u16)>,
-    /// What [`KafkaListener::Elsewhere`] is advertised as.
+    /// The port that the broker advertises for [`KafkaListener::Misadvertised`].
     elsewhere: u16,
     dir: TempDir,
 }
 
 impl KafkaOptions {
     fn listeners(&self) -> impl Iterator<Item = KafkaListener> {
-        let sasl = self.acls.then_some(KafkaListener::Sasl);
-        let tls = [KafkaListener::Tls, KafkaListener::Mutual, KafkaListener::Scram];
-        let tls = tls.into_iter().filter(|_| self.tls.is_some());
-        let token = self.tokens.as_ref().map(|_| KafkaListener::Token);
-        let plain = [KafkaListener::Plain, KafkaListener::Elsewhere];
-        plain.into_iter().chain(sasl).chain(tls).chain(token)
+        let mut listeners = vec![KafkaListener::Plain, KafkaListener::Elsewhere];
+        if self.acls {
+            listeners.push(KafkaListener::Sasl);
+        }
+        if self.tls.is_some() {
+            listeners.extend([KafkaListener::Tls, KafkaListener::Mutual, KafkaListener::Scram]);
+        }
+        if self.tokens.is_some() {
+            listeners.push(KafkaListener::Token);
+        }
+        listeners.into_iter()
     }
 }
 
 impl PrivateKafka {
-    /// Lends a broker with a listener for ACLs.
+    /// Borrows a cluster of one broker, with ACLs enabled, from a pool of at most two such clusters.
     pub(crate) async fn lent() -> Lent<Self> {
         static POOL: Pool<PrivateKafka> = Pool::new(2);
-        Self::lend(&POOL, false).await
+        let two_brokers = false;
+        Self::lend(&POOL, two_brokers).await
     }
 
-    /// The same of a cluster of two, where leaders go back soon to the brokers that prefer them.
+    /// Borrows the only pooled cluster of two brokers, with ACLs enabled.
     pub(crate) async fn lent_pair() -> Lent<Self> {
         static POOL: Pool<PrivateKafka> = Pool::new(1);
-        Self::lend(&POOL, true).await
+        let two_brokers = true;
+        Self::lend(&POOL, two_brokers).await
     }
 
     /// Lends a cluster from `pool`.
     pub(crate) async fn lend(pool: &'static Pool<Self>, two_brokers: bool) -> Lent<Self> {
+        // These settings quickly return a partition's leadership to its preferred replica.
         let properties = [
             ("leader.imbalance.check.interval.seconds", "1"),
             ("leader.imbalance.per.broker.percentage", "0"),
@@ -155,7 +167,7 @@ impl PrivateKafka {
         pool.lend(async || Self::start(&options).await, Self::heal).await
     }
 
-    /// Undoes what a test did to the brokers.
+    /// Restarts or resumes the brokers that the previous test stopped or froze.
     async fn heal(&mut self) -> Result<(), String> {
         for broker in &mut self.brokers {
             if broker.process.ended().is_some() {
@@ -175,38 +187,39 @@ impl PrivateKafka {
         Ok(())
     }
 
-    /// Starts the cluster; topics are created by hand only.
+    /// Starts a cluster and waits until it is ready. By default, it does not create topics automatically.
     pub(crate) async fn start(options: &KafkaOptions) -> Self {
         let mut brokers: Vec<Broker> = Vec::new();
-        for node in 1..=options.more_brokers + 1 {
-            let controller = brokers.first().map_or_else(free_port, |first| first.controller);
-            brokers.push(Broker::start(node, controller, options));
+        for node_id in 1..=options.more_brokers + 1 {
+            let controller_port = brokers.first().map_or_else(free_port, |first| first.controller);
+            brokers.push(Broker::start(node_id, controller_port, options));
         }
         let mut this = Self { brokers };
         this.wait_started().await.unwrap_or_else(|error| panic!("{error}"));
         this
     }
 
-    /// `host:port` of all brokers, where everybody may do everything.
+    /// Returns the bootstrap servers of the unrestricted plaintext listener.
     pub(crate) fn brokers(&self) -> String {
         self.brokers_of(KafkaListener::Plain)
     }
 
-    /// `host:port` of all brokers, where only ACLs allow anything.
+    /// Returns the bootstrap servers of the SASL PLAIN listener, which enforces ACLs.
     pub(crate) fn sasl_brokers(&self) -> String {
         self.brokers_of(KafkaListener::Sasl)
     }
 
-    /// `host:port` of one listener of all brokers.
+    /// Returns the `host:port` of `listener` on each broker, separated by commas.
     pub(crate) fn brokers_of(&self, listener: KafkaListener) -> String {
         let address = |broker: &Broker| {
-            let of_it = broker.listeners.iter().find(|(it, _)| *it == listener);
-            format!("127.0.0.1:{}", of_it.expect("a listener that was asked for").1)
+            let found = broker.listeners.iter().find(|(kind, _)| *kind == listener);
+            let (_, port) = found.expect("a listener that was asked for");
+            format!("127.0.0.1:{port}")
         };
         self.brokers.iter().map(address).collect::<Vec<_>>().join(",")
     }
 
-    /// Where [`KafkaListener::Elsewhere`] of the first broker is advertised.
+    /// Returns the address that the first broker advertises for [`KafkaListener::Misadvertised`].
     pub(crate) fn elsewhere(&self) -> String {
         format!("127.0.0.1:{}", self.brokers[0].elsewhere)
     }
@@ -221,7 +234,7 @@ impl PrivateKafka {
         self.brokers[broker].dir.path().join("data")
     }
 
-    /// librdkafka's properties of the user `relay`.
+    /// Returns the librdkafka properties that log in to the SASL PLAIN listener as the user `relay`.
     pub(crate) fn sasl_properties() -> [(&'static str, &'static str); 4] {
         [
             ("security.protocol", "SASL_PLAINTEXT"),
@@ -238,19 +251,19 @@ impl PrivateKafka {
             .args(arguments));
     }
 
-    /// Sends a signal to a broker: 0 is the controller too, 1 holds copies only.
+    /// Sends a signal, named without `SIG`, to a broker. Signaling broker 0 affects the controller too.
     pub(crate) fn signal(&self, broker: usize, signal: &str) {
         self.brokers[broker].process.signal(signal);
     }
 
-    /// Stops a broker in an orderly way: it hands its partitions over first.
+    /// Stops a broker gracefully, so that it hands over the leadership of its partitions first.
     pub(crate) async fn stop(&mut self, broker: usize) {
         let process = &mut self.brokers[broker].process;
         process.signal("TERM");
         process.wait().await;
     }
 
-    /// `kill -9` of a broker.
+    /// Kills a broker with SIGKILL.
     pub(crate) fn kill(&mut self, broker: usize) {
         self.brokers[broker].process.kill();
     }
@@ -277,37 +290,53 @@ impl PrivateKafka {
         .await;
     }
 
-    async fn wait_metadata(&self, what: &str, is_it: impl Fn(&Metadata) -> bool) {
+    /// Polls the cluster's metadata until it meets `condition`. `what` describes the wait if it times out.
+    async fn wait_metadata(&self, what: &str, condition: impl Fn(&Metadata) -> bool) {
         let mut properties = ClientConfig::new();
         properties.set("bootstrap.servers", self.brokers()).set("log_level", "0");
         wait_while_moving(what, async || {
-            // A client that was told of no broker never finds one again.
+            // Each attempt uses a new client, because one that has received an empty broker list never recovers.
             let client: BaseConsumer = properties.create().unwrap();
-            let look = || client.fetch_metadata(None, Duration::from_secs(2));
-            let metadata = tokio::task::block_in_place(look).ok();
-            let work: u64 = self.brokers.iter().map(|broker| broker.process.work()).sum();
-            metadata.filter(|metadata| is_it(metadata)).map(drop).ok_or(work)
+            let fetch_all_topics = || client.fetch_metadata(None, Duration::from_secs(2));
+            let metadata = tokio::task::block_in_place(fetch_all_topics);
+
+            // The wait continues for as long as the brokers' CPU time grows.
+            let cpu_seconds: u64 = self.brokers.iter().map(|broker| broker.process.work()).sum();
+            match metadata {
+                Ok(metadata) if condition(&metadata) => Ok(()),
+                _ => Err(cpu_seconds),
+            }
         })
         .await;
     }
 }
 
 impl Broker {
-    fn start(node: usize, controller: u16, options: &KafkaOptions) -> Self {
+    /// Writes a new broker's configuration, formats its storage and launches it, without waiting for it.
+    fn start(node_id: usize, controller_port: u16, options: &KafkaOptions) -> Self {
         let dir = server_directory();
         let listeners: Vec<_> =
             options.listeners().map(|listener| (listener, free_port())).collect();
-        let mut format = java_command("kafka.tools.StorageTool");
-        format.args(["format", "--cluster-id", CLUSTER_ID, "-c"]);
-        format.arg(dir.path().join("server.properties"));
-        if node == 1 {
-            format.arg("--standalone");
+
+        let mut format_storage = java_command("kafka.tools.StorageTool");
+        format_storage.args(["format", "--cluster-id", CLUSTER_ID, "-c"]);
+        format_storage.arg(dir.path().join("server.properties"));
+        if node_id == 1 {
+            format_storage.arg("--standalone");
         }
         if options.tls.is_some() {
-            format.args(["--add-scram", "SCRAM-SHA-512=[name=relay,password=secret]"]);
+            format_storage.args(["--add-scram", "SCRAM-SHA-512=[name=relay,password=secret]"]);
         }
-        let elsewhere = free_port();
-        let lines = properties(dir.path(), node, controller, &listeners, elsewhere, options);
+
+        let misadvertised_port = free_port();
+        let lines = properties(
+            dir.path(),
+            node_id,
+            controller_port,
+            &listeners,
+            misadvertised_port,
+            options,
+        );
         fs::write(dir.path().join("server.properties"), lines).unwrap();
         match &options.tokens {
             Some(TokenCheck::Keys(keys)) => {
@@ -321,11 +350,19 @@ impl Broker {
             if options.production_jvm { PRODUCTION_JVM } else { "" },
         )
         .unwrap();
-        run(&mut format);
-        Self { process: launch(dir.path()), controller, listeners, elsewhere, dir }
+
+        run(&mut format_storage);
+        Self {
+            process: launch(dir.path()),
+            controller: controller_port,
+            listeners,
+            elsewhere: misadvertised_port,
+            dir,
+        }
     }
 }
 
+/// The Java argument file in a broker's directory, which is empty or holds [`PRODUCTION_JVM_OPTIONS`].
 const JVM_OPTIONS: &str = "jvm.options";
 const PRODUCTION_JVM: &str =
     "-XX:TieredStopAtLevel=4 -XX:-UseSerialGC -XX:+UseG1GC -XX:MaxGCPauseMillis=20 -Xms1g -Xmx1g";
@@ -350,7 +387,7 @@ fn launch(dir: &Path) -> Process {
     Process::start(command, &dir.join("log"))
 }
 
-/// Compiles `SignedUrls.java`; any Java runtime can do that.
+/// Compiles `SignedUrls.java` into `classes`. It calls the Java runtime's compiler module, so it needs no `javac`.
 fn compile(classes: &Path) {
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/sink/kafka_sink/SignedUrls.java");
     let libraries = kafka_libraries();
@@ -370,22 +407,23 @@ fn java_command(class: &str) -> Command {
     command
 }
 
+/// Returns the content of a broker's `server.properties`.
 fn properties(
     dir: &Path,
-    node: usize,
-    controller: u16,
+    node_id: usize,
+    controller_port: u16,
     listeners: &[(KafkaListener, u16)],
-    elsewhere: u16,
+    misadvertised_port: u16,
     options: &KafkaOptions,
 ) -> String {
     let mut lines = vec![
-        ("node.id", node.to_string()),
+        ("node.id", node_id.to_string()),
         ("log.dirs", path(&dir.join("data"))),
-        ("controller.quorum.bootstrap.servers", format!("127.0.0.1:{controller}")),
+        ("controller.quorum.bootstrap.servers", format!("127.0.0.1:{controller_port}")),
         ("controller.listener.names", "CONTROLLER".to_owned()),
         ("inter.broker.listener.name", "PLAIN".to_owned()),
         ("auto.create.topics.enable", "false".to_owned()),
-        // Events of a test may be as old as they like.
+        // Tests produce records with old timestamps, which retention must not delete.
         ("log.retention.ms", "-1".to_owned()),
         // `LogManager.startup` allocates this as one array. The default of 128 MiB does not always fit
         // into the old generation of the heap (171 MiB), and the broker exits with `OutOfMemoryError`.
@@ -394,11 +432,12 @@ fn properties(
         ("offsets.topic.num.partitions", "1".to_owned()),
         ("transaction.state.log.replication.factor", "1".to_owned()),
         ("transaction.state.log.min.isr", "1".to_owned()),
-        // A broker that was stopped shall be missed soon.
+        // Short timeouts let the cluster notice a stopped broker quickly.
         ("broker.session.timeout.ms", "3000".to_owned()),
         ("broker.heartbeat.interval.ms", "500".to_owned()),
         ("replica.lag.time.max.ms", "2000".to_owned()),
     ];
+
     let mut protocols = "CONTROLLER:PLAINTEXT".to_owned();
     let mut addresses = Vec::new();
     let mut advertised = Vec::new();
@@ -406,19 +445,21 @@ fn properties(
         let (name, protocol) = listener.name();
         protocols.push_str(&format!(",{name}:{protocol}"));
         addresses.push(format!("{name}://127.0.0.1:{port}"));
-        let advertised_port = if *listener == KafkaListener::Elsewhere { &elsewhere } else { port };
+        let advertised_port =
+            if *listener == KafkaListener::Elsewhere { &misadvertised_port } else { port };
         advertised.push(format!("{name}://127.0.0.1:{advertised_port}"));
     }
     let addresses = addresses.join(",");
     lines.push(("listener.security.protocol.map", protocols));
     lines.push(("advertised.listeners", advertised.join(",")));
-    if node == 1 {
+    if node_id == 1 {
         lines.push(("process.roles", "broker,controller".to_owned()));
-        lines.push(("listeners", format!("{addresses},CONTROLLER://127.0.0.1:{controller}")));
+        lines.push(("listeners", format!("{addresses},CONTROLLER://127.0.0.1:{controller_port}")));
     } else {
         lines.push(("process.roles", "broker".to_owned()));
         lines.push(("listeners", addresses));
     }
+
     if options.acls {
         lines.extend(acl_properties());
     }
@@ -430,7 +471,7 @@ fn properties(
     lines.into_iter().map(|(name, value)| format!("{name}={value}\n")).collect()
 }
 
-/// Who comes through the plain listener is nobody in particular, and may do everything.
+/// Returns the settings that enable ACLs. The anonymous clients of the plaintext listener are superusers.
 fn acl_properties() -> [(&'static str, String); 5] {
     [
         (
@@ -463,7 +504,7 @@ fn tls_properties(tls: &KafkaTls) -> [(&'static str, String); 7] {
     ]
 }
 
-/// A session ends with its token.
+/// Returns the OAUTHBEARER settings. `connections.max.reauth.ms` makes a login expire together with its token.
 fn token_properties(dir: &Path, check: &TokenCheck) -> [(&'static str, String); 7] {
     let handler = match check {
         TokenCheck::Keys(_) => {

@@ -1,4 +1,4 @@
-//! A PgBouncer of a test's own: each transaction gets whichever of a few server sessions is free.
+//! Runs PgBouncer for a single test. Each transaction gets whichever of a few server connections is free.
 
 use std::fs;
 
@@ -17,18 +17,19 @@ pub(crate) struct PrivatePooler {
 }
 
 impl PrivatePooler {
-    /// So many server sessions are shared by all clients.
+    /// The number of server connections that all clients share.
     pub(crate) const SESSIONS: u32 = 3;
 
-    /// Starts one before the server of `database`, for its role.
+    /// Starts PgBouncer in front of the server of `database`, and waits until the relay's role can log in through it.
     pub(crate) async fn start(database: &Database) -> Self {
         let dir = server_directory();
         let port = free_port();
+        // The relay's role has the name of its database, and the password `relay`.
         let role = database.name();
-        let server = database.cluster().port();
+        let server_port = database.cluster().port();
         let users = dir.path().join("users.txt");
         let settings = format!(
-            "[databases]\n* = host=127.0.0.1 port={server}\n[pgbouncer]\nlisten_addr = 127.0.0.1\n\
+            "[databases]\n* = host=127.0.0.1 port={server_port}\n[pgbouncer]\nlisten_addr = 127.0.0.1\n\
              listen_port = {port}\nunix_socket_dir =\nauth_type = trust\nauth_file = {}\n\
              pool_mode = transaction\ndefault_pool_size = {}\n",
             users.display(),
@@ -39,10 +40,12 @@ impl PrivatePooler {
             fs::write(path, text).unwrap();
             give_away(path);
         }
+
         let mut command = server_command(pgbouncer());
         command.arg(&file);
         let process = Process::start(command, &dir.path().join("log"));
         let this = Self { port, _process: process, _dir: dir };
+
         let cluster = Cluster::new(&database.relay_url_at(port));
         wait_until("a pooler that answers", async || cluster.try_connect(role).await.ok()).await;
         this

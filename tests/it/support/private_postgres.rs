@@ -1,4 +1,6 @@
-//! A PostgreSQL server of a test's own: one that may be configured, stopped, killed and replaced.
+//! Runs a PostgreSQL server for a single test, which may configure, stop, kill, replicate or upgrade it.
+//!
+//! A [`Server`] selects the PostgreSQL version, and `settings` are names and values for `postgresql.conf`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -23,7 +25,7 @@ pub(crate) struct PrivatePostgres {
     files: PostgresFiles,
 }
 
-/// How a `pg_ctl stop` went.
+/// The result of `pg_ctl stop`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Stop {
     /// Whether the server has stopped.
@@ -38,7 +40,7 @@ impl PrivatePostgres {
         Self::start_behind(None, server, settings).await
     }
 
-    /// The same in a network namespace.
+    /// Starts a fresh server inside the network `namespace`, or on the loopback interface if that is `None`.
     pub(crate) async fn start_behind(
         namespace: Option<Namespace>,
         server: Server,
@@ -52,7 +54,8 @@ impl PrivatePostgres {
         Self::start_in(files, server, settings).await
     }
 
-    /// Starts a standby that failover slots of this server are copied to, which then wait for it.
+    /// Starts a standby that synchronizes this server's failover slots. From then on, those slots stream only the WAL
+    /// that the standby has received.
     pub(crate) async fn start_successor(&self) -> Self {
         let admin = self.cluster().connect("postgres").await;
         admin.value("SELECT pg_create_physical_replication_slot('standby', true)").await;
@@ -70,31 +73,36 @@ impl PrivatePostgres {
     pub(crate) async fn start_standby(&self, settings: &[(&str, &str)]) -> Self {
         let files = PostgresFiles::empty(self.server.programs());
         let sql = self.cluster().connect("postgres").await;
-        // As `pg_basebackup` does, which the newest version comes without.
+
+        // This takes a base backup by hand, because the newest version is installed without `pg_basebackup`.
         sql.run("SELECT pg_backup_start('standby', true)").await;
         let copy = r#"cp -a "$0" data && rm -r data/postmaster.pid data/pg_replslot && mkdir data/pg_replslot"#;
         run(files.as_owner("sh").args(["-c", copy]).arg(self.data_directory()));
         let label = sql.value("SELECT labelfile FROM pg_backup_stop(false)").await.unwrap();
         files.write("data/backup_label", &label);
+
         files.write("data/standby.signal", "");
         let primary = self.cluster().url("postgres");
         let settings = [settings, &[("primary_conninfo", &primary)]].concat();
         Self::start_in(files, self.server, &settings).await
     }
 
-    /// What `pg_upgrade` makes of this server with the programs of `server`.
+    /// Stops this server, upgrades it to the version `server` with `pg_upgrade`, and starts the upgraded server.
     pub(crate) async fn upgrade(mut self, server: Server) -> Self {
         self.clear_column_options().await;
         assert!(self.stop("fast").done);
-        // Not the copy that others are, which would have the system identifier of the old one. Checksums are on by
-        // default from 18 on, and have to be as they were.
-        let is_older = self.server != server;
-        let files = init(server, if is_older { &["--no-data-checksums"] } else { &[] });
+
+        // This runs `initdb`, because a copy of the template could have the old server's system identifier.
+        // Data checksums are on by default from PostgreSQL 18, but `pg_upgrade` needs them to match the old server's.
+        let is_from_older_version = self.server != server;
+        let files =
+            init(server, if is_from_older_version { &["--no-data-checksums"] } else { &[] });
         configure(&files, free_port(), server, &[]);
         files.upgrade_from(&self.files).unwrap();
         Self::start_in(files, server, &[]).await
     }
 
+    /// Clears the column options in every database, because PostgreSQL 15.20 sets one that 19rc1 refuses to restore.
     async fn clear_column_options(&self) {
         let cluster = self.cluster();
         let query = "SELECT datname FROM pg_database WHERE datallowconn";
@@ -113,7 +121,7 @@ impl PrivatePostgres {
         this
     }
 
-    /// The administrator's way in.
+    /// Returns a handle that connects to this server as the superuser.
     pub(crate) fn cluster(&self) -> Cluster {
         Cluster::new(&format!(
             "postgres://postgres:{PASSWORD}@{}:{}/postgres",
@@ -122,17 +130,15 @@ impl PrivatePostgres {
         ))
     }
 
-    /// The directory of its unix socket.
     pub(crate) fn socket_directory(&self) -> &Path {
         self.files.directory()
     }
 
-    /// Its data directory.
     pub(crate) fn data_directory(&self) -> PathBuf {
         self.files.data()
     }
 
-    /// `pg_ctl stop -m MODE -t 15`.
+    /// Runs `pg_ctl stop` in the shutdown `mode`, such as `fast`, and waits for at most 15 s.
     pub(crate) fn stop(&mut self, mode: &str) -> Stop {
         let begin = Instant::now();
         let status = self
@@ -150,14 +156,14 @@ impl PrivatePostgres {
     /// Kills the whole server as a crash of the machine would.
     pub(crate) fn kill(&mut self) {
         self.process.kill();
-        // Its number may be somebody else's by the next start.
+        // Another process may reuse the PID, and the stale file would then prevent the next start.
         let pid_file = self.data_directory().join("postmaster.pid");
         if pid_file.exists() {
             fs::remove_file(pid_file).unwrap();
         }
     }
 
-    /// Keeps the data of a server that is stopped, as a snapshot of its storage would.
+    /// Copies the data directory, as a storage snapshot would. The server must be stopped.
     pub(crate) fn take_snapshot(&self) {
         let data = self.data_directory();
         let snapshot = self.files.directory().join("snapshot");
@@ -165,7 +171,7 @@ impl PrivatePostgres {
         assert!(copied.success());
     }
 
-    /// Puts the storage back to [`PrivatePostgres::take_snapshot`].
+    /// Replaces the data directory with the copy that [`PrivatePostgres::take_snapshot`] made.
     pub(crate) fn put_back(&self) {
         fs::remove_dir_all(self.data_directory()).unwrap();
         fs::rename(self.files.directory().join("snapshot"), self.data_directory()).unwrap();
@@ -177,7 +183,7 @@ impl PrivatePostgres {
         self.start_again_with(&[]).await;
     }
 
-    /// The same with arguments on the command line.
+    /// Like [`PrivatePostgres::start_again`], but passes `arguments` to `postgres`.
     pub(crate) async fn start_again_with(&mut self, arguments: &[&str]) {
         self.process.wait().await;
         self.process = launch(&self.files, arguments);
@@ -207,14 +213,15 @@ fn configure(files: &PostgresFiles, port: u16, server: Server, settings: &[(&str
     );
     // With `mmap`, a killed server leaves no segments behind.
     text.push_str("fsync = off\nshared_buffers = 32MB\ndynamic_shared_memory_type = mmap\n");
-    // From 19 on a server's default will do.
+    // From PostgreSQL 19, logical decoding works with the default `wal_level`.
     if server.major() < 19 {
         text.push_str("wal_level = logical\n");
     }
     for (name, value) in settings {
         text.push_str(&format!("{name} = '{}'\n", value.replace('\'', "''")));
     }
-    // The last line of a setting counts, and `ALTER SYSTEM` still comes after these.
+
+    // This file is included last, so it overrides `postgresql.conf`. `ALTER SYSTEM` still overrides both.
     files.write("data/private.conf", &text);
     let main = files.data().join("postgresql.conf");
     let text = fs::read_to_string(&main).unwrap();
@@ -223,18 +230,19 @@ fn configure(files: &PostgresFiles, port: u16, server: Server, settings: &[(&str
     }
 }
 
-/// A fresh data directory to copy: `initdb` takes a second, a copy next to nothing.
+/// Returns a pristine data directory of this version, which is created on first use. New servers copy it, because
+/// that is much faster than the second that `initdb` takes.
 fn template(server: Server) -> PathBuf {
     let version = run(Command::new(server.programs().join("postgres")).arg("--version"));
     let version = version.trim().replace(|c: char| !c.is_ascii_alphanumeric(), "_");
     let template = Path::new(env!("CARGO_TARGET_TMPDIR")).join(version);
     if !template.exists() {
         let files = init(server, &[]);
-        // Tests that do the same at the same time: the last one's remains.
-        let part = template.with_extension(Uuid::new_v4().simple().to_string());
-        run(Command::new("cp").arg("-a").arg(files.data()).arg(&part));
-        if fs::rename(&part, &template).is_err() {
-            fs::remove_dir_all(&part).unwrap();
+        // Several tests may create the template at once. The first rename succeeds, and the others discard their copies.
+        let staging = template.with_extension(Uuid::new_v4().simple().to_string());
+        run(Command::new("cp").arg("-a").arg(files.data()).arg(&staging));
+        if fs::rename(&staging, &template).is_err() {
+            fs::remove_dir_all(&staging).unwrap();
         }
     }
     template
