@@ -1,4 +1,4 @@
-//! A RabbitMQ node of a test's own: one that may be configured, stopped and killed.
+//! Runs a RabbitMQ node for one test at a time, which may configure, stop or kill it.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -17,7 +17,7 @@ use super::services::{RabbitVersion, rabbit_port_mapper};
 use crate::common::port::free_port;
 use crate::common::process::{Process, give_away, server_command, server_directory};
 
-/// What runs a node and its tools, as `dev/services` does.
+/// The shell script that runs a node or one of its CLI tools. The shared nodes of `dev/services` use it too.
 const SCRIPT: &str = include_str!("../../../dev/lib/rabbitmq-node");
 
 /// A node; dropping it kills it and deletes its data.
@@ -28,7 +28,8 @@ pub(crate) struct PrivateRabbit {
 }
 
 impl PrivateRabbit {
-    /// Lends a node. An alarm that a test raises it has to end.
+    /// Borrows the pooled node of this version. A test that raises a resource alarm must clear it, because the next test
+    /// reuses the node.
     pub(crate) async fn lent(version: RabbitVersion) -> Lent<Self> {
         static OLDEST: Pool<PrivateRabbit> = Pool::new(1);
         static NEWEST: Pool<PrivateRabbit> = Pool::new(1);
@@ -48,8 +49,8 @@ impl PrivateRabbit {
         self.process.try_ready(has_started).await
     }
 
-    /// Starts a fresh node with further lines of `rabbitmq.conf`.
-    pub(crate) async fn start(version: RabbitVersion, lines: &[(&str, &str)]) -> Self {
+    /// Starts a fresh node, with `settings` added to `rabbitmq.conf` as names and values.
+    pub(crate) async fn start(version: RabbitVersion, settings: &[(&str, &str)]) -> Self {
         let dir = server_directory();
         let node = RabbitNode {
             port: free_port(),
@@ -58,19 +59,19 @@ impl PrivateRabbit {
             script: dir.path().join("run"),
             is_private: true,
         };
-        configure(dir.path(), version, &node, lines);
+        configure(dir.path(), version, &node, settings);
         let process = launch(dir.path());
         let mut this = Self { process, node, dir };
         this.wait_ready().await;
         this
     }
 
-    /// Starts a node that also listens with TLS, and with EXTERNAL lets in whoever has a certificate
-    /// of the same authority: its common name is the user.
+    /// Starts a node that also listens with TLS. Through SASL EXTERNAL, it accepts client certificates from the CA of
+    /// `certificates`, and takes the common name as the user name.
     pub(crate) async fn start_with_tls(
         version: RabbitVersion,
         certificates: &Certificates,
-        lines: &[(&str, &str)],
+        settings: &[(&str, &str)],
     ) -> Self {
         let path = |path: std::path::PathBuf| path.to_str().unwrap().to_owned();
         let files = [
@@ -78,28 +79,28 @@ impl PrivateRabbit {
             ("ssl_options.certfile", path(certificates.certificate())),
             ("ssl_options.keyfile", path(certificates.key())),
         ];
-        let mut all: Vec<(&str, &str)> = vec![
+        let mut all_settings: Vec<(&str, &str)> = vec![
             ("ssl_options.verify", "verify_peer"),
             ("ssl_cert_login_from", "common_name"),
             ("auth_mechanisms.1", "EXTERNAL"),
             ("auth_mechanisms.2", "PLAIN"),
         ];
-        all.extend(files.iter().map(|(name, path)| (*name, path.as_str())));
-        all.extend(lines);
-        Self::start(version, &all).await
+        all_settings.extend(files.iter().map(|(name, path)| (*name, path.as_str())));
+        all_settings.extend(settings);
+        Self::start(version, &all_settings).await
     }
 
-    /// Where it is, and its administrator's tools.
+    /// Returns the handle that provides the node's ports, management API and CLI tools.
     pub(crate) fn node(&self) -> &RabbitNode {
         &self.node
     }
 
-    /// `kill -9`.
+    /// Kills the node with SIGKILL.
     pub(crate) fn kill(&mut self) {
         self.process.kill();
     }
 
-    /// Stops it in an orderly way.
+    /// Stops the node gracefully, and waits for it to exit.
     pub(crate) async fn stop(&mut self) {
         self.process.signal("TERM");
         self.process.wait().await;
@@ -112,7 +113,7 @@ impl PrivateRabbit {
         self.wait_ready().await;
     }
 
-    /// Sends a signal by its name without `SIG`: `STOP` makes a broker that hangs.
+    /// Sends a signal by its name without `SIG`. `STOP` simulates a hanging broker.
     pub(crate) fn signal(&self, signal: &str) {
         self.process.signal(signal);
     }
@@ -135,20 +136,22 @@ fn launch(dir: &Path) -> Process {
     Process::start(command, &dir.join("log"))
 }
 
-/// Runs the node in a new session, like the shared servers. Linux's autogroup scheduling divides the CPU among sessions, so
-/// the node would otherwise split one share with every test, relay and private server while other tests queue for it.
+/// Returns a command that runs the node in a new process session, like the shared servers. Linux's autogroup scheduling
+/// divides the CPU equally among process sessions. Without its own, the node would compete with every test, relay and
+/// private server for one share, and delay the tests that are waiting to borrow it.
 fn command_for_busy_machine(script: &Path) -> Command {
     let mut command = server_command("setsid");
     command.arg(script);
     // `setsid` forks if it leads a process group, and the node would then have another pid.
     command.process_group(getpgrp().as_raw_nonzero().get());
-    // Loading a module synchronizes all schedulers, which is slow on a busy machine.
+    // Erlang synchronizes all its schedulers whenever it loads a module, which is slow on a busy machine.
+    // So the node gets one scheduler of each kind, which is not bound to a CPU (`u`).
     command.env("ERL_FLAGS", "+S 1 +SDcpu 1 +SDio 1").env("RABBITMQ_SCHEDULER_BIND_TYPE", "u");
     command
 }
 
-/// The last line of a setting counts.
-fn configure(dir: &Path, version: RabbitVersion, node: &RabbitNode, lines: &[(&str, &str)]) {
+/// Writes the node's script and configuration files into `dir`. `settings` come last, so they override the defaults.
+fn configure(dir: &Path, version: RabbitVersion, node: &RabbitNode, settings: &[(&str, &str)]) {
     let name = dir.file_name().unwrap().to_str().unwrap().replace('.', "-");
     let environment = format!(
         "AMQP_HOME='{}'\nRABBITMQ_NODENAME={name}@localhost\nRABBITMQ_DIST_PORT={}\n\
@@ -157,6 +160,7 @@ fn configure(dir: &Path, version: RabbitVersion, node: &RabbitNode, lines: &[(&s
         free_port(),
         rabbit_port_mapper(),
     );
+
     let mut text = format!(
         "listeners.tcp.1 = 127.0.0.1:{}\nmanagement.tcp.ip = 127.0.0.1\n\
          management.tcp.port = {}\nlog.console = true\nlog.console.use_colors = off\n\
@@ -164,10 +168,11 @@ fn configure(dir: &Path, version: RabbitVersion, node: &RabbitNode, lines: &[(&s
         node.port,
         node.management.port(),
     );
-    if lines.iter().any(|(name, _)| name.starts_with("ssl_options")) {
+    if settings.iter().any(|(name, _)| name.starts_with("ssl_options")) {
         text.push_str(&format!("listeners.ssl.1 = 127.0.0.1:{}\n", node.tls_port));
     }
-    text.extend(lines.iter().map(|(name, value)| format!("{name} = {value}\n")));
+    text.extend(settings.iter().map(|(name, value)| format!("{name} = {value}\n")));
+
     for (file, text) in [
         ("run", SCRIPT),
         ("node.env", &environment),

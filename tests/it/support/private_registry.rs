@@ -1,4 +1,4 @@
-//! A schema registry of a test's own.
+//! Runs a schema registry with a Confluent-compatible API for a single test.
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -9,10 +9,10 @@ use crate::common::http;
 use crate::common::port::free_port;
 use crate::common::process::{Process, server_command, server_directory};
 
-/// Where it speaks Confluent's API.
+/// The base path of the Confluent-compatible API.
 const API: &str = "/apis/ccompat/v6";
 
-/// A registry with nothing in it; dropping it kills it.
+/// A registry that starts empty. Dropping it kills it.
 pub(crate) struct PrivateRegistry {
     port: u16,
     _process: Process,
@@ -29,9 +29,11 @@ impl PrivateRegistry {
             .arg(format!("-Djava.io.tmpdir={}", dir.path().display()))
             .arg(format!("@{}", registry_arguments()));
         let mut process = Process::start(command, &dir.path().join("log"));
+
         let path = format!("{API}/subjects");
-        let answers = async |_: &str| http::get(port, &path).await.is_some_and(|it| it.0 == 200);
-        process.wait_ready(answers).await;
+        let is_ready =
+            async |_log: &str| http::get(port, &path).await.is_some_and(|(code, _)| code == 200);
+        process.wait_ready(is_ready).await;
         Self { port, _process: process, _dir: dir }
     }
 
@@ -39,22 +41,24 @@ impl PrivateRegistry {
         self.port
     }
 
-    /// Its address behind a port, as a configuration has it.
+    /// Returns the URL for a relay's configuration. `port` belongs to the registry or to a proxy in front of it.
     pub(crate) fn url(port: u16) -> String {
         format!("http://127.0.0.1:{port}{API}")
     }
 
-    /// Registers the next version of a subject, and gives its id.
-    pub(crate) async fn register(&self, subject: &str, kind: &str, schema: &str) -> u32 {
-        self.register_with(subject, json!({"schemaType": kind, "schema": schema})).await
+    /// Registers the next version of a subject, and returns its schema ID.
+    pub(crate) async fn register(&self, subject: &str, schema_type: &str, schema: &str) -> u32 {
+        self.register_with(subject, json!({"schemaType": schema_type, "schema": schema})).await
     }
 
+    /// Like [`Self::register`], but takes the whole request body.
     pub(crate) async fn register_with(&self, subject: &str, body: Value) -> u32 {
         let path = format!("{API}/subjects/{subject}/versions");
         let body = body.to_string();
         // The first request can time out on a busy machine, and a retry that overlaps it gets a 500. Registering the same
         // schema again returns the same ID.
-        let post = async || http::post(self.port, &path, &body).await.filter(|it| it.0 != 500);
+        let post =
+            async || http::post(self.port, &path, &body).await.filter(|(code, _)| *code != 500);
         let (code, answer) = wait_until("a registration", post).await;
         assert_eq!(code, 200, "{answer}");
         let answer: Value = serde_json::from_str(&answer).unwrap();

@@ -1,4 +1,7 @@
-//! Waits for a [`Process`] that last as long as it works.
+//! Lets tests wait for a [`Process`] to become ready or to exit.
+//!
+//! These waits have no fixed deadline. Each probe returns `Ok` to end the wait, or `Err` with a measure of progress, such
+//! as the process's CPU time. The wait times out only once that measure stops changing.
 
 use std::process::ExitStatus;
 
@@ -7,20 +10,17 @@ use crate::common::log;
 use crate::common::process::Process;
 
 impl Process {
-    /// Waits for its end.
+    /// Waits for the process to exit, for as long as it keeps using CPU time.
     pub(crate) async fn wait(&mut self) -> ExitStatus {
         let what = format!("the end of process {}", self.pid());
-        // One that works at its end has time for it.
         wait_while_moving(&what, async || self.ended().ok_or(self.work())).await
     }
 
-    /// Waits until a server is ready, for as long as it works on that.
-    ///
-    /// `is_ready` is shown the log.
+    /// Waits until `is_ready`, which receives the server's log so far, returns true.
     ///
     /// # Panics
     ///
-    /// Where it ends instead.
+    /// Panics if the server exits first.
     pub(crate) async fn wait_ready(&mut self, is_ready: impl AsyncFnMut(&str) -> bool) {
         self.try_ready(is_ready).await.unwrap_or_else(|error| panic!("{error}"));
     }
@@ -30,16 +30,23 @@ impl Process {
         &mut self,
         mut is_ready: impl AsyncFnMut(&str) -> bool,
     ) -> Result<(), String> {
-        let what = format!("the server of {}", self.output().0.display());
+        let (log_path, _) = self.output();
+        let what = format!("the server of {}", log_path.display());
         wait_while_moving(&what, async || {
             let ended = self.ended();
-            let text = &self.output().1;
+            let (_, text) = &self.output();
             if let Some(status) = ended {
                 self.save_log();
                 let excerpt = log::excerpt(text);
+                // The outer `Ok` ends the wait, and the inner value is this function's result.
                 return Ok(Err(format!("a server exited during startup ({status}):\n{excerpt}")));
             }
-            if is_ready(text).await { Ok(Ok(())) } else { Err((text.len(), self.work())) }
+
+            if is_ready(text).await {
+                return Ok(Ok(()));
+            }
+            let progress = (text.len(), self.work());
+            Err(progress)
         })
         .await
     }

@@ -1,8 +1,12 @@
-//! Runs a test of `make test`, which has only the newest version of each server.
+//! Runs the test functions that the `quick!` macro registers for `make test`.
+//!
+//! A function that takes a PostgreSQL version ([`Server`]) or a [`RabbitVersion`] runs on the newest one, which is the
+//! only one that `make test` has. In a soak run (`make test-soak`), it runs on the oldest version too.
 
 use super::{RabbitVersion, Server, is_soak};
 
-/// A test function. `Signature` only tells the implementations apart.
+/// A function that `quick!` can register. `Signature` is a marker type for each kind of function, without which the
+/// blanket implementations below would overlap.
 pub(crate) trait QuickTest<Signature> {
     async fn run(self);
 }

@@ -1,4 +1,7 @@
-//! A virtual host of a test's own on RabbitMQ, with a user who may publish there and nothing else.
+//! Gives a test its own RabbitMQ virtual host, and a user for the relay who may only publish there.
+//!
+//! Most tests use the *standard layout*: the direct exchange [`EXCHANGE`], and one queue for each aggregate type, which
+//! has that type as its name and routing key.
 
 use serde_json::{Value, json};
 use uuid::Uuid;
@@ -9,13 +12,13 @@ use super::services::RabbitVersion;
 /// The password of every test's user.
 const PASSWORD: &str = "relay";
 
-/// The exchange of the cases' layout.
+/// The exchange of the standard layout.
 pub(crate) const EXCHANGE: &str = "events";
 
-/// The aggregate types that a workload has by default, and so the queues of the cases' layout.
+/// The queues of the standard layout, which are named after the aggregate types that tests write by default.
 const QUEUES: [&str; 3] = ["order", "payment", "shipment"];
 
-/// What a queue is made of.
+/// A queue's type, as in `x-queue-type`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum QueueKind {
     Classic,
@@ -33,8 +36,8 @@ impl QueueKind {
     }
 }
 
-/// A fresh virtual host; deleted at the end with its user, unless its node is private and goes as a
-/// whole.
+/// A fresh virtual host and its user. Dropping it deletes both from a shared node. A private node needs no cleanup,
+/// because all its data is discarded when it stops.
 pub(crate) struct Rabbit {
     node: RabbitNode,
     /// Name of the virtual host and of the user.
@@ -42,14 +45,14 @@ pub(crate) struct Rabbit {
 }
 
 impl Rabbit {
-    /// On the shared broker.
-    pub(crate) fn create(version: RabbitVersion, hint: &str) -> Self {
-        Self::create_on(&version.node(), hint)
+    /// Creates a virtual host on the shared node of `version`. `name_hint` becomes part of its unique name.
+    pub(crate) fn create(version: RabbitVersion, name_hint: &str) -> Self {
+        Self::create_on(&version.node(), name_hint)
     }
 
-    /// On a private one.
-    pub(crate) fn create_on(node: &RabbitNode, hint: &str) -> Self {
-        let name = format!("it.{hint}.{}", &Uuid::new_v4().simple().to_string()[..8]);
+    /// Like [`Self::create`], but on `node`, which may be a private one.
+    pub(crate) fn create_on(node: &RabbitNode, name_hint: &str) -> Self {
+        let name = format!("it.{name_hint}.{}", &Uuid::new_v4().simple().to_string()[..8]);
         let this = Self { node: node.clone(), name };
         let api = node.management;
         api.put(&["vhosts", &this.name], &json!({}));
@@ -66,22 +69,22 @@ impl Rabbit {
         &self.node
     }
 
-    /// The virtual host, which is also the relay's user.
+    /// Returns the name of the virtual host, which is also the name of the relay's user.
     pub(crate) fn name(&self) -> &str {
         &self.name
     }
 
-    /// The relay's way in.
+    /// Returns the AMQP URL of the relay's user.
     pub(crate) fn relay_url(&self) -> String {
         self.relay_url_through(self.node.port)
     }
 
-    /// The relay's way in by a proxy on this port.
+    /// Returns the AMQP URL of the relay's user through a proxy on `port`.
     pub(crate) fn relay_url_through(&self, port: u16) -> String {
         url(port, &self.name, PASSWORD, &self.name)
     }
 
-    /// The administrator's way in.
+    /// Returns the AMQP URL of the administrator.
     pub(crate) fn admin_url(&self) -> String {
         self.node.url("guest", "guest", &self.name)
     }
@@ -94,7 +97,7 @@ impl Rabbit {
         );
     }
 
-    /// Lets the relay create what it needs.
+    /// Gives the relay all permissions, so that it can declare exchanges, queues and bindings.
     pub(crate) fn allow_everything(&self) {
         self.node.management.put(
             &["permissions", &self.name, &self.name],
@@ -102,23 +105,22 @@ impl Rabbit {
         );
     }
 
-    /// Closes the relay's connections; this is not meant for readers.
+    /// Closes the relay's connections. The test's consumers log in as the administrator, so they stay connected.
     pub(crate) fn close_connections(&self) {
         self.node.close_connections_of(&self.name);
     }
 
-    /// The cases' layout: the direct exchange [`EXCHANGE`], and for each aggregate type a queue of
-    /// its name and routing key.
+    /// Creates the standard layout, with all queues of one type.
     pub(crate) fn create_layout(&self, kind: QueueKind) {
         self.create_layout_of([kind; 3]);
     }
 
-    /// The same with a classic queue for orders, a quorum queue for payments, and a stream for
-    /// shipments.
+    /// Creates the standard layout with a classic queue for orders, a quorum queue for payments and a stream for shipments.
     pub(crate) fn create_mixed_layout(&self) {
         self.create_layout_of([QueueKind::Classic, QueueKind::Quorum, QueueKind::Stream]);
     }
 
+    /// Creates the standard layout, with one type for each of [`QUEUES`].
     pub(crate) fn create_layout_of(&self, kinds: [QueueKind; 3]) {
         self.create_exchange(EXCHANGE, "direct", json!({}));
         for (queue, kind) in QUEUES.into_iter().zip(kinds) {
@@ -127,7 +129,7 @@ impl Rabbit {
         }
     }
 
-    /// Queues of [`Rabbit::create_layout`].
+    /// Returns the queue names of the standard layout.
     pub(crate) fn layout() -> &'static [&'static str] {
         &QUEUES
     }
@@ -145,7 +147,7 @@ impl Rabbit {
         self.node.management.put(&["queues", &self.name, name], &body);
     }
 
-    /// Leads a routing key of an exchange to a queue.
+    /// Binds `queue` to `exchange` with `routing_key`.
     pub(crate) fn bind(&self, exchange: &str, queue: &str, routing_key: &str) {
         self.node.management.post(
             &["bindings", &self.name, "e", exchange, "q", queue],
@@ -153,17 +155,17 @@ impl Rabbit {
         );
     }
 
-    /// Takes back what [`Rabbit::bind`] did.
+    /// Removes a binding that [`Rabbit::bind`] created.
     pub(crate) fn unbind(&self, exchange: &str, queue: &str, routing_key: &str) {
         // The API names a binding without arguments by its routing key.
         let path = ["bindings", &self.name, "e", exchange, "q", queue, routing_key];
         self.node.management.delete(&path);
     }
 
-    /// Sets a policy for queues whose names match, such as `{"max-length": 10}`; another of the same
-    /// name replaces it.
-    pub(crate) fn set_policy(&self, name: &str, queues: &str, definition: Value) {
-        let body = json!({"pattern": queues, "apply-to": "queues", "definition": definition});
+    /// Creates or replaces the policy `name`, which applies a `definition` such as `{"max-length": 10}` to matching queues.
+    pub(crate) fn set_policy(&self, name: &str, queue_pattern: &str, definition: Value) {
+        let body =
+            json!({"pattern": queue_pattern, "apply-to": "queues", "definition": definition});
         self.node.management.put(&["policies", &self.name, name], &body);
     }
 
@@ -171,7 +173,7 @@ impl Rabbit {
         self.node.management.delete(&["policies", &self.name, name]);
     }
 
-    /// Number of messages that are in a queue this moment; takes most of a second.
+    /// Returns the current number of messages in `queue`. It runs `rabbitmqctl`, which takes almost a second.
     pub(crate) fn depth(&self, queue: &str) -> usize {
         let list = ["list_queues", "-p", &self.name, "--no-table-headers", "name", "messages"];
         let printed = tokio::task::block_in_place(|| self.node.ctl(&list));
@@ -179,14 +181,13 @@ impl Rabbit {
         line.unwrap_or_else(|| panic!("no queue {queue}: {printed}")).trim().parse().unwrap()
     }
 
-    /// Takes the majority from a quorum queue of one member: makes it one of two, the other of which does
-    /// not run.
+    /// Makes a quorum queue of one member lose its majority, by adding a second Raft member that is not running.
     pub(crate) fn lose_majority(&self, queue: &str) {
         let (member, other) = self.members(queue);
         self.eval(&format!("{{ok, _, _}} = ra:add_member({member}, {other}, 10000)."));
     }
 
-    /// Starts the member that is missing, as RabbitMQ would.
+    /// Restores the majority by starting the member that [`Self::lose_majority`] added, configured as RabbitMQ would.
     pub(crate) fn regain_majority(&self, queue: &str) {
         let (member, other) = self.members(queue);
         let name = format!("rabbit_misc:r(<<\"{}\">>, queue, <<\"{queue}\">>)", self.name);
@@ -200,24 +201,26 @@ impl Rabbit {
         ));
     }
 
+    /// Returns the Raft server IDs of the queue's original member and of the added one, as Erlang terms.
     fn members(&self, queue: &str) -> (String, String) {
         let member = |suffix| format!("{{'{}_{queue}{suffix}', node()}}", self.name);
         (member(""), member("_other"))
     }
 
+    /// Evaluates an Erlang expression on the node.
     fn eval(&self, expression: &str) {
         tokio::task::block_in_place(|| self.node.ctl(&["eval", expression]));
     }
 
-    /// Whether a queue, which must be there, is a stream.
+    /// Returns whether `queue`, which must exist, is a stream.
     pub(crate) fn is_stream(&self, queue: &str) -> bool {
         let queue = self.node.management.get(&["queues", &self.name, queue]).expect("a queue");
         queue["type"] == QueueKind::Stream.name()
     }
 
-    /// What is in the queues, for whoever reads why a test failed.
+    /// Prints each queue's state and message counts, to help diagnose a failed test.
     fn show_queues(&self) {
-        // A test that hurts its broker must not abort all others by a panic within a panic.
+        // The test may have stopped the broker. A second panic during unwinding would abort all other tests.
         let Some(queues) = self.node.management.try_get(&["queues", &self.name]) else { return };
         for queue in queues.as_array().into_iter().flatten() {
             let shown = ["name", "type", "state", "messages_ready", "messages_unacknowledged"]

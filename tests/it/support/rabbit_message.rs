@@ -1,16 +1,17 @@
-//! A message of RabbitMQ as a reader sees it.
+//! Defines the RabbitMQ message that a test's `RabbitReader` consumes, with accessors for assertions.
 
 use lapin::BasicProperties;
 use lapin::message::Delivery;
 use lapin::types::{AMQPValue, FieldTable};
 
-/// What brokers add to a message: how often it was delivered, and where it is in a stream.
+/// The headers that the broker adds to a message: its delivery counts and its stream offset.
 const BROKERS_HEADERS: [&str; 3] = ["x-delivery-count", "x-acquired-count", "x-stream-offset"];
 
-/// The type of messages of our own, which tell that a queue was read to its end.
+/// The `type` property of an end marker. The reader publishes such a message to a queue, and knows that it has read
+/// everything before it once the marker arrives.
 pub(super) const MARK: &str = "pgoutbox-tests-mark";
 
-/// One message as it came.
+/// One consumed message.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Message {
     pub(crate) queue: String,
@@ -19,7 +20,7 @@ pub(crate) struct Message {
     pub(crate) redelivered: bool,
     pub(crate) body: Vec<u8>,
     pub(crate) properties: BasicProperties,
-    /// Where it is in its queue, where that is a stream.
+    /// The message's offset in its stream, or `None` for other queue types.
     pub(super) offset: Option<i64>,
 }
 
@@ -45,22 +46,22 @@ impl Message {
         self.properties.kind().as_ref().is_some_and(|kind| kind.as_str() == MARK)
     }
 
-    /// The message id.
+    /// Returns the `message_id` property.
     pub(crate) fn id(&self) -> Option<&str> {
         Some(self.properties.message_id().as_ref()?.as_str())
     }
 
-    /// The body as text.
+    /// Returns the body, which must be UTF-8.
     pub(crate) fn text(&self) -> &str {
         std::str::from_utf8(&self.body).unwrap()
     }
 
-    /// A header as it is.
+    /// Returns a header's AMQP value, whatever its type.
     pub(crate) fn field(&self, name: &str) -> Option<&AMQPValue> {
         self.properties.headers().as_ref()?.inner().get(name)
     }
 
-    /// The text of a header.
+    /// Returns a header's text, or `None` if the header is missing or is not a string.
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
         match self.field(name)? {
             AMQPValue::LongString(text) => std::str::from_utf8(text.as_bytes()).ok(),
@@ -68,8 +69,8 @@ impl Message {
         }
     }
 
-    /// The publisher's headers in the order of their names; one that is neither text nor null as
-    /// this library prints it.
+    /// Returns the names and values of the publisher's headers, sorted by name. A null value is `None`, and any other value
+    /// that is not a string is given in its `Debug` format.
     pub(crate) fn headers(&self) -> Vec<(String, Option<Vec<u8>>)> {
         let fields = self.properties.headers().iter().flat_map(FieldTable::inner);
         fields

@@ -1,4 +1,6 @@
-//! A running RabbitMQ, shared or private: where it is, and what its administrator can do to it.
+//! Lets tests connect to a running RabbitMQ node and administer it with `rabbitmqctl`.
+//!
+//! The node is either *shared* by all tests, or *private* to the test that started or borrowed it.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -6,20 +8,20 @@ use std::process::Command;
 use super::management::{Management, escape};
 use crate::common::process::{run, server_command};
 
-/// One node.
+/// The ports and administration tools of one node.
 #[derive(Clone, Debug)]
 pub(crate) struct RabbitNode {
     pub(crate) port: u16,
     pub(crate) tls_port: u16,
     pub(crate) management: Management,
-    /// The script that runs the node's tools.
+    /// The wrapper script that runs a CLI tool, named by its first argument, against this node.
     pub(crate) script: PathBuf,
-    /// Whether it is a test's own, whose files belong to the account of such servers.
+    /// Whether the node is private. Its tools must then run as the operating system account that owns its files.
     pub(crate) is_private: bool,
 }
 
 impl RabbitNode {
-    /// `amqp://…` of a user in a vhost, both of any characters.
+    /// Returns an AMQP URL for this node. The arguments are percent-encoded, so they may contain any character.
     pub(crate) fn url(&self, user: &str, password: &str, vhost: &str) -> String {
         url(self.port, user, password, vhost)
     }
@@ -29,8 +31,9 @@ impl RabbitNode {
         run(self.command().arg("rabbitmqctl").arg("-q").args(arguments))
     }
 
-    /// Types a line that begins with `rabbitmqctl`, as an operator would.
+    /// Runs a shell command line that begins with `rabbitmqctl`, as an operator would.
     pub(crate) fn type_line(&self, line: &str) {
+        // The shell function redirects `rabbitmqctl` to the wrapper script, which is passed as `$0`.
         let script = format!("rabbitmqctl() {{ \"$0\" rabbitmqctl \"$@\"; }}\n{line}");
         run(Command::new("bash").arg("-c").arg(script).arg(&self.script));
     }
@@ -40,8 +43,8 @@ impl RabbitNode {
         self.ctl(&["close_all_user_connections", user, "maintenance"]);
     }
 
-    /// Makes the broker short of memory, or ends that: while it is, it reads from no publisher and
-    /// sends `connection.blocked`.
+    /// Raises or clears the memory alarm. During the alarm, the broker sends `connection.blocked` and reads from no
+    /// publisher.
     pub(crate) fn set_memory_alarm(&self, on: bool) {
         let watermark = if on { "0.000001" } else { "0.6" };
         self.ctl(&["set_vm_memory_high_watermark", watermark]);
@@ -52,7 +55,7 @@ impl RabbitNode {
     }
 }
 
-/// The URL of a broker on loopback, or of a proxy before it.
+/// Returns the AMQP URL of a broker, or of a proxy in front of it, on a loopback port.
 pub(crate) fn url(port: u16, user: &str, password: &str, vhost: &str) -> String {
     format!("amqp://{}:{}@127.0.0.1:{port}/{}", escape(user), escape(password), escape(vhost))
 }

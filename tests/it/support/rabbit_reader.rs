@@ -1,4 +1,7 @@
-//! An independent reader of RabbitMQ: every message of some queues, in the order of each queue.
+//! Consumes RabbitMQ queues, each in order, so that tests can check what a relay has delivered.
+//!
+//! To find the end of a queue, the reader publishes an *end marker*, an empty message with a unique ID, and reads until
+//! that arrives. For a stream, it compares its offset with the message count instead. Tests never see the markers.
 
 use std::collections::HashSet;
 use std::future::Future;
@@ -20,63 +23,70 @@ use uuid::Uuid;
 use super::rabbit_message::{MARK, Message};
 use super::{Rabbit, wait_while_moving};
 
-/// Messages that may be under way to a reader.
+/// The maximum number of unacknowledged messages per consumer.
 const PREFETCH: u16 = 1000;
 
-/// A broker that does not answer within this time is asked again.
+/// How long one attempt to connect and subscribe may take.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// A stream that brings nothing for this long is read anew: RabbitMQ 3.10 can forget a consumer that
-/// came while the stream was starting.
+/// A reader of a stream reconnects after this long without a message, because RabbitMQ 3.10 can forget a consumer that
+/// subscribed while the stream was starting.
 const SILENCE: Duration = Duration::from_secs(10);
 
-/// Reads queues from their beginnings and takes the messages out, but for streams.
+/// AMQP's reply code for a normal close.
+const REPLY_SUCCESS: u16 = 200;
+
+const PERSISTENT_DELIVERY_MODE: u8 = 2;
+
+/// Reads queues from their beginning. It acknowledges each message, which removes it unless the queue is a stream.
 ///
-/// It comes back by itself after the broker was away. What it had not acknowledged by then comes
-/// again and looks like a duplicate: equal, and so harmless.
+/// The reader reconnects automatically after an outage. The broker then redelivers the unacknowledged messages, which
+/// is harmless because they look like any other identical duplicate.
 pub(crate) struct RabbitReader {
     url: String,
     queues: Vec<Place>,
+    /// This is `None` while the reader is disconnected.
     open: Option<Open>,
     inbox: Arc<Inbox>,
     messages: Vec<Message>,
-    /// When it connected, or something came.
+    /// When the reader last connected or received a message.
     heard: Instant,
 }
 
 /// A queue, and how far it has been read.
 struct Place {
     queue: String,
-    /// Next offset to read, where the queue is a stream.
+    /// The next offset to read, or `None` if the queue is not a stream.
     next: Option<i64>,
-    /// The last of our own messages that came through it.
+    /// The ID of the last end marker that was received from this queue.
     mark: Option<String>,
 }
 
+/// An open connection, and its channel that consumes all the queues.
 struct Open {
     channel: Channel,
     connection: Connection,
 }
 
-/// Where the client's own thread leaves what comes.
+/// The buffer through which lapin's thread passes deliveries to the reader.
 #[derive(Default)]
 struct Inbox {
     messages: Mutex<Vec<Message>>,
-    /// A consumer was cancelled, or its connection is gone.
+    /// Whether a consumer was canceled or has lost its connection.
     is_over: AtomicBool,
 }
 
 impl RabbitReader {
-    /// Begins to read these queues; they must be there.
+    /// Starts consuming `queues`, which must exist.
     pub(crate) async fn new(rabbit: &Rabbit, queues: &[&str]) -> Self {
-        let place = |&queue: &&str| Place {
+        let cursor = |&queue: &&str| Place {
             queue: queue.to_owned(),
             next: rabbit.is_stream(queue).then_some(0),
             mark: None,
         };
         let mut this = Self {
             url: rabbit.admin_url(),
-            queues: queues.iter().map(place).collect(),
+            queues: queues.iter().map(cursor).collect(),
             open: None,
             inbox: Arc::default(),
             messages: Vec::new(),
@@ -88,10 +98,10 @@ impl RabbitReader {
 
     /// Whether it reads this queue.
     pub(crate) fn reads(&self, queue: &str) -> bool {
-        self.queues.iter().any(|place| place.queue == queue)
+        self.queues.iter().any(|cursor| cursor.queue == queue)
     }
 
-    /// Reads until the messages so far satisfy a condition.
+    /// Reads until the messages so far meet `condition`, and returns them. `what` describes the wait if it times out.
     pub(crate) async fn read_until(
         &mut self,
         what: &str,
@@ -113,11 +123,11 @@ impl RabbitReader {
 
     /// Reads all that is in the queues now.
     pub(crate) async fn read_to_end(&mut self) -> &[Message] {
-        let mark = Uuid::new_v4().to_string();
-        let mut marked = HashSet::new();
+        let marker_id = Uuid::new_v4().to_string();
+        let mut queues_with_marker = HashSet::new();
         wait_while_moving("the ends of the queues", async || {
             self.poll().await;
-            match self.unfinished(&mark, &mut marked).await {
+            match self.unfinished(&marker_id, &mut queues_with_marker).await {
                 Some(0) => Ok(()),
                 _ => Err(self.messages.len()),
             }
@@ -126,60 +136,73 @@ impl RabbitReader {
         &self.messages
     }
 
-    /// Number of queues that have not been read to their ends. The end of a queue is a message of our
-    /// own, which is put there at the first call.
-    async fn unfinished(&self, mark: &str, marked: &mut HashSet<String>) -> Option<usize> {
+    /// Returns how many queues have not been read to their end, or `None` if the broker is unavailable.
+    /// Publishes the end marker to each queue that still needs it, and records that in `queues_with_marker`.
+    async fn unfinished(
+        &self,
+        marker_id: &str,
+        queues_with_marker: &mut HashSet<String>,
+    ) -> Option<usize> {
         let mut left = 0;
-        for place in self.queues.iter().filter(|place| place.mark.as_deref() != Some(mark)) {
+        for cursor in self.queues.iter().filter(|cursor| cursor.mark.as_deref() != Some(marker_id))
+        {
             let channel = &self.open.as_ref()?.channel;
-            if let Some(next) = place.next {
-                left += usize::from(depth(channel, &place.queue).await? != next);
+            if let Some(next_offset) = cursor.next {
+                let end_offset = depth(channel, &cursor.queue).await?;
+                if next_offset != end_offset {
+                    left += 1;
+                }
             } else {
                 left += 1;
-                // A queue may refuse it while it is full.
-                if !marked.contains(&place.queue)
-                    && put_mark(channel, &place.queue, mark).await.unwrap_or(false)
+                // A full queue may reject the marker, in which case the next call tries again.
+                if !queues_with_marker.contains(&cursor.queue)
+                    && put_mark(channel, &cursor.queue, marker_id).await.unwrap_or(false)
                 {
-                    marked.insert(place.queue.clone());
+                    queues_with_marker.insert(cursor.queue.clone());
                 }
             }
         }
         Some(left)
     }
 
-    /// What has been read so far.
+    /// Returns the messages read so far.
     pub(crate) fn messages(&self) -> &[Message] {
         &self.messages
     }
 
-    /// Ends it, so that another one has the queues for itself. A reader that is only dropped may
-    /// take a few messages more.
+    /// Closes the connection, so that another reader receives all later messages. A reader that is merely dropped may
+    /// consume a few more.
     pub(crate) async fn close(mut self) {
         self.disconnect().await;
     }
 
     async fn disconnect(&mut self) {
-        if let Some(open) = self.open.take() {
-            // A broker that is away does not answer, and has lost us anyway.
-            let close = open.connection.close(200, "the test is over".into());
+        if let Some(subscription) = self.open.take() {
+            // The timeout is short, because an unavailable broker does not respond, and has lost the connection anyway.
+            let close = subscription.connection.close(REPLY_SUCCESS, "the test is over".into());
             let _closed = timeout(PATIENCE / 5, close).await;
         }
     }
 
-    /// Fetches what has come, and connects again where that is needed and possible.
+    /// Collects the new messages, and tries to reconnect if that is necessary.
     async fn poll(&mut self) {
         self.fetch();
-        // The consumers are not told of every end of a connection.
-        let is_connected =
-            self.open.as_ref().is_some_and(|open| open.connection.status().connected());
-        let is_silent =
-            self.heard.elapsed() > SILENCE && self.queues.iter().any(|place| place.next.is_some());
+
+        // A consumer is not always notified when its connection closes.
+        let is_connected = self
+            .open
+            .as_ref()
+            .is_some_and(|subscription| subscription.connection.status().connected());
+        let reads_a_stream = self.queues.iter().any(|cursor| cursor.next.is_some());
+        let is_silent = self.heard.elapsed() > SILENCE && reads_a_stream;
         if is_silent {
             eprintln!("reader: reads anew, after {} messages", self.messages.len());
         }
-        let is_over = self.inbox.is_over.load(Ordering::SeqCst) || !is_connected || is_silent;
-        if is_over && let Err(error) = self.connect().await {
-            // The wait ends if the broker does not come back.
+
+        let must_reconnect =
+            self.inbox.is_over.load(Ordering::SeqCst) || !is_connected || is_silent;
+        if must_reconnect && let Err(error) = self.connect().await {
+            // The next poll retries, and the caller's wait times out if the broker stays unavailable.
             eprintln!("reader: {error}");
         }
     }
@@ -187,25 +210,28 @@ impl RabbitReader {
     fn fetch(&mut self) {
         for message in self.inbox.messages.lock().unwrap().drain(..) {
             self.heard = Instant::now();
-            let place = self.queues.iter_mut().find(|place| place.queue == message.queue).unwrap();
+            let cursor =
+                self.queues.iter_mut().find(|cursor| cursor.queue == message.queue).unwrap();
             if let Some(offset) = message.offset {
-                place.next = Some(offset + 1);
+                cursor.next = Some(offset + 1);
             }
             if message.is_mark() {
-                place.mark = message.id().map(str::to_owned);
+                cursor.mark = message.id().map(str::to_owned);
             } else {
                 self.messages.push(message);
             }
         }
     }
 
-    /// What comes before it fails is kept: it is acknowledged.
+    /// Replaces the connection with a new one. Messages that arrive during a failed attempt stay in the inbox, because they
+    /// have been acknowledged.
     async fn connect(&mut self) -> Result<(), String> {
         self.disconnect().await;
         self.fetch();
         self.inbox.is_over.store(false, Ordering::SeqCst);
-        let open = timeout(PATIENCE, self.consume()).await.map_err(|_| "no answer".to_owned())?;
-        self.open = Some(open.map_err(|error| error.to_string())?);
+        let subscription =
+            timeout(PATIENCE, self.consume()).await.map_err(|_| "no answer".to_owned())?;
+        self.open = Some(subscription.map_err(|error| error.to_string())?);
         self.heard = Instant::now();
         Ok(())
     }
@@ -215,12 +241,12 @@ impl RabbitReader {
         let channel = connection.create_channel().await?;
         channel.confirm_select(ConfirmSelectOptions::default()).await?;
         channel.basic_qos(PREFETCH, BasicQosOptions::default()).await?;
-        for place in &self.queues {
+        for cursor in &self.queues {
             let mut arguments = FieldTable::default();
-            if let Some(next) = place.next {
+            if let Some(next) = cursor.next {
                 arguments.insert("x-stream-offset".into(), AMQPValue::LongLongInt(next));
             }
-            let queue = place.queue.as_str();
+            let queue = cursor.queue.as_str();
             let options = BasicConsumeOptions::default();
             let consumer =
                 channel.basic_consume(queue.into(), queue.into(), options, arguments).await?;
@@ -231,27 +257,26 @@ impl RabbitReader {
     }
 }
 
-/// Number of messages in a stream, which is the offset behind the last one as long as nothing was
-/// thrown away.
+/// Returns the number of messages in a stream, which is its end offset as long as retention has deleted none.
 async fn depth(channel: &Channel, queue: &str) -> Option<i64> {
     let options = QueueDeclareOptions { passive: true, ..QueueDeclareOptions::default() };
     let queue = channel.queue_declare(queue.into(), options, FieldTable::default()).await.ok()?;
     Some(queue.message_count().into())
 }
 
-/// Puts a message of our own behind what is in a queue, unless the queue refuses it.
-async fn put_mark(channel: &Channel, queue: &str, mark: &str) -> lapin::Result<bool> {
+/// Publishes an end marker to `queue`, and returns whether the broker accepted it.
+async fn put_mark(channel: &Channel, queue: &str, marker_id: &str) -> lapin::Result<bool> {
     let properties = BasicProperties::default()
         .with_type(MARK.into())
-        .with_message_id(mark.into())
-        .with_delivery_mode(2);
+        .with_message_id(marker_id.into())
+        .with_delivery_mode(PERSISTENT_DELIVERY_MODE);
     let options = BasicPublishOptions::default();
     let confirm = channel.basic_publish("".into(), queue.into(), options, b"", properties).await?;
     Ok(confirm.await?.is_ack())
 }
 
-/// Collects one queue. The client calls it message by message, in order; what it returns to the
-/// client may run in any order.
+/// Puts the messages of one queue in the inbox. lapin calls it for each message in order, but may run the returned futures
+/// in any order, so those only acknowledge.
 struct Collector {
     queue: String,
     inbox: Arc<Inbox>,
@@ -269,7 +294,7 @@ impl ConsumerDelegate for Collector {
         let acker = delivery.acker.clone();
         self.inbox.messages.lock().unwrap().push(Message::new(&self.queue, delivery));
         Box::pin(async move {
-            // Where it fails, the connection is gone and the message comes again.
+            // If this fails, the connection is lost and the broker redelivers the message.
             let _acknowledged = acker.ack(BasicAckOptions::default()).await;
         })
     }

@@ -1,4 +1,4 @@
-//! An independent reader of Kafka: every record of some topics as it stands in the log.
+//! Consumes every record of a test's Kafka topics, so that the test can check what a relay has delivered.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -12,10 +12,13 @@ use tokio::time::Instant;
 
 use super::{Patience, Topics};
 
-/// How long one question to the broker may take.
+/// How long one request for metadata or watermarks may take.
 const STEP: Duration = Duration::from_secs(10);
 
-/// One record, with nothing left out: null is not empty.
+/// How often to check for new partitions. Each check fetches the metadata of all tests' topics.
+const DISCOVERY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// One consumed record. A null key, value or header value is `None`, which distinguishes it from an empty one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Record {
     pub(crate) topic: String,
@@ -41,8 +44,8 @@ impl Record {
     }
 }
 
-/// Texts of the records in their order, each id once: what a consumer sees that drops duplicates.
-/// For one partition, since there is no order between several.
+/// Returns the values that a deduplicating consumer sees: the text of the first record with each `id` header.
+/// The order is meaningful only within one partition.
 pub(crate) fn first_texts(records: &[Record]) -> Vec<&str> {
     let mut seen = HashSet::new();
     records
@@ -52,29 +55,28 @@ pub(crate) fn first_texts(records: &[Record]) -> Vec<&str> {
         .collect()
 }
 
-/// Reads all topics of a prefix from their beginnings, those created later too.
+/// Reads all topics whose names have a given prefix from their beginning, including those that are created later.
 ///
-/// Reading blocks the thread that a test runs on; what a test has spawned goes on.
+/// Reading blocks the test's thread, but the tasks that the test has spawned keep running.
 pub(crate) struct Reader {
     config: ClientConfig,
     consumer: BaseConsumer,
-    /// Asks for the ends of partitions: where somebody reads, an answer waits for half a second behind each fetch.
+    /// A separate client for end offsets. On `consumer`, each such request would wait half a second behind a fetch.
     asking: BaseConsumer,
     prefix: String,
-    /// Next offset to read of each partition.
+    /// The next offset to read, by topic and partition.
     next: HashMap<(String, i32), i64>,
     records: Vec<Record>,
-    /// When it was last looked for new partitions, among those of all tests.
+    /// When `read_until` last checked for new partitions, or `None` before the first check.
     looked: Option<Instant>,
 }
 
 impl Reader {
-    /// Begins at the beginning of the topics.
     pub(crate) fn new(topics: &Topics) -> Self {
         let mut config = ClientConfig::new();
         config
             .set("bootstrap.servers", topics.brokers())
-            // Demanded by the client; no group is ever joined, since partitions are assigned.
+            // librdkafka requires a group ID, but the reader assigns its partitions itself and joins no group.
             .set("group.id", "pgoutbox-tests")
             .set("enable.auto.commit", "false")
             .set("isolation.level", "read_committed")
@@ -91,26 +93,26 @@ impl Reader {
         }
     }
 
-    /// Reads on until `done` says so of all records so far, and returns them.
+    /// Reads until `done` returns true for the records so far, and returns them.
     ///
     /// # Panics
     ///
-    /// Where it does not, and no records come any more.
+    /// Panics with the description `what` if records stop arriving before that.
     pub(crate) fn read_until(
         &mut self,
         what: &str,
         mut done: impl FnMut(&[Record]) -> bool,
     ) -> &[Record] {
-        let mut patience = Patience::new(what);
+        let mut timer = Patience::new(what);
         while !done(&self.records) {
-            let pause = patience.pause_after(self.records.len());
+            let poll_timeout = timer.pause_after(self.records.len());
             tokio::task::block_in_place(|| {
-                if self.looked.is_none_or(|at| at.elapsed() > Duration::from_millis(500)) {
-                    // A broker may be away for a while on purpose.
-                    let _found = self.find_partitions();
+                if self.looked.is_none_or(|at| at.elapsed() > DISCOVERY_INTERVAL) {
+                    // An error is ignored, because the test may have stopped a broker on purpose.
+                    let _ignored = self.find_partitions();
                     self.looked = Some(Instant::now());
                 }
-                self.poll(pause);
+                self.poll(poll_timeout);
             });
         }
         &self.records
@@ -122,64 +124,68 @@ impl Reader {
         self.read_until(&what, |records| records.len() >= count)
     }
 
-    /// Reads all that is in the log now. Records of transactions are not counted with: a commit
-    /// marker at the end of a partition would be waited for in vain.
+    /// Reads up to the current end of every partition, and returns all records so far. This does not support Kafka
+    /// transactions: it would wait in vain for the offset of a commit marker at the end of a partition.
     pub(crate) fn read_to_end(&mut self) -> &[Record] {
-        let mut patience = Patience::new("the ends of the topics");
-        // A broker that has only just come back may not know its partitions' ends yet.
+        let mut timer = Patience::new("the ends of the topics");
+        // A broker that has just restarted may not know its end offsets yet, so errors are retried.
         let ends = loop {
             match tokio::task::block_in_place(|| self.find_partitions().and_then(|()| self.ends()))
             {
                 Ok(ends) => break ends,
                 Err(error) => {
-                    let pause = patience.pause_after(error.to_string());
-                    tokio::task::block_in_place(|| self.poll(pause));
+                    let poll_timeout = timer.pause_after(error.to_string());
+                    tokio::task::block_in_place(|| self.poll(poll_timeout));
                 }
             }
         };
-        let mut patience = Patience::new("the last records of the topics");
+
+        let mut timer = Patience::new("the last records of the topics");
         while ends.iter().any(|(partition, end)| self.next[partition] < *end) {
-            let pause = patience.pause_after(self.records.len());
-            tokio::task::block_in_place(|| self.poll(pause));
+            let poll_timeout = timer.pause_after(self.records.len());
+            tokio::task::block_in_place(|| self.poll(poll_timeout));
         }
         &self.records
     }
 
-    /// What has been read so far, which is forgotten here: for what is too much to be kept.
+    /// Removes and returns the records read so far, for callers that read too many to keep in memory.
     pub(crate) fn take(&mut self) -> Vec<Record> {
         std::mem::take(&mut self.records)
     }
 
-    /// What has been read so far.
+    /// Returns the records read so far.
     pub(crate) fn records(&self) -> &[Record] {
         &self.records
     }
 
-    fn poll(&mut self, most: Duration) {
-        let Some(polled) = self.consumer.poll(most) else { return };
+    /// Reads at most one record.
+    fn poll(&mut self, timeout: Duration) {
+        let Some(polled) = self.consumer.poll(timeout) else { return };
         match polled {
             Ok(message) => {
                 let record = copy(&message);
                 self.next.insert((record.topic.clone(), record.partition), record.offset + 1);
                 self.records.push(record);
             }
-            // The client tries again by itself; the wait ends if that does not help.
+            // librdkafka retries automatically, and the caller's wait times out if that does not help.
             Err(error) => eprintln!("reader: {error}"),
         }
     }
 
-    /// Adds partitions that have appeared since the last look.
+    /// Assigns to the consumer the partitions that have appeared since the last call.
     fn find_partitions(&mut self) -> KafkaResult<()> {
         let metadata = self.consumer.fetch_metadata(None, STEP).inspect_err(|_| {
-            // A client that was told of no broker never finds one again.
+            // The clients are replaced, because one that has received an empty broker list never recovers.
             self.consumer = self.config.create().unwrap();
             self.asking = self.config.create().unwrap();
         })?;
+
         for topic in metadata.topics().iter().filter(|t| t.name().starts_with(&self.prefix)) {
             for partition in topic.partitions() {
                 self.next.entry((topic.name().to_owned(), partition.id())).or_insert(0);
             }
         }
+
         if self.consumer.assignment()?.count() < self.next.len() {
             let mut list = TopicPartitionList::new();
             for ((topic, partition), next) in &self.next {
@@ -190,6 +196,7 @@ impl Reader {
         Ok(())
     }
 
+    /// Returns the high watermark of each known `(topic, partition)`.
     fn ends(&self) -> KafkaResult<Vec<((String, i32), i64)>> {
         let end = |(topic, partition): &(String, i32)| {
             let (_low, high) = self.asking.fetch_watermarks(topic, *partition, STEP)?;

@@ -1,33 +1,38 @@
-//! A relay that does not start, and what its operator reads and types.
+//! Lets tests run a relay that refuses to start, and inspect the error and the fix that it prints.
 
 use super::{Relay, Settings};
 
-/// The end of a `pgoutbox run` that refused to start.
+/// The result of a `pgoutbox run` that refused to start.
 #[derive(Debug)]
 pub(crate) struct Refusal {
+    /// The exit code.
     pub(crate) code: i32,
     /// The one line that says what is wrong.
     pub(crate) error: String,
-    /// The way out; empty where there is none.
+    /// The lines of the printed fix, or an empty string if there is none.
     pub(crate) fix: String,
 }
 
 impl Refusal {
-    /// Runs the relay, which must end by itself with one error.
+    /// Runs `pgoutbox run` with `arguments`. The relay must exit on its own, with exactly one error line.
     pub(crate) async fn of(settings: &Settings, arguments: &[&str]) -> Self {
         let mut relay = Relay::start_with(settings, arguments, &[]);
         let status = relay.wait_exit().await;
         let log = relay.whole_log();
+
         let errors = log.lines().filter_map(|line| line.strip_prefix("error: "));
         let [error] = errors.collect::<Vec<_>>()[..] else { panic!("one error line in:\n{log}") };
+
+        // The fix continues for as long as the lines are indented.
         let fix = log.lines().skip_while(|line| !line.starts_with("  fix: "));
         let fix: Vec<&str> = fix.take_while(|line| line.starts_with("  ")).collect();
+
         let code = status.code().expect("an exit code");
         let fix = fix.join("\n");
         Self { code, error: error.to_owned(), fix }
     }
 
-    /// Checks the exit code and that the error names all of this.
+    /// Asserts that the exit code is `code`, and that the error contains all of `words`.
     #[track_caller]
     pub(crate) fn says(self, code: i32, words: &[&str]) -> Self {
         assert_eq!(self.code, code, "{self:#?}");
@@ -38,7 +43,7 @@ impl Refusal {
     }
 }
 
-/// What stands between backticks: what an operator copies.
+/// Returns the parts of `fix` between backticks: the commands, statements and settings that an operator would copy.
 pub(crate) fn typed(fix: &str) -> Vec<String> {
     fix.split('`').skip(1).step_by(2).map(str::to_owned).collect()
 }

@@ -1,4 +1,6 @@
-//! The real binary, run as a user runs it.
+//! Runs the real `pgoutbox` binary for tests, and observes it as a user would: through its output and HTTP endpoint.
+//!
+//! A wait fails immediately if the process exits first. When a test fails, the relay's log is printed and saved.
 
 use std::fmt::Debug;
 use std::io::{BufRead, BufReader, Read};
@@ -16,13 +18,18 @@ use crate::common::binary::{Binary, status};
 use crate::common::process::Process;
 use crate::common::{http, log};
 
-/// A running `pgoutbox run`; dropping it kills it.
+/// The `port` of a process whose HTTP endpoint does not exist or is not known.
+const NO_HTTP_PORT: u16 = 0;
+
+/// A running `pgoutbox` process, usually `pgoutbox run`. Dropping it kills it.
 pub(crate) struct Relay {
     process: Process,
+    /// The port of the HTTP endpoint.
     port: u16,
     lines: Lines,
+    /// The threads that copy standard output and standard error into `lines`.
     collectors: Vec<JoinHandle<()>>,
-    /// None if it was started without one.
+    /// The configuration file, or `None` if the process was started from a shell command line.
     file: Option<ConfigFile>,
 }
 
@@ -35,7 +42,7 @@ impl Relay {
         Self::start_with(settings, &[], &[])
     }
 
-    /// The same with further arguments and environment variables.
+    /// Like [`Self::start`], with additional arguments and environment variables.
     pub(crate) fn start_with(
         settings: &Settings,
         arguments: &[&str],
@@ -55,32 +62,33 @@ impl Relay {
         relay
     }
 
-    /// Starts another command and does not wait for its end.
+    /// Starts a command other than `run`, and does not wait for it to exit.
     pub(crate) fn start_command(settings: &Settings, command: &str, arguments: &[&str]) -> Self {
         let file = ConfigFile::new(settings);
         let mut command = file.command(command);
         command.args(arguments).stdin(Stdio::null());
-        Self::spawn(command, 0, Some(file))
+        Self::spawn(command, NO_HTTP_PORT, Some(file))
     }
 
-    /// Runs a command line as somebody types it, who has no configuration file.
+    /// Starts a shell command line as a user would type it, without generating a configuration file.
     pub(crate) fn typed(line: &str) -> Self {
         let mut command = typed(line);
         command.stdin(Stdio::null());
-        Self::spawn(command, 0, None)
+        Self::spawn(command, NO_HTTP_PORT, None)
     }
 
-    /// The same on a terminal, where `answer` is typed too.
+    /// Starts a shell command line on a pseudo-terminal, which `script` provides, and types `answer` into it.
     pub(crate) fn typed_on_a_terminal(line: &str, answer: &str) -> Self {
         // A test suite that runs in the background ignores SIGINT, and its children inherit that.
+        // `--default-signal` undoes it. It is an option of `env`, through which `shell_command` runs the line.
         let mut command = typed(&format!("--default-signal=INT script -qec '{line}' /dev/null"));
         command.stdin(Stdio::piped());
-        let mut this = Self::spawn(command, 0, None);
+        let mut this = Self::spawn(command, NO_HTTP_PORT, None);
         this.process.write(answer);
         this
     }
 
-    /// Presses Ctrl-C at the terminal of [`Relay::typed_on_a_terminal`].
+    /// Presses Ctrl-C at the terminal of [`Relay::start_on_terminal`].
     pub(crate) fn interrupt(&mut self) {
         self.process.write("\x03");
     }
@@ -102,32 +110,35 @@ impl Relay {
         relay
     }
 
-    /// `pgoutbox init`, as the administrator of `admin_url`.
+    /// Runs `pgoutbox init` as the administrator of `admin_url`, and asserts that it succeeds.
     pub(crate) fn init(settings: &Settings, admin_url: &str) {
         let output = Self::command(settings, "init", &["--url", admin_url]);
         assert!(output.status.success(), "init: {}", text(&output));
     }
 
-    /// Runs another command to its end.
+    /// Runs `pgoutbox COMMAND -c FILE ARGUMENTS` to completion.
     pub(crate) fn command(settings: &Settings, command: &str, arguments: &[&str]) -> Output {
         let file = ConfigFile::new(settings);
         file.command(command).args(arguments).stdin(Stdio::null()).output().unwrap()
     }
 
-    /// The same for one of a command's own: `pgoutbox COMMAND WORD -c FILE …`.
+    /// Runs `pgoutbox COMMAND WORDS -c FILE` to completion, for commands with subcommands, such as `parked list`.
     pub(crate) fn subcommand(settings: &Settings, command: &str, words: &[&str]) -> Output {
         let file = ConfigFile::new(settings);
         let mut process = file.binary.command(&[&[command], words].concat());
         process.stdin(Stdio::null()).output().unwrap()
     }
 
-    /// Runs a command of ours as a fix names it, which must work.
-    pub(crate) fn follow(settings: &Settings, fix: &str) -> String {
-        let words = fix.split_whitespace().skip(1).collect::<Vec<_>>();
+    /// Runs a `pgoutbox` command line, usually from a printed fix, with the configuration `settings`.
+    /// Asserts that it succeeds, and returns its standard output followed by its standard error.
+    pub(crate) fn follow(settings: &Settings, line: &str) -> String {
+        // The program's name and a leading `-c FILE` are replaced by those of `settings`.
+        let words = line.split_whitespace().skip(1).collect::<Vec<_>>();
         let (command, arguments) = words.split_first().expect("a command");
-        let arguments = arguments.strip_prefix(&["-c"]).map_or(arguments, |file| &file[1..]);
+        let arguments =
+            arguments.strip_prefix(&["-c"]).map_or(arguments, |file_and_rest| &file_and_rest[1..]);
         let output = Self::command(settings, command, arguments);
-        assert!(output.status.success(), "{fix}: {}", text(&output));
+        assert!(output.status.success(), "{line}: {}", text(&output));
         text(&output)
     }
 
@@ -135,12 +146,12 @@ impl Relay {
         self.process.pid()
     }
 
-    /// All it has printed so far.
+    /// Returns everything that the process has printed so far.
     pub(crate) fn log(&self) -> String {
         self.lines.lock().unwrap().join("\n")
     }
 
-    /// All it has printed, once it has ended.
+    /// Returns the complete output of the process, which must have exited.
     pub(crate) fn whole_log(&mut self) -> String {
         assert!(self.process.ended().is_some(), "the relay runs still");
         for collector in self.collectors.drain(..) {
@@ -156,7 +167,7 @@ impl Relay {
         events.map(|line| serde_json::from_str(line).unwrap()).collect()
     }
 
-    /// Waits until a stdout sink has printed as many events.
+    /// Waits until a stdout sink has printed at least `count` events, and returns all of them.
     pub(crate) async fn wait_printed(&mut self, count: usize) -> Vec<Value> {
         let lines = Arc::clone(&self.lines);
         let is_event = |line: &&String| line.starts_with("{\"id\":");
@@ -168,25 +179,26 @@ impl Relay {
         self.printed()
     }
 
-    /// Waits for a line that holds all of the words.
+    /// Waits for a line that contains all of `words`, and returns it.
     pub(crate) async fn wait_for_log(&mut self, words: &[&str]) -> String {
         let lines = Arc::clone(&self.lines);
         let mut searched = 0;
         self.wait(&format!("a log line with {words:?}"), async || {
             let lines = lines.lock().unwrap();
-            let new = &lines[std::mem::replace(&mut searched, lines.len())..];
-            let found = new.iter().find(|line| words.iter().all(|word| line.contains(word)));
+            let new_lines = &lines[searched..];
+            searched = lines.len();
+            let found = new_lines.iter().find(|line| words.iter().all(|word| line.contains(word)));
             found.cloned().ok_or(lines.len())
         })
         .await
     }
 
-    /// Answer of an HTTP path; `None` where nobody answers.
+    /// Requests `path` from the HTTP endpoint. Returns the status code and the body, or `None` if there is no response.
     pub(crate) async fn get(&self, path: &str) -> Option<(u16, String)> {
         http::get(self.port, path).await
     }
 
-    /// `/status`, if it answers.
+    /// Returns the JSON of `/status`, or `None` if there is no response.
     pub(crate) async fn status(&self) -> Option<Value> {
         status(self.port).await
     }
@@ -196,43 +208,48 @@ impl Relay {
         Some(self.status().await?.get("state")?.as_str()?.to_owned())
     }
 
-    /// Waits for a state.
+    /// Waits until `/status` shows `state`.
     pub(crate) async fn wait_state(&mut self, state: &str) {
         self.wait_status(&format!("state `{state}`"), |status| status["state"] == state).await;
     }
 
-    /// Waits until `/status` is as it shall be.
+    /// Waits until `/status` meets `condition`, and returns it. `what` describes the wait if it times out.
     pub(crate) async fn wait_status(
         &mut self,
         what: &str,
-        is_it: impl Fn(&Value) -> bool,
+        condition: impl Fn(&Value) -> bool,
     ) -> Value {
         let port = self.port;
         self.wait(what, async || {
-            let moving = ["state", "reason", "received", "confirmed", "events_received"];
+            // The wait continues for as long as any of these fields changes.
+            let progress_fields = ["state", "reason", "received", "confirmed", "events_received"];
             match status(port).await {
-                Some(status) if is_it(&status) => Ok(status),
-                status => Err(status.map(|status| moving.map(|key| status[key].to_string()))),
+                Some(status) if condition(&status) => Ok(status),
+                status => {
+                    Err(status.map(|status| progress_fields.map(|key| status[key].to_string())))
+                }
             }
         })
         .await
     }
 
-    /// Sum of a metric's series that have all of these labels, written `name="value"`.
+    /// Returns the sum of a metric's series that have all of `labels`, each written as `name="value"`.
+    /// Returns `None` if no series matches or the request fails.
     pub(crate) async fn metric(&self, name: &str, labels: &[&str]) -> Option<f64> {
         let (_code, body) = self.get("/metrics").await?;
         sum_samples(&body, name, labels)
     }
 
-    /// The same for a counter, which has no sample until its first increment. A failed request fails the test.
+    /// Like [`Self::metric`], but returns 0 if no series matches, because a counter has no sample until its first increment.
+    /// A failed request fails the test.
     pub(crate) async fn counter(&self, name: &str, labels: &[&str]) -> f64 {
         let (code, body) = self.get("/metrics").await.expect("the metrics request failed");
         assert_eq!(code, 200, "{body}");
         sum_samples(&body, name, labels).unwrap_or(0.0)
     }
 
-    /// Most memory it has used so far, in bytes, but for the pages of its program file: without
-    /// optimisation those are many, and the kernel takes them back.
+    /// Returns the peak resident memory in bytes. It excludes file-backed pages, because an unoptimized executable has many
+    /// of them and the kernel can reclaim them.
     pub(crate) fn peak_memory(&self) -> u64 {
         let status = fs::read_to_string(format!("/proc/{}/status", self.pid())).unwrap();
         let bytes = |name: &str| {
@@ -242,18 +259,18 @@ impl Relay {
         bytes("VmHWM:") - bytes("RssFile:")
     }
 
-    /// Gives its file another content, and sends SIGHUP.
+    /// Rewrites the configuration file with `settings`, and sends SIGHUP.
     pub(crate) fn reload(&self, settings: &Settings) {
         self.file.as_ref().unwrap().binary.configure(&settings.text());
         self.signal("HUP");
     }
 
-    /// Asks it at the address of `settings` from now on.
+    /// Sends later HTTP requests to the port in `settings`, for example after a reload has moved the endpoint.
     pub(crate) fn asks(&mut self, settings: &Settings) {
         self.port = settings.http_port();
     }
 
-    /// `kill -9`.
+    /// Kills the process with SIGKILL.
     pub(crate) fn kill(&mut self) {
         self.process.kill();
     }
@@ -263,23 +280,24 @@ impl Relay {
         self.process.signal(signal);
     }
 
-    /// Asks it to stop and waits for its end.
+    /// Sends SIGTERM, and waits for the process to exit.
     pub(crate) async fn terminate(&mut self) -> ExitStatus {
         self.signal("TERM");
         self.wait_exit().await
     }
 
-    /// How it ended, if it has.
+    /// Returns the exit status, or `None` while the process is running.
     pub(crate) fn ended(&mut self) -> Option<ExitStatus> {
         self.process.ended()
     }
 
-    /// Waits until it ends by itself.
+    /// Waits for the process to exit on its own.
     pub(crate) async fn wait_exit(&mut self) -> ExitStatus {
         self.process.wait().await
     }
 
-    /// Waits, and fails at once where the relay ends in the meantime.
+    /// Calls `probe` until it returns `Ok`. Its `Err` describes the progress so far, and the wait times out once that stops
+    /// changing. Panics immediately if the process exits first.
     async fn wait<T, S: PartialEq + Debug>(
         &mut self,
         what: &str,
@@ -300,7 +318,7 @@ impl Relay {
 }
 
 impl Drop for Relay {
-    /// Shows what the relay said when the test fails.
+    /// If the test has failed, prints the last 100 lines of the log and saves all of it.
     fn drop(&mut self) {
         if thread::panicking() {
             let lines = self.lines.lock().unwrap();
@@ -311,6 +329,7 @@ impl Drop for Relay {
     }
 }
 
+/// Starts a thread that appends the lines of `stream` to `lines`.
 fn collect(stream: impl Read + Send + 'static, lines: &Lines) -> JoinHandle<()> {
     let lines = Arc::clone(lines);
     thread::spawn(move || {
@@ -320,7 +339,8 @@ fn collect(stream: impl Read + Send + 'static, lines: &Lines) -> JoinHandle<()> 
     })
 }
 
-/// What a shell does with a line that begins with `pgoutbox`, or with variables for it.
+/// Returns a command that runs `line` in a shell, with the built `pgoutbox` on the `PATH`. The line is passed to `env`, so
+/// it may begin with variable assignments.
 fn typed(line: &str) -> Command {
     let folder = Path::new(env!("CARGO_BIN_EXE_pgoutbox")).parent().unwrap();
     let mut command = Command::new("sh");
@@ -329,11 +349,12 @@ fn typed(line: &str) -> Command {
     command
 }
 
-/// Both streams of a command that has ended.
+/// Returns the standard output followed by the standard error.
 fn text(output: &Output) -> String {
     [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes)).concat()
 }
 
+/// A temporary configuration file, with the program and the environment variables of the commands that use it.
 struct ConfigFile {
     _dir: TempDir,
     binary: Binary,
@@ -358,10 +379,12 @@ impl ConfigFile {
     }
 }
 
+/// Sums the samples of the metric `name` that have all of `labels`. `body` is in Prometheus's text format.
 fn sum_samples(body: &str, name: &str, labels: &[&str]) -> Option<f64> {
     let value = |line: &str| -> Option<f64> {
         let rest = line.strip_prefix(name)?;
-        let wanted = rest.starts_with(['{', ' ']) && labels.iter().all(|l| rest.contains(l));
+        let wanted =
+            rest.starts_with(['{', ' ']) && labels.iter().all(|label| rest.contains(label));
         if wanted { rest.rsplit(' ').next()?.parse().ok() } else { None }
     };
     body.lines().filter_map(value).reduce(|sum, next| sum + next)
