@@ -1,4 +1,4 @@
-//! Administrative commands.
+//! Tests the administrative commands `init`, `check`, `drop`, `recover` and `verify` against real servers.
 
 pub(crate) mod setup;
 pub(crate) mod doctor;

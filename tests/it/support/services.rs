@@ -1,4 +1,6 @@
-//! The shared servers and the programs of `dev/services`, found through the variables that `dev/services env` prints.
+//! Locates the servers that all tests share, and the programs with which a test starts servers of its own.
+//!
+//! The script `dev/services` installs them, and `dev/services env` prints the environment variables that are read here.
 
 use std::env;
 use std::path::PathBuf;
@@ -9,12 +11,12 @@ use super::management::Management;
 use super::rabbit_node::RabbitNode;
 use crate::common::shared_servers::address;
 
-/// A version of PostgreSQL. Every case is tested on the oldest and the newest.
+/// The PostgreSQL version on which a test runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Server {
     /// The oldest version that is supported.
     Oldest,
-    /// The newest one.
+    /// The newest version that is supported.
     Newest,
 }
 
@@ -38,7 +40,7 @@ impl Server {
         Cluster::new(&address("postgres", name))
     }
 
-    /// Its directory of programs.
+    /// Returns the `bin` directory of this version.
     pub(crate) fn programs(self) -> PathBuf {
         PathBuf::from(variable(match self {
             Self::Oldest => "POSTGRES_OLDEST_BIN",
@@ -47,17 +49,17 @@ impl Server {
     }
 }
 
-/// A client program of PostgreSQL, `psql` say, for a server of any version.
+/// Returns a command for a PostgreSQL client program, such as `psql`, that works with a server of any version.
 pub(crate) fn postgres_client(program: &str) -> Command {
     Command::new(Server::Newest.programs().join(program))
 }
 
-/// One of the two RabbitMQ versions that every case is tested on.
+/// The RabbitMQ version on which a test runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RabbitVersion {
     /// Version 3.10.
     Oldest,
-    /// Version 4.0, or the distribution's.
+    /// Version 4.0, or the version that the Linux distribution provides.
     Newest,
 }
 
@@ -80,7 +82,7 @@ impl RabbitVersion {
         variable(&self.variable_name("HOME")).into()
     }
 
-    /// The PostgreSQL to test it with: so either version of the one is seen with one of the other.
+    /// Returns the PostgreSQL version to pair with this one, so that two runs cover both versions of both servers.
     pub(crate) fn postgres(self) -> Server {
         match self {
             Self::Oldest => Server::Oldest,
@@ -88,21 +90,22 @@ impl RabbitVersion {
         }
     }
 
-    fn port(self, name: &str) -> u16 {
-        let url = address("rabbitmq", &self.variable_name(name));
+    /// Returns the port of the URL in this version's environment variable that ends in `suffix`.
+    fn port(self, suffix: &str) -> u16 {
+        let url = address("rabbitmq", &self.variable_name(suffix));
         let port = url.rsplit(':').next().unwrap().split('/').next().unwrap();
         port.parse().unwrap_or_else(|_| panic!("no port in {url}"))
     }
 
-    fn variable_name(self, name: &str) -> String {
+    fn variable_name(self, suffix: &str) -> String {
         match self {
-            Self::Oldest => format!("AMQP_OLDEST_{name}"),
-            Self::Newest => format!("AMQP_{name}"),
+            Self::Oldest => format!("AMQP_OLDEST_{suffix}"),
+            Self::Newest => format!("AMQP_{suffix}"),
         }
     }
 }
 
-/// The port of the process that tells the ports of RabbitMQ's nodes to their tools.
+/// Returns the port of the Erlang port mapper (epmd), through which RabbitMQ's CLI tools find a node.
 pub(crate) fn rabbit_port_mapper() -> u16 {
     address("rabbitmq", "AMQP_EPMD_PORT").parse().unwrap()
 }
@@ -112,27 +115,27 @@ pub(crate) fn kafka_brokers() -> String {
     address("kafka", "KAFKA_BROKERS")
 }
 
-/// The program of Alertmanager.
+/// Returns the path of the Alertmanager executable.
 pub(crate) fn alertmanager() -> PathBuf {
     PathBuf::from(variable("ALERTMANAGER"))
 }
 
-/// The program of Chromium.
+/// Returns the path of the Chromium executable.
 pub(super) fn chromium() -> PathBuf {
     PathBuf::from(variable("CHROMIUM"))
 }
 
-/// The program of PgBouncer.
+/// Returns the path of the PgBouncer executable.
 pub(crate) fn pgbouncer() -> PathBuf {
     PathBuf::from(variable("PGBOUNCER"))
 }
 
-/// The file of Java's arguments for a schema registry.
+/// Returns the path of the Java argument file (`@file`) that starts a schema registry.
 pub(crate) fn registry_arguments() -> String {
     variable("REGISTRY_ARGUMENTS")
 }
 
-/// A Java that runs Kafka.
+/// Returns the path of a `java` executable that can run Kafka.
 pub(crate) fn java() -> PathBuf {
     PathBuf::from(variable("JAVA"))
 }
@@ -142,12 +145,12 @@ pub(crate) fn kafka_libraries() -> String {
     variable("KAFKA_LIBS")
 }
 
-/// The file of Java's arguments for Kafka: its class path, and what lets it start soon.
+/// Returns the path of the Java argument file (`@file`) with Kafka's class path and the JVM options for a fast start.
 pub(crate) fn kafka_arguments() -> String {
     variable("KAFKA_ARGUMENTS")
 }
 
-/// The file that says what Kafka's programs log.
+/// Returns the path of the Log4j configuration for Kafka's programs.
 pub(crate) fn kafka_log_settings() -> String {
     variable("KAFKA_CONF") + "/log4j2.properties"
 }

@@ -1,6 +1,6 @@
-//! A relay's configuration file, made in the test.
+//! Builds the configuration file with which a test runs a relay and its commands.
 //!
-//! JSON is YAML, and a JSON value is easy to change at one place.
+//! The file is built as JSON, which is valid YAML and makes it easy to change a single key.
 
 use std::env;
 use std::path::PathBuf;
@@ -10,24 +10,26 @@ use serde_json::{Value, json};
 use super::{Database, EXCHANGE, Rabbit, Topics};
 use crate::common::port::{free_port, free_ports};
 
-/// One configuration, and the relay that is to run with it.
+/// A relay's configuration, and the executable and environment with which it runs.
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
+    /// The content of the configuration file.
     file: Value,
-    /// The text, where that was written by somebody else.
+    /// If set, this text is written to the configuration file instead of `file`.
     written: Option<String>,
-    /// Benchmarks run an older build beside this one.
+    /// The `pgoutbox` executable. Benchmarks change it to compare an older build with this one.
     pub(crate) program: PathBuf,
     /// The fault to inject into the relay and its commands.
     pub(crate) sabotage: Option<&'static str>,
+    /// Whether [`Settings::with_short_waits`] applies.
     pub(crate) has_short_waits: bool,
+    /// Additional environment variables for `pgoutbox run`.
     pub(crate) environment: Vec<(&'static str, String)>,
 }
 
 impl Settings {
-    /// From the table `public.outbox` of a database, as the role that owns nothing, to a topic for
-    /// each aggregate type, named by [`Topics::name`]; the slot and the publication have the name of
-    /// the database.
+    /// Configures a relay from `public.outbox` to Kafka, with one topic per aggregate type, named by [`Topics::name`].
+    /// It logs in as the database's relay role, which owns nothing. The slot and publication have the database's name.
     pub(crate) fn new(database: &Database, topics: &Topics) -> Self {
         let brokers: Vec<&str> = topics.brokers().split(',').collect();
         Self::from(json!({
@@ -44,7 +46,7 @@ impl Settings {
         }))
     }
 
-    /// The same table, slot and publication, to the layout of [`Rabbit::create_layout`].
+    /// Like [`Self::new`], but delivers to the RabbitMQ exchange and queues of [`Rabbit::create_layout`].
     pub(crate) fn rabbit(database: &Database, rabbit: &Rabbit) -> Self {
         Self::from(json!({
             "name": "orders",
@@ -62,7 +64,7 @@ impl Settings {
         }))
     }
 
-    /// The same table, slot and publication, to standard output.
+    /// Like [`Self::new`], but prints the events to standard output.
     pub(crate) fn stdout(database: &Database) -> Self {
         Self::from(json!({
             "name": "orders",
@@ -76,7 +78,7 @@ impl Settings {
         }))
     }
 
-    /// Only where the server is, and a free port: everything else by default.
+    /// Configures only the database URL and a free HTTP port, and leaves everything else at its default.
     pub(crate) fn bare(database: &Database) -> Self {
         Self::from(json!({
             "source": {"postgres": {"url": database.relay_url()}},
@@ -84,18 +86,22 @@ impl Settings {
         }))
     }
 
-    /// Sets one key, named by its path with dots: `source.postgres.window`.
+    /// Sets the key at a dotted path, such as `source.postgres.window`. A number indexes an array, as in `routes.0.topic`.
     #[must_use]
     pub(crate) fn with(mut self, path: &str, value: impl Into<Value>) -> Self {
-        let place = path.split('.').fold(&mut self.file, |place, key| match key.parse::<usize>() {
-            Ok(index) => &mut place[index],
-            Err(_) => &mut place[key],
-        });
-        *place = value.into();
+        let mut target = &mut self.file;
+        for key in path.split('.') {
+            target = match key.parse::<usize>() {
+                Ok(index) => &mut target[index],
+                Err(_) => &mut target[key],
+            };
+        }
+        *target = value.into();
         self
     }
 
-    /// Nothing is parked: what cannot be delivered keeps the position where it is, until somebody decides.
+    /// Makes the relay halt on a rejected or unmatched event instead of parking it. The confirmed position then stays before
+    /// that event until an operator intervenes.
     #[must_use]
     pub(crate) fn halting(mut self) -> Self {
         let routes =
@@ -106,7 +112,8 @@ impl Settings {
         self.with("on_unmatched", "halt")
     }
 
-    /// Limits the relay's backoffs to 3 s, and parks after 1 s. A test of `parked retry` would then pass without that command.
+    /// Limits the relay's backoff to 3 s, and parks held events after 1 s. Do not use this in a test of `parked retry`,
+    /// because the automatic retry would make the test pass even if that command did nothing.
     #[must_use]
     pub(crate) fn with_short_waits(self) -> Self {
         Self { has_short_waits: true, ..self }
@@ -124,27 +131,27 @@ impl Settings {
         self
     }
 
-    /// One of librdkafka's properties of the sink `events`; their names have dots themselves.
+    /// Sets a librdkafka property of the sink `events`. [`Self::with`] cannot, because the property names contain dots.
     #[must_use]
     pub(crate) fn with_kafka_property(mut self, name: &str, value: &str) -> Self {
         self.file["sinks"]["events"]["kafka"]["properties"][name] = value.into();
         self
     }
 
-    /// The same for a second relay beside the first.
+    /// Chooses a new HTTP port, so that a second relay can run beside the first.
     #[must_use]
     pub(crate) fn with_free_http_port(self) -> Self {
         self.with("http.listen", format!("127.0.0.1:{}", free_port()))
     }
 
-    /// The same for a set of `count` shards, with a free port for each. One shard is an ordinary relay.
+    /// Configures a set of `count` shards, with a free HTTP port for each. A count of 1 gives an ordinary relay.
     #[must_use]
     pub(crate) fn with_shards(self, count: u16) -> Self {
         let this = self.with("http.listen", format!("127.0.0.1:{}", free_ports(count)));
         if count == 1 { this } else { this.with("source.postgres.shard.of", count) }
     }
 
-    /// YAML as it was written, on a free port.
+    /// Uses `yaml` verbatim, and appends an `http` section with a free port.
     pub(crate) fn written(yaml: &str) -> Self {
         let this = Self::from(json!({})).with_free_http_port();
         let written = Some(format!("{yaml}\nhttp: {}\n", this.file["http"]));

@@ -1,4 +1,7 @@
-//! Signs tokens, and gives them by HTTP to the client `relay` with the secret `hush hush` (RFC 6749, section 4.4).
+//! An OAuth 2.0 token endpoint for the tests of Kafka's OAUTHBEARER login.
+//!
+//! It issues signed JWTs to the client `relay` with the secret `hush hush`, through the client credentials grant
+//! (RFC 6749, section 4.4).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,7 +16,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
-/// Its tokens are valid for one key; it ends when this is dropped.
+/// A running endpoint, which signs all its tokens with one new key. Dropping it stops it.
 pub(crate) struct TokenServer {
     port: u16,
     signer: Arc<Signer>,
@@ -22,6 +25,7 @@ pub(crate) struct TokenServer {
 
 struct Signer {
     key: EcdsaKeyPair,
+    /// How long a token that is issued over HTTP stays valid.
     lifetime: Duration,
     given: AtomicUsize,
 }
@@ -33,18 +37,20 @@ impl Drop for TokenServer {
 }
 
 impl TokenServer {
+    /// Starts an endpoint whose tokens expire after `lifetime`.
     pub(crate) async fn start(lifetime: Duration) -> Self {
         let algorithm = &ECDSA_P256_SHA256_FIXED_SIGNING;
         let random = SystemRandom::new();
         let key = EcdsaKeyPair::generate_pkcs8(algorithm, &random).unwrap();
         let key = EcdsaKeyPair::from_pkcs8(algorithm, key.as_ref(), &random).unwrap();
         let signer = Arc::new(Signer { key, lifetime, given: AtomicUsize::new(0) });
+
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let signing = Arc::clone(&signer);
+        let task_signer = Arc::clone(&signer);
         let task = tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let _gone = answer(stream, &signing).await;
+                let _ignored_io_error = answer(stream, &task_signer).await;
             }
         });
         Self { port, signer, task }
@@ -54,16 +60,16 @@ impl TokenServer {
         format!("http://127.0.0.1:{}/token", self.port)
     }
 
-    /// What its tokens can be checked with (RFC 7517).
+    /// Returns the JSON Web Key Set (RFC 7517) with which a broker can verify the tokens.
     pub(crate) fn keys(&self) -> Value {
-        // An uncompressed point: 4, x, y.
+        // The public key is an uncompressed curve point: a tag byte, and then 32 bytes each for x and y.
         let (x, y) = self.signer.key.public_key().as_ref()[1..].split_at(32);
         let [x, y] = [x, y].map(|part| URL_SAFE_NO_PAD.encode(part));
         let key = json!({"kty": "EC", "crv": "P-256", "kid": "k", "alg": "ES256", "use": "sig", "x": x, "y": y});
         json!({ "keys": [key] })
     }
 
-    /// How many tokens were given by HTTP.
+    /// Returns how many tokens have been issued over HTTP.
     pub(crate) fn given(&self) -> usize {
         self.signer.given.load(Ordering::SeqCst)
     }
@@ -78,18 +84,19 @@ impl Signer {
     fn token(&self, audience: &str, lifetime: Duration) -> String {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
         let encode = |part: Value| URL_SAFE_NO_PAD.encode(part.to_string());
-        let head = encode(json!({"alg": "ES256", "kid": "k", "typ": "JWT"}));
+        let header = encode(json!({"alg": "ES256", "kid": "k", "typ": "JWT"}));
         let claims = json!({
             "sub": "relay", "iss": "tests", "aud": audience, "scope": "write",
             "iat": now.as_secs(), "exp": (now + lifetime).as_secs(),
         });
-        let text = format!("{head}.{}", encode(claims));
-        let signature = self.key.sign(&SystemRandom::new(), text.as_bytes()).unwrap();
-        format!("{text}.{}", URL_SAFE_NO_PAD.encode(signature))
+        let signing_input = format!("{header}.{}", encode(claims));
+        let signature = self.key.sign(&SystemRandom::new(), signing_input.as_bytes()).unwrap();
+        format!("{signing_input}.{}", URL_SAFE_NO_PAD.encode(signature))
     }
 }
 
 async fn answer(mut stream: TcpStream, signer: &Signer) -> std::io::Result<()> {
+    // The request is complete once this expected body has arrived.
     const FORM: &str = "grant_type=client_credentials&scope=write%3Aall";
     let mut request = String::new();
     while !request.ends_with(FORM) {
@@ -100,6 +107,7 @@ async fn answer(mut stream: TcpStream, signer: &Signer) -> std::io::Result<()> {
         }
         request.push_str(std::str::from_utf8(&part[..length]).unwrap());
     }
+
     let login = format!("Basic {}", STANDARD.encode("relay:hush hush"));
     let (status, body) = if request.contains(&login) {
         signer.given.fetch_add(1, Ordering::SeqCst);
@@ -111,6 +119,7 @@ async fn answer(mut stream: TcpStream, signer: &Signer) -> std::io::Result<()> {
     } else {
         (401, json!({"error": "invalid_client"}))
     };
+
     let body = body.to_string();
     let head = format!(
         "HTTP/1.1 {status} So\r\nContent-Length: {}\r\nConnection: close\r\n\r\n",

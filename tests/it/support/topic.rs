@@ -1,4 +1,6 @@
-//! Topics of a test's own, by Kafka's admin interface.
+//! Creates and alters a test's Kafka topics through the admin API.
+//!
+//! Each test has a unique prefix for its topic names. Methods identify a topic by the `suffix` that follows the prefix.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,25 +18,25 @@ use uuid::Uuid;
 
 use super::wait::{wait_blocked, wait_until};
 
-/// For one answer of the broker.
+/// How long an admin request may take.
 const PATIENCE: Duration = Duration::from_secs(60);
+/// How long a request may take that is repeated while waiting for a change.
 const LOOK: Duration = Duration::from_secs(5);
 
-/// The topics whose names begin with a prefix that no other test has; the ones created here are
-/// deleted at the end by nobody: brokers are thrown away as a whole.
+/// The topics of one test. They are not deleted afterwards, because the brokers are discarded with all their data.
 pub(crate) struct Topics {
     brokers: String,
     prefix: String,
 }
 
 impl Topics {
-    /// A fresh prefix on a cluster.
-    pub(crate) fn new(brokers: &str, hint: &str) -> Self {
-        let suffix = Uuid::new_v4().simple().to_string();
-        Self { brokers: brokers.to_owned(), prefix: format!("it.{hint}.{}.", &suffix[..8]) }
+    /// Chooses a unique prefix that contains `name_hint`. It creates no topic.
+    pub(crate) fn new(brokers: &str, name_hint: &str) -> Self {
+        let random = Uuid::new_v4().simple().to_string();
+        Self { brokers: brokers.to_owned(), prefix: format!("it.{name_hint}.{}.", &random[..8]) }
     }
 
-    /// The one topic of this name, whose word is empty.
+    /// Uses the full name `topic` as the prefix, so that the empty suffix identifies that topic.
     pub(crate) fn named(brokers: &str, topic: &str) -> Self {
         Self { brokers: brokers.to_owned(), prefix: topic.to_owned() }
     }
@@ -47,85 +49,97 @@ impl Topics {
         &self.prefix
     }
 
-    /// The whole name of a topic: the prefix and a word.
-    pub(crate) fn name(&self, word: &str) -> String {
-        format!("{}{word}", self.prefix)
+    /// Returns the full name of a topic.
+    pub(crate) fn name(&self, suffix: &str) -> String {
+        format!("{}{suffix}", self.prefix)
     }
 
-    /// A fresh client: an old one may still ask a broker that was killed.
+    /// Creates a new admin client, because a reused one might still send its requests to a broker that was killed.
     pub(crate) fn admin(&self) -> AdminClient<DefaultClientContext> {
         ClientConfig::new().set("bootstrap.servers", &self.brokers).create().unwrap()
     }
 
-    /// Creates a topic, on as many brokers as `copies` says.
+    /// Creates a topic with the settings in `config`, and waits until it appears in a broker's metadata.
     pub(crate) async fn create(
         &self,
-        word: &str,
+        suffix: &str,
         partitions: i32,
-        copies: i32,
+        replication_factor: i32,
         config: &[(&str, &str)],
     ) {
-        let name = self.name(word);
-        let mut topic = NewTopic::new(&name, partitions, TopicReplication::Fixed(copies));
+        let name = self.name(suffix);
+        let mut topic =
+            NewTopic::new(&name, partitions, TopicReplication::Fixed(replication_factor));
         for (key, value) in config {
             topic = topic.set(key, value);
         }
+
         let admin = self.admin();
         let results = admin.create_topics([&topic], &options()).await.unwrap();
         for result in results {
             // The shared broker creates topics at their first use, which may have been just now.
-            let is_there = matches!(&result, Err((_, RDKafkaErrorCode::TopicAlreadyExists)));
-            assert!(is_there || result.is_ok(), "{result:?}");
+            let already_exists = matches!(&result, Err((_, RDKafkaErrorCode::TopicAlreadyExists)));
+            assert!(already_exists || result.is_ok(), "{result:?}");
         }
-        // A broker may not know for half a minute what its controller has created, on a busy machine.
+
+        // On a busy machine, a broker can take half a minute to learn of a topic that the controller has created.
         wait_blocked("a topic to be known", || {
             let found = admin.inner().fetch_metadata(Some(&name), LOOK);
-            let is_whole = |it: &MetadataTopic| it.error().is_none() && !it.partitions().is_empty();
-            found.is_ok_and(|found| found.topics().iter().any(is_whole))
+            let has_partitions =
+                |topic: &MetadataTopic| topic.error().is_none() && !topic.partitions().is_empty();
+            found.is_ok_and(|found| found.topics().iter().any(has_partitions))
         })
         .await;
     }
 
-    /// Creates a topic whose one partition the first of two brokers leads, and the second copies.
-    pub(crate) async fn create_led_by_first(&self, word: &str) {
-        let name = self.name(word);
+    /// Creates a topic of one partition, with node 1 as its leader and node 2 as its follower.
+    pub(crate) async fn create_led_by_first(&self, suffix: &str) {
+        let name = self.name(suffix);
         let topic = NewTopic::new(&name, 1, TopicReplication::Variable(&[&[1, 2]]));
         let results = self.admin().create_topics([&topic], &options()).await.unwrap();
-        results.into_iter().for_each(|result| drop(result.unwrap()));
+        for result in results {
+            result.unwrap();
+        }
     }
 
-    /// Creates a topic with a partition on each of two brokers, and no copies.
-    pub(crate) async fn create_spread(&self, word: &str) {
-        self.create_on(word, &[&[1], &[2]]).await;
+    /// Creates an unreplicated topic with one partition on each of the nodes 1 and 2.
+    pub(crate) async fn create_spread(&self, suffix: &str) {
+        self.create_on(suffix, &[&[1], &[2]]).await;
     }
 
-    /// A topic with these brokers for each partition.
-    pub(crate) async fn create_on(&self, word: &str, replicas: &[&[i32]]) {
-        let name = self.name(word);
+    /// Creates a topic with an explicit assignment: `replicas` lists the node IDs of each partition.
+    pub(crate) async fn create_on(&self, suffix: &str, replicas: &[&[i32]]) {
+        let name = self.name(suffix);
         let partitions = replicas.len().try_into().unwrap();
         let topic = NewTopic::new(&name, partitions, TopicReplication::Variable(replicas));
         let results = self.admin().create_topics([&topic], &options()).await.unwrap();
-        results.into_iter().for_each(|result| drop(result.unwrap()));
+        for result in results {
+            result.unwrap();
+        }
     }
 
-    /// Gives a topic more partitions: so many in all.
-    pub(crate) async fn grow(&self, word: &str, partitions: usize) {
-        let name = self.name(word);
+    /// Raises a topic's total number of partitions to `partitions`.
+    pub(crate) async fn grow(&self, suffix: &str, partitions: usize) {
+        let name = self.name(suffix);
         let change = NewPartitions::new(&name, partitions);
         let results = self.admin().create_partitions([&change], &options()).await.unwrap();
-        results.into_iter().for_each(|result| drop(result.unwrap()));
+        for result in results {
+            result.unwrap();
+        }
     }
 
     /// Replaces all settings of a topic that are not defaults, and waits until a broker reports the new ones.
-    pub(crate) async fn configure(&self, word: &str, config: &[(&str, &str)]) {
-        let name = self.name(word);
+    pub(crate) async fn configure(&self, suffix: &str, config: &[(&str, &str)]) {
+        let name = self.name(suffix);
         let mut change = AlterConfig::new(ResourceSpecifier::Topic(&name));
         for (key, value) in config {
             change = change.set(key, value);
         }
         let admin = self.admin();
         let results = admin.alter_configs([&change], &options()).await.unwrap();
-        results.into_iter().for_each(|result| drop(result.unwrap()));
+        for result in results {
+            result.unwrap();
+        }
 
         // The controller accepts a change before the broker knows it.
         let expected: BTreeMap<_, _> =
@@ -137,22 +151,22 @@ impl Topics {
         .await;
     }
 
-    /// Whether a topic is there; all are asked for, since to ask for one by its name may create it.
-    pub(crate) fn exists(&self, word: &str) -> bool {
-        self.partitions(word) > 0
+    pub(crate) fn exists(&self, suffix: &str) -> bool {
+        self.partitions(suffix) > 0
     }
 
-    /// How many partitions a topic has; none if it is not there.
-    pub(crate) fn partitions(&self, word: &str) -> usize {
-        let name = self.name(word);
+    /// Returns a topic's number of partitions, or 0 if it does not exist.
+    pub(crate) fn partitions(&self, suffix: &str) -> usize {
+        let name = self.name(suffix);
+        // This fetches all topics, because a request for one by its name might create it.
         let metadata = self.admin().inner().fetch_metadata(None, PATIENCE).unwrap();
         let topic = metadata.topics().iter().find(|topic| topic.name() == name);
         topic.map_or(0, |topic| topic.partitions().len())
     }
 
-    /// Deletes a topic and waits until the broker knows it no more.
-    pub(crate) async fn delete(&self, word: &str) {
-        let name = self.name(word);
+    /// Deletes a topic, and waits until the broker reports it as unknown.
+    pub(crate) async fn delete(&self, suffix: &str) {
+        let name = self.name(suffix);
         wait_until(&format!("{name} to go"), async || {
             match self.admin().delete_topics(&[&name], &options()).await.unwrap().remove(0) {
                 Err((_, RDKafkaErrorCode::UnknownTopicOrPartition)) => Some(()),
@@ -171,8 +185,9 @@ async fn own_settings(
     let options = AdminOptions::new().request_timeout(Some(LOOK));
     let resource = ResourceSpecifier::Topic(topic);
     let described = admin.describe_configs([&resource], &options).await.ok()?.pop()?.ok()?;
-    let own = described.entries.into_iter().filter(|it| it.source == ConfigSource::DynamicTopic);
-    Some(own.map(|it| (it.name, it.value.unwrap_or_default())).collect())
+    let overrides =
+        described.entries.into_iter().filter(|entry| entry.source == ConfigSource::DynamicTopic);
+    Some(overrides.map(|entry| (entry.name, entry.value.unwrap_or_default())).collect())
 }
 
 fn options() -> AdminOptions {

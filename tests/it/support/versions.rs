@@ -1,23 +1,27 @@
-//! Which versions of a server a test runs on.
+//! Chooses the server versions and the workload size of a test.
+//!
+//! An ordinary run saves time with one version and a small workload. A *soak run* (`make test-soak`) uses both versions
+//! and the full workload.
 
 use std::env;
 
-/// Whether every test runs at its full length and on all versions (`make test-soak`).
+/// Returns whether this is a soak run.
 pub(crate) fn is_soak() -> bool {
     env::var_os("PGOUTBOX_SOAK").is_some()
 }
 
-/// The versions for a test that is as good on either: one of them, which is always the same for the
-/// test and shared out evenly among all; in a soak both.
-pub(crate) fn versions_of<T: Copy>(test: &str, [oldest, newest]: [T; 2]) -> Vec<T> {
+/// Returns the versions on which to run a test that does not depend on the version. A soak run uses both. Otherwise a hash
+/// of the test's name selects one, so that the choice is repeatable and each version gets about half of the tests.
+pub(crate) fn versions_of<T: Copy>(test_name: &str, [oldest, newest]: [T; 2]) -> Vec<T> {
     if is_soak() {
         return vec![oldest, newest];
     }
-    let sum = test.bytes().fold(0_u32, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte.into()));
-    vec![if sum % 2 == 0 { oldest } else { newest }]
+    let hash =
+        test_name.bytes().fold(0_u32, |hash, byte| hash.wrapping_mul(31).wrapping_add(byte.into()));
+    vec![if hash % 2 == 0 { oldest } else { newest }]
 }
 
-/// A size that proves the point, or in a soak the real one.
-pub(crate) fn sized<T>(small: T, real: T) -> T {
-    if is_soak() { real } else { small }
+/// Returns `full` in a soak run, and otherwise `small`, which must still be enough to exercise the behavior.
+pub(crate) fn sized<T>(small: T, full: T) -> T {
+    if is_soak() { full } else { small }
 }

@@ -1,7 +1,8 @@
-//! The only place that sleeps, and the only one that gives up.
+//! Provides the waits of the integration tests, which do not sleep or set deadlines themselves.
 //!
-//! A wait ends when nothing moves any more, not when a time is over: a slow machine is slow, and not
-//! wrong. So tests name no deadlines.
+//! A wait repeatedly calls a *probe*, which returns either the awaited result or the progress so far, such as a number of
+//! records. The wait fails once that progress stops changing, and not after a fixed time, so a slow machine does not fail
+//! a test. The parameter `what` describes the awaited condition in the panic message.
 
 use std::fmt::Debug;
 use std::sync::LazyLock;
@@ -18,95 +19,112 @@ const PAUSES: (Duration, Duration) = (Duration::from_millis(10), Duration::from_
 /// was, up to this limit.
 const LONGEST_REST: Duration = Duration::from_secs(1);
 
-/// A wait gives up when nothing has changed for this long. The probes' own time is not counted, so a slow machine gets
-/// more time, up to [`LIMIT`].
+/// A wait fails once its pauses add up to this long without progress. The probes' own time is not counted, so a slow
+/// machine gets more time, up to [`HARD_STALL_TIMEOUT`].
 const PATIENCE: Duration = Duration::from_secs(90);
 
 /// The longest time without a change, probes included. One probe may use all of it, because it may run a command that
 /// needs more than a minute on a busy machine.
 const LIMIT: Duration = Duration::from_secs(300);
 
-/// Looks until `probe` gives a value, where nothing can be seen to move until it does.
+/// Calls `probe` until it returns `Some`. Use this for a condition that has no measure of progress.
 ///
 /// # Panics
 ///
-/// Where it gives none for a long time, naming `what`.
+/// Panics if the probe still returns `None` after the stall timeout.
 pub(crate) async fn wait_until<T>(what: &str, mut probe: impl AsyncFnMut() -> Option<T>) -> T {
     wait_while_moving(what, async || probe().await.ok_or(())).await
 }
 
-/// Looks until `probe` gives a value, and as long as what it sees in its place changes.
+/// Calls `probe` until it returns `Ok`. An `Err` holds the progress so far, and each change restarts the stall timeout.
 ///
 /// # Panics
 ///
-/// Where it has seen the same for a long time, naming `what` and what was seen.
+/// Panics with the last progress if that stays unchanged for the stall timeout.
 pub(crate) async fn wait_while_moving<T, S: PartialEq + Debug>(
     what: &str,
     mut probe: impl AsyncFnMut() -> Result<T, S>,
 ) -> T {
-    let mut patience = Patience::new(what);
+    let mut timer = Patience::new(what);
     loop {
         let began = Instant::now();
         match timeout(LIMIT, probe()).await {
             Ok(Ok(value)) => return value,
-            Ok(Err(seen)) => {
-                sleep(patience.pause_after(seen).max(began.elapsed().min(LONGEST_REST))).await;
+            Ok(Err(progress)) => {
+                let regular_pause = timer.pause_after(progress);
+                let minimum_pause = began.elapsed().min(LONGEST_REST);
+                sleep(regular_pause.max(minimum_pause)).await;
             }
             Err(_) => panic!("waited for {what}; one probe did not return within {LIMIT:?}"),
         }
     }
 }
 
-/// The same where a look blocks its thread.
-pub(crate) async fn wait_blocked(what: &str, mut is_it: impl FnMut() -> bool) {
-    let mut patience = Patience::new(what);
-    while !tokio::task::block_in_place(&mut is_it) {
-        sleep(patience.pause_after(())).await;
+/// Like [`wait_until`], but for a synchronous `condition` that blocks its thread.
+pub(crate) async fn wait_blocked(what: &str, mut condition: impl FnMut() -> bool) {
+    let mut timer = Patience::new(what);
+    while !tokio::task::block_in_place(&mut condition) {
+        sleep(timer.pause_after(())).await;
     }
 }
 
-/// Waits for one thing to happen of many that have to follow one another.
+/// Awaits `step`, which is one step of a longer process, such as receiving the next message.
 ///
 /// # Panics
 ///
-/// Where it does not for a long time, naming `what` has come of them so far.
+/// Panics if the step takes longer than [`STALL_TIMEOUT`], or the whole test run has taken too long.
 pub(crate) async fn next_move<T>(what: &str, step: impl Future<Output = T>) -> T {
     assert!(!is_run_too_long(), "the whole run took too long: {what}");
-    let moved = timeout(PATIENCE, step).await;
-    moved.unwrap_or_else(|_| panic!("nothing moves any more: {what}"))
+    let result = timeout(PATIENCE, step).await;
+    result.unwrap_or_else(|_| panic!("nothing moves any more: {what}"))
 }
 
-/// How long to wait until the next look, and whether there shall be one.
+/// Paces the probes of one wait, and fails the test if its progress, of type `S`, stalls.
 pub(crate) struct Patience<'a, S> {
     what: &'a str,
+    /// The progress that the previous probe reported, or `None` before the first probe.
     seen: Option<S>,
-    /// Pauses since the beginning, and since something moved.
+    /// The sum of all pauses of this wait.
     waited: Duration,
+    /// The sum of the pauses since the progress last changed.
     still: Duration,
     moved: Instant,
 }
 
 impl<'a, S: PartialEq + Debug> Patience<'a, S> {
     pub(crate) fn new(what: &'a str) -> Self {
-        let (waited, still) = Default::default();
-        Self { what, seen: None, waited, still, moved: Instant::now() }
+        Self {
+            what,
+            seen: None,
+            waited: Duration::ZERO,
+            still: Duration::ZERO,
+            moved: Instant::now(),
+        }
     }
 
-    /// Takes what a look has seen, and gives the pause until the next.
+    /// Records the `progress` that a probe reported, and returns how long to pause before the next probe.
     ///
     /// # Panics
     ///
-    /// Where that has been the same for too long, or the whole run has taken too long.
-    pub(crate) fn pause_after(&mut self, seen: S) -> Duration {
+    /// Panics if the progress has been unchanged for too long, or the whole test run has taken too long.
+    pub(crate) fn pause_after(&mut self, progress: S) -> Duration {
         let what = self.what;
-        if self.seen.as_ref() != Some(&seen) {
+        if self.seen.as_ref() != Some(&progress) {
             self.still = Duration::ZERO;
             self.moved = Instant::now();
         }
-        let is_patient = self.still < PATIENCE && self.moved.elapsed() < LIMIT;
-        assert!(is_patient, "waited for {what}; nothing moves any more, seen: {seen:?}");
-        assert!(!is_run_too_long(), "waited for {what} when the whole run took too long: {seen:?}");
-        self.seen = Some(seen);
+
+        let is_within_timeouts = self.still < PATIENCE && self.moved.elapsed() < LIMIT;
+        assert!(
+            is_within_timeouts,
+            "waited for {what}; nothing moves any more, seen: {progress:?}"
+        );
+        assert!(
+            !is_run_too_long(),
+            "waited for {what} when the whole run took too long: {progress:?}"
+        );
+        self.seen = Some(progress);
+
         let (shortest, longest) = PAUSES;
         let pause = (self.waited / 10).clamp(shortest, longest);
         self.waited += pause;
@@ -115,7 +133,8 @@ impl<'a, S: PartialEq + Debug> Patience<'a, S> {
     }
 }
 
-/// The far bound: for what moves, and never gets anywhere.
+/// Returns whether the whole test run has exceeded its time limit. This ends a wait whose progress keeps changing without
+/// ever reaching its goal.
 fn is_run_too_long() -> bool {
     static BEGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
     let hours = if is_soak() { 12 } else { 2 };

@@ -1,4 +1,4 @@
-//! Somebody who is told by HTTP: keeps every body, and can refuse.
+//! A mock webhook receiver for tests. It records every JSON request, and responds with a status code of the test's choice.
 
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, Mutex};
@@ -8,22 +8,23 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
-/// A listener on loopback; it ends when this is dropped.
+/// A receiver on a loopback port. Dropping it stops it.
 pub(crate) struct Webhook {
     port: u16,
     shared: Arc<Shared>,
     task: JoinHandle<()>,
 }
 
+/// The state that the test shares with the connections' tasks.
 struct Shared {
     code: AtomicU16,
     requests: Mutex<Vec<Request>>,
 }
 
-/// What came.
+/// One received request.
 #[derive(Clone, Debug)]
 pub(crate) struct Request {
-    /// Its first line and its headers.
+    /// The request line and the headers.
     pub(crate) head: String,
     pub(crate) body: Value,
 }
@@ -42,12 +43,12 @@ impl Webhook {
         self.port
     }
 
-    /// Answers with this code from now on.
+    /// Responds with the HTTP status `code` from now on. The initial status is 200.
     pub(crate) fn answer(&self, code: u16) {
         self.shared.code.store(code, Ordering::SeqCst);
     }
 
-    /// Everything that came so far, refused or not.
+    /// Returns all requests so far, including those that got an error response.
     pub(crate) fn requests(&self) -> Vec<Request> {
         self.shared.requests.lock().unwrap().clone()
     }
@@ -63,7 +64,7 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>) {
     while let Ok((stream, _)) = listener.accept().await {
         let shared = Arc::clone(&shared);
         tokio::spawn(async move {
-            let _gone = answer(stream, &shared).await;
+            let _ignored_io_error = answer(stream, &shared).await;
         });
     }
 }
@@ -83,10 +84,12 @@ async fn answer(stream: TcpStream, shared: &Shared) -> std::io::Result<()> {
         }
         head.push_str(&line);
     }
+
     let mut body = vec![0; length];
     stream.read_exact(&mut body).await?;
     let body = serde_json::from_slice(&body).unwrap();
     shared.requests.lock().unwrap().push(Request { head, body });
+
     let code = shared.code.load(Ordering::SeqCst);
     let answer = format!("HTTP/1.1 {code} So\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
     stream.get_mut().write_all(answer.as_bytes()).await

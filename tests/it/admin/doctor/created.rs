@@ -1,4 +1,4 @@
-//! What `init` and `run` create passes `check`.
+//! Tests that the tables, topics and queues that `init` and `run` create pass `pgoutbox check`.
 
 use serde_json::Value;
 
@@ -13,9 +13,9 @@ on_postgres!(
 );
 on_each_rabbitmq!(a_created_queue_passes_and_an_older_one_keeps_working);
 
-/// The warnings and errors about the sinks. The shared database server has some of its own.
-fn sink_complaints(checked: &Checked) -> Vec<String> {
-    complaints(checked).into_iter().filter(|line| line.starts_with("sink")).collect()
+/// Returns the warnings and errors about sinks. The shared PostgreSQL server causes others, which do not matter here.
+fn sink_complaints(report: &Checked) -> Vec<String> {
+    complaints(report).into_iter().filter(|line| line.starts_with("sink")).collect()
 }
 
 async fn created_tables_pass_in_every_mode(server: Server) {
@@ -38,6 +38,7 @@ async fn created_tables_pass_in_every_mode(server: Server) {
         init(&database, &settings, &[&["--create-table"], options].concat()).await;
         assert_eq!(complaints(&check(&settings).await), [""; 0], "{mode}, {options:?}");
 
+        // The next case's `check` would warn about an inactive slot.
         let drop_slots = "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots";
         database.sql().run(drop_slots).await;
     }
@@ -49,16 +50,17 @@ async fn a_table_without_retention_gets_a_note(server: Server) {
     init(&database, &settings, &["--create-table"]).await;
     let fix = check(&settings).await.fix("ok", &["`public.outbox`", "grows forever"]);
 
+    // The fix quotes a `retention` setting in YAML, which is added to the table's configuration.
     let mut table: Value = serde_saphyr::from_str(&typed(&fix)[0]).unwrap();
     table["table"] = "public.outbox".into();
     let settings = settings.with("source.postgres.tables", json!([table]));
     init(&database, &settings, &[]).await;
-    let checked = check(&settings).await;
-    checked.fix("ok", &["published rows are deleted once they are 7d old"]);
-    assert!(!checked.of("ok").iter().any(|line| line.contains("grows forever")), "{checked:?}");
+    let report = check(&settings).await;
+    report.fix("ok", &["published rows are deleted once they are 7d old"]);
+    assert!(!report.of("ok").iter().any(|line| line.contains("grows forever")), "{report:?}");
 }
 
-/// The event exceeds Kafka's default limit of 1 MiB.
+/// Inserts an event of 1.2 MB, which exceeds Kafka's default limit of 1 MiB.
 async fn insert_large_event(database: &Database) {
     let insert = "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload)
                   VALUES ('order', '1', 'large', to_jsonb(repeat('x', 1200000)))";
@@ -76,9 +78,9 @@ async fn a_created_topic_accepts_the_largest_event(server: Server) {
     insert_large_event(&database).await;
     wait_until("the topic", async || topics.exists("order").then_some(())).await;
 
-    let checked = check(&settings).await;
-    checked.fix("ok", &[&topics.name("order"), "configuration checked"]);
-    assert_eq!(sink_complaints(&checked), [""; 0]);
+    let report = check(&settings).await;
+    report.fix("ok", &[&topics.name("order"), "configuration checked"]);
+    assert_eq!(sink_complaints(&report), [""; 0]);
     assert!(Reader::new(&topics).read_count(1)[0].text().len() > 1_200_000);
 }
 
@@ -117,14 +119,15 @@ async fn a_created_queue_passes_and_an_older_one_keeps_working(version: RabbitVe
     assert_eq!(reader.read_count(2).await.len(), 2);
     reader.close().await;
 
-    let checked = check(&settings).await;
-    checked.fix("ok", &["bound to queues", "newer"]);
-    let complaints = sink_complaints(&checked);
+    let report = check(&settings).await;
+    report.fix("ok", &["bound to queues", "newer"]);
+    let problems = sink_complaints(&report);
+    // RabbitMQ 4 gives quorum queues a delivery limit by default, so `check` warns about the older queue there.
     match version {
-        RabbitVersion::Oldest => assert_eq!(complaints, [""; 0]),
+        RabbitVersion::Oldest => assert_eq!(problems, [""; 0]),
         RabbitVersion::Newest => {
-            let [complaint] = &complaints[..] else { panic!("{complaints:#?}") };
-            assert!(complaint.contains("`older`") && !complaint.contains("newer"), "{complaint}");
+            let [problem] = &problems[..] else { panic!("{problems:#?}") };
+            assert!(problem.contains("`older`") && !problem.contains("newer"), "{problem}");
         }
     }
 }

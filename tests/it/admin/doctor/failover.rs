@@ -1,4 +1,4 @@
-//! A slot that a promoted standby would not have, or that is ahead of it.
+//! Tests that `check` warns about a slot that a promoted standby would lack, or that can get ahead of the standby.
 
 use std::process::Command;
 
@@ -6,7 +6,7 @@ use super::*;
 use crate::admin::verify::count_as_published;
 use crate::support::postgres_client;
 
-/// PostgreSQL has failover slots from 17 on.
+/// This test needs the newest server, because failover slots were added in PostgreSQL 17.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slot_that_a_promotion_would_lose_is_found() {
     let settings = [("max_slot_wal_keep_size", "10GB")];
@@ -19,6 +19,7 @@ async fn a_slot_that_a_promotion_would_lose_is_found() {
     let name = healthy.database.name();
     without_failover(&healthy).await;
 
+    // The first fix is a `psql` command that enables failover for the slot.
     let slot = format!("slot `{name}`");
     let fix = finds(&healthy.settings, &[&slot, "is not a failover slot"]).await;
     let psql = &typed(&fix)[0];
@@ -31,8 +32,9 @@ async fn a_slot_that_a_promotion_would_lose_is_found() {
         .unwrap();
     assert!(output.status.success(), "{psql}: {output:?}");
 
-    let ahead = ["`synchronized_standby_slots`", "is empty"];
-    let fix = finds(&healthy.settings, &ahead).await;
+    // The second fix makes the slot wait for the standby.
+    let warning_words = ["`synchronized_standby_slots`", "is empty"];
+    let fix = finds(&healthy.settings, &warning_words).await;
     for statement in typed(&fix) {
         healthy.database.sql().run(&statement).await;
     }
@@ -40,12 +42,12 @@ async fn a_slot_that_a_promotion_would_lose_is_found() {
     drop(standby);
 }
 
-/// As a relay older than the server's 17 would have made it.
+/// Replaces the slot with one that lacks the `failover` option, as if it had been created before PostgreSQL 17.
 async fn without_failover(healthy: &Healthy) {
     let sql = healthy.database.sql();
     let name = healthy.database.name();
     sql.value(&format!("SELECT pg_drop_replication_slot('{name}')")).await;
     sql.value(&format!("SELECT pg_create_logical_replication_slot('{name}', 'pgoutput')")).await;
-    // The rows that it does not bring are another matter.
+    // The new slot misses the existing row, and `check` would otherwise report that gap too.
     count_as_published(&healthy.database).await;
 }

@@ -1,4 +1,6 @@
-//! Topics that would refuse events, or not keep them.
+//! Tests that `check` reports Kafka topics and brokers that would reject or lose events.
+//!
+//! The numbers in `topics.create` are the partition count and the replication factor.
 
 use super::*;
 use crate::support::{KafkaListener, KafkaOptions, PrivateKafka};
@@ -15,8 +17,10 @@ async fn topics_that_refuse_or_lose_events_are_found() {
     ] {
         healthy.topics.configure("order", &[(setting, value)]).await;
         let topic = healthy.topics.name("order");
-        let named = format!("`{setting}` is");
-        let fix = finds(&healthy.settings, &["sink `events`", &topic, &named, words]).await;
+        let setting_words = format!("`{setting}` is");
+        let fix = finds(&healthy.settings, &["sink `events`", &topic, &setting_words, words]).await;
+
+        // Applying the setting from the fix's `kafka-configs.sh` command removes the warning.
         let command = typed(&fix).remove(0);
         assert!(command.starts_with("kafka-configs.sh --bootstrap-server"), "{command}");
         let (_, change) = command.split_once("--add-config ").unwrap();
@@ -25,6 +29,7 @@ async fn topics_that_refuse_or_lose_events_are_found() {
         is_silent(&healthy.settings).await;
     }
 
+    // An event of a new aggregate type is routed to a topic that does not exist yet.
     healthy.database.insert("payment", "1", 1).await;
     let missing = healthy.topics.name("payment");
     let fix = finds(&healthy.settings, &[&missing, "does not exist"]).await;
@@ -33,7 +38,7 @@ async fn topics_that_refuse_or_lose_events_are_found() {
     is_silent(&healthy.settings).await;
 }
 
-/// Every question is answered, and no event would arrive.
+/// The bootstrap address answers every metadata request, but no event could be delivered to the advertised address.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_broker_that_advertises_an_address_out_of_reach_is_named() {
     let kafka = PrivateKafka::lent().await;
@@ -45,7 +50,7 @@ async fn a_broker_that_advertises_an_address_out_of_reach_is_named() {
     assert!(fix.contains("`advertised.listeners`"), "{fix}");
 }
 
-/// Two brokers are the fewest that can have too few copies.
+/// This test needs two brokers, because a topic on a single broker cannot have more replicas.
 #[tokio::test(flavor = "multi_thread")]
 async fn missing_replicas_and_missing_permissions_are_named() {
     let kafka = PrivateKafka::lent_pair().await;
@@ -62,33 +67,35 @@ async fn too_few_replicas_and_an_unreadable_configuration_are_named(
     topics.create("one", 1, 1, &[]).await;
     topics.create("few", 1, 2, &[("min.insync.replicas", "1")]).await;
     topics.create("all", 1, 2, &[("min.insync.replicas", "2")]).await;
+
     let brokers = kafka.brokers();
     let brokers: Vec<&str> = brokers.split(',').collect();
     let routes: Vec<_> = ["one", "few", "all"]
         .iter()
-        .map(|word| json!({"match": {"aggregate_type": word}, "topic": topics.name(word)}))
+        .map(|topic_suffix| json!({"match": {"aggregate_type": topic_suffix}, "topic": topics.name(topic_suffix)}))
         .collect();
     let settings = healthy
         .settings
         .clone()
         .with("sinks.events.kafka.brokers", json!(brokers))
         .with("routes", json!(routes));
-    for (word, words) in [
+    for (topic_suffix, words) in [
         ("one", "has replication factor 1"),
         ("few", "an event may be acknowledged by a single replica"),
         ("all", "writes fail while any replica is unavailable"),
     ] {
-        let fix = finds(&settings, &[&topics.name(word), words]).await;
+        let fix = finds(&settings, &[&topics.name(topic_suffix), words]).await;
         assert!(fix.contains("kafka-reassign-partitions.sh"), "{fix}");
     }
 
-    let may = |operation: &str| {
+    // Without the `DescribeConfigs` permission, `check` only notes that it could not check the topic's settings.
+    let allow = |operation: &str| {
         let topic = topics.name("few");
         let user = ["--add", "--allow-principal", "User:relay"];
         kafka.acl(&[&user[..], &["--operation", operation, "--topic", &topic]].concat());
     };
-    may("Write");
-    may("Describe");
+    allow("Write");
+    allow("Describe");
     let brokers = kafka.sasl_brokers();
     let brokers: Vec<&str> = brokers.split(',').collect();
     let mut settings = settings
@@ -97,12 +104,12 @@ async fn too_few_replicas_and_an_unreadable_configuration_are_named(
     for (name, value) in PrivateKafka::sasl_properties() {
         settings = settings.with_kafka_property(name, value);
     }
-    let checked = check(&settings).await;
-    assert_eq!(complaints(&checked), [""; 0]);
+    let report = check(&settings).await;
+    assert_eq!(complaints(&report), [""; 0]);
     let fix =
-        checked.fix("ok", &["are not checked", "not authorized to read the topic configuration"]);
+        report.fix("ok", &["are not checked", "not authorized to read the topic configuration"]);
     assert!(fix.contains("--operation DescribeConfigs"), "{fix}");
-    may("DescribeConfigs");
+    allow("DescribeConfigs");
     finds(&settings, &["an event may be acknowledged by a single replica"]).await;
 }
 
@@ -124,7 +131,8 @@ async fn a_forbidden_topic_is_not_taken_for_a_missing_one(kafka: &PrivateKafka, 
     }
 }
 
-/// Who creates topics by asking for one would leave what a mistyped name gave: one partition, one copy.
+/// A metadata request for a topic can create it. If `check` did that, a mistyped name would leave behind a topic with one
+/// partition and one replica.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_missing_topic_is_named_and_not_created_though_the_brokers_would() {
     let properties = vec![("auto.create.topics.enable", "true".to_owned())];
@@ -143,7 +151,7 @@ async fn a_missing_topic_is_named_and_not_created_though_the_brokers_would() {
     assert!(fix.contains(&create), "{fix}");
     assert!(!topics.exists("order"), "created by a look");
 
-    // Where the brokers do not say that they would, it is an error.
+    // This user cannot see that the brokers create topics automatically, so the missing topic is an error.
     let user = ["--add", "--allow-principal", "User:relay", "--operation", "Describe"];
     kafka.acl(&[&user[..], &["--topic", &missing]].concat());
     let mut settings = settings.with("sinks.events.kafka.brokers", json!([kafka.sasl_brokers()]));
