@@ -1,4 +1,5 @@
-//! Guarantee 15: no command blocks a writer, makes it fail, or leaves a setting in a pooled session.
+//! Tests that no command blocks the application's writes, makes them fail, or leaves a setting behind in a pooled SQL
+//! session. This is guarantee 15 in `docs/internals/guarantees.md`.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -13,12 +14,13 @@ use crate::support::{
 on_each_postgres!(every_command_is_harmless);
 on_postgres!(init_warns_about_two_phase_commit, init_publishes_no_table_whose_updates_would_fail);
 
-/// These never connect to the database.
+/// The commands that never connect to the database, and so need no test here.
 const OFFLINE: [&str; 4] = ["alerts", "config", "help", "import"];
 
 const INSERT: &str =
     "INSERT INTO outbox (aggregate_type, aggregate_id, type) VALUES ('order', 'a', 'happened')";
 
+/// Creates an outbox with two levels of partitions, which makes four tables. It has no primary key.
 const TABLES: &str = "\
 CREATE TABLE outbox (
     id uuid DEFAULT gen_random_uuid(), aggregate_type text, aggregate_id text, type text, payload jsonb,
@@ -27,15 +29,21 @@ CREATE TABLE \"other USING\" PARTITION OF outbox DEFAULT;
 CREATE TABLE orders PARTITION OF outbox FOR VALUES IN ('order') PARTITION BY LIST (type);
 CREATE TABLE happened PARTITION OF orders DEFAULT";
 
-/// PgBouncer restores the excluded ones for each client.
+/// Lists the settings that an SQL session has changed, except for those that PgBouncer restores for each client.
 const SESSION_SETTINGS: &str = "\
 SELECT string_agg(name, ', ') FROM pg_settings
 WHERE source = 'session' AND name NOT IN ('application_name', 'client_encoding')";
 
-/// Runs commands beside the application.
+/// A backfill waits for open transactions without taking a lock, which `pg_locks` does not show. The open transaction
+/// therefore ends after this many checks, even if nothing is seen to wait for it.
+const MAX_LOCK_CHECKS: u32 = 50;
+
+/// Simulates an application that keeps writing to the outbox while commands run.
 struct Application {
     database: Database,
+    /// Connects through PgBouncer.
     pool: Cluster,
+    /// A connection with a `lock_timeout` of 1 s, so that a blocked write fails the test.
     writer: Sql,
     commands: BTreeSet<String>,
 }
@@ -48,8 +56,10 @@ async fn every_command_is_harmless(server: Server) {
         "ALTER ROLE {name} SUPERUSER; ALTER DATABASE {name} SET default_transaction_isolation = 'serializable'"
     );
     database.sql().run(&format!("{TABLES}; {defaults}")).await;
+
     let pooler = PrivatePooler::start(&database).await;
     let topics = Topics::new(&kafka_brokers(), "harmless");
+    // The topic has one partition and one replica.
     topics.create("order", 1, 1, &[]).await;
     let pooled = database.relay_url_at(pooler.port());
     let table = json!({"table": "public.outbox", "retention": {"keep": "1h"}});
@@ -58,11 +68,13 @@ async fn every_command_is_harmless(server: Server) {
         .clone()
         .with("source.postgres.mode", "table")
         .with("source.postgres.url", &*pooled);
+
     let writer = database.connect().await;
     writer.run("SET lock_timeout = '1s'").await;
     let mut application =
         Application { database, pool: Cluster::new(&pooled), writer, commands: BTreeSet::new() };
 
+    // `init` builds the polling index on each of the four tables.
     application.run(&polled, "init").await;
     let indexes = "SELECT count(*) FROM pg_index WHERE indisvalid AND pg_get_indexdef(indexrelid) LIKE '%(xid, seq)'";
     assert_eq!(application.writer.value(indexes).await.unwrap(), "4");
@@ -72,6 +84,7 @@ async fn every_command_is_harmless(server: Server) {
     application.run(&streamed, "tail --for 1s").await;
     application.operate(&streamed, "slot").await;
 
+    // Every command in the help that connects to the database must have been tested.
     let help = run_to_end(Command::new(&streamed.program).arg("--help"));
     let listed = help.lines().skip_while(|line| *line != "Commands:").skip(1);
     let listed = listed.map_while(|line| line.split_whitespace().next());
@@ -81,17 +94,20 @@ async fn every_command_is_harmless(server: Server) {
 }
 
 impl Application {
-    /// Everything from the relay's start to its removal.
+    /// Starts a relay, runs each operating command beside it, and finally drops it. `source` is what the stored state calls
+    /// the relay's mode: `tables` for polling, or `slot` for streaming.
     async fn operate(&mut self, settings: &Settings, source: &str) {
         let mut relay = Relay::start(settings);
         self.commands.insert("run".to_owned());
         self.write_until(async || relay.state().await.as_deref() == Some("streaming")).await;
+        // The backfill is complete once the relay's state row names this source and has no pinned table.
         let is_backfilled = format!(
             "SELECT 1 FROM pgoutbox.relay WHERE slot LIKE '%/state' AND polled::jsonb ->> 'source' = '{source}'
              AND NOT jsonb_path_exists(resend, '$.tables.*.pin')"
         );
         self.write_until(async || self.writer.value(&is_backfilled).await.is_some()).await;
         relay.wait_state("streaming").await;
+
         for line in [
             "check",
             "status",
@@ -107,18 +123,22 @@ impl Application {
         ] {
             self.run(settings, line).await;
         }
+
         self.run(settings, "reshard --to 2").await;
         relay.kill();
         self.run(&settings.clone().with_shards(2), "drop --force").await;
     }
 
+    /// Runs a command during the application's writes, and asserts that it succeeds and leaves no setting in the pool.
     async fn run(&mut self, settings: &Settings, line: &str) {
         self.commands.extend(line.split(' ').next().map(str::to_owned));
         let mut command = Relay::start_command(settings, line, &[]);
         self.write_until(async || command.ended().is_some()).await;
-        // The replay may have finished already.
+        // The resend may have finished already, which leaves nothing to cancel.
         let may_fail = line == "resend --cancel";
         assert!(command.wait_exit().await.success() || may_fail, "{line}: {}", command.whole_log());
+
+        // Each client keeps its transaction open, so that together they inspect every server connection of the pool.
         let mut clients = Vec::new();
         for _ in 0..PrivatePooler::SESSIONS {
             let client = self.pool.connect(self.database.name()).await;
@@ -130,30 +150,36 @@ impl Application {
         }
     }
 
-    /// Keeps a writing transaction open until something waits for it, and then inserts behind that. Repeats this until `is_done`.
+    /// Repeatedly checks that the running command does not block writes, until `is_done` returns true.
+    ///
+    /// Each round keeps a writing transaction open until the command waits for a lock. A second connection then inserts,
+    /// and would hit its `lock_timeout` if it had to queue behind the command for long.
     async fn write_until(&self, mut is_done: impl AsyncFnMut() -> bool) {
-        let open = self.database.connect().await;
+        let long_transaction = self.database.connect().await;
         let mut has_ended = false;
-        let is_waited_for = "SELECT 1 FROM pg_locks WHERE NOT granted";
-        // The insert outlasts the command's lock timeout, so every second transaction ends without it.
-        let mut inserts = false;
+        let find_lock_wait = "SELECT 1 FROM pg_locks WHERE NOT granted";
+        // A queued insert proceeds only once the command's lock request has timed out. Every second round therefore omits
+        // the insert, so that the command gets its lock.
+        let mut is_insert_round = false;
         while !has_ended {
-            inserts = !inserts;
-            open.run(&format!("BEGIN; {INSERT}")).await;
+            is_insert_round = !is_insert_round;
+            long_transaction.run(&format!("BEGIN; {INSERT}")).await;
             let mut checks = 0;
             has_ended = wait_until("the command to end or wait", async || {
-                // A backfill waits without a lock.
                 checks += 1;
-                let waits = checks > 50 || self.writer.value(is_waited_for).await.is_some();
-                Some(is_done().await).filter(|is_done| *is_done || waits)
+                let is_waiting =
+                    checks > MAX_LOCK_CHECKS || self.writer.value(find_lock_wait).await.is_some();
+                let has_ended = is_done().await;
+                if has_ended || is_waiting { Some(has_ended) } else { None }
             })
             .await;
-            if inserts {
+
+            if is_insert_round {
                 self.writer
                     .run(&format!("BEGIN; SELECT count(*) FROM outbox; {INSERT}; COMMIT"))
                     .await;
             }
-            open.run("COMMIT").await;
+            long_transaction.run("COMMIT").await;
         }
     }
 }
@@ -170,6 +196,7 @@ async fn init_warns_about_two_phase_commit(server: Server) {
     }
 }
 
+/// The existing publication publishes updates, so adding a table without a replica identity would make them fail.
 async fn init_publishes_no_table_whose_updates_would_fail(server: Server) {
     let database = Database::create(server, "keyless").await;
     let publication =

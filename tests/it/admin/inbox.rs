@@ -1,4 +1,7 @@
-//! The consumers' inbox: `pgoutbox init --inbox`, and what docs/inbox.md tells people to type.
+//! Tests the *inbox*, a table with which a consumer handles each message only once.
+//!
+//! `pgoutbox init --inbox` creates it, and `pgoutbox.claim(consumer, message_id)` returns true for a new message. These
+//! tests also run the examples on the manual's page `docs/inbox.md`.
 
 use std::process::{Command, Output};
 
@@ -15,9 +18,10 @@ quick!(a_service_gets_its_inbox_from_an_administrator);
 on_postgres!(the_page_says_when_an_event_can_be_read_where_it_was_written);
 on_each_postgres!(the_sql_of_the_page_handles_each_message_once);
 
+/// The languages in which the manual shows a consumer, named as in its code blocks.
 const LANGUAGES: [&str; 6] = ["python", "java", "go", "csharp", "js", "rust"];
 
-/// `pgoutbox init --inbox` with these arguments, which must succeed; gives what it prints.
+/// Runs `pgoutbox init --inbox` with `arguments`, asserts that it succeeds, and returns its output.
 pub(crate) fn create_inbox(arguments: &[&str]) -> String {
     run_to_end(&mut init(arguments))
 }
@@ -28,23 +32,26 @@ fn init(arguments: &[&str]) -> Command {
     command
 }
 
-/// The service's role owns nothing, and is told what to do about that.
+/// The service's role may not create the inbox, so the error names the command that an administrator must run.
 async fn a_service_gets_its_inbox_from_an_administrator(server: Server) {
     let database = Database::create(server, "inbox").await;
-    let own = database.relay_url();
-    let admin = database.admin_url();
-    let Output { status, stderr, .. } = init(&["--url", &own]).output().unwrap();
+    let service_url = database.relay_url();
+    let admin_url = database.admin_url();
+    let Output { status, stderr, .. } = init(&["--url", &service_url]).output().unwrap();
     let error = String::from_utf8(stderr).unwrap();
     let role = database.name();
     let fix = format!("`pgoutbox init --inbox --url ADMIN --role {role}`");
     assert!(status.code() == Some(1) && error.contains(&fix), "{error}");
-    let said = [0, 1].map(|_| create_inbox(&["--url", &admin, "--role", role]));
-    assert!(said[0].starts_with("created") && said[1].starts_with("exists"), "{said:?}");
-    // As the service itself.
+
+    // The command is idempotent, and so is the script that `--print` gives.
+    let outputs = [0, 1].map(|_| create_inbox(&["--url", &admin_url, "--role", role]));
+    assert!(outputs[0].starts_with("created") && outputs[1].starts_with("exists"), "{outputs:?}");
     let script = create_inbox(&["--print", "--role", role]);
     assert!(script.contains("CREATE TABLE") && script.contains("GRANT"), "{script}");
     database.sql().run(&script).await;
-    let sql = Cluster::new(&own).connect(role).await;
+
+    // The service can claim a message once, and again after the inbox has been cleaned.
+    let sql = Cluster::new(&service_url).connect(role).await;
     for is_new in ["t", "f"] {
         assert_eq!(sql.value("SELECT pgoutbox.claim('billing', 'm')").await.unwrap(), is_new);
     }
@@ -52,7 +59,7 @@ async fn a_service_gets_its_inbox_from_an_administrator(server: Server) {
     assert_eq!(sql.value("SELECT pgoutbox.claim('billing', 'm')").await.unwrap(), "t");
 }
 
-/// Each language's statements, in their order, do what the text around them says.
+/// Each example receives its message twice, and must add 7 cents to the account only once.
 async fn the_sql_of_the_page_handles_each_message_once(server: Server) {
     let database = Database::create(server, "page").await;
     create_inbox(&["--url", &database.admin_url()]);
@@ -62,6 +69,8 @@ async fn the_sql_of_the_page_handles_each_message_once(server: Server) {
          CREATE TABLE inbox_messages (message_id text PRIMARY KEY, message_type text)",
     )
     .await;
+
+    // This runs the two SQL statements of each language's example, with the language as the message ID.
     let page = read("docs/inbox.md");
     for (n, language) in LANGUAGES.into_iter().enumerate() {
         let code = blocks(&page, language).concat();
@@ -76,6 +85,8 @@ async fn the_sql_of_the_page_handles_each_message_once(server: Server) {
         let balance = sql.value("SELECT balance FROM account").await.unwrap();
         assert_eq!(balance, (7 * (n + 1)).to_string(), "{language}");
     }
+
+    // The Rust example also runs as compiled code, which makes one more message.
     let [code] = blocks(&page, "rust")[..] else { panic!("one block of Rust") };
     assert!(include_str!("inbox.rs").contains(code), "the page has other code than this file");
     let mut client = database.connect().await;
@@ -84,16 +95,18 @@ async fn the_sql_of_the_page_handles_each_message_once(server: Server) {
     }
     let balance = sql.value("SELECT balance FROM account").await.unwrap();
     assert_eq!(balance, (7 * (LANGUAGES.len() + 1)).to_string());
-    let others = blocks(&page, "sql");
-    assert!(others.len() >= 4, "{others:?}");
-    for block in others {
+
+    // The manual's SQL blocks must run too, and the inbox has counted one duplicate per message.
+    let sql_blocks = blocks(&page, "sql");
+    assert!(sql_blocks.len() >= 4, "{sql_blocks:?}");
+    for block in sql_blocks {
         sql.run(block).await;
     }
-    let counted = "SELECT pg_sequence_last_value('pgoutbox.inbox_duplicates')";
-    assert_eq!(sql.value(counted).await.unwrap(), (LANGUAGES.len() + 1).to_string());
+    let count_duplicates = "SELECT pg_sequence_last_value('pgoutbox.inbox_duplicates')";
+    assert_eq!(sql.value(count_duplicates).await.unwrap(), (LANGUAGES.len() + 1).to_string());
 }
 
-/// The page's own code, which so compiles and runs.
+/// This is a verbatim copy of the manual's Rust example, which proves that the example compiles and runs.
 async fn handle(
     client: &mut Client,
     message_id: &str,
@@ -114,13 +127,13 @@ fn blocks<'a>(page: &'a str, language: &str) -> Vec<&'a str> {
     page.split(&begin).skip(1).map(|rest| rest.split("```").next().unwrap()).collect()
 }
 
-/// The texts in the code that are SQL, but for those that only begin or end a transaction.
+/// Returns the `SELECT` and `UPDATE` statements among the string literals in `code`.
 fn statements(code: &str) -> Vec<String> {
     let text = Regex::new(r#""((?:SELECT|UPDATE) [^"]*)""#).unwrap();
     text.captures_iter(code).map(|found| found[1].to_owned()).collect()
 }
 
-/// The statement with values in place of its parameters, whichever way they are written.
+/// Replaces the placeholders in `statement` (`%s`, `?` or `$1`) with the quoted `values`, in order.
 fn filled(statement: &str, values: &[&str]) -> String {
     let parameter = Regex::new(r"%s|\?|\$\d").unwrap();
     assert_eq!(parameter.find_iter(statement).count(), values.len(), "{statement}");
@@ -130,8 +143,8 @@ fn filled(statement: &str, values: &[&str]) -> String {
         .into_owned()
 }
 
-/// A commit that waits for a synchronous standby has reached the consumer already, and nobody sees its rows; then the same
-/// on a standby that is behind.
+/// A consumer can receive an event before its row is visible: on the primary while the commit waits for a synchronous
+/// standby, and on a standby that lags. The manual has a query for each case that says whether the row is visible yet.
 async fn the_page_says_when_an_event_can_be_read_where_it_was_written(server: Server) {
     let postgres = PrivatePostgres::start(server, &[]).await;
     let database = Database::create_on(&postgres.cluster(), "early").await;
@@ -144,10 +157,11 @@ async fn the_page_says_when_an_event_can_be_read_where_it_was_written(server: Se
     let standby = postgres.start_standby(&[]).await;
     let mut relay = Relay::streaming(&settings).await;
     let sql = database.sql();
-    let there = standby.cluster().connect(database.name()).await;
+    let standby_sql = standby.cluster().connect(database.name()).await;
 
+    // On the primary, a commit waits for a synchronous standby that does not exist.
     sql.set("synchronous_standby_names", "nobody").await;
-    // The server takes a moment to wait for it.
+    // The setting takes a moment to apply, so the writer inserts until one of its commits blocks.
     let writer = database.cluster().connect(database.name()).await;
     let writing = tokio::spawn(async move {
         loop {
@@ -159,28 +173,31 @@ async fn the_page_says_when_an_event_can_be_read_where_it_was_written(server: Se
     let visible = sql.value("SELECT count(*) FROM outbox").await.unwrap().parse::<usize>().unwrap();
     let event = relay.wait_printed(visible + 1).await.pop().unwrap();
     assert_eq!(asked(sql, "the primary", &event).await, ["f", "0"]);
+
     writing.abort();
     sql.set("synchronous_standby_names", "").await;
     wait_until("the rule to hold", async || {
-        let [is_there, rows] = asked(sql, "the primary", &event).await;
-        (is_there == "t").then(|| assert_eq!(rows, "1"))
+        let [is_visible, rows] = asked(sql, "the primary", &event).await;
+        (is_visible == "t").then(|| assert_eq!(rows, "1"))
     })
     .await;
 
-    there.run("SELECT pg_wal_replay_pause()").await;
+    // On the standby, replay is paused before the next event is written.
+    standby_sql.run("SELECT pg_wal_replay_pause()").await;
     let paused = "SELECT pg_get_wal_replay_pause_state()";
     wait_until("the standby to pause", async || {
-        (there.value(paused).await? == "paused").then_some(())
+        (standby_sql.value(paused).await? == "paused").then_some(())
     })
     .await;
     let printed = relay.printed().len();
     sql.run(INSERT).await;
     let event = relay.wait_printed(printed + 1).await.pop().unwrap();
-    assert_eq!(asked(&there, "a standby", &event).await, ["f", "0"]);
-    there.run("SELECT pg_wal_replay_resume()").await;
+    assert_eq!(asked(&standby_sql, "a standby", &event).await, ["f", "0"]);
+
+    standby_sql.run("SELECT pg_wal_replay_resume()").await;
     wait_until("the rule to hold", async || {
-        let [is_there, rows] = asked(&there, "a standby", &event).await;
-        (is_there == "t").then(|| assert_eq!(rows, "1"))
+        let [is_visible, rows] = asked(&standby_sql, "a standby", &event).await;
+        (is_visible == "t").then(|| assert_eq!(rows, "1"))
     })
     .await;
 }
@@ -188,18 +205,19 @@ async fn the_page_says_when_an_event_can_be_read_where_it_was_written(server: Se
 const INSERT: &str = "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload)
                       VALUES ('order', 'a', 'OrderPaid', '{}')";
 
-/// What the page's question for this kind of server gives, and then how many rows with the event's id there are.
-async fn asked(sql: &Sql, from: &str, event: &serde_json::Value) -> [String; 2] {
+/// Runs the manual's visibility query for `event`, which is in the table row that is labeled `server_kind`.
+/// Returns its result (`t` or `f`), and the number of visible outbox rows with the event's ID.
+async fn asked(sql: &Sql, server_kind: &str, event: &serde_json::Value) -> [String; 2] {
     let page = read("docs/inbox.md");
-    let row = page.lines().find(|line| line.starts_with(&format!("| {from} |"))).unwrap();
-    let mut question = row.split('`').nth(1).unwrap().to_owned();
+    let row = page.lines().find(|line| line.starts_with(&format!("| {server_kind} |"))).unwrap();
+    let mut visibility_query = row.split('`').nth(1).unwrap().to_owned();
     for name in ["lsn", "xid"] {
         let value = event["headers"][name].as_str().unwrap();
-        question = question.replace(&format!("${name}"), value);
+        visibility_query = visibility_query.replace(&format!("${name}"), value);
     }
     let rows =
         format!("SELECT count(*) FROM outbox WHERE id = '{}'", event["id"].as_str().unwrap());
-    // In this order: the row must be there once the answer is yes.
-    let is_there = sql.value(&question).await.unwrap();
-    [is_there, sql.value(&rows).await.unwrap()]
+    // The rows are counted second, because the row must be visible once the query has said so.
+    let is_visible = sql.value(&visibility_query).await.unwrap();
+    [is_visible, sql.value(&rows).await.unwrap()]
 }

@@ -1,4 +1,6 @@
-//! `init` and `check` on real servers: what they make, find, refuse and advise.
+//! Tests setting up, recovering and removing a relay on real servers, with `init`, `check`, `recover` and `drop`.
+//!
+//! The tests are in the submodules. This file has the functions that run those commands and inspect their output.
 
 use std::process::Output;
 
@@ -21,14 +23,14 @@ mod refusal;
 mod recovery;
 mod tls;
 
-/// A relay without a broker, so that `check` is about the database alone.
+/// Configures a relay with a stdout sink, so that `check` reports only on the database.
 fn settings(database: &Database) -> Settings {
     Settings::new(database, &Topics::new(&kafka_brokers(), "setup"))
         .with("sinks", json!({"out": {"stdout": {}}}))
         .with("routes", json!([{"sink": "out"}]))
 }
 
-/// One ended command.
+/// The result of a command that has exited.
 #[derive(Debug)]
 struct Ended {
     success: bool,
@@ -36,6 +38,7 @@ struct Ended {
     stderr: String,
 }
 
+/// Runs the `pgoutbox` command `name` to completion, whether or not it succeeds.
 async fn command(settings: &Settings, name: &'static str, arguments: &[&str]) -> Ended {
     let settings = settings.clone();
     let arguments: Vec<String> = arguments.iter().map(|it| (*it).to_owned()).collect();
@@ -48,32 +51,33 @@ async fn command(settings: &Settings, name: &'static str, arguments: &[&str]) ->
     Ended { success: status.success(), stdout: text(stdout), stderr: text(stderr) }
 }
 
-/// `init` as the administrator, which must work.
+/// Runs `pgoutbox init` as the administrator, asserts that it succeeds, and returns its standard output.
 pub(crate) async fn init(database: &Database, settings: &Settings, arguments: &[&str]) -> String {
     let url = database.admin_url();
-    let mut all = vec!["--url", &url];
-    all.extend(arguments);
-    let ended = command(settings, "init", &all).await;
-    assert!(ended.success, "{ended:?}");
-    ended.stdout
+    let mut all_arguments = vec!["--url", &url];
+    all_arguments.extend(arguments);
+    let output = command(settings, "init", &all_arguments).await;
+    assert!(output.success, "{output:?}");
+    output.stdout
 }
 
-/// The lines of `check`.
+/// The findings of `check --json`. Each has the severity `ok`, `warning` or `error`.
 #[derive(Debug)]
 pub(crate) struct Checked(Vec<Value>);
 
+/// Runs `pgoutbox check`, and asserts that it fails if and only if it reports an error.
 pub(crate) async fn check(settings: &Settings) -> Checked {
-    let ended = command(settings, "check", &["--json"]).await;
-    let findings: Vec<Value> = serde_json::from_str(&ended.stdout).expect(&ended.stderr);
-    let checked = Checked(findings);
-    assert_eq!(ended.success, checked.of("error").is_empty(), "{checked:?}");
-    checked
+    let output = command(settings, "check", &["--json"]).await;
+    let findings: Vec<Value> = serde_json::from_str(&output.stdout).expect(&output.stderr);
+    let report = Checked(findings);
+    assert_eq!(output.success, report.of("error").is_empty(), "{report:?}");
+    report
 }
 
 impl Checked {
-    /// Subject and message of each line of a severity.
+    /// Returns each finding of this severity as one line, which consists of its subject and its message.
     pub(crate) fn of(&self, severity: &str) -> Vec<String> {
-        let of = |finding: &&Value| finding["severity"] == severity;
+        let has_severity = |finding: &&Value| finding["severity"] == severity;
         let text = |finding: &Value| {
             format!(
                 "{} {}",
@@ -81,10 +85,10 @@ impl Checked {
                 finding["message"].as_str().unwrap()
             )
         };
-        self.0.iter().filter(of).map(text).collect()
+        self.0.iter().filter(has_severity).map(text).collect()
     }
 
-    /// The fix of the one line of a severity that holds all of these words.
+    /// Asserts that exactly one finding of this severity contains all of `words`, and returns its fix, which may be empty.
     #[track_caller]
     pub(crate) fn fix(&self, severity: &str, words: &[&str]) -> String {
         let matches = |finding: &&Value| {
@@ -98,11 +102,12 @@ impl Checked {
     }
 }
 
-/// What stands between backticks: what an operator copies.
+/// Returns the parts of `fix` between backticks: the commands and statements that an operator would copy.
 fn typed(fix: &str) -> Vec<&str> {
     fix.split('`').skip(1).step_by(2).collect()
 }
 
+/// Counts the slots with the relay's slot name, which is the database's name. The result is `0` or `1` as text.
 async fn slots(database: &Database) -> Option<String> {
     let name = database.name();
     let query = format!("SELECT count(*) FROM pg_replication_slots WHERE slot_name = '{name}'");

@@ -1,4 +1,5 @@
-//! A payload column that refers to large objects.
+//! Tests that `init` and `check` warn about a payload column of type `oid`, which only refers to a large object, and that
+//! the printed statement converts the column to the object's content.
 
 use crate::support::{Database, Relay, Server, Settings, typed};
 
@@ -14,14 +15,17 @@ async fn an_oid_payload_is_reported_with_its_conversion(server: Server) {
          INSERT INTO outbox (payload) VALUES (lo_from_bytea(0, 'content'))",
     )
     .await;
-    let init = Relay::follow(&settings, &format!("pgoutbox init --url {url}"));
-    let warning = init.lines().find(|it| it.contains("large object")).expect(&init);
+
+    let init_output = Relay::follow(&settings, &format!("pgoutbox init --url {url}"));
+    let warning = init_output.lines().find(|it| it.contains("large object")).expect(&init_output);
     let mut example = Relay::typed(&format!("pgoutbox init --example --url '{url}'"));
     example.wait_exit().await;
     assert!(example.whole_log().contains(warning));
-    let warns = || Relay::follow(&settings, "pgoutbox check").contains("`oid`");
-    assert!(warns());
+
+    // `check` warns too, until the last statement in the warning has converted the column.
+    let check_warns = || Relay::follow(&settings, "pgoutbox check").contains("`oid`");
+    assert!(check_warns());
     sql.run(&typed(warning).pop().unwrap()).await;
     assert_eq!(sql.value("SELECT payload FROM outbox").await.unwrap(), "content");
-    assert!(!warns());
+    assert!(!check_warns());
 }

@@ -1,10 +1,12 @@
-//! `timestamp` columns in a database whose time zone is not UTC.
+//! Tests that `check` warns about `timestamp` columns in a database whose time zone is not UTC. The application fills
+//! them with local time, but the relay reads them as UTC.
 
 use super::*;
 
 on_each_postgres!(local_time_is_reported_until_the_fix_is_applied);
 on_postgres!(the_servers_zone_counts_unless_the_database_overrides_it);
 
+/// The words that identify the warning.
 const WARNING: &str = "read as UTC";
 
 const TABLE: &str = "\
@@ -18,18 +20,21 @@ async fn local_time_is_reported_until_the_fix_is_applied(server: Server) {
     let name = database.name();
     sql.run(TABLE).await;
     sql.run(&format!("ALTER DATABASE {name} SET timezone = 'America/Los_Angeles'")).await;
+    // The time zone of the relay's own role must not hide that of the application.
     sql.run(&format!("ALTER ROLE {name} SET timezone = 'UTC'")).await;
-    let retaining = |retention| {
+
+    let with_retention = |retention| {
         let tables = json!([{"table": "public.outbox", "retention": retention}]);
         Settings::stdout(&database).with("source.postgres.tables", tables)
     };
-    let polling = retaining(json!({"keep": "6h"})).with("source.postgres.mode", "table");
+    let polling = with_retention(json!({"keep": "6h"})).with("source.postgres.mode", "table");
     check(&polling).await.fix("warning", &[WARNING, "`created_at`", "`retention`", "`resend`"]);
 
-    let settings = retaining(json!({"keep": "6h", "column": "Written"}));
-    let checked = check(&settings).await;
-    for (column, reader) in [("`created_at`", "`resend`"), ("`Written`", "`retention`")] {
-        let fix = checked.fix("warning", &[WARNING, column, reader, "America/Los_Angeles"]);
+    // Retention now uses another column, so each column gets a warning that names the feature that reads it.
+    let settings = with_retention(json!({"keep": "6h", "column": "Written"}));
+    let report = check(&settings).await;
+    for (column, feature) in [("`created_at`", "`resend`"), ("`Written`", "`retention`")] {
+        let fix = report.fix("warning", &[WARNING, column, feature, "America/Los_Angeles"]);
         sql.run(&typed(&fix)[0]).await;
     }
     assert_no_warning(&settings, WARNING).await;
@@ -43,6 +48,7 @@ async fn the_servers_zone_counts_unless_the_database_overrides_it(server: Server
     let settings = Settings::stdout(&database);
     sql.run(TABLE).await;
     check(&settings).await.fix("warning", &[WARNING, "Europe/London"]);
+
     let name = database.name();
     sql.run(&format!("ALTER DATABASE {name} SET timezone = 'Atlantic/Reykjavik'")).await;
     assert_no_warning(&settings, WARNING).await;

@@ -1,10 +1,13 @@
-//! Servers with the marks of a cloud or a cluster's manager: what to do is said in its words.
+//! Tests that fixes use the provider's own commands on a cloud service, or under Patroni or CloudNativePG.
+//!
+//! pgoutbox recognizes a provider by its characteristic settings and roles, which these tests add to an ordinary server.
 
 use super::*;
 
 on_each_postgres!(patroni_and_cloudnativepg_are_told_to_keep_the_slot);
 
-/// Roles, and parts of what is to be done about `wal_level` and `max_slot_wal_keep_size`.
+/// Each entry has the role that identifies a cloud, a part of its fix for `wal_level`, and a part of its fix for
+/// `max_slot_wal_keep_size`.
 const CLOUDS: [(&str, &str, &str); 5] = [
     (
         "rds_superuser",
@@ -25,57 +28,64 @@ const CLOUDS: [(&str, &str, &str); 5] = [
     ("supabase_admin", "--config wal_level=logical`", "--config max_slot_wal_keep_size=100GB`"),
 ];
 
-/// Without a superuser, as all of them are.
+/// None of these clouds gives its users a superuser, so a fix cannot use `ALTER SYSTEM`.
 #[tokio::test(flavor = "multi_thread")]
 async fn each_cloud_has_its_own_way_to_change_a_setting() {
-    let marks = [
+    // The server has the settings of all clouds, so the role that exists decides which cloud is detected.
+    let server_settings = [
         ("rds.logical_replication", "0"),
         ("cloudsql.logical_decoding", "off"),
         ("azure.extensions", ""),
         ("neon.timeline_id", "1"),
         ("wal_level", "replica"),
     ];
-    let mut postgres = PrivatePostgres::start(Server::Oldest, &marks).await;
+    let mut postgres = PrivatePostgres::start(Server::Oldest, &server_settings).await;
     let database = Database::create_on(&postgres.cluster(), "clouds").await;
     database.create_outbox().await;
     let name = database.name().to_owned();
     let settings = Settings::new(&database, &Topics::new(&kafka_brokers(), "clouds"))
         .with("sinks", json!({"out": {"stdout": {}}}))
         .with("routes", json!([{"sink": "out"}]));
-    for (role, level, _) in CLOUDS {
+
+    for (role, wal_level_fix, _) in CLOUDS {
         database.sql().run(&format!("CREATE ROLE {role}")).await;
         let fix = check(&settings).await.fix("error", &["`wal_level` is `replica`"]);
-        assert!(fix.contains(level) && fix.contains("restart"), "{role}: {fix}");
+        assert!(fix.contains(wal_level_fix) && fix.contains("restart"), "{role}: {fix}");
         database.sql().run(&format!("DROP ROLE {role}")).await;
     }
 
+    // With `wal_level` fixed, `init` advises RDS's way of granting the replication privilege.
     assert!(postgres.stop("fast").done);
     postgres.start_again_with(&["-c", "wal_level=logical"]).await;
     let sql = postgres.cluster().connect(&name).await;
     sql.run(&format!("ALTER ROLE {name} NOREPLICATION")).await;
     sql.run("CREATE ROLE rds_superuser").await;
-    let said = init(&database, &settings, &[]).await;
+    let output = init(&database, &settings, &[]).await;
     let grant = format!("`GRANT rds_replication TO \"{name}\"`");
-    assert!(said.contains("cannot replicate") && said.contains(&grant), "{said}");
+    assert!(output.contains("cannot replicate") && output.contains(&grant), "{output}");
     sql.run("DROP ROLE rds_superuser").await;
 
+    // A running relay's status gives RDS's fix too.
     sql.run(&format!("ALTER ROLE {name} REPLICATION")).await;
     init(&database, &settings, &[]).await;
     sql.run("CREATE ROLE rds_superuser").await;
     let relay = Relay::streaming(&settings).await;
+    let (_, _, rds_keep_size_fix) = CLOUDS[0];
     wait_until("a warning in the cloud's words", async || {
         let warnings = relay.status().await?["monitor"]["warnings"].to_string();
-        (warnings.contains(CLOUDS[0].2) && !warnings.contains("ALTER SYSTEM")).then_some(())
+        (warnings.contains(rds_keep_size_fix) && !warnings.contains("ALTER SYSTEM")).then_some(())
     })
     .await;
     drop(relay);
+
+    // `check` gives each cloud's fixes for unlimited slot WAL and for the missing replication privilege.
     sql.run(&format!("DROP ROLE rds_superuser; ALTER ROLE {name} NOREPLICATION")).await;
-    for (role, _, room) in CLOUDS {
+    for (role, _, keep_size_fix) in CLOUDS {
         sql.run(&format!("CREATE ROLE {role}")).await;
-        let checked = check(&settings).await;
-        let fix = checked.fix("warning", &["`max_slot_wal_keep_size`", "is unlimited"]);
-        assert!(fix.contains(room) && !fix.contains("pg_reload_conf"), "{role}: {fix}");
-        let fix = checked.fix("error", &["replication connection", "42501"]);
+        let report = check(&settings).await;
+        let fix = report.fix("warning", &["`max_slot_wal_keep_size`", "is unlimited"]);
+        assert!(fix.contains(keep_size_fix) && !fix.contains("pg_reload_conf"), "{role}: {fix}");
+        let fix = report.fix("error", &["replication connection", "42501"]);
         let grant = match role {
             "rds_superuser" => grant.clone(),
             _ => format!("`ALTER ROLE \"{name}\" REPLICATION`"),
@@ -86,18 +96,19 @@ async fn each_cloud_has_its_own_way_to_change_a_setting() {
 }
 
 async fn patroni_and_cloudnativepg_are_told_to_keep_the_slot(server: Server) {
-    let marks = [("max_slot_wal_keep_size", "10GB"), ("cnpg.config_sha256", "1")];
-    let mut postgres = PrivatePostgres::start(server, &marks).await;
+    let server_settings = [("max_slot_wal_keep_size", "10GB"), ("cnpg.config_sha256", "1")];
+    let mut postgres = PrivatePostgres::start(server, &server_settings).await;
     let admin = postgres.cluster().connect("postgres").await;
-    // Patroni starts its servers so.
+    // Patroni is recognized by these settings, which it passes on the command line.
     assert!(postgres.stop("fast").done);
     let arguments = ["--cluster_name=shop", "--track_commit_timestamp=off", "--wal_log_hints=on"];
     postgres.start_again_with(&arguments).await;
     drop(admin);
-    let successor = [("primary_slot_name", "standby"), ("hot_standby_feedback", "on")];
+
+    let standby_settings = [("primary_slot_name", "standby"), ("hot_standby_feedback", "on")];
     let admin = postgres.cluster().connect("postgres").await;
     admin.value("SELECT pg_create_physical_replication_slot('standby', true)").await;
-    let _standby = postgres.start_standby(&successor).await;
+    let _standby = postgres.start_standby(&standby_settings).await;
     let healthy = Healthy::on(postgres).await;
     let slot = format!("slot `{}`", healthy.database.name());
 
@@ -108,11 +119,13 @@ async fn patroni_and_cloudnativepg_are_told_to_keep_the_slot(server: Server) {
     };
     assert!(fix.contains(&format!("`patronictl edit-config shop {edit}")), "{fix}");
 
+    // This role, together with the `cnpg` setting, identifies CloudNativePG.
     admin.run("CREATE ROLE streaming_replica").await;
     let fix = finds(&healthy.settings, &[&slot, "CloudNativePG"]).await;
     assert!(fix.contains("`kubectl patch cluster shop "), "{fix}");
+    // The command has its JSON patch in single quotes.
     let patch = fix.split('\'').nth(1).unwrap();
     let patch: serde_json::Value = serde_json::from_str(patch).unwrap();
-    let copies = &patch["spec"]["replicationSlots"]["highAvailability"];
-    assert_eq!(copies["synchronizeLogicalDecoding"], true);
+    let high_availability = &patch["spec"]["replicationSlots"]["highAvailability"];
+    assert_eq!(high_availability["synchronizeLogicalDecoding"], true);
 }

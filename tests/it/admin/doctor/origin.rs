@@ -1,4 +1,5 @@
-//! `origin: none` where it has no effect.
+//! Tests that `check` warns about `origin: none` when the relay polls (`mode: table`). The setting filters the WAL stream
+//! by replication origin, so it has no effect on polling.
 
 use super::*;
 
@@ -10,8 +11,8 @@ async fn an_origin_filter_is_a_warning_only_when_polling() {
     assert_no_warning(&polling, "has no effect").await;
 
     let filtered = polling.with("source.postgres.origin", "none");
-    let checked = check(&filtered).await;
-    assert_eq!(checked.of("error"), [""; 0]);
-    assert!(checked.fix("warning", &["`origin: none`", "has no effect"]).contains("`mode: wal`"));
+    let report = check(&filtered).await;
+    assert_eq!(report.of("error"), [""; 0]);
+    assert!(report.fix("warning", &["`origin: none`", "has no effect"]).contains("`mode: wal`"));
     assert_no_warning(&filtered.with("source.postgres.mode", "wal"), "has no effect").await;
 }

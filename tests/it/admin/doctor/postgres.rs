@@ -1,4 +1,4 @@
-//! The server's settings and the relay's role.
+//! Tests that `check` warns about problems with PostgreSQL's settings, the relay's role and the outbox table.
 
 use super::*;
 use crate::admin::verify::count_as_published;
@@ -14,39 +14,54 @@ on_each_postgres!(
     rows_that_do_not_tell_their_order_are_found
 );
 
+/// The SQL with which to provoke a warning whose cause is already in place. It does nothing.
+const NO_OP_SQL: &str = "SELECT";
+
 async fn what_the_role_lacks_is_found(server: Server) {
     let healthy = Healthy::new(server).await;
     let name = healthy.database.name();
     let role = format!("role `{name}`");
+
     let revoke = format!("REVOKE pg_monitor FROM {name}");
     healthy.plant_and_mend(&revoke, &[&role, "lacks `pg_monitor`"]).await;
-    let few = format!("ALTER ROLE {name} CONNECTION LIMIT 3");
-    healthy.plant_and_mend(&few, &[&role, "is limited to 3 connections"]).await;
-    let few = format!("ALTER DATABASE {name} CONNECTION LIMIT 2");
-    let fix = healthy.plant(&few, &["database `", "is limited to 2 connections"]).await;
+
+    let limit_connections = format!("ALTER ROLE {name} CONNECTION LIMIT 3");
+    healthy.plant_and_mend(&limit_connections, &[&role, "is limited to 3 connections"]).await;
+    let limit_connections = format!("ALTER DATABASE {name} CONNECTION LIMIT 2");
+    let fix =
+        healthy.plant(&limit_connections, &["database `", "is limited to 2 connections"]).await;
     healthy.database.sql().run(&typed(&fix)[0]).await;
+
     // `VALID UNTIL` takes no expression.
     let soon = "to_char(now() + interval '3 days 1 hour', 'YYYY-MM-DD HH24:MI:SSOF')";
     let soon = healthy.database.sql().value(&format!("SELECT {soon}")).await.unwrap();
-    let ends = format!("ALTER ROLE {name} VALID UNTIL '{soon}'");
-    healthy.plant_and_mend(&ends, &[&role, "password expires in 3d"]).await;
-    let hide = "ALTER TABLE outbox ENABLE ROW LEVEL SECURITY";
-    healthy.plant_and_mend(hide, &["table `public.outbox`", "row-level security", &role]).await;
+    let expire_password = format!("ALTER ROLE {name} VALID UNTIL '{soon}'");
+    healthy.plant_and_mend(&expire_password, &[&role, "password expires in 3d"]).await;
+
+    let enable_row_security = "ALTER TABLE outbox ENABLE ROW LEVEL SECURITY";
+    healthy
+        .plant_and_mend(
+            enable_row_security,
+            &["table `public.outbox`", "row-level security", &role],
+        )
+        .await;
 }
 
 async fn timeouts_that_cost_the_connection_are_found(server: Server) {
     let healthy = Healthy::new(server).await;
     let name = healthy.database.name();
-    let patient = format!("ALTER ROLE {name} SET tcp_user_timeout = '30s'");
-    healthy.plant_and_mend(&patient, &["`tcp_user_timeout`", "is 30s"]).await;
-    // The relay asks for what its own session shall have.
+    let set_tcp_timeout = format!("ALTER ROLE {name} SET tcp_user_timeout = '30s'");
+    healthy.plant_and_mend(&set_tcp_timeout, &["`tcp_user_timeout`", "is 30s"]).await;
+
+    // The relay can override `wal_sender_timeout` for its own connection, so the fix is a line of its configuration.
     for (value, words) in [("0", "does not detect"), ("2s", "redelivered"), ("1h", "takes over")] {
-        let plant = format!("ALTER ROLE {name} SET wal_sender_timeout = '{value}'");
-        let fix = healthy.plant(&plant, &["`wal_sender_timeout`", words]).await;
+        let set_timeout = format!("ALTER ROLE {name} SET wal_sender_timeout = '{value}'");
+        let fix = healthy.plant(&set_timeout, &["`wal_sender_timeout`", words]).await;
         let (key, value) =
             typed(&fix)[0].split_once(": ").map(|(k, v)| (k.to_owned(), v.to_owned())).unwrap();
-        let mended = healthy.settings.clone().with(&format!("source.postgres.{key}"), value);
-        is_silent(&mended).await;
+        let fixed_settings =
+            healthy.settings.clone().with(&format!("source.postgres.{key}"), value);
+        is_silent(&fixed_settings).await;
     }
 }
 
@@ -55,38 +70,42 @@ async fn a_server_that_keeps_too_much_or_too_little_wal_is_found(server: Server)
     let sql = healthy.database.sql();
     let setting = "`max_slot_wal_keep_size`";
     sql.set("max_slot_wal_keep_size", "-1").await;
-    healthy.plant_and_mend("SELECT", &[setting, "is unlimited"]).await;
+    healthy.plant_and_mend(NO_OP_SQL, &[setting, "is unlimited"]).await;
 
     if server.major() >= 18 {
         sql.set("idle_replication_slot_timeout", "1h").await;
         healthy
-            .plant_and_mend("SELECT", &["`idle_replication_slot_timeout`", "loses its slot"])
+            .plant_and_mend(NO_OP_SQL, &["`idle_replication_slot_timeout`", "loses its slot"])
             .await;
     }
 
-    let volume = healthy.settings.clone().with("monitor", json!({"wal_volume_size": "20GiB"}));
-    let fix = finds(&volume, &[setting, "the disk fills up before"]).await;
+    // The limit that the first fix has set is too large for this WAL volume.
+    let small_volume =
+        healthy.settings.clone().with("monitor", json!({"wal_volume_size": "20GiB"}));
+    let fix = finds(&small_volume, &[setting, "the disk fills up before"]).await;
     for statement in typed(&fix) {
         sql.run(&statement).await;
     }
-    is_silent(&volume).await;
-    let nowhere = json!({"wal_volume_path": "/no/such/volume"});
-    let nowhere = healthy.settings.clone().with("monitor", nowhere);
-    let fix = finds(&nowhere, &["`monitor.wal_volume_path`", "`/no/such/volume`"]).await;
+    is_silent(&small_volume).await;
+
+    let missing_volume = json!({"wal_volume_path": "/no/such/volume"});
+    let missing_volume = healthy.settings.clone().with("monitor", missing_volume);
+    let fix = finds(&missing_volume, &["`monitor.wal_volume_path`", "`/no/such/volume`"]).await;
     assert!(fix.contains("`monitor.wal_volume_size`"), "{fix}");
 
-    // The server's files, its statistics among them, may be a copy of older ones.
+    // A limit of 64 MB is too small for a server that has just written about 100 MB. The statistics are reset first,
+    // because the data directory is a copy of a template, whose old statistics would lower the measured WAL rate.
     sql.value("SELECT pg_stat_reset_shared('wal')").await;
-    // A slot that has confirmed everything is not lost by what comes now.
     sql.run("CREATE TABLE busy AS SELECT repeat('x', 500) FROM generate_series(1, 200000)").await;
     let name = healthy.database.name();
+    // Advancing the slot keeps the lower limit from invalidating it.
     sql.value(&format!("SELECT pg_replication_slot_advance('{name}', pg_current_wal_lsn())")).await;
-    // The rows that it passed over are another matter.
+    // The slot has skipped a row, and `check` would otherwise report that gap too.
     count_as_published(&healthy.database).await;
     sql.set("max_slot_wal_keep_size", "64MB").await;
-    healthy.plant_and_mend("SELECT", &[setting, "is 64MiB", "one-hour relay outage loses"]).await;
+    healthy.plant_and_mend(NO_OP_SQL, &[setting, "is 64MiB", "one-hour relay outage loses"]).await;
 
-    // Nothing confirms, and WAL goes beyond what the server would keep for itself.
+    // No relay is confirming, so the slot retains the next 100 MB, which exceeds `max_wal_size`.
     sql.set("max_wal_size", "32MB").await;
     let busy = "INSERT INTO busy SELECT repeat('x', 500) FROM generate_series(1, 200000)";
     let slot = format!("slot `{name}`");
@@ -100,13 +119,15 @@ async fn an_index_that_was_never_finished_is_found(server: Server) {
     healthy.database.insert("order", "1", 2).await;
     let create = "CREATE UNIQUE INDEX CONCURRENTLY half ON outbox (aggregate_id)";
     assert!(sql.try_run(create).await.is_err(), "two events have one aggregate id");
+    // Deleting the duplicate lets the fix rebuild the index.
     sql.run("DELETE FROM outbox WHERE payload @> '{\"n\": 2}'").await;
     healthy
-        .plant_and_mend("SELECT", &["table `public.outbox`", "index `public.half` is invalid"])
+        .plant_and_mend(NO_OP_SQL, &["table `public.outbox`", "index `public.half` is invalid"])
         .await;
 }
 
-/// Also on a partitioned table, to which a role may insert that may do nothing else.
+/// The fix adds a column that records the insertion order. It must work on a partitioned table too, and must not break
+/// the inserts of a role that has only the `INSERT` privilege.
 async fn rows_that_do_not_tell_their_order_are_found(server: Server) {
     let healthy = Healthy::new(server).await;
     let sql = healthy.database.sql();
@@ -122,12 +143,13 @@ async fn rows_that_do_not_tell_their_order_are_found(server: Server) {
     sql.run(partitioned).await;
     sql.run(&format!("DROP PUBLICATION {}", healthy.database.name())).await;
     init(&healthy.database, &healthy.settings, &[]).await;
-    healthy.plant_and_mend("SELECT", &words).await;
+    healthy.plant_and_mend(NO_OP_SQL, &words).await;
+
     sql.run("SET ROLE \"may insert\"").await;
     healthy.database.insert("order", "a", 1).await;
 }
 
-/// The machine has one clock only, so the database is told to show another.
+/// The relay and the server share the machine's clock, so the test replaces `clock_timestamp()` to simulate a skew.
 async fn clocks_that_differ_are_found(server: Server) {
     let healthy = Healthy::new(server).await;
     let sql = healthy.database.sql();

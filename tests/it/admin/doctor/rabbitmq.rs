@@ -1,4 +1,4 @@
-//! A broker that takes smaller messages than the relay lets through, or gives up those that come back.
+//! Tests that `check` warns about RabbitMQ's message size limit, its queues' delivery limits and its resource alarms.
 
 use super::*;
 use crate::support::PrivateRabbit;
@@ -14,22 +14,27 @@ async fn a_broker_that_takes_less_than_the_largest_event_is_found(version: Rabbi
     let rabbit = Rabbit::create(version, "size");
     rabbit.create_layout(QueueKind::Classic);
     let settings = of_rabbit(&healthy.database, &rabbit);
-    let (limit, more) = match version {
+
+    // The broker's default `max_message_size` is 128 MiB in version 3.10, and 16 MiB in version 4.0.
+    let (limit, above_limit) = match version {
         RabbitVersion::Oldest => ("134217728", "129MiB"),
         RabbitVersion::Newest => ("16777216", "17MiB"),
     };
-    let large = settings.clone().with("source.postgres.max_event_size", more);
-    let fix = finds(&large, &["sink `tasks`", "at most", limit, "is undeliverable"]).await;
+    let large_events = settings.clone().with("source.postgres.max_event_size", above_limit);
+    let fix = finds(&large_events, &["sink `tasks`", "at most", limit, "is undeliverable"]).await;
     assert_eq!(typed(&fix)[0], format!("max_event_size: {limit}"));
     is_silent(&settings.with("source.postgres.max_event_size", limit)).await;
-    // Whoever has raised the broker's limit says so.
-    is_silent(&large.with("sinks.tasks.rabbitmq.max_message_size", more)).await;
+
+    // An operator who has raised the broker's limit can declare that in the sink's configuration instead.
+    is_silent(&large_events.with("sinks.tasks.rabbitmq.max_message_size", above_limit)).await;
 }
 
+/// A quorum queue drops a message that is redelivered too often. Only version 4.0 has such a limit by default.
 async fn a_queue_that_gives_messages_up_is_found(version: RabbitVersion) {
     let database = Database::create(version.postgres(), "returns").await;
     database.create_outbox().await;
     let rabbit = Rabbit::create(version, "returns");
+    // The fix must escape this name both for the shell and for a regular expression.
     let queue = "it's.1";
     let (arguments, limit) = match version {
         RabbitVersion::Oldest => (json!({"x-delivery-limit": 5}), "more than 5 times"),
@@ -38,6 +43,7 @@ async fn a_queue_that_gives_messages_up_is_found(version: RabbitVersion) {
     rabbit.create_queue(queue, QueueKind::Quorum, arguments);
     let routes = json!([{"exchange": "", "routing_key": queue}]);
     let settings = of_rabbit(&database, &rabbit).with("routes", routes);
+
     let fix = finds(&settings, &["queue `it's.1`", limit, "delivery limit"]).await;
     if version == RabbitVersion::Newest {
         rabbit.node().type_line(&typed(&fix)[0]);
@@ -53,10 +59,12 @@ async fn a_resource_alarm_is_named(version: RabbitVersion) {
     let rabbit = Rabbit::create_on(broker.node(), "alarm");
     rabbit.create_layout(QueueKind::Classic);
     let settings = of_rabbit(&healthy.database, &rabbit);
+
     tokio::task::block_in_place(|| broker.node().set_memory_alarm(true));
     let fix = finds(&settings, &["sink `tasks`", "has a memory alarm"]).await;
     assert_eq!(typed(&fix), ["rabbitmq-diagnostics alarms"]);
     tokio::task::block_in_place(|| broker.node().set_memory_alarm(false));
+
     broker.node().ctl(&["set_disk_free_limit", "900000GB"]);
     finds(&settings, &["has a disk space alarm"]).await;
     broker.node().ctl(&["set_disk_free_limit", "50MB"]);

@@ -1,4 +1,5 @@
-//! Tables that an imported configuration has missed or misspelled.
+//! Tests that `check` points out outbox tables that a configuration omits or misspells, as can happen when it is imported
+//! from Debezium.
 
 use super::*;
 
@@ -20,6 +21,7 @@ async fn a_published_outbox_that_is_not_read_is_named(server: Server) {
     ))
     .await;
     let settings = Settings::stdout(&database).with("source.postgres.publication", "adopted");
+    // Only `fees` is reported: `outbox` is configured, and `customers` lacks the columns of an outbox.
     check(&settings).await.fix("warning", &["does not read: `public.fees`"]);
     let both = settings.with("source.postgres.tables", json!(["public.outbox", "public.fe*"]));
     assert_no_warning(&both, "does not read").await;
