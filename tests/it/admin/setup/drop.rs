@@ -1,4 +1,6 @@
-//! What `drop` removes, what it keeps, and when it refuses.
+//! Tests what `pgoutbox drop` removes, what it keeps, and when it refuses to run.
+//!
+//! The relay's role, slot and publication have the name of the test's database, unless a test configures others.
 
 use super::*;
 
@@ -13,24 +15,24 @@ on_postgres!(
     a_standby_has_nothing_to_drop
 );
 
-/// `drop` as the administrator.
+/// Runs `pgoutbox drop` as the administrator, whether or not it succeeds.
 async fn drop(database: &Database, settings: &Settings, arguments: &[&str]) -> Ended {
     let url = database.admin_url();
     command(settings, "drop", &[&["--url", &*url], arguments].concat()).await
 }
 
-/// The same where it must succeed, and what it said.
+/// Runs `pgoutbox drop` as the administrator, asserts that it succeeds, and returns its standard output.
 pub(super) async fn dropped(
     database: &Database,
     settings: &Settings,
     arguments: &[&str],
 ) -> String {
-    let ended = drop(database, settings, arguments).await;
-    assert!(ended.success, "{ended:?}");
-    ended.stdout
+    let output = drop(database, settings, arguments).await;
+    assert!(output.success, "{output:?}");
+    output.stdout
 }
 
-/// Slots, publications and schemas that this database has.
+/// Lists the database's slots, its publications and the schema `pgoutbox`. One relay has three such objects.
 async fn there(database: &Database) -> Vec<String> {
     let query = "SELECT 'slot ' || slot_name FROM pg_replication_slots
                  WHERE database = current_database()
@@ -45,22 +47,22 @@ async fn drop_removes_what_init_made_and_a_second_one_finds_nothing(server: Serv
     let name = database.name();
     let settings = settings(&database);
     init(&database, &settings, &["--create-table"]).await;
-    let made = there(&database).await;
-    assert_eq!(made.len(), 3, "{made:?}");
+    let created_objects = there(&database).await;
+    assert_eq!(created_objects.len(), 3, "{created_objects:?}");
     let mut relay = Relay::streaming(&settings).await;
     insert(&database).await;
     relay.wait_printed(1).await;
     assert!(relay.terminate().await.success());
 
-    // The relay's own role may not do all of it, and then does nothing.
+    // The relay's own role lacks some of the privileges, so it drops nothing. A dry run drops nothing either.
     let denied = command(&settings, "drop", &[]).await;
     assert!(!denied.success && denied.stdout.is_empty(), "{denied:?}");
     assert!(denied.stderr.contains(" --url ADMIN`"), "{denied:?}");
     let planned = dropped(&database, &settings, &["--dry-run"]).await;
-    assert_eq!(there(&database).await, made);
+    assert_eq!(there(&database).await, created_objects);
 
-    let said = dropped(&database, &settings, &[]).await;
-    let (removed, kept) = said.split_at(said.find("kept ").unwrap());
+    let stdout = dropped(&database, &settings, &[]).await;
+    let (removed, kept) = stdout.split_at(stdout.find("kept ").unwrap());
     assert_eq!(
         removed,
         format!(
@@ -68,7 +70,7 @@ async fn drop_removes_what_init_made_and_a_second_one_finds_nothing(server: Serv
              dropped  receipts of {name}\ndropped  schema pgoutbox: no relays remain\ndropped  slot {name}\n"
         )
     );
-    assert_eq!(planned, said.replace("dropped ", "drop    ").replace("kept ", "keep "));
+    assert_eq!(planned, stdout.replace("dropped ", "drop    ").replace("kept ", "keep "));
     assert_eq!(there(&database).await, [""; 0]);
     assert_eq!(database.sql().value("SELECT count(*) FROM outbox").await.as_deref(), Some("1"));
 
@@ -81,19 +83,25 @@ async fn drop_refuses_while_something_would_be_lost(server: Server) {
     let database = Database::create(server, "refuse").await;
     let settings = settings(&database);
     init(&database, &settings, &["--create-table"]).await;
-    let made = there(&database).await;
+    let created_objects = there(&database).await;
+
+    // `drop` refuses while a relay is connected to the slot.
     let mut relay = Relay::streaming(&settings).await;
-    let held = database.walsender().await.unwrap().pid;
+    let walsender_pid = database.walsender().await.unwrap().pid;
     // Killing the backend would restart PostgreSQL, so the fix must be about the client.
-    let client = format!("client `pgoutbox:orders` at 127.0.0.1 (PostgreSQL backend pid {held})");
+    let client =
+        format!("client `pgoutbox:orders` at 127.0.0.1 (PostgreSQL backend pid {walsender_pid})");
     refuses(&database, &settings, &[&client, "stop that client first"]).await;
     assert!(relay.terminate().await.success());
 
+    // It refuses while the slot has an undelivered event.
     insert(&database).await;
     refuses(&database, &settings, &["at least 1 event"]).await;
     let mut relay = Relay::streaming(&settings).await;
     relay.wait_printed(1).await;
     assert!(relay.terminate().await.success());
+
+    // It refuses while a dead letter is stored. The second of these two rows was skipped, and so does not count.
     let park = "INSERT INTO pgoutbox.parked (slot, commit_lsn, ordinal, id, fate, destination, committed_at, xid,
                   table_schema, table_name, column_names, column_types, column_values, is_escaped, size,
                   id_hash, unit_hash)
@@ -102,14 +110,14 @@ async fn drop_refuses_while_something_would_be_lost(server: Server) {
                 FROM (VALUES ('dead', 1), ('skipped', 2)) AS parked (fate, id_hash)";
     database.sql().run(park).await;
     refuses(&database, &settings, &["1 event in `pgoutbox.parked`"]).await;
-    assert_eq!(there(&database).await, made);
+    assert_eq!(there(&database).await, created_objects);
 
-    // What it says to type also ends a reader.
+    // The advised `--force` discards both rows, and also disconnects a running relay.
     let _relay = Relay::streaming(&settings).await;
-    let said = dropped(&database, &settings, &["--force"]).await;
+    let stdout = dropped(&database, &settings, &["--force"]).await;
     assert!(
-        said.contains("stopped  the connection of client") && said.contains("2 parked events"),
-        "{said}"
+        stdout.contains("stopped  the connection of client") && stdout.contains("2 parked events"),
+        "{stdout}"
     );
     assert_eq!(there(&database).await, [""; 0]);
 }
@@ -125,18 +133,21 @@ async fn a_message_that_was_not_delivered_is_found_behind_others(server: Server)
         );
         database.sql().run(&emit).await;
     };
+
+    // Messages with another prefix are not events, and many of them must not hide the two events that follow.
     emit("outbox2", 1100).await;
-    let said = dropped(&database, &settings, &["--dry-run"]).await;
-    assert!(said.contains("drop     slot "), "{said}");
+    let stdout = dropped(&database, &settings, &["--dry-run"]).await;
+    assert!(stdout.contains("drop     slot "), "{stdout}");
     emit("outbox", 2).await;
     refuses(&database, &settings, &["at least 2 events"]).await;
 }
 
+/// Asserts that `drop` fails with an error that contains all of `words` and advises `--force`.
 async fn refuses(database: &Database, settings: &Settings, words: &[&str]) {
-    let ended = drop(database, settings, &[]).await;
-    assert!(!ended.success && ended.stdout.is_empty(), "{ended:?}");
+    let output = drop(database, settings, &[]).await;
+    assert!(!output.success && output.stdout.is_empty(), "{output:?}");
     for word in words.iter().chain(&["`pgoutbox drop -c ", " --url ADMIN --force`"]) {
-        assert!(ended.stderr.contains(word), "{word} in {ended:?}");
+        assert!(output.stderr.contains(word), "{word} in {output:?}");
     }
 }
 
@@ -144,6 +155,7 @@ async fn drop_keeps_what_others_made_or_need(server: Server) {
     let database = Database::create(server, "keep").await;
     let name = database.name();
     let sql = database.sql();
+    // The first relay adopts an existing publication and slot. The other two share a publication that `init` creates.
     database.create_outbox().await;
     sql.value(&format!("SELECT pg_create_logical_replication_slot('{name}', 'pgoutput')")).await;
     let first = settings(&database);
@@ -155,29 +167,32 @@ async fn drop_keeps_what_others_made_or_need(server: Server) {
     let third = second.clone().with("source.postgres.slot", format!("{name}_3"));
     init(&database, &third, &["--share-publication"]).await;
 
-    let said = dropped(&database, &first, &[]).await;
+    let stdout = dropped(&database, &first, &[]).await;
     for part in [
         &format!("kept     publication {name}: slot "),
         &format!("kept     slot {name}: another client created it"),
         &format!("dropped  relay state for slot {name}\n"),
     ] {
-        assert!(said.contains(part), "{part} in {said}");
+        assert!(stdout.contains(part), "{part} in {stdout}");
     }
-    let ended = drop(&database, &second, &["--slot", name]).await;
-    assert!(!ended.success && ended.stderr.contains("has no relay state"), "{ended:?}");
+
+    // The adopted slot no longer belongs to a relay, so `--slot` does not drop it either.
+    let output = drop(&database, &second, &["--slot", name]).await;
+    assert!(!output.success && output.stderr.contains("has no relay state"), "{output:?}");
     sql.value(&format!("SELECT pg_drop_replication_slot('{name}')")).await;
 
-    let said = dropped(&database, &second, &[]).await;
+    // The shared publication and the schema are dropped only with the last relay. The adopted publication stays.
+    let stdout = dropped(&database, &second, &[]).await;
     let shared = format!("kept     publication shared: slot {name}_3 may use it\n");
-    assert!(said.contains(&shared) && !said.contains("schema"), "{said}");
+    assert!(stdout.contains(&shared) && !stdout.contains("schema"), "{stdout}");
     assert_eq!(check(&third).await.of("error"), [""; 0]);
-    let said = dropped(&database, &third, &[]).await;
-    assert_eq!(there(&database).await, [format!("publication {name}")], "{said}");
-    let said = dropped(&database, &first, &[]).await;
-    assert!(said.contains("not marked as created by `init`"), "{said}");
+    let stdout = dropped(&database, &third, &[]).await;
+    assert_eq!(there(&database).await, [format!("publication {name}")], "{stdout}");
+    let stdout = dropped(&database, &first, &[]).await;
+    assert!(stdout.contains("not marked as created by `init`"), "{stdout}");
 }
 
-/// A slot without a reader fills the disk, and its own relay's configuration may be gone.
+/// An abandoned slot fills the disk. Its relay's configuration may be gone, so another relay's must suffice to drop it.
 async fn a_slot_that_was_left_behind_is_named_and_dropped_as_printed(server: Server) {
     let database = Database::create(server, "left").await;
     let name = database.name();
@@ -194,8 +209,8 @@ async fn a_slot_that_was_left_behind_is_named_and_dropped_as_printed(server: Ser
     let [command] = typed(&fix)[..] else { panic!("{fix}") };
     assert!(command.starts_with("pgoutbox drop -c "), "{command}");
     assert!(command.ends_with(&format!(" --slot {old} --url ADMIN")), "{command}");
-    let said = dropped(&database, &first, &["--slot", &old]).await;
-    assert!(said.contains(&format!("dropped  publication {old}\n")), "{said}");
+    let stdout = dropped(&database, &first, &["--slot", &old]).await;
+    assert!(stdout.contains(&format!("dropped  publication {old}\n")), "{stdout}");
     assert!(!check(&first).await.of("warning").iter().any(|line| line.contains(&old)));
     assert_eq!(there(&database).await.len(), 3);
 }
@@ -207,10 +222,13 @@ async fn a_lost_slot_is_dropped_once_its_rows_are_given_up(server: Server) {
     let settings = settings(&database);
     init(&database, &settings, &["--create-table"]).await;
     insert(&database).await;
-    let lose = "SELECT pg_logical_emit_message(false, 'x', repeat('x', 1000000))
+
+    // 40 MB of WAL exceeds the slot's limit, so the checkpoint invalidates the slot.
+    let write_wal = "SELECT pg_logical_emit_message(false, 'x', repeat('x', 1000000))
                 FROM generate_series(1, 40)";
-    database.sql().value(lose).await;
+    database.sql().value(write_wal).await;
     database.sql().run("CHECKPOINT").await;
+
     check(&settings).await.fix("error", &["is lost"]);
     refuses(&database, &settings, &["1 row is not known to be published"]).await;
     dropped(&database, &settings, &["--force"]).await;
@@ -221,14 +239,14 @@ async fn a_standby_has_nothing_to_drop(server: Server) {
     let primary = PrivatePostgres::start(server, &[]).await;
     let standby = primary.start_standby(&[]).await;
     let database = Database::create_on(&primary.cluster(), "standby").await;
-    let there = standby.cluster();
+    let standby_cluster = standby.cluster();
     wait_until("the standby to have the database", async || {
-        there.try_connect(database.name()).await.ok()
+        standby_cluster.try_connect(database.name()).await.ok()
     })
     .await;
-    let url = there.url(database.name());
-    let ended = command(&settings(&database), "drop", &["--url", &url]).await;
-    assert!(!ended.success && ended.stderr.contains("connect to the primary"), "{ended:?}");
+    let url = standby_cluster.url(database.name());
+    let output = command(&settings(&database), "drop", &["--url", &url]).await;
+    assert!(!output.success && output.stderr.contains("connect to the primary"), "{output:?}");
 }
 
 async fn insert(database: &Database) {
@@ -248,13 +266,15 @@ async fn an_owner_without_replication_creates_and_drops_the_relay(server: Server
     let url = database.cluster().url_of("owner", "x", name);
     let created = command(&settings, "init", &["--url", &url, "--create-table"]).await;
     assert!(created.success, "{created:?}");
-    let drop = async || command(&settings, "drop", &["--url", &url]).await;
+
+    let drop_as_owner = async || command(&settings, "drop", &["--url", &url]).await;
     insert(&database).await;
-    assert!(drop().await.stderr.contains("has at least 1 event to deliver"));
+    assert!(drop_as_owner().await.stderr.contains("has at least 1 event to deliver"));
     let mut relay = Relay::streaming(&settings).await;
     relay.wait_printed(1).await;
     assert!(relay.terminate().await.success());
 
+    // `drop` needs the relay role's replication privilege, and must own the publication. Otherwise it removes nothing.
     for (change, undo) in [
         (format!("ALTER ROLE {name} NOREPLICATION"), format!("ALTER ROLE {name} REPLICATION")),
         (
@@ -263,11 +283,11 @@ async fn an_owner_without_replication_creates_and_drops_the_relay(server: Server
         ),
     ] {
         sql.run(&change).await;
-        let denied = drop().await;
+        let denied = drop_as_owner().await;
         assert!(!denied.success && !denied.stderr.contains("--force"), "{denied:?}");
         assert_eq!(there(&database).await.len(), 3);
         sql.run(&undo).await;
     }
-    let ended = drop().await;
-    assert!(ended.success && there(&database).await.is_empty(), "{ended:?}");
+    let output = drop_as_owner().await;
+    assert!(output.success && there(&database).await.is_empty(), "{output:?}");
 }

@@ -1,4 +1,6 @@
-//! What `init` makes, and how it waits.
+//! Tests what `pgoutbox init` creates, and what it reports while an open transaction delays the slot's creation.
+//!
+//! The relay's role, slot and publication have the name of the test's database.
 
 use super::*;
 use crate::support::{postgres_client, run_to_end};
@@ -16,7 +18,9 @@ on_each_postgres!(init_makes_all_that_check_asks_for);
 /// error must name the transaction even if that lookup finds nothing.
 const SLOT_TIMEOUT: &str = "10s";
 
-/// The parts of the catalogue that `init` makes, without names that differ.
+/// Describes what `init` creates, as sorted rows that can be compared between databases because they omit the names that
+/// differ. The parts of the query cover the tables' columns, the publication, the relay's state row (`marker`), the slot
+/// and the role's privileges.
 async fn made(database: &Database) -> Vec<Vec<Option<String>>> {
     let name = database.name();
     let query = format!(
@@ -57,38 +61,42 @@ async fn init_makes_all_that_check_asks_for(server: Server) {
     before.fix("error", &["publication `", "does not exist"]);
     assert!(before.fix("error", &["pgoutbox.relay"]).contains("`pgoutbox init -c "));
 
-    let said = init(&database, &settings, &["--create-table"]).await;
+    let stdout = init(&database, &settings, &["--create-table"]).await;
     for part in
         ["created  table public.outbox", "created  publication", "created  slot", "granted  SELECT"]
     {
-        assert!(said.contains(part), "{said}");
+        assert!(stdout.contains(part), "{stdout}");
     }
     assert_eq!(check(&settings).await.of("error"), [""; 0]);
+
     let failover = "SELECT to_jsonb(s) ->> 'failover' FROM pg_replication_slots AS s
                     WHERE slot_name = current_database()";
     let expected = (server.major() >= 17).then(|| "true".to_owned());
     assert_eq!(database.sql().value(failover).await, expected);
-    let marked = "SELECT count(*) FROM pgoutbox.relay JOIN pg_replication_slots AS s
+
+    // The relay's state row records the position at which the slot was created.
+    let count_state_rows = "SELECT count(*) FROM pgoutbox.relay JOIN pg_replication_slots AS s
                   ON s.slot_name = slot AND s.confirmed_flush_lsn = created_lsn";
-    assert_eq!(database.sql().value(marked).await.as_deref(), Some("1"));
+    assert_eq!(database.sql().value(count_state_rows).await.as_deref(), Some("1"));
 }
 
 async fn a_second_init_changes_nothing(server: Server) {
     let database = Database::create(server, "twice").await;
     let settings = settings(&database);
     init(&database, &settings, &["--create-table"]).await;
-    let everything = "SELECT to_jsonb(r), s.confirmed_flush_lsn FROM pgoutbox.relay AS r
+    let state_query = "SELECT to_jsonb(r), s.confirmed_flush_lsn FROM pgoutbox.relay AS r
                       JOIN pg_replication_slots AS s ON s.slot_name = slot";
-    let first = (made(&database).await, database.sql().rows(everything).await);
-    let said = init(&database, &settings, &["--create-table"]).await;
-    assert!(said.lines().all(|line| line.starts_with("exists")), "{said}");
-    assert_eq!((made(&database).await, database.sql().rows(everything).await), first);
+    let first = (made(&database).await, database.sql().rows(state_query).await);
+    let stdout = init(&database, &settings, &["--create-table"]).await;
+    assert!(stdout.lines().all(|line| line.starts_with("exists")), "{stdout}");
+    assert_eq!((made(&database).await, database.sql().rows(state_query).await), first);
+
     // And the relay's own role finds nothing to do either.
-    let ended = command(&settings, "init", &[]).await;
-    assert!(ended.success, "{ended:?}");
+    let output = command(&settings, "init", &[]).await;
+    assert!(output.success, "{output:?}");
 }
 
-/// Also while another transaction is open, for which a new slot has to wait.
+/// The script must also work while another transaction is open, for which the slot's creation has to wait.
 async fn the_printed_sql_does_what_init_does(server: Server) {
     let by_init = Database::create(server, "byinit").await;
     init(&by_init, &settings(&by_init), &["--create-table"]).await;
@@ -103,9 +111,10 @@ async fn the_printed_sql_does_what_init_does(server: Server) {
         psql.arg(script.path());
         psql
     };
+
     let writer = by_hand.connect().await;
     writer.run("BEGIN; SELECT pg_current_xact_id()").await;
-    let typed = spawn_blocking({
+    let running_script = spawn_blocking({
         let mut psql = psql();
         move || run_to_end(&mut psql)
     });
@@ -116,21 +125,24 @@ async fn the_printed_sql_does_what_init_does(server: Server) {
     })
     .await;
     writer.run("COMMIT").await;
-    typed.await.unwrap();
+    running_script.await.unwrap();
     assert_eq!(made(&by_hand).await, made(&by_init).await);
     assert_eq!(check(&settings(&by_hand)).await.of("error"), [""; 0]);
+
+    // Running the script again changes nothing.
     run_to_end(&mut psql());
     assert_eq!(made(&by_hand).await, made(&by_init).await);
 }
 
 async fn a_role_that_owns_nothing_is_told_of_the_two_ways(server: Server) {
     let database = Database::create(server, "denied").await;
-    let ended = command(&settings(&database), "init", &["--create-table"]).await;
-    assert!(!ended.success);
+    let output = command(&settings(&database), "init", &["--create-table"]).await;
+    assert!(!output.success);
+    // SQLSTATE 42501 is `insufficient_privilege`.
     for part in
         ["42501", "`pgoutbox init -c ", " --url ADMIN --create-table`", " --print --create-table`"]
     {
-        assert!(ended.stderr.contains(part), "{ended:?}");
+        assert!(output.stderr.contains(part), "{output:?}");
     }
     assert_eq!(slots(&database).await.as_deref(), Some("0"));
 }
@@ -142,17 +154,20 @@ async fn a_slot_made_by_somebody_else_is_adopted(server: Server) {
     let create = format!("SELECT pg_create_logical_replication_slot('{name}', 'pgoutput')");
     database.sql().value(&create).await;
     let settings = settings(&database);
-    let said = init(&database, &settings, &[]).await;
-    assert!(said.contains(&format!("adopted  slot {name}")), "{said}");
-    let marker = "SELECT created_at FROM pgoutbox.relay WHERE slot = current_database()";
-    assert_eq!(database.sql().rows(marker).await, [[None]]);
+    let stdout = init(&database, &settings, &[]).await;
+    assert!(stdout.contains(&format!("adopted  slot {name}")), "{stdout}");
+
+    // The state row of an adopted slot has no creation time.
+    let created_at_query = "SELECT created_at FROM pgoutbox.relay WHERE slot = current_database()";
+    assert_eq!(database.sql().rows(created_at_query).await, [[None]]);
     assert_eq!(check(&settings).await.of("error"), [""; 0]);
+
     database.sql().run("DELETE FROM pgoutbox.relay").await;
     check(&settings).await.fix("warning", &["adopts it"]);
 }
 
 async fn a28_init_names_the_transaction_it_waits_for_and_leaves_no_slot(server: Server) {
-    // A server of its own: elsewhere somebody else's transaction might be waited for first.
+    // This needs a private server. On the shared one, `init` might wait for another test's transaction first.
     let postgres = PrivatePostgres::start(server, &[]).await;
     let database = Database::create_on(&postgres.cluster(), "a28").await;
     database.create_outbox().await;
@@ -162,18 +177,20 @@ async fn a28_init_names_the_transaction_it_waits_for_and_leaves_no_slot(server: 
     let xid = writer.value("SELECT pg_current_xact_id()").await.unwrap();
     let pid = writer.value("SELECT pg_backend_pid()").await.unwrap();
 
+    // Both the progress message and the timeout error name the open transaction.
     let url = database.admin_url();
-    let ended = command(&settings, "init", &["--url", &url, "--timeout", SLOT_TIMEOUT]).await;
-    assert!(!ended.success);
-    let (waiting, gave_up) = ended.stderr.split_once("timed out").expect(&ended.stderr);
-    for said in [waiting, gave_up] {
+    let output = command(&settings, "init", &["--url", &url, "--timeout", SLOT_TIMEOUT]).await;
+    assert!(!output.success);
+    let (waiting, timeout_error) = output.stderr.split_once("timed out").expect(&output.stderr);
+    for message in [waiting, timeout_error] {
         for part in [&format!("xid {xid}"), &format!("pid {pid}"), database.name()] {
-            assert!(said.contains(part), "{part} in {said}");
+            assert!(message.contains(part), "{part} in {message}");
         }
     }
     assert_eq!(slots(&database).await.as_deref(), Some("0"));
 
-    let again = tokio::spawn({
+    // A second `init` succeeds once the transaction commits.
+    let second_init = tokio::spawn({
         let settings = settings.clone();
         async move { command(&settings, "init", &["--url", &url]).await }
     });
@@ -185,8 +202,8 @@ async fn a28_init_names_the_transaction_it_waits_for_and_leaves_no_slot(server: 
     })
     .await;
     writer.run("COMMIT").await;
-    let ended = again.await.unwrap();
-    assert!(ended.success, "{ended:?}");
+    let output = second_init.await.unwrap();
+    assert!(output.success, "{output:?}");
     assert_eq!(slots(&database).await.as_deref(), Some("1"));
 }
 
@@ -195,16 +212,18 @@ async fn a28_init_names_a_prepared_transaction_of_another_database(server: Serve
     let cluster = postgres.cluster();
     let database = Database::create_on(&cluster, "a28").await;
     database.create_outbox().await;
-    let elsewhere = cluster.connect("postgres").await;
-    elsewhere.run("BEGIN; CREATE TABLE t (x int); PREPARE TRANSACTION 'orphan'").await;
+    let other_database = cluster.connect("postgres").await;
+    other_database.run("BEGIN; CREATE TABLE t (x int); PREPARE TRANSACTION 'orphan'").await;
+
     let settings = settings(&database);
     let url = database.admin_url();
-    let ended = command(&settings, "init", &["--url", &url, "--timeout", SLOT_TIMEOUT]).await;
-    assert!(!ended.success);
+    let output = command(&settings, "init", &["--url", &url, "--timeout", SLOT_TIMEOUT]).await;
+    assert!(!output.success);
     for part in ["gid `orphan`", "database `postgres`", "ROLLBACK PREPARED 'orphan'"] {
-        assert!(ended.stderr.contains(part), "{part} in {ended:?}");
+        assert!(output.stderr.contains(part), "{part} in {output:?}");
     }
     assert_eq!(slots(&database).await.as_deref(), Some("0"));
-    elsewhere.run("ROLLBACK PREPARED 'orphan'").await;
+
+    other_database.run("ROLLBACK PREPARED 'orphan'").await;
     init(&database, &settings, &[]).await;
 }

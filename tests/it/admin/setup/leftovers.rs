@@ -1,4 +1,6 @@
-//! What `drop` leaves behind, and the statements that it prints to remove that.
+//! Tests the privileges and objects that `pgoutbox drop` leaves behind, and the statements that it prints to remove them.
+//!
+//! The relay's role has the name of the test's database.
 
 use super::drop::dropped;
 use super::*;
@@ -10,7 +12,7 @@ on_postgres!(
     privileges_that_others_may_need_come_with_a_caveat_or_no_statement
 );
 
-/// The statements in the output of `drop`, which are indented.
+/// Returns the SQL statements in the output of `drop`, which are its indented lines.
 fn statements(output: &str) -> Vec<&str> {
     output.lines().filter(|line| line.starts_with(' ')).map(str::trim).collect()
 }
@@ -20,13 +22,14 @@ async fn follow_and_drop_role(database: &Database, output: &str) {
     for statement in statements(output) {
         database.sql().run(statement).await;
     }
-    // The fixture drops the role itself.
+    // This is rolled back, because the cleanup of `Database` drops the role at the end of the test.
     database.sql().run(&format!("BEGIN; DROP ROLE {}; ROLLBACK", database.name())).await;
 }
 
 async fn the_printed_statements_let_the_role_be_dropped(server: Server) {
     let database = Database::create(server, "revoke").await;
     let role = database.name();
+    // This setup gives the role many kinds of privileges, each of which needs its own `REVOKE`.
     database
         .sql()
         .run(&format!(
@@ -74,6 +77,7 @@ async fn a_polling_relay_leaves_an_index_and_a_column_privilege(server: Server) 
     let output = dropped(&database, &settings, &[]).await;
     assert!(output.contains("REVOKE UPDATE (processed_at) ON TABLE public.outbox"), "{output}");
     follow_and_drop_role(&database, &output).await;
+    // The statements have dropped the relay's polling index, and kept the application's indexes.
     let indexes = "SELECT string_agg(indexname, ' ' ORDER BY indexname) FROM pg_indexes WHERE tablename = 'outbox'";
     assert_eq!(sql.value(indexes).await.as_deref(), Some("outbox_pkey outbox_type_idx"));
 }
@@ -84,9 +88,9 @@ async fn a_forced_drop_names_the_polling_relay_that_it_halts(server: Server) {
     init(&database, &settings, &["--create-table"]).await;
     let mut relay = Relay::streaming(&settings).await;
 
-    let ended = command(&settings, "drop", &["--force", "--url", &database.admin_url()]).await;
+    let output = command(&settings, "drop", &["--force", "--url", &database.admin_url()]).await;
     let warning = format!("the relay is still running as pid {} on ", relay.pid());
-    assert!(ended.success && ended.stderr.contains(&warning), "{ended:?}");
+    assert!(output.success && output.stderr.contains(&warning), "{output:?}");
     relay.wait_state("halted").await;
 }
 
@@ -102,6 +106,7 @@ async fn privileges_that_others_may_need_come_with_a_caveat_or_no_statement(serv
         .with("source.postgres.publication", &*other);
     init(&database, &second, &[]).await;
 
+    // The second relay may use the same role, so the statements come with a caveat.
     let output = dropped(&database, &first, &["--dry-run"]).await;
     assert!(output.contains(&format!("only if no remaining relay ({other})")), "{output}");
     assert!(output.contains("ON TABLE pgoutbox.relay FROM"), "{output}");
@@ -110,11 +115,13 @@ async fn privileges_that_others_may_need_come_with_a_caveat_or_no_statement(serv
     let output = dropped(&database, &first, &["--slot", &other]).await;
     assert!(!output.contains("REVOKE"), "{output}");
 
+    // A privilege that `init` did not grant is mentioned, but not revoked.
     database.sql().run(&format!("CREATE TABLE users (); GRANT SELECT ON users TO {role}")).await;
     let output = dropped(&database, &first, &["--dry-run"]).await;
     assert!(output.contains("users, which `init` does not grant"), "{output}");
     assert!(!statements(&output).concat().contains("users"), "{output}");
 
+    // A role that writes to the outbox or owns it may be the application's, so nothing is revoked.
     for change in ["GRANT INSERT ON outbox TO", "ALTER TABLE outbox OWNER TO"] {
         database.sql().run(&format!("{change} {role}; GRANT pg_monitor TO {role}")).await;
         let output = dropped(&database, &first, &["--dry-run"]).await;

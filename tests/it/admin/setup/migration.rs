@@ -1,4 +1,6 @@
-//! `init --print --migration`.
+//! Tests `pgoutbox init --print --migration`, which prints SQL for the application's schema migration tool.
+//!
+//! The SQL creates the outbox table, and ends with a comment that names the `init` command that completes the setup.
 
 use super::{check, init, typed};
 use crate::support::{Database, Relay, Server, Settings};
@@ -19,14 +21,19 @@ async fn a_migration_runs_in_a_transaction_and_its_advice_completes_the_setup(se
         let settings = Settings::stdout(&database).with("source.postgres.mode", mode);
         let printed = Relay::command(&settings, "init --print --migration", options);
         let migration = String::from_utf8(printed.stdout).unwrap();
+
+        // The migration can be rolled back, and fails if it is applied twice.
         sql.run(&format!("BEGIN; {migration} ROLLBACK")).await;
         assert_eq!(sql.value("SELECT to_regclass('outbox')").await, None);
         sql.run(&migration).await;
         assert!(sql.try_run(&migration).await.is_err());
+
+        // The advised `init` must add no index, and the relay must deliver this event, which is written before it.
         sql.run("INSERT INTO outbox (aggregate_type, aggregate_id, event_type) VALUES ('order', 'a', 'early')").await;
         let indexes = "SELECT count(*) FROM pg_indexes WHERE tablename = 'outbox'";
         let before = sql.value(indexes).await;
 
+        // `ADMIN` is the printed placeholder for the administrator's URL.
         let advice = migration.rsplit_once("pgoutbox init").unwrap().1.replace("ADMIN", &url);
         let output = Relay::command(&settings, "init", &Vec::from_iter(advice.split_whitespace()));
         assert!(output.status.success(), "{output:?}");
@@ -44,6 +51,7 @@ async fn a_partitioned_table_without_daily_partitions_is_reported(server: Server
         Relay::command(&settings, "init --print --migration --create-table --partitioned", &[]);
     sql.run(&String::from_utf8(printed.stdout).unwrap()).await;
     assert!(init(&database, &settings, &[]).await.contains(WARNING));
+
     sql.run("INSERT INTO outbox (aggregate_type, aggregate_id, event_type) VALUES ('order', 'a', 'early')").await;
     let fix = check(&settings).await.fix("warning", &[WARNING]);
     Relay::follow(&settings, &typed(&fix)[0].replace("ADMIN", &database.admin_url()));

@@ -1,4 +1,5 @@
-//! Commands that are aimed at the wrong relay or server, or whose options do more or less than they seem to.
+//! Tests the safeguards against operator mistakes: commands that are aimed at the wrong relay or server, options that
+//! cannot be undone, and options that have no effect.
 
 use std::fs;
 
@@ -12,7 +13,7 @@ on_postgres!(
     init_names_the_options_that_it_ignores
 );
 
-/// A database with the cases' outbox, and the configuration of its relay.
+/// Creates a database with an outbox that can be polled, and runs `init` for a relay in `mode` (`table` means polling).
 async fn prepared(server: Server, mode: &str) -> (Database, Settings) {
     let database = Database::create(server, "mistake").await;
     database.create_outbox().await;
@@ -30,14 +31,16 @@ fn stderr(output: &Output) -> String {
 }
 
 async fn commands_do_not_act_on_another_relay_at_the_configured_address(server: Server) {
-    // A polling relay has no replication slot to be recognized by.
+    // This relay polls, so commands must identify it even though it has no replication slot.
     let (database, running) = prepared(server, "table").await;
     let routes = json!([{"sink": "out", "match": {"aggregate_type": "order"}}]);
     let running = running.with("routes", routes).with_short_waits();
     let _relay = Relay::streaming(&running).await;
+    // No route matches event 1, so it is parked.
     database.insert("unrouted", "a", 1).await;
     database.wait_parked([1]).await;
 
+    // This configures a different relay, which is not running but has the same HTTP address.
     let stopped = running.clone().with("source.postgres.slot", "billing");
     let skip = ["skip", "--all", "--reason", "a test"];
     for words in [&skip[..], &["retry", "--all"]] {
@@ -81,14 +84,14 @@ async fn an_administrator_url_of_another_server_gets_a_warning(server: Server) {
         // A command omits the warning if the two servers take more than 3 s to answer.
         let to_other_server = [arguments, &["--url", other_server.as_str()]].concat();
         wait_until(&format!("`{name}` to warn about the other server"), async || {
-            let ended = command(&settings, name, &to_other_server).await;
-            ended.stderr.contains(warning).then_some(())
+            let output = command(&settings, name, &to_other_server).await;
+            output.stderr.contains(warning).then_some(())
         })
         .await;
 
         let to_same_server = [arguments, &["--url", same_server.as_str()]].concat();
-        let ended = command(&settings, name, &to_same_server).await;
-        assert!(!ended.stderr.contains(warning), "{name}: {ended:?}");
+        let output = command(&settings, name, &to_same_server).await;
+        assert!(!output.stderr.contains(warning), "{name}: {output:?}");
     }
 }
 
@@ -97,32 +100,35 @@ async fn irreversible_options_warn_first_and_count_down_at_a_terminal(server: Se
     let retired = "CREATE TABLE retired (LIKE outbox INCLUDING ALL)";
     database.sql().run(retired).await;
     let table = json!({"table": "public.outbox", "retention": {"keep": "7d"}});
-    let both = settings.clone().with("source.postgres.tables", json!([table, "public.retired"]));
-    init(&database, &both, &[]).await;
+    let both_tables =
+        settings.clone().with("source.postgres.tables", json!([table, "public.retired"]));
+    init(&database, &both_tables, &[]).await;
     database.sql().run(&format!("GRANT DELETE ON retired TO {}", database.name())).await;
     database.insert("order", "a", 1).await;
 
+    // These commands lose nothing, so they print no warning. 8 days is longer than the configured retention.
     let harmless: [(&'static str, &[&str]); 2] = [("recover", &[]), ("clean", &["--keep", "8d"])];
-    let one = settings.with("source.postgres.tables", json!([table]));
+    let outbox_only = settings.with("source.postgres.tables", json!([table]));
     for (name, arguments) in harmless {
-        let ended = command(&one, name, arguments).await;
-        assert!(ended.success && !ended.stderr.contains("warning"), "{name}: {ended:?}");
+        let output = command(&outbox_only, name, arguments).await;
+        assert!(output.success && !output.stderr.contains("warning"), "{name}: {output:?}");
     }
 
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("relay.yaml");
     let prune = format!("init --prune --url {}", database.admin_url());
     let risky = [
-        (&both, "clean --keep 1m", "public.outbox for 7d, public.retired forever"),
-        (&both, "clean --shard 0", "deletes the rows of all shards"),
-        (&both, "recover --skip", "will not send 1 row of public.outbox"),
-        (&both, "recover --all", "will send 1 row, including any"),
-        (&one, &*prune, "`--prune` will remove table public.retired"),
+        (&both_tables, "clean --keep 1m", "public.outbox for 7d, public.retired forever"),
+        (&both_tables, "clean --shard 0", "deletes the rows of all shards"),
+        (&both_tables, "recover --skip", "will not send 1 row of public.outbox"),
+        (&both_tables, "recover --all", "will send 1 row, including any"),
+        (&outbox_only, &*prune, "`--prune` will remove table public.retired"),
     ];
     for (settings, line, warning) in risky {
         fs::write(&file, settings.text()).unwrap();
         let line = format!("{} {line} -c {}", settings.program.display(), file.display());
 
+        // The command warns and counts down, and Ctrl-C cancels it. Nothing else is typed at the terminal.
         let mut waiting = Relay::typed_on_a_terminal(&line, "");
         waiting.wait_for_log(&["warning: ", warning]).await;
         waiting.interrupt();
@@ -148,8 +154,8 @@ async fn init_names_the_options_that_it_ignores(server: Server) {
         ),
     ];
     for (arguments, warning) in cases {
-        let ended = command(&settings, "init", &[arguments, &["--url", &url]].concat()).await;
-        assert!(ended.success && ended.stderr.contains(warning), "{ended:?}");
+        let output = command(&settings, "init", &[arguments, &["--url", &url]].concat()).await;
+        assert!(output.success && output.stderr.contains(warning), "{output:?}");
     }
 
     let program = settings.program.display();

@@ -1,4 +1,6 @@
-//! What publications do and leave out.
+//! Tests the publication that `init` creates, and how `init` and `check` treat an existing one that is unsuitable.
+//!
+//! The relay's publication and slot have the name of the test's database.
 
 use super::*;
 
@@ -10,6 +12,8 @@ on_postgres!(
 );
 on_each_postgres!(what_a_publication_leaves_out_has_a_statement_that_mends_it);
 
+/// Creates an outbox with one row and no primary key. PostgreSQL rejects updates and deletes on such a table if a
+/// publication publishes them.
 const KEYLESS: &str = "
     CREATE TABLE outbox (id uuid, aggregate_type text, aggregate_id text, type text, payload jsonb);
     INSERT INTO outbox (id) VALUES (gen_random_uuid())";
@@ -19,15 +23,17 @@ async fn a11_the_publication_lets_the_application_update_and_delete(server: Serv
     database.sql().run(KEYLESS).await;
     let settings = settings(&database);
     init(&database, &settings, &[]).await;
+
     database.sql().run("UPDATE outbox SET type = 'x'; DELETE FROM outbox").await;
     database.sql().run("ALTER TABLE outbox REPLICA IDENTITY NOTHING").await;
     database
         .sql()
         .run("INSERT INTO outbox (id) VALUES (gen_random_uuid()); DELETE FROM outbox")
         .await;
-    let checked = check(&settings).await;
-    assert_eq!(checked.of("error"), [""; 0]);
-    assert!(!checked.of("warning").iter().any(|line| line.contains("replica identity")));
+
+    let report = check(&settings).await;
+    assert_eq!(report.of("error"), [""; 0]);
+    assert!(!report.of("warning").iter().any(|line| line.contains("replica identity")));
 }
 
 async fn a11_a_publication_that_endangers_the_application_is_a_warning(server: Server) {
@@ -35,11 +41,12 @@ async fn a11_a_publication_that_endangers_the_application_is_a_warning(server: S
     database.sql().run(KEYLESS).await;
     database.sql().run(&format!("CREATE PUBLICATION {} FOR TABLE outbox", database.name())).await;
     assert!(database.sql().try_run("DELETE FROM outbox").await.is_err());
+
     let settings = settings(&database);
     init(&database, &settings, &[]).await;
-    let checked = check(&settings).await;
-    assert_eq!(checked.of("error"), [""; 0]);
-    let fix = checked.fix("warning", &["`public.outbox`", "no primary key or replica identity"]);
+    let report = check(&settings).await;
+    assert_eq!(report.of("error"), [""; 0]);
+    let fix = report.fix("warning", &["`public.outbox`", "no primary key or replica identity"]);
     database.sql().run(typed(&fix)[0]).await;
     database.sql().run("DELETE FROM outbox").await;
     assert!(
@@ -63,12 +70,14 @@ async fn a19_a_publication_without_the_root_option_is_refused(server: Server) {
         database.name()
     );
     database.sql().run(&publication).await;
+
     let settings = settings(&database);
     let url = database.admin_url();
-    let ended = command(&settings, "init", &["--url", &url]).await;
-    assert!(!ended.success && ended.stderr.contains("publish_via_partition_root"), "{ended:?}");
-    let checked = check(&settings).await;
-    let fix = checked.fix("error", &["`public.outbox`", "under the partition names"]);
+    let output = command(&settings, "init", &["--url", &url]).await;
+    assert!(!output.success && output.stderr.contains("publish_via_partition_root"), "{output:?}");
+
+    let report = check(&settings).await;
+    let fix = report.fix("error", &["`public.outbox`", "under the partition names"]);
     database.sql().run(typed(&fix)[0]).await;
     init(&database, &settings, &[]).await;
     assert_eq!(check(&settings).await.of("error"), [""; 0]);
@@ -81,25 +90,27 @@ async fn a_publication_is_shared_only_where_somebody_says_so(server: Server) {
     sql.run("CREATE TABLE other (LIKE outbox INCLUDING ALL)").await;
     let first = settings(&database);
     init(&database, &first, &[]).await;
+
     let slot = format!("{}_2", database.name());
     let second = first
         .clone()
         .with("source.postgres.slot", slot)
         .with("source.postgres.tables", json!([{"table": "public.other"}]));
     let url = database.admin_url();
-    let ended = command(&second, "init", &["--url", &url]).await;
-    let is_named =
-        ended.stderr.contains(&format!("used by the relay with slot `{}`", database.name()));
-    assert!(!ended.success && is_named, "{ended:?}");
+    let output = command(&second, "init", &["--url", &url]).await;
+    let names_first_relay =
+        output.stderr.contains(&format!("used by the relay with slot `{}`", database.name()));
+    assert!(!output.success && names_first_relay, "{output:?}");
+
     init(&database, &second, &["--share-publication"]).await;
-    // It is settled, for both.
+    // From now on, neither relay needs the option.
     init(&database, &second, &[]).await;
     init(&database, &first, &[]).await;
     assert_eq!(check(&first).await.of("error"), [""; 0]);
     sql.value(&format!("SELECT pg_drop_replication_slot('{}_2')", database.name())).await;
 }
 
-/// PostgreSQL has them from 19 on.
+/// This test needs the newest server, because `EXCEPT` for publications was added in PostgreSQL 19.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_table_that_a_publication_excludes_is_let_in_and_no_other() {
     let database = Database::create(Server::Newest, "exclude").await;
@@ -110,9 +121,10 @@ async fn a_table_that_a_publication_excludes_is_let_in_and_no_other() {
     sql.run(&format!("DROP PUBLICATION {name}")).await;
     let create = format!("CREATE PUBLICATION {name} FOR ALL TABLES");
     sql.run(&format!("{create} EXCEPT (TABLE outbox, \"Other\")")).await;
+
     let settings = settings(&database);
-    let ended = command(&settings, "init", &["--url", &database.admin_url()]).await;
-    assert!(!ended.success && ended.stderr.contains("is excluded from"), "{ended:?}");
+    let output = command(&settings, "init", &["--url", &database.admin_url()]).await;
+    assert!(!output.success && output.stderr.contains("is excluded from"), "{output:?}");
     let fix = check(&settings).await.fix("error", &["`public.outbox`", "is excluded from"]);
     sql.run(typed(&fix)[0]).await;
     init(&database, &settings, &[]).await;
@@ -127,14 +139,15 @@ async fn what_a_publication_leaves_out_has_a_statement_that_mends_it(server: Ser
     let name = database.name();
     let settings = settings(&database);
     init(&database, &settings, &[]).await;
-    let replaced = |how: &str| {
+
+    let republish_with = |clauses: &str| {
         format!(
-            "ALTER PUBLICATION {name} DROP TABLE outbox; ALTER PUBLICATION {name} ADD TABLE outbox{how}"
+            "ALTER PUBLICATION {name} DROP TABLE outbox; ALTER PUBLICATION {name} ADD TABLE outbox{clauses}"
         )
     };
-    for (break_it, words) in [
+    for (breaking_change, words) in [
         (
-            replaced(" (id, aggregate_type) WHERE (aggregate_type = 'order')"),
+            republish_with(" (id, aggregate_type) WHERE (aggregate_type = 'order')"),
             vec!["table `public.outbox`", "without", "`payload`"],
         ),
         (
@@ -142,15 +155,18 @@ async fn what_a_publication_leaves_out_has_a_statement_that_mends_it(server: Ser
             vec!["does not publish inserts"],
         ),
     ] {
-        database.sql().run(&break_it).await;
+        database.sql().run(&breaking_change).await;
         let fix = check(&settings).await.fix("error", &words);
         database.sql().run(typed(&fix)[0]).await;
-        assert_eq!(check(&settings).await.of("error"), [""; 0], "{break_it}");
+        assert_eq!(check(&settings).await.of("error"), [""; 0], "{breaking_change}");
     }
+
+    // The fix for the column list has kept the row filter, which may be intentional.
     let filter = "SELECT rowfilter FROM pg_publication_tables";
     let filter = database.sql().value(filter).await;
     assert_eq!(filter.as_deref(), Some("(aggregate_type = 'order'::text)"), "somebody wants it");
 
+    // PostgreSQL can publish a generated column only from version 18, so only there is the fix run.
     database.sql().run(&format!("ALTER PUBLICATION {name} SET TABLE outbox")).await;
     let generated = "ALTER TABLE outbox DROP COLUMN aggregate_type;
                      ALTER TABLE outbox ADD COLUMN aggregate_type text

@@ -1,4 +1,4 @@
-//! Names and values stay text in generated SQL, as a real server reads it.
+//! Tests on a real server that generated SQL quotes names and values correctly, so that none is executed as SQL.
 
 use std::fs;
 
@@ -14,6 +14,7 @@ use crate::support::{postgres_client, run_to_end};
 
 on_postgres!(quoted_text_is_read_back_unchanged, names_stay_text_in_the_printed_script);
 
+/// The fragments from which random texts are built. Most are special to SQL, a terminal or pgoutbox's dollar quotes.
 const PIECES: [&str; 18] = [
     "a",
     "1",
@@ -39,20 +40,21 @@ async fn quoted_text_is_read_back_unchanged(server: Server) {
     let database = Database::create(server, "quoted").await;
     let sql = database.sql();
     let mut random = StdRng::seed_from_u64(1);
-    for standard in ["on", "off"] {
+    for conforming_strings in ["on", "off"] {
         // PostgreSQL 19 no longer allows `off`.
         sql.run(&format!(
-            "DO $$ BEGIN SET standard_conforming_strings = {standard}; EXCEPTION WHEN feature_not_supported THEN END $$"
+            "DO $$ BEGIN SET standard_conforming_strings = {conforming_strings}; EXCEPTION WHEN feature_not_supported THEN END $$"
         ))
         .await;
         for _ in 0..100 {
             let count = random.random_range(1..6);
             let text: String = (0..count).map(|_| *PIECES.choose(&mut random).unwrap()).collect();
-            let quote = dollar_quote(&text);
+            let delimiter = dollar_quote(&text);
             let name = escape_identifier(&text);
+            // The text is used in a comment and a literal, between dollar quotes, and as an identifier.
             for query in [
                 format!("{}SELECT {}", comment(&text), literal(&text)),
-                format!("SELECT {quote}{text}{quote}"),
+                format!("SELECT {delimiter}{text}{delimiter}"),
                 format!("SELECT json_object_keys(to_json(one)) FROM (SELECT 1 AS {name}) AS one"),
             ] {
                 assert_eq!(sql.value(&query).await.as_ref(), Some(&text), "{query}");
@@ -70,6 +72,7 @@ async fn names_stay_text_in_the_printed_script(server: Server) {
     let settings = settings(&database)
         .with("source.postgres.publication", json!(publication))
         .with("source.postgres.tables", json!([table.sql(), "public.tenant_*"]));
+
     let printed = command(&settings, "init", &["--print", "--create-table", "--partitioned"]).await;
     assert!(printed.success, "{printed:?}");
     let script = tempfile::NamedTempFile::new().unwrap();
@@ -78,6 +81,7 @@ async fn names_stay_text_in_the_printed_script(server: Server) {
     psql.args(["-X", "-v", "ON_ERROR_STOP=1", "-d", &database.admin_url(), "-f"])
         .arg(script.path());
     spawn_blocking(move || run_to_end(&mut psql)).await.unwrap();
+
     let published =
         database.sql().value("SELECT pubname || tablename FROM pg_publication_tables").await;
     assert_eq!(published, Some(format!("{publication}{}", table.table)));

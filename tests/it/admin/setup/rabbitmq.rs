@@ -1,4 +1,4 @@
-//! `check` on RabbitMQ: what it sees of exchanges, bindings and queues before an event does.
+//! Tests what `check` reports about RabbitMQ's exchanges, bindings and queues before any event is sent.
 
 use serde_json::json;
 
@@ -12,26 +12,28 @@ on_rabbitmq!(
 );
 
 async fn check_finds_what_is_not_bound_and_what_would_lose_events(version: RabbitVersion) {
-    let scene = Scene::new(version, "bound").await;
+    let fixture = Scene::new(version, "bound").await;
+    // `check` derives three routing keys from these rows. The fourth is the constant `work` of the first route.
     for event_type in ["made", "made", "lost", "stored"] {
-        scene.insert(event_type).await;
+        fixture.insert(event_type).await;
     }
-    scene.rabbit.create_exchange(EXCHANGE, "topic", json!({}));
-    let rabbit = &scene.rabbit;
+    fixture.rabbit.create_exchange(EXCHANGE, "topic", json!({}));
+    let rabbit = &fixture.rabbit;
     rabbit.create_queue("small", QueueKind::Classic, json!({"x-max-length": 5}));
     rabbit.create_queue("kept", QueueKind::Quorum, json!({"x-dead-letter-exchange": "late"}));
     rabbit.create_queue("work", QueueKind::Classic, json!({"x-message-ttl": 1000}));
     rabbit.bind(EXCHANGE, "small", "payment.made");
     rabbit.bind(EXCHANGE, "kept", "payment.st*");
     rabbit.bind(EXCHANGE, "kept", "*.stored");
-    let checked = check(&scene.settings).await;
-    let lost = format!(
+
+    let report = check(&fixture.settings).await;
+    let unroutable_error = format!(
         "sink `tasks` no queue is bound to exchange `{EXCHANGE}` for the routing key `payment.lost`: \
          the broker would return these events as unroutable"
     );
-    assert_eq!(checked.of("error"), [lost]);
+    assert_eq!(report.of("error"), [unroutable_error]);
     assert_eq!(
-        of_queues(&checked),
+        of_queues(&report),
         [
             "sink `tasks` queue `small` drops its oldest message when it is full (`x-overflow` is \
              `drop-head`, the default)",
@@ -39,41 +41,41 @@ async fn check_finds_what_is_not_bound_and_what_would_lose_events(version: Rabbi
              dead letter exchange",
         ]
     );
-    let well = "sink `tasks` 3 of 4 routing keys are bound to queues: kept, small, work";
-    assert!(checked.of("ok").contains(&well.to_owned()), "{checked:?}");
+    let binding_finding = "sink `tasks` 3 of 4 routing keys are bound to queues: kept, small, work";
+    assert!(report.of("ok").contains(&binding_finding.to_owned()), "{report:?}");
 
     rabbit.bind(EXCHANGE, "kept", "payment.#");
-    let checked = check(&scene.settings).await;
-    assert_eq!(checked.of("error"), [] as [&str; 0]);
+    let report = check(&fixture.settings).await;
+    assert_eq!(report.of("error"), [] as [&str; 0]);
 }
 
 async fn check_says_what_it_cannot_know(version: RabbitVersion) {
-    let scene = Scene::new(version, "unknown").await;
-    // `run` would not start either.
-    let checked = check(&scene.settings).await;
-    let missing = checked.of("error");
+    let fixture = Scene::new(version, "unknown").await;
+    // The missing exchange is an error, because `run` would not start without it.
+    let report = check(&fixture.settings).await;
+    let missing = report.of("error");
     assert!(missing.iter().any(|line| line.contains(EXCHANGE)), "{missing:?}");
 
-    scene.rabbit.create_exchange(EXCHANGE, "topic", json!({}));
-    let checked = check(&scene.without_management).await;
-    assert_eq!(checked.of("error"), [] as [&str; 0]);
-    let said = "sink `tasks` alarms, bindings and queues are not checked: this requires the RabbitMQ \
+    fixture.rabbit.create_exchange(EXCHANGE, "topic", json!({}));
+    let report = check(&fixture.without_management).await;
+    assert_eq!(report.of("error"), [] as [&str; 0]);
+    let unchecked_note = "sink `tasks` alarms, bindings and queues are not checked: this requires the RabbitMQ \
                 management API (`management: {url: …}`)";
-    assert!(checked.of("ok").contains(&said.to_owned()), "{checked:?}");
+    assert!(report.of("ok").contains(&unchecked_note.to_owned()), "{report:?}");
 
-    // The relay's own user may not ask.
-    let api = json!({"url": scene.rabbit.node().management.url()});
-    let own = scene.without_management.with("sinks.tasks.rabbitmq.management", api);
-    let checked = check(&own).await;
-    let fix = checked.fix("warning", &["is not authorized to read the management API"]);
+    // Without credentials for the management API, `check` uses the relay's user, who has no access to it.
+    let api = json!({"url": fixture.rabbit.node().management.url()});
+    let as_relay_user = fixture.without_management.with("sinks.tasks.rabbitmq.management", api);
+    let report = check(&as_relay_user).await;
+    let fix = report.fix("warning", &["is not authorized to read the management API"]);
     assert!(fix.contains("rabbitmqctl set_user_tags"), "{fix}");
 }
 
 async fn check_reads_every_page_and_follows_alternate_exchanges(version: RabbitVersion) {
-    let scene = Scene::new(version, "pages").await;
-    scene.insert("made").await;
-    let rabbit = &scene.rabbit;
-    // These fill the first page.
+    let fixture = Scene::new(version, "pages").await;
+    fixture.insert("made").await;
+    let rabbit = &fixture.rabbit;
+    // These 500 exchanges fill the first page of the management API's listing.
     let exchange = |n| json!({"name": format!("a{n}"), "type": "direct", "durable": false, "auto_delete": false, "arguments": {}});
     let exchanges: Vec<_> = (0..500).map(exchange).collect();
     rabbit
@@ -85,20 +87,23 @@ async fn check_reads_every_page_and_follows_alternate_exchanges(version: RabbitV
     rabbit.create_queue("rest", QueueKind::Classic, json!({}));
     rabbit.create_queue("work", QueueKind::Classic, json!({}));
     rabbit.bind("the/rest", "rest", "");
-    let checked = check(&scene.settings).await;
-    assert_eq!(checked.of("error"), [] as [&str; 0]);
+
+    let report = check(&fixture.settings).await;
+    assert_eq!(report.of("error"), [] as [&str; 0]);
     assert!(
-        checked.of("ok").iter().any(|line| line.contains("bound to queues: rest")),
-        "{checked:?}"
+        report.of("ok").iter().any(|line| line.contains("bound to queues: rest")),
+        "{report:?}"
     );
 }
 
-fn of_queues(checked: &Checked) -> Vec<String> {
-    let warnings = checked.of("warning").into_iter();
+fn of_queues(report: &Checked) -> Vec<String> {
+    let warnings = report.of("warning").into_iter();
     warnings.filter(|line| line.starts_with("sink `tasks` queue")).collect()
 }
 
+/// An initialized outbox and an empty virtual host. No relay is running.
 struct Scene {
+    /// The configuration with the administrator's credentials for the management API.
     settings: Settings,
     without_management: Settings,
     database: Database,
@@ -106,10 +111,11 @@ struct Scene {
 }
 
 impl Scene {
-    async fn new(version: RabbitVersion, hint: &str) -> Self {
-        let database = Database::create(version.postgres(), hint).await;
+    /// Creates the fixture. `name_hint` becomes part of the names of the database and the virtual host.
+    async fn new(version: RabbitVersion, name_hint: &str) -> Self {
+        let database = Database::create(version.postgres(), name_hint).await;
         database.create_outbox().await;
-        let rabbit = Rabbit::create(version, hint);
+        let rabbit = Rabbit::create(version, name_hint);
         let api = json!({
             "url": rabbit.node().management.url(), "username": "guest", "password": "guest",
         });
@@ -124,6 +130,7 @@ impl Scene {
         Self { settings, without_management, database, rabbit }
     }
 
+    /// Inserts an event whose routing key is `payment.{event_type}`.
     async fn insert(&self, event_type: &str) {
         let insert = format!(
             "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
