@@ -1,4 +1,6 @@
-//! `pgoutbox verify`: topics that are compared with the outbox tables.
+//! Tests `pgoutbox verify`, which compares Kafka topics with the outbox tables.
+//!
+//! The tests are in the submodules. This file has the functions that run the command and summarize its report.
 
 mod deviations;
 mod tables;
@@ -13,7 +15,7 @@ use serde_json::Value;
 
 use crate::support::{Database, Relay, Settings};
 
-/// Runs `pgoutbox verify`, and gives whether it found all well, and its report.
+/// Runs `pgoutbox verify --json`, and returns whether it succeeded, and its report.
 #[track_caller]
 pub(crate) fn verify(settings: &Settings, arguments: &[&str]) -> (bool, Value) {
     let arguments = [arguments, &["--json"]].concat();
@@ -23,27 +25,31 @@ pub(crate) fn verify(settings: &Settings, arguments: &[&str]) -> (bool, Value) {
     (output.status.success(), report)
 }
 
-/// The same for people.
+/// Runs `pgoutbox verify` without `--json`, and returns its standard output followed by its standard error.
 fn said(settings: &Settings, arguments: &[&str]) -> String {
     let output = tokio::task::block_in_place(|| Relay::command(settings, "verify", arguments));
     [output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap()).concat()
 }
 
-/// How many there are of each kind that has any.
+/// Returns the name and value of each nonzero count in `report`. The deviations come first (`copies` are duplicates),
+/// and then the reasons why events are legitimately absent from Kafka, such as `parked`.
 fn counts(report: &Value) -> Vec<(&str, u64)> {
-    let kinds = ["missing", "out_of_order", "stale", "copies", "unknown"];
-    let kinds = kinds.map(|kind| (kind, report[kind]["count"].as_u64().unwrap()));
-    let others = report["absent"].as_object().unwrap().iter();
-    let others = others.map(|(kind, count)| (kind.as_str(), count.as_u64().unwrap()));
-    kinds.into_iter().chain(others).filter(|(_, count)| *count > 0).collect()
+    let deviations = ["missing", "out_of_order", "stale", "copies", "unknown"];
+    let deviations = deviations.map(|kind| (kind, report[kind]["count"].as_u64().unwrap()));
+    let absences = report["absent"].as_object().unwrap().iter();
+    let absences = absences.map(|(kind, count)| (kind.as_str(), count.as_u64().unwrap()));
+    deviations.into_iter().chain(absences).filter(|(_, count)| *count > 0).collect()
 }
 
-/// Every row that is there counts as published, whatever runs elsewhere on the server. No relay may run that says otherwise.
+/// Edits the stored progress so that every existing row counts as processed, even while other tests have transactions open
+/// on the server. The relay must be stopped, or it would overwrite that progress.
 pub(crate) async fn count_as_published(database: &Database) {
-    let publish = "
+    // The state row keeps its progress as JSON in the column `polled`. `own` is this statement's transaction ID, so the
+    // snapshot `own:own:` sees every earlier transaction.
+    let update = "
         UPDATE pgoutbox.relay SET epoch = own, polled = polled::jsonb || jsonb_build_object(
             'at', now()::text, 'position', pg_current_wal_insert_lsn(),
             'progress', jsonb_build_object('snapshot', format('%1$s:%1$s:', own), 'horizon', own))
         FROM CAST(pg_current_xact_id()::text AS bigint) AS own WHERE slot LIKE '%/state'";
-    database.sql().run(publish).await;
+    database.sql().run(update).await;
 }

@@ -1,4 +1,6 @@
-//! Slots that are gone, and the way back.
+//! Tests that a dropped or invalidated slot is reported, and that the advised `pgoutbox recover` sends the missed rows.
+//!
+//! The slot has the name of the test's database. Messages and state columns call processed rows "published".
 
 use super::*;
 use crate::support::{self, Refusal, Sql};
@@ -7,8 +9,8 @@ quick!(a_lost_slot_is_named_with_its_recovery);
 on_each_postgres!(a08_a_slot_that_is_gone_is_mended_as_printed);
 on_postgres!(a_marker_of_another_system_stops, rows_that_are_deleted_at_once_are_warned_of);
 
-/// A slot was dropped while nobody read it: what it still had comes through a new one, each row as it was and
-/// in the order in which it was inserted, though the table holds them in another.
+/// The slot is dropped while the relay is stopped. After `recover`, the unprocessed rows are unchanged and are delivered.
+/// If a column records their insertion order, they arrive in that order, although their physical order differs.
 async fn a08_a_slot_that_is_gone_is_mended_as_printed(server: Server) {
     for table in TABLES {
         let database = Database::create(server, "a08").await;
@@ -16,21 +18,24 @@ async fn a08_a_slot_that_is_gone_is_mended_as_printed(server: Server) {
         let sql = database.sql();
         sql.run(table.create).await;
         init(&database, &settings, &["--create-table"]).await;
+
+        // The relay delivers rows 1 to 3, and records them as processed.
         let mut relay = Relay::streaming(&settings).await;
         let began = sql.value("SELECT now()").await.unwrap();
         table.insert(sql, 1..=3).await;
         relay.wait_printed(3).await;
-        let is_marked = format!(
+        let has_stored_progress = format!(
             "SELECT published_at > '{began}' FROM pgoutbox.relay WHERE slot = current_database()"
         );
         wait_until("the rows to be marked as published", async || {
-            // So that there is something to confirm.
+            // This writes WAL, so that the relay has a new position to confirm.
             sql.run("SELECT pg_logical_emit_message(true, 'x', 'x')").await;
-            (sql.value(&is_marked).await.as_deref() == Some("t")).then_some(())
+            (sql.value(&has_stored_progress).await.as_deref() == Some("t")).then_some(())
         })
         .await;
         assert!(relay.terminate().await.success());
 
+        // Rows 6 to 8 reuse the space of the deleted rows, and so are stored before rows 4 and 5.
         table.insert(sql, 4..=5).await;
         sql.run("DELETE FROM outbox WHERE payload IN ('1', '2', '3')").await;
         sql.run("VACUUM outbox").await;
@@ -39,15 +44,21 @@ async fn a08_a_slot_that_is_gone_is_mended_as_printed(server: Server) {
         let before = sql.rows(rows).await;
         sql.value(&format!("SELECT pg_drop_replication_slot('{}')", database.name())).await;
 
+        // The relay exits with code 1 until `recover` has run. A dry run is not enough.
         let refusal = Refusal::of(&settings, &[]).await;
         let refusal =
             refusal.says(1, &["no longer exists", "5 rows are not known to be published"]);
         let [recover] = &support::typed(&refusal.fix)[..] else { panic!("{refusal:?}") };
-        let answer = Relay::follow(&settings, &format!("{recover} --dry-run"));
-        assert!(answer.contains("5 rows are not known to be published"), "{answer}");
+
+        let dry_run_output = Relay::follow(&settings, &format!("{recover} --dry-run"));
+        assert!(
+            dry_run_output.contains("5 rows are not known to be published"),
+            "{dry_run_output}"
+        );
         Refusal::of(&settings, &[]).await.says(1, &["no longer exists"]);
         Relay::follow(&settings, recover);
         assert_eq!(sql.rows(rows).await, before);
+
         let mut relay = Relay::streaming(&settings).await;
         let mut sent: Vec<_> =
             relay.wait_printed(5).await.iter().map(|event| event["payload"].clone()).collect();
@@ -58,17 +69,23 @@ async fn a08_a_slot_that_is_gone_is_mended_as_printed(server: Server) {
     }
 }
 
-/// An outbox of somebody's.
+/// One way in which an application may define its outbox table.
 struct Table {
-    /// Empty where `init` makes it.
+    /// The `CREATE TABLE` statement, or an empty string if `init` creates the table.
     create: &'static str,
+    /// The names of the columns for the aggregate type, the aggregate ID and the event type.
     columns: &'static str,
-    /// One of its columns tells the order of insertion.
+    /// Whether a column records the order of insertion.
     is_ordered: bool,
 }
 
+/// The table that `init --create-table` creates.
+const DEFAULT_TABLE: Table =
+    Table { create: "", columns: "aggregate_type, aggregate_id, event_type", is_ordered: true };
+
+/// The default table, one in Debezium's layout, and one with generated columns.
 const TABLES: [Table; 3] = [
-    Table { create: "", columns: "aggregate_type, aggregate_id, event_type", is_ordered: true },
+    DEFAULT_TABLE,
     Table {
         create: "CREATE TABLE outbox (id uuid PRIMARY KEY DEFAULT gen_random_uuid(),
                    aggregatetype varchar(255) NOT NULL, aggregateid varchar(255) NOT NULL,
@@ -86,7 +103,7 @@ const TABLES: [Table; 3] = [
 ];
 
 impl Table {
-    /// Commits one row after the other.
+    /// Inserts one row per number, each in its own transaction and with the number as its payload.
     async fn insert(&self, sql: &Sql, numbers: std::ops::RangeInclusive<u32>) {
         for n in numbers {
             let columns = self.columns;
@@ -96,23 +113,26 @@ impl Table {
     }
 }
 
-/// The right server may be elsewhere; if not, everything that is there is sent.
+/// State from another server is an error, because the URL may point to the wrong server. If the operator runs the advised
+/// `recover`, every row in the table is sent.
 async fn a_marker_of_another_system_stops(server: Server) {
     let database = Database::create(server, "system").await;
     let settings = settings(&database);
     init(&database, &settings, &["--create-table"]).await;
+    // This simulates a restored dump: the stored system identifier and table OID (`home`) no longer match.
     database.sql().run("UPDATE pgoutbox.relay SET system_identifier = '42', home = 1").await;
-    // As in a copy of the database: the rows have numbers of transactions that this server has yet to give.
-    TABLES[0].insert(database.sql(), 1..=2).await;
+    // The rows of such a dump can have transaction IDs that this server has not assigned yet.
+    DEFAULT_TABLE.insert(database.sql(), 1..=2).await;
     database.sql().run("UPDATE outbox SET xid = '1000000'").await;
+
     let fix =
         check(&settings).await.fix("error", &["was created on system 42", "2 rows are not known"]);
-    let ended = command(&settings, "init", &[]).await;
-    assert!(!ended.success && ended.stderr.contains("system 42"), "{ended:?}");
+    let output = command(&settings, "init", &[]).await;
+    assert!(!output.success && output.stderr.contains("system 42"), "{output:?}");
 
     Relay::follow(&settings, &support::typed(&fix)[0]);
     let mut relay = Relay::streaming(&settings).await;
-    TABLES[0].insert(database.sql(), 3..=3).await;
+    DEFAULT_TABLE.insert(database.sql(), 3..=3).await;
     let sent = relay.wait_printed(3).await;
     let sent: Vec<_> = sent.iter().map(|event| event["payload"].clone()).collect();
     assert_eq!(sent, ["1", "2", "3"]);
@@ -125,17 +145,20 @@ async fn a_lost_slot_is_named_with_its_recovery(server: Server) {
     let name = database.name();
     let settings = settings(&database);
     init(&database, &settings, &["--create-table"]).await;
-    let lose = "SELECT pg_logical_emit_message(false, 'x', repeat('x', 1000000))
+
+    // 40 MB of WAL exceeds the slot's limit, so the checkpoint invalidates the slot.
+    let write_wal = "SELECT pg_logical_emit_message(false, 'x', repeat('x', 1000000))
                 FROM generate_series(1, 40)";
-    database.sql().value(lose).await;
+    database.sql().value(write_wal).await;
     database.sql().run("CHECKPOINT").await;
+
     let fix = check(&settings).await.fix("error", &[&format!("slot `{name}`"), "is lost"]);
     let [recover] = &support::typed(&fix)[..] else { panic!("{fix}") };
     Relay::follow(&settings, recover);
     assert_eq!(check(&settings).await.of("error"), [""; 0]);
 }
 
-/// They could not be sent again after a lost slot, and by then it is too late to say so.
+/// Deleted rows cannot be backfilled after a slot is lost, so `check` must warn before that happens.
 async fn rows_that_are_deleted_at_once_are_warned_of(server: Server) {
     let database = Database::create(server, "deleted").await;
     let settings = settings(&database).with("monitor.interval", "100ms");
@@ -145,17 +168,21 @@ async fn rows_that_are_deleted_at_once_are_warned_of(server: Server) {
         async || check(&settings).await.of("warning").iter().any(|it| it.contains(words));
     let mut relay = Relay::streaming(&settings).await;
     assert!(!is_warned().await, "nothing was sent yet");
+
     let sql = database.sql();
-    TABLES[0].insert(sql, 1..=1).await;
+    DEFAULT_TABLE.insert(sql, 1..=1).await;
     relay.wait_printed(1).await;
-    let is_marked = "SELECT published_to::text <> published_from::text FROM pgoutbox.relay WHERE slot = current_database()";
+    // The relay has stored progress once its latest snapshot differs from the one with which it started.
+    let has_stored_progress = "SELECT published_to::text <> published_from::text FROM pgoutbox.relay WHERE slot = current_database()";
     wait_until("the row to be known as published", async || {
+        // This writes WAL, so that the relay has a new position to confirm.
         sql.run("SELECT pg_logical_emit_message(true, 'x', 'x')").await;
-        (sql.value(is_marked).await.as_deref() == Some("t")).then_some(())
+        (sql.value(has_stored_progress).await.as_deref() == Some("t")).then_some(())
     })
     .await;
     assert!(!is_warned().await, "it is still there");
+
     sql.run("DELETE FROM outbox").await;
-    // The snapshot above may have preceded the event.
+    // The stored snapshot may predate the event, so the warning may have to wait for the next one.
     wait_until("the warning", async || is_warned().await.then_some(())).await;
 }

@@ -1,4 +1,7 @@
-//! Servers, roles and slots that will not do.
+//! Tests that `check`, `init` and `run` refuse unsuitable servers, roles and slots, and explain why.
+//!
+//! The relay's role, slot and publication have the name of the test's database. The expected SQLSTATEs are 42501
+//! (`insufficient_privilege`), 53400 (`configuration_limit_exceeded`) and 28P01 (`invalid_password`).
 
 use super::*;
 
@@ -22,9 +25,11 @@ async fn a34_each_cause_has_its_line_and_no_slot_is_made(server: Server) {
     let settings = settings(&database);
     init(&database, &settings, &[]).await;
 
-    let count = "SELECT count(*) FROM pg_replication_slots WHERE database = current_database()";
-    let before = database.sql().value(count).await;
+    let count_slots =
+        "SELECT count(*) FROM pg_replication_slots WHERE database = current_database()";
+    let slots_before = database.sql().value(count_slots).await;
 
+    // Each of the next steps breaks one thing, expects its error, and runs the SQL of the printed fix.
     database.sql().run(&format!("ALTER PUBLICATION {name} DROP TABLE outbox")).await;
     let fix =
         check(&settings).await.fix("error", &["table `public.outbox`", "is not in publication"]);
@@ -47,26 +52,28 @@ async fn a34_each_cause_has_its_line_and_no_slot_is_made(server: Server) {
     }
     assert_eq!(check(&settings).await.of("error"), [""; 0]);
 
+    // An inaccessible schema causes only one error, and the slot is still checked. `run` prints the same fix.
     database.sql().run(&format!("REVOKE USAGE ON SCHEMA pgoutbox FROM {name}")).await;
-    let checked = check(&settings).await;
-    assert_eq!(checked.of("error").len(), 1, "{checked:?}");
+    let report = check(&settings).await;
+    assert_eq!(report.of("error").len(), 1, "{report:?}");
     let slot = format!("slot `{name}` confirmed up to");
-    assert!(checked.of("ok").iter().any(|line| line.starts_with(&slot)), "{checked:?}");
-    let grants = checked.fix("error", &["table `pgoutbox.relay`", "42501"]);
-    let ended = command(&settings, "run", &[]).await;
-    assert!(!ended.success && ended.stderr.contains(typed(&grants)[0]), "{ended:?}");
+    assert!(report.of("ok").iter().any(|line| line.starts_with(&slot)), "{report:?}");
+    let grants = report.fix("error", &["table `pgoutbox.relay`", "42501"]);
+    let output = command(&settings, "run", &[]).await;
+    assert!(!output.success && output.stderr.contains(typed(&grants)[0]), "{output:?}");
     for grant in typed(&grants) {
         database.sql().run(grant).await;
     }
     assert_eq!(check(&settings).await.of("error"), [""; 0]);
 
-    let theirs =
+    // Neither a slot of another database nor a physical slot can be used.
+    let create_foreign_slot =
         format!("SELECT pg_create_logical_replication_slot('{}', 'pgoutput')", other.name());
-    other.sql().value(&theirs).await;
+    other.sql().value(&create_foreign_slot).await;
     let settings = settings.with("source.postgres.slot", other.name());
     check(&settings).await.fix("error", &["belongs to the database", other.name()]);
-    let ended = command(&settings, "init", &["--share-publication"]).await;
-    assert!(!ended.success && ended.stderr.contains(other.name()), "{ended:?}");
+    let output = command(&settings, "init", &["--share-publication"]).await;
+    assert!(!output.success && output.stderr.contains(other.name()), "{output:?}");
 
     let physical = format!("{name}_physical");
     database
@@ -77,20 +84,22 @@ async fn a34_each_cause_has_its_line_and_no_slot_is_made(server: Server) {
     check(&settings).await.fix("error", &["is a physical slot"]);
     database.sql().value(&format!("SELECT pg_drop_replication_slot('{physical}')")).await;
 
-    assert_eq!(database.sql().value(count).await, before);
+    assert_eq!(database.sql().value(count_slots).await, slots_before);
 }
 
 async fn a34_a_server_that_writes_too_little_wal_is_refused(server: Server) {
-    let least = [("wal_level", "minimal"), ("max_wal_senders", "0")];
-    let mut postgres = PrivatePostgres::start(server, &least).await;
+    let minimal_wal = [("wal_level", "minimal"), ("max_wal_senders", "0")];
+    let mut postgres = PrivatePostgres::start(server, &minimal_wal).await;
     let mut database = Database::create_on(&postgres.cluster(), "a34").await;
     database.create_outbox().await;
     let settings = settings(&database);
+
     let fix = check(&settings).await.fix("error", &["`wal_level` is `minimal`"]);
     for name in ["init", "run"] {
-        let ended = command(&settings, name, &[]).await;
-        assert!(!ended.success && ended.stderr.contains("`wal_level`"), "{ended:?}");
+        let output = command(&settings, name, &[]).await;
+        assert!(!output.success && output.stderr.contains("`wal_level`"), "{output:?}");
     }
+
     for statement in typed(&fix) {
         database.sql().run(statement).await;
     }
@@ -108,8 +117,8 @@ async fn a34_used_up_slots_leave_none_behind(server: Server) {
     database.sql().value("SELECT pg_create_physical_replication_slot('other')").await;
     let settings = settings(&database);
     let url = database.admin_url();
-    let ended = command(&settings, "init", &["--url", &url]).await;
-    assert!(!ended.success && ended.stderr.contains("53400"), "{ended:?}");
+    let output = command(&settings, "init", &["--url", &url]).await;
+    assert!(!output.success && output.stderr.contains("53400"), "{output:?}");
     check(&settings).await.fix("error", &["`max_replication_slots`", "all 1 are in use"]);
     assert_eq!(slots(&database).await.as_deref(), Some("0"));
 }
@@ -118,11 +127,11 @@ async fn a_wrong_password_is_never_shown(server: Server) {
     let database = Database::create(server, "secret").await;
     let url = database.relay_url().replace(":relay@", ":hush%20hush@");
     let settings = settings(&database).with("source.postgres.url", url);
-    let ended = command(&settings, "check", &[]).await;
-    assert!(!ended.success && ended.stdout.contains("28P01"), "{ended:?}");
-    let ended_init = command(&settings, "init", &[]).await;
-    assert!(!ended_init.success && ended_init.stderr.contains("28P01"), "{ended_init:?}");
-    for text in [ended.stdout, ended.stderr, ended_init.stdout, ended_init.stderr] {
+    let output = command(&settings, "check", &[]).await;
+    assert!(!output.success && output.stdout.contains("28P01"), "{output:?}");
+    let init_output = command(&settings, "init", &[]).await;
+    assert!(!init_output.success && init_output.stderr.contains("28P01"), "{init_output:?}");
+    for text in [output.stdout, output.stderr, init_output.stdout, init_output.stderr] {
         assert!(!text.contains("hush"), "{text}");
     }
 }
@@ -134,11 +143,12 @@ async fn a34_a_standby_is_one_refusal(server: Server) {
     let standby = postgres.start_standby(&[]).await;
     let url = standby.cluster().url_of(database.name(), "relay", database.name());
     let settings = settings(&database).with("source.postgres.url", url);
-    let checked = check(&settings).await;
-    checked.fix("error", &["is a standby"]);
-    assert_eq!(checked.of("error").len(), 1, "{checked:?}");
-    let ended = command(&settings, "init", &[]).await;
-    assert!(!ended.success && ended.stderr.contains("is a standby"), "{ended:?}");
+
+    let report = check(&settings).await;
+    report.fix("error", &["is a standby"]);
+    assert_eq!(report.of("error").len(), 1, "{report:?}");
+    let output = command(&settings, "init", &[]).await;
+    assert!(!output.success && output.stderr.contains("is a standby"), "{output:?}");
 }
 
 async fn a_relay_that_would_be_a_synchronous_standby_is_refused(server: Server) {
@@ -147,13 +157,15 @@ async fn a_relay_that_would_be_a_synchronous_standby_is_refused(server: Server) 
     let settings = settings(&database);
     init(&database, &settings, &["--create-table"]).await;
     let sql = database.sql();
+    // The wildcard also matches the relay, whose application name is `pgoutbox:orders`.
     sql.set("synchronous_standby_names", "FIRST 1 (s1, *)").await;
-    let shows = "SHOW synchronous_standby_names";
-    wait_until("the setting", async || (!sql.value(shows).await?.is_empty()).then_some(())).await;
+    let show_setting = "SHOW synchronous_standby_names";
+    wait_until("the setting", async || (!sql.value(show_setting).await?.is_empty()).then_some(()))
+        .await;
     check(&settings).await.fix("error", &["`synchronous_standby_names`", "pgoutbox:orders"]);
 }
 
-/// PostgreSQL has failover slots from 17 on.
+/// Failover slots were added in PostgreSQL 17, so this test skips older servers.
 async fn a_failover_slot_needs_the_standbys_that_it_waits_for(server: Server) {
     if server.major() < 17 {
         return;
@@ -165,8 +177,9 @@ async fn a_failover_slot_needs_the_standbys_that_it_waits_for(server: Server) {
     database.sql().value("SELECT pg_create_physical_replication_slot('s1')").await;
     let sql = database.sql();
     sql.set("synchronized_standby_slots", "s1").await;
-    let shows = "SHOW synchronized_standby_slots";
-    wait_until("the setting", async || (!sql.value(shows).await?.is_empty()).then_some(())).await;
+    let show_setting = "SHOW synchronized_standby_slots";
+    wait_until("the setting", async || (!sql.value(show_setting).await?.is_empty()).then_some(()))
+        .await;
     check(&settings).await.fix("error", &["slot `s1`", "no standby connected"]);
 }
 
@@ -174,10 +187,13 @@ async fn a_failover_slot_needs_the_standbys_that_it_waits_for(server: Server) {
 async fn piped_check_output_is_text_and_names_a_role_that_cannot_log_in() {
     let database = Database::create(Server::Newest, "piped").await;
     database.sql().run(&format!("ALTER ROLE {} NOLOGIN", database.name())).await;
-    // The client logs a warning about this consumer property.
+    // This consumer property makes librdkafka log a warning, which must be neither JSON nor colored.
     let settings = Settings::new(&database, &Topics::new(&kafka_brokers(), "piped"))
         .with_kafka_property("fetch.min.bytes", "2");
-    let ended = command(&settings, "check", &[]).await;
-    assert!(ended.stderr.contains(" WARN ") && !ended.stderr.contains(['{', '\x1b']), "{ended:?}");
-    assert!(ended.stdout.contains("exists and has LOGIN"), "{ended:?}");
+    let output = command(&settings, "check", &[]).await;
+    assert!(
+        output.stderr.contains(" WARN ") && !output.stderr.contains(['{', '\x1b']),
+        "{output:?}"
+    );
+    assert!(output.stdout.contains("exists and has LOGIN"), "{output:?}");
 }

@@ -1,4 +1,4 @@
-//! `sslmode` means what it means to libpq, on both kinds of connection.
+//! Tests that `sslmode` has the same meaning as in libpq, for both SQL and replication connections.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
@@ -14,7 +14,7 @@ on_postgres!(
     a_server_without_tls_is_refused_unless_tls_is_only_preferred,
 );
 
-/// An authority's certificate in PEM, and one for 127.0.0.1 that it issued, with its key.
+/// A CA's certificate, and a server certificate for 127.0.0.1 that the CA issued, with its key. All are in PEM format.
 struct Certificates {
     authority: String,
     server: String,
@@ -24,9 +24,10 @@ struct Certificates {
 fn certificates() -> Certificates {
     let mut params = CertificateParams::new([]).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    // OpenSSL takes a certificate with its issuer's subject for a self-signed one.
+    // The CA needs its own name, because OpenSSL treats a certificate with its issuer's subject as self-signed.
     params.distinguished_name.push(DnType::CommonName, "authority");
     let authority = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+
     let server_key = KeyPair::generate().unwrap();
     let params = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
     let server = params.signed_by(&server_key, &authority).unwrap();
@@ -37,10 +38,11 @@ fn certificates() -> Certificates {
     }
 }
 
-/// A database whose server lets the relay's role in only by TLS.
+/// Starts a server that accepts the relay's role only over TLS, and creates a database on it.
 async fn encrypted(server: Server, certificate: &str, key: &str) -> (PrivatePostgres, Database) {
     let postgres = PrivatePostgres::start(server, &[]).await;
     let database = Database::create_on(&postgres.cluster(), "tls").await;
+
     let data = postgres.data_directory();
     put(&data, "server.crt", certificate);
     put(&data, "server.key", key);
@@ -49,6 +51,7 @@ async fn encrypted(server: Server, certificate: &str, key: &str) -> (PrivatePost
         "hostssl all {name} 127.0.0.1/32 scram-sha-256\nhost all postgres 127.0.0.1/32 scram-sha-256\n"
     );
     put(&data, "pg_hba.conf", &rules);
+
     database.sql().run("ALTER SYSTEM SET ssl = on").await;
     database.sql().run("SELECT pg_reload_conf()").await;
     let sql = database.sql();
@@ -56,26 +59,28 @@ async fn encrypted(server: Server, certificate: &str, key: &str) -> (PrivatePost
     (postgres, database)
 }
 
-fn put(data: &Path, name: &str, text: &str) {
-    let file = data.join(name);
+/// Writes a file into the data directory, with the owner and mode that PostgreSQL requires of a private key.
+fn put(data_directory: &Path, name: &str, text: &str) {
+    let file = data_directory.join(name);
     fs::write(&file, text).unwrap();
     fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
-    let owner = fs::metadata(data).unwrap();
+    let owner = fs::metadata(data_directory).unwrap();
     chown(&file, Some(owner.uid()), Some(owner.gid())).unwrap();
 }
 
-/// The relay's settings with this host and these parameters of the URL.
+/// Configures a relay whose database URL has this host and these query parameters.
 fn with(database: &Database, host: &str, parameters: &str) -> Settings {
     let url = database.relay_url().replace("127.0.0.1", host);
     settings(database).with("source.postgres.url", format!("{url}?{parameters}"))
 }
 
+/// Asserts that `check` has reported one connection error with all of `words`, whose fix contains `fix_part`.
 #[track_caller]
-fn refuses(checked: &Checked, words: &[&str], hint: &str) {
-    let mut all = vec!["connection"];
-    all.extend(words);
-    let fix = checked.fix("error", &all);
-    assert!(fix.contains(hint), "{fix}");
+fn refuses(report: &Checked, words: &[&str], fix_part: &str) {
+    let mut all_words = vec!["connection"];
+    all_words.extend(words);
+    let fix = report.fix("error", &all_words);
+    assert!(fix.contains(fix_part), "{fix}");
 }
 
 async fn sslmode_encrypts_and_verifies_as_in_libpq(server: Server) {
@@ -86,24 +91,26 @@ async fn sslmode_encrypts_and_verifies_as_in_libpq(server: Server) {
     let dir = TempDir::new().unwrap();
     let file = dir.path().join("ca.pem");
     fs::write(&file, &certificates.authority).unwrap();
-    let root = format!("sslrootcert={}", file.display());
+    let root_cert = format!("sslrootcert={}", file.display());
 
     for (host, parameters) in [
         ("127.0.0.1", "sslmode=prefer".to_owned()),
         ("127.0.0.1", "sslmode=require".to_owned()),
-        ("localhost", format!("sslmode=verify-ca&{root}")),
-        ("127.0.0.1", format!("sslmode=verify-full&{root}")),
+        ("localhost", format!("sslmode=verify-ca&{root_cert}")),
+        ("127.0.0.1", format!("sslmode=verify-full&{root_cert}")),
     ] {
-        let checked = check(&with(&database, host, &parameters)).await;
-        assert_eq!(checked.of("error"), [""; 0], "{host} {parameters}");
+        let report = check(&with(&database, host, &parameters)).await;
+        assert_eq!(report.of("error"), [""; 0], "{host} {parameters}");
     }
 
+    // SQLSTATE 28000 means here that no line of `pg_hba.conf` allows the connection.
     let plain = check(&with(&database, "127.0.0.1", "sslmode=disable")).await;
     refuses(&plain, &["28000"], "pg_hba.conf");
-    let name = check(&with(&database, "localhost", &format!("sslmode=verify-full&{root}"))).await;
-    refuses(&name, &["localhost"], "host name that matches the certificate");
-    let unknown = check(&with(&database, "127.0.0.1", "sslmode=verify-full")).await;
-    refuses(&unknown, &["certificate verify failed"], "sslrootcert");
+    let wrong_host =
+        check(&with(&database, "localhost", &format!("sslmode=verify-full&{root_cert}"))).await;
+    refuses(&wrong_host, &["localhost"], "host name that matches the certificate");
+    let unknown_ca = check(&with(&database, "127.0.0.1", "sslmode=verify-full")).await;
+    refuses(&unknown_ca, &["certificate verify failed"], "sslrootcert");
 }
 
 async fn a_server_without_tls_is_refused_unless_tls_is_only_preferred(server: Server) {
@@ -112,7 +119,7 @@ async fn a_server_without_tls_is_refused_unless_tls_is_only_preferred(server: Se
     let preferred = check(&with(&database, "127.0.0.1", "sslmode=prefer")).await;
     assert_eq!(preferred.of("error"), [""; 0]);
     for mode in ["require", "verify-full"] {
-        let checked = check(&with(&database, "127.0.0.1", &format!("sslmode={mode}"))).await;
-        refuses(&checked, &["does not support TLS"], "");
+        let report = check(&with(&database, "127.0.0.1", &format!("sslmode={mode}"))).await;
+        refuses(&report, &["does not support TLS"], "");
     }
 }

@@ -1,4 +1,7 @@
-//! Events that an earlier configuration handled are reported separately, and are not missing.
+//! Tests that `verify` does not report events as missing if an earlier configuration sent them elsewhere or dropped them.
+//!
+//! `verify` learns this from their receipts, and lists them under `elsewhere`. Each test relays ranges of numbered events
+//! under one configuration after another, and then verifies with the last one.
 
 use rdkafka::admin::AdminOptions;
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
@@ -16,10 +19,13 @@ on_postgres!(
     events_in_a_former_cluster_are_not_missing,
 );
 
-/// The result, destination and count of each group of events that are elsewhere.
+/// Returns `[result, destination, count]` for each group of events in the report's `elsewhere` section.
 fn destinations(report: &Value) -> Value {
     let listed = report["elsewhere"]["destinations"].as_array().unwrap();
-    listed.iter().map(|it| json!([it["result"], it["destination"], it["count"]])).collect()
+    listed
+        .iter()
+        .map(|group| json!([group["result"], group["destination"], group["count"]]))
+        .collect()
 }
 
 async fn events_are_found_in_the_topic_that_their_receipts_name(server: Server) {
@@ -47,6 +53,7 @@ async fn an_earlier_topic_may_have_expired_or_be_gone(server: Server) {
     history.relay(&new, 4..=4).await;
     let topic = history.topics.name("old");
 
+    // Deleting the first two records simulates topic retention.
     let mut expired = TopicPartitionList::new();
     expired.add_partition_offset(&topic, 0, Offset::Offset(2)).unwrap();
     history.topics.admin().delete_records(&expired, &AdminOptions::new()).await.unwrap();
@@ -59,7 +66,7 @@ async fn an_earlier_topic_may_have_expired_or_be_gone(server: Server) {
     assert!(text.contains("partly verified"), "{text}");
 }
 
-/// Their records are in today's topic, and must not count as records without a row either.
+/// The records are in the current topic under their old key. They must count neither as missing nor as lacking a row.
 async fn events_with_an_earlier_key_are_found(server: Server) {
     let history = History::new(server, &["order"]).await;
     let by_aggregate = history.route_to("order");
@@ -103,12 +110,13 @@ async fn events_that_rabbitmq_received_are_not_missing(server: Server) {
     assert!(text.contains("partly verified"), "{text}");
 }
 
-/// The sink and the topic keep their names, so only the cluster in the receipts tells this from a recreated topic.
+/// The sink and the topic keep their names, so only the receipts' cluster ID distinguishes this from a recreated topic.
 async fn events_in_a_former_cluster_are_not_missing(server: Server) {
     let history = History::new(server, &["order"]).await;
     let topic = history.topics.name("order");
     let former_cluster = PrivateKafka::lent().await;
     let former_topic = Topics::named(&former_cluster.brokers(), &topic);
+    // The empty suffix gives exactly the name `topic`. The topic has one partition and one replica.
     former_topic.create("", 1, 1, &[]).await;
     let former = Settings::new(&history.database, &former_topic).with("routes.0.topic", &*topic);
     let current = history.route_to("order");
@@ -120,7 +128,7 @@ async fn events_in_a_former_cluster_are_not_missing(server: Server) {
     assert_eq!(destinations(&report), json!([["other_cluster", topic, 3]]));
     assert!(text.contains("in another Kafka cluster"), "{text}");
 
-    // The move does not excuse a loss in the new cluster.
+    // Events 4 and 5 are still reported if the new cluster loses them.
     history.recreate_topic("order").await;
     let (report, _) = history.misses(&current, 2).await;
     assert_eq!(report["elsewhere"]["count"], 3);

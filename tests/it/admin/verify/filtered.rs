@@ -1,4 +1,5 @@
-//! A publication with a row filter and a column list, which somebody wants: other rows are nobody's events.
+//! Tests a publication with an intentional row filter and column list. The rows that it filters out are not events, so
+//! streaming, `resend`, `verify`, `recover` and polling must all ignore them.
 
 use super::*;
 use crate::support::{Reader, Server, Topics, first_texts, kafka_brokers, wait_until};
@@ -19,8 +20,11 @@ async fn rows_that_the_publication_leaves_out_are_no_events(server: Server) {
     ))
     .await;
     let topics = Topics::new(&kafka_brokers(), "filter");
+    // The topic has one partition and one replica.
     topics.create("order", 1, 1, &[]).await;
     let settings = Settings::new(&database, &topics);
+
+    // `init` does not alter the publication, and `check` describes it without an error.
     let published = "SELECT array_length(attnames, 1) || rowfilter FROM pg_publication_tables";
     let before = sql.value(published).await;
     Relay::init(&settings, &database.admin_url());
@@ -31,40 +35,46 @@ async fn rows_that_the_publication_leaves_out_are_no_events(server: Server) {
     assert!(!check.contains("error ") && check.contains(words), "{check}");
     assert!(check.contains("without `created_at`, `seq`, `xid`, `secret`"), "{check}");
 
+    // Rows with even numbers get the aggregate ID `ping`, which the publication filters out.
     let write = async |numbers: std::ops::RangeInclusive<u32>| {
         for n in numbers {
             database.insert("order", if n % 2 == 0 { "ping" } else { "a" }, n).await;
         }
     };
-    let texts = |numbers: &[u32]| -> Vec<String> {
+    let payloads = |numbers: &[u32]| -> Vec<String> {
         numbers.iter().map(|n| format!("{{\"n\": {n}}}")).collect()
     };
+
+    // Streaming delivers events 1, 3 and 5.
     let mut reader = Reader::new(&topics);
     let mut relay = Relay::streaming(&settings).await;
     write(1..=5).await;
     reader.read_count(3);
     database.wait_confirmed(database.wal_end().await).await;
     assert_eq!(relay.log().matches("is published only where").count(), 1, "{}", relay.log());
+
+    // A resend delivers the same three again.
     let output = tokio::task::block_in_place(|| Relay::command(&settings, "resend", &["--all"]));
     assert!(output.status.success(), "{output:?}");
     assert_eq!(reader.read_to_end().len(), 6);
     assert!(relay.terminate().await.success());
-    count_as_published(&database).await;
-    let (is_good, report) = verify(&settings, &[]);
-    assert!(is_good && report["events"] == 3, "{report:#}");
 
-    // A slot that was lost with one event: only that is counted, and sent.
+    count_as_published(&database).await;
+    let (passed, report) = verify(&settings, &[]);
+    assert!(passed && report["events"] == 3, "{report:#}");
+
+    // The slot is dropped with three rows pending. Only row 7 is an event, so only it is counted and sent.
     write(6..=8).await;
     sql.value(&format!("SELECT pg_drop_replication_slot('{name}')")).await;
     let output = Relay::command(&settings, "recover", &[]);
-    let said = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert!(output.status.success() && said.contains("1 row is not known"), "{output:?}");
+    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+    assert!(output.status.success() && stdout.contains("1 row is not known"), "{output:?}");
     let mut relay = Relay::streaming(&settings).await;
     reader.read_count(7);
     wait_until("the slot to be read", async || database.walsender().await.map(drop)).await;
     assert!(relay.terminate().await.success());
 
-    // And the same where the tables are polled.
+    // Polling applies the publication's filter too.
     let polling = settings.with("source.postgres.mode", "table");
     Relay::init(&polling, &database.admin_url());
     let mut relay = Relay::streaming(&polling).await;
@@ -73,6 +83,6 @@ async fn rows_that_the_publication_leaves_out_are_no_events(server: Server) {
     reader.read_until("the last event", |records| {
         records.last().is_some_and(|it| it.text() == "{\"n\": 11}")
     });
-    assert_eq!(first_texts(reader.read_to_end()), texts(&[1, 3, 5, 7, 9, 11]));
+    assert_eq!(first_texts(reader.read_to_end()), payloads(&[1, 3, 5, 7, 9, 11]));
     relay.wait_status("no row to wait", |status| status["monitor"]["unsent_events"] == 0).await;
 }

@@ -1,4 +1,6 @@
-//! An outbox whose events were relayed under a series of configurations.
+//! The fixture for tests of `verify` on an outbox whose events were relayed under a series of configurations.
+//!
+//! Events are identified by the number `n` in their payload, and topics by the suffix that follows the test's own prefix.
 
 use std::ops::RangeInclusive;
 
@@ -8,26 +10,28 @@ use tokio::task::block_in_place;
 use super::{count_as_published, said, verify};
 use crate::support::{Database, Relay, Server, Settings, Topics, kafka_brokers};
 
+/// An outbox and its topics. A relay runs only for the duration of a method call.
 pub(super) struct History {
     pub(super) database: Database,
     pub(super) topics: Topics,
 }
 
 impl History {
-    /// Creates the table and these topics, each with one partition. The relay is not set up yet.
-    pub(super) async fn new(server: Server, topic_words: &[&str]) -> Self {
+    /// Creates the table and these topics, each with one partition and one replica. It does not run `init`.
+    pub(super) async fn new(server: Server, topic_suffixes: &[&str]) -> Self {
         let database = Database::create(server, "history").await;
         database.create_outbox().await;
         let topics = Topics::new(&kafka_brokers(), "history");
-        for word in topic_words {
-            topics.create(word, 1, 1, &[]).await;
+        for topic_suffix in topic_suffixes {
+            topics.create(topic_suffix, 1, 1, &[]).await;
         }
         Self { database, topics }
     }
 
-    /// A configuration that sends every event to this topic.
-    pub(super) fn route_to(&self, word: &str) -> Settings {
-        Settings::new(&self.database, &self.topics).with("routes.0.topic", self.topics.name(word))
+    /// Returns a configuration that sends every event to this topic.
+    pub(super) fn route_to(&self, topic_suffix: &str) -> Settings {
+        Settings::new(&self.database, &self.topics)
+            .with("routes.0.topic", self.topics.name(topic_suffix))
     }
 
     pub(super) fn init(&self, settings: &Settings) {
@@ -62,9 +66,10 @@ impl History {
         count_as_published(&self.database).await;
     }
 
-    pub(super) async fn recreate_topic(&self, word: &str) {
-        self.topics.delete(word).await;
-        self.topics.create(word, 1, 1, &[]).await;
+    /// Deletes a topic with its records, and creates it again with one partition and one replica.
+    pub(super) async fn recreate_topic(&self, topic_suffix: &str) {
+        self.topics.delete(topic_suffix).await;
+        self.topics.create(topic_suffix, 1, 1, &[]).await;
     }
 
     /// Runs a relay for as long as these `pgoutbox resend` commands take.
@@ -76,12 +81,12 @@ impl History {
         assert!(relay.terminate().await.success());
     }
 
-    /// Expects `verify` to succeed without advice. Returns its JSON and its text.
+    /// Asserts that `verify` succeeds, with no fix and no record that lacks a row. Returns its JSON and its text.
     pub(super) async fn passes(&self, settings: &Settings) -> (Value, String) {
         count_as_published(&self.database).await;
-        let (is_good, report) = verify(settings, &[]);
+        let (passed, report) = verify(settings, &[]);
         let text = said(settings, &[]);
-        assert!(is_good && !text.contains("fix:"), "{text}");
+        assert!(passed && !text.contains("fix:"), "{text}");
         assert_eq!(report["unknown"]["count"], 0, "{text}");
         (report, text)
     }
@@ -89,15 +94,15 @@ impl History {
     /// Expects `verify` to fail with this many missing events. Returns its JSON and its text.
     pub(super) async fn misses(&self, settings: &Settings, count: u64) -> (Value, String) {
         count_as_published(&self.database).await;
-        let (is_good, report) = verify(settings, &[]);
+        let (passed, report) = verify(settings, &[]);
         let text = said(settings, &[]);
-        assert!(!is_good && text.contains("fix:"), "{text}");
+        assert!(!passed && text.contains("fix:"), "{text}");
         assert_eq!(report["missing"]["count"], count, "{text}");
         (report, text)
     }
 }
 
-/// The commands that a report advises.
+/// Returns the commands that the text of a report advises as fixes.
 pub(super) fn fixes(text: &str) -> Vec<String> {
     let commands = text.lines().filter_map(|line| line.split_once("fix: `")?.1.strip_suffix('`'));
     commands.map(str::to_owned).collect()

@@ -1,4 +1,7 @@
-//! Receipts never hide a real loss, and the advised `resend` covers little besides the lost events.
+//! Tests that receipts never hide a real loss from `verify`, and that the `resend` that it advises sends little besides the
+//! lost events.
+//!
+//! Each test writes ranges of numbered events, and loses some, usually by recreating their topic or advancing the slot.
 
 use serde_json::{Value, json};
 
@@ -15,7 +18,7 @@ on_postgres!(
     many_lost_events_are_selected_by_type_and_time,
 );
 
-/// The causes that apply to any missing event, with their counts.
+/// Returns the report's causes of missing events with their counts, without those whose count is zero.
 pub(super) fn causes(report: &Value) -> Value {
     let mut causes = report["missing_causes"].as_object().expect("the causes").clone();
     causes.retain(|_, count| *count != 0);
@@ -24,6 +27,7 @@ pub(super) fn causes(report: &Value) -> Value {
 
 /// Replaces the stored outcome of every receipt. `outcome` is an SQL expression of the old one, which is called `old`.
 async fn edit_receipts(history: &History, outcome: &str) {
+    // The column `outcomes` holds a JSON array as UTF-8 bytes.
     let update = format!(
         "UPDATE pgoutbox.receipts SET outcomes = (
              SELECT convert_to(jsonb_agg({outcome})::text, 'UTF8')
@@ -44,7 +48,7 @@ async fn a_recreated_topic_has_lost_its_events(server: Server) {
     let (report, _) = history.misses(&settings, 3).await;
     assert_eq!(causes(&report), json!({"lost_from_topic": 3}));
 
-    // Another name or address for the same cluster is not a move.
+    // Renaming the sink or changing its broker list must not be mistaken for a move to another cluster.
     let broker = history.topics.brokers();
     let renamed = settings
         .with("sinks", json!({"renamed": {"kafka": {"brokers": [broker, broker]}}}))
@@ -73,13 +77,13 @@ async fn an_uncertain_cluster_is_reported_as_a_possible_loss(server: Server) {
     history.relay(&settings, 1..=3).await;
     history.recreate_topic("order").await;
 
-    // The brokers' addresses had another cluster ID, as before an erased cluster was rebuilt.
+    // The receipts name the same brokers with another cluster ID, as they would after the cluster was erased and rebuilt.
     edit_receipts(&history, r#"jsonb_set(old, '{cluster,id}', '"erased"')"#).await;
     let (report, text) = history.misses(&settings, 3).await;
     assert_eq!(causes(&report), json!({"uncertain_cluster": 3}));
     assert!(text.contains("cannot tell a loss from a change of cluster"), "{text}");
 
-    // The receipts of 0.6.0 name no cluster. They still lead to the records that an earlier topic has.
+    // Release 0.6.0 stored no cluster in its receipts. They still locate event 4, even after the route has changed.
     history.relay(&settings, 4..=4).await;
     edit_receipts(&history, "old - 'cluster'").await;
     for settings in [settings, history.route_to("new")] {
@@ -88,7 +92,8 @@ async fn an_uncertain_cluster_is_reported_as_a_possible_loss(server: Server) {
     }
 }
 
-/// A trial of 0.6.0 that took over from a relay left the same receipts as this configuration does.
+/// An event that was only printed never reached Kafka. In release 0.6.0, a trial could take over a relay's slot and print
+/// its events. A sink named `stdout` leaves the same receipts.
 async fn printed_events_are_missing(server: Server) {
     let history = History::new(server, &["order"]).await;
     let settings = history.route_to("order");
@@ -114,6 +119,7 @@ async fn a_redirected_resend_does_not_hide_a_loss(server: Server) {
     history.relay(&settings, 2..=3).await;
     history.recreate_topic("order").await;
 
+    // All three events are lost from `order`, and resending them to another topic does not change that.
     let redirect = format!("pgoutbox resend --all --topic {}", history.topics.name("rebuild"));
     history.resend(&settings, &[redirect]).await;
     history.misses(&settings, 3).await;
@@ -138,6 +144,7 @@ async fn only_the_lost_events_are_resent_after_a_route_change(server: Server) {
     assert_eq!(report["records"], 8);
     assert_eq!(report["elsewhere"]["found"], 3);
 
+    // A resend of an event that is not missing is reported as a replay.
     let replay = format!("pgoutbox resend --id {}", history.database.id(1).await);
     history.resend(&new, &[replay]).await;
     let (_, text) = history.passes(&new).await;
@@ -148,6 +155,7 @@ async fn many_lost_events_are_selected_by_type_and_time(server: Server) {
     let history = History::new(server, &["order", "payment"]).await;
     let settings = Settings::new(&history.database, &history.topics);
     history.init(&settings);
+    // The 60 payments up to event 70 are lost with their topic. The orders between them and the later payment are not.
     history.write("payment", 1..=30).await;
     history.write("order", 31..=40).await;
     history.write("payment", 41..=70).await;
@@ -159,5 +167,6 @@ async fn many_lost_events_are_selected_by_type_and_time(server: Server) {
     let (_, text) = history.misses(&settings, 60).await;
     history.resend(&settings, &fixes(&text)).await;
     history.passes(&settings).await;
+    // Each of the 73 events has exactly one record, so the resend has sent nothing but the lost events.
     assert_eq!(Reader::new(&history.topics).read_to_end().len(), 73, "{text}");
 }
