@@ -1,4 +1,4 @@
-//! `source.cassandra`, on real nodes.
+//! Tests the Cassandra backend (`source.cassandra`) against real nodes.
 
 mod scene;
 mod delivery;

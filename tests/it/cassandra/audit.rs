@@ -1,100 +1,121 @@
-//! Rows in partitions and buckets that the relay does not read.
+//! Tests the audit of *stray* rows: rows in a partition or bucket where the relay does not look for them.
+//!
+//! A row's *offset* is its `timeuuid`, and its *bucket* should name that offset's minute. The relay reads partitions 0 to 3
+//! as the consumer group `billing`, and *sweeps* (rereads) each period later for rows that were inserted late.
+//! `OutboxRow::aged` takes an event number, a key number and an age in seconds. `OutboxRow::new` omits the age.
 
 use serde_json::{Value, json};
 
 use super::scene::{Scene, command, fails, has_words, succeeds};
 use crate::support::{OutboxRow, Relay};
 
+/// Returns the number of buckets with stray rows, from the relay's `/status`.
 fn unread(status: &Value) -> &Value {
     &status["monitor"]["unread"]["buckets"]
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stray_rows_are_reported_and_delivered_on_request() {
-    let mut scene = Scene::without_group().await;
-    let old = scene.keyspace.insert(OutboxRow::aged(1, 0, 5 * 3600)).await;
-    scene.keyspace.insert(OutboxRow::aged(5, 1, 10)).await;
-    scene.settings = scene.with("sweeps", "1s").with_short_waits();
-    succeeds(&scene.settings, "init");
-    let mut relay = Relay::streaming(&scene.settings).await;
+    let mut fixture = Scene::without_group().await;
+    let old = fixture.keyspace.insert(OutboxRow::aged(1, 0, 5 * 3600)).await;
+    fixture.keyspace.insert(OutboxRow::aged(5, 1, 10)).await;
+    fixture.settings = fixture.with("sweeps", "1s").with_short_waits();
+    succeeds(&fixture.settings, "init");
+    let mut relay = Relay::streaming(&fixture.settings).await;
     relay.wait_status("a clean audit", |it| unread(it) == 0).await;
+    // Retention offers to delete the five-hour-old row only once its last sweep has run.
     crate::support::wait_until("the last sweep", async || {
-        succeeds(&scene.settings, "clean --keep 1h --dry-run").contains("1 row of").then_some(())
+        succeeds(&fixture.settings, "clean --keep 1h --dry-run").contains("1 row of").then_some(())
     })
     .await;
 
-    // Java's remainder, another format, another partition count, and a writer in another time zone.
-    scene.keyspace.insert(OutboxRow { partition: -3, ..OutboxRow::aged(2, 1, 240) }).await;
-    scene.keyspace.insert(OutboxRow { bucket: "other".into(), ..OutboxRow::aged(3, 2, 230) }).await;
-    scene.keyspace.insert(OutboxRow { partition: 7, ..OutboxRow::aged(4, 3, 220) }).await;
+    // Four writer mistakes each cause a stray row: a negative remainder as in Java, another bucket format, another
+    // partition count, and a bucket in another time zone.
+    fixture.keyspace.insert(OutboxRow { partition: -3, ..OutboxRow::aged(2, 1, 240) }).await;
+    fixture
+        .keyspace
+        .insert(OutboxRow { bucket: "other".into(), ..OutboxRow::aged(3, 2, 230) })
+        .await;
+    fixture.keyspace.insert(OutboxRow { partition: 7, ..OutboxRow::aged(4, 3, 220) }).await;
     let last =
-        scene.keyspace.insert(OutboxRow { bucket: old.bucket, ..OutboxRow::new(6, 4) }).await;
+        fixture.keyspace.insert(OutboxRow { bucket: old.bucket, ..OutboxRow::new(6, 4) }).await;
     let status = relay
-        .wait_status("the alert", |it| {
-            unread(it) == 4 && it["alerts"].to_string().contains("PgoutboxUnreadBuckets")
+        .wait_status("the alert", |status| {
+            unread(status) == 4 && status["alerts"].to_string().contains("PgoutboxUnreadBuckets")
         })
         .await;
     assert_eq!(status["state"], "streaming");
     assert_eq!(relay.metric("pgoutbox_unread_buckets", &[]).await, Some(4.0));
-    has_words(&command(&scene.settings, "status").1, &["4 buckets", "--resend"]);
-    fails(&scene.settings, "wait", &["4 buckets"]);
-    fails(&scene.settings, "audit", &["4 rows", "partition -3"]);
+    let (_, status_text) = command(&fixture.settings, "status");
+    has_words(&status_text, &["4 buckets", "--resend"]);
+    fails(&fixture.settings, "wait", &["4 buckets"]);
+    fails(&fixture.settings, "audit", &["4 rows", "partition -3"]);
 
+    // After a restart, the audit resends the four stray rows, and event 5 because it follows event 2 in its key.
     relay.terminate().await;
-    let mut relay = Relay::streaming(&scene.settings).await;
-    scene.wait_committed("billing", &last).await;
-    has_words(&succeeds(&scene.settings, "audit --resend"), &["1 later event"]);
-    assert_eq!(scene.resent(), [2, 3, 4, 5, 6]);
+    let mut relay = Relay::streaming(&fixture.settings).await;
+    fixture.wait_committed("billing", &last).await;
+    has_words(&succeeds(&fixture.settings, "audit --resend"), &["1 later event"]);
+    assert_eq!(fixture.resent(), [2, 3, 4, 5, 6]);
     relay.wait_status("no unread bucket", |it| unread(it) == 0).await;
-    // A further row in a bucket that was resent.
-    scene
+
+    // A new row in a bucket that was already resent is found too. Accepting it clears the finding without sending it.
+    fixture
         .keyspace
         .insert(OutboxRow { bucket: "other".into(), ..OutboxRow::aged(7, 2, 9000) })
         .await;
-    has_words(&succeeds(&scene.settings, "audit --accept --reason test"), &["1 row"]);
-    succeeds(&scene.settings, "audit");
-    assert_eq!(scene.resent().len(), 5);
+    has_words(&succeeds(&fixture.settings, "audit --accept --reason test"), &["1 row"]);
+    succeeds(&fixture.settings, "audit");
+    assert_eq!(fixture.resent().len(), 5);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_stray_bucket_reaches_its_shard() {
-    let mut scene = Scene::without_group().await;
-    let shards = [0, 1].map(|index| scene.with("shard", json!({"index": index, "of": 2})));
+    let mut fixture = Scene::without_group().await;
+    let shards = [0, 1].map(|index| fixture.with("shard", json!({"index": index, "of": 2})));
     succeeds(&shards[0], "init");
+
+    // These rows fill 60 stray buckets: two minutes in each of the partitions -1 to -30.
     for n in 0..60_u32 {
-        scene
+        let partition = -1 - (n % 30).cast_signed();
+        let age_minutes = u64::from(30 - n / 30);
+        fixture
             .keyspace
-            .insert(OutboxRow {
-                partition: -1 - (n % 30).cast_signed(),
-                ..OutboxRow::aged(n, n, 60 * u64::from(30 - n / 30))
-            })
+            .insert(OutboxRow { partition, ..OutboxRow::aged(n, n, 60 * age_minutes) })
             .await;
     }
+
+    // `wait` covers all shards, so it times out while only one is running.
     let _first = Relay::streaming(&shards[0]).await;
     fails(&shards[0], "wait --timeout 3s", &["timed out"]);
     let _second = Relay::streaming(&shards[1]).await;
-    scene.wait_committed("billing", &OutboxRow::new(0, 0)).await;
+    // This row is not inserted. It only provides an offset for the current time.
+    fixture.wait_committed("billing", &OutboxRow::new(0, 0)).await;
     succeeds(&shards[1], "audit --resend");
-    let mut resent = scene.resent();
+    let mut resent = fixture.resent();
     resent.sort_unstable();
     assert_eq!(resent, Vec::from_iter(0..60));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn retention_keeps_a_misplaced_row_from_before_the_adopted_offset() {
-    let mut scene = Scene::without_group().await;
-    let consumed = scene.keyspace.insert(OutboxRow::aged(1, 0, 6 * 3600)).await;
-    scene
+    let mut fixture = Scene::without_group().await;
+    // Event 2 is in the bucket of event 1, which is three hours older, so no consumer has read it.
+    let consumed = fixture.keyspace.insert(OutboxRow::aged(1, 0, 6 * 3600)).await;
+    fixture
         .keyspace
         .insert(OutboxRow { bucket: consumed.bucket, ..OutboxRow::aged(2, 0, 3 * 3600) })
         .await;
-    let last = OutboxRow::new(0, 0);
-    scene.keyspace.commit("billing", [&*OutboxRow::aged(0, 0, 900).id(); 4]).await;
-    succeeds(&scene.settings, "init");
-    has_words(&succeeds(&scene.settings, "clean --keep 5m"), &["1 row by the audit"]);
-    let _relay = Relay::streaming(&scene.settings).await;
-    scene.wait_committed("billing", &last).await;
-    succeeds(&scene.settings, "audit --resend");
-    assert_eq!(scene.resent(), [2]);
-    scene.clean_until("", 0).await;
+    // These two rows only provide offsets. The previous consumer stopped 15 minutes ago in all four partitions.
+    let present = OutboxRow::new(0, 0);
+    fixture.keyspace.commit("billing", [&*OutboxRow::aged(0, 0, 900).id(); 4]).await;
+    succeeds(&fixture.settings, "init");
+
+    has_words(&succeeds(&fixture.settings, "clean --keep 5m"), &["1 row by the audit"]);
+    let _relay = Relay::streaming(&fixture.settings).await;
+    fixture.wait_committed("billing", &present).await;
+    succeeds(&fixture.settings, "audit --resend");
+    assert_eq!(fixture.resent(), [2]);
+    // Retention can now empty the table. The empty CQL condition counts all rows.
+    fixture.clean_until("", 0).await;
 }

@@ -1,4 +1,7 @@
-//! Bad input, and what an operator sees.
+//! Tests what an operator sees with a Cassandra source: errors for wrong settings, monitoring, and the example configuration.
+//!
+//! `fixture.with` returns the configuration with one key under `source.cassandra` changed. `OutboxRow::aged` takes an event
+//! number, a key number and an age in seconds.
 
 use regex::Regex;
 use serde_json::{Value, json};
@@ -8,12 +11,14 @@ use crate::support::{Browser, OutboxRow, Relay, Settings, free_port};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wrong_setting_gets_one_error_with_a_fix() {
-    let scene = Scene::new().await;
-    scene.insert(1, 3).await;
-    succeeds(&scene.settings, "check");
-    let closed = json!(format!("127.0.0.1:{}", free_port()));
+    let fixture = Scene::new().await;
+    // Event 1 has key 3, which puts it in partition 3, the last of four.
+    fixture.insert(1, 3).await;
+    succeeds(&fixture.settings, "check");
+
+    let closed_address = json!(format!("127.0.0.1:{}", free_port()));
     for (key, value, words) in [
-        ("contact_points", closed, ["connecting to Cassandra", "nodetool status"]),
+        ("contact_points", closed_address, ["connecting to Cassandra", "nodetool status"]),
         ("datacenter", json!("eu"), ["no data center `eu`", "`dc1`"]),
         ("keyspace", json!("missing"), ["keyspace `missing` does not exist", "CREATE KEYSPACE"]),
         ("table", json!("missing"), ["does not exist", "--create-table"]),
@@ -24,15 +29,16 @@ async fn a_wrong_setting_gets_one_error_with_a_fix() {
         ("buckets.time_zone", json!("+03:00"), ["do not match", "time_zone: '+00:00'"]),
         ("buckets.minutes", json!("%Y%m%d%H%M"), ["do not match", "'%Y-%m-%dT%H:%M'"]),
     ] {
-        let text = fails(&scene.with(key, value), "check", &words);
+        let text = fails(&fixture.with(key, value), "check", &words);
         assert_eq!(text.lines().filter(|line| line.starts_with("error")).count(), 1, "{text}");
     }
-    fails(&scene.with("partitions", 2), "run", &["partition 3"]);
-    fails(&scene.with("buckets.time_zone", "+03:00"), "run", &["do not match"]);
-    assert!(
-        !fails(&scene.with("contact_points", "me:secret@a"), "check", &["`user`"])
-            .contains("secret")
-    );
+
+    fails(&fixture.with("partitions", 2), "run", &["partition 3"]);
+    fails(&fixture.with("buckets.time_zone", "+03:00"), "run", &["do not match"]);
+
+    // The error about credentials in an address does not repeat the password.
+    let text = fails(&fixture.with("contact_points", "me:secret@a"), "check", &["`user`"]);
+    assert!(!text.contains("secret"));
 }
 
 #[test]
@@ -44,51 +50,61 @@ fn other_commands_need_postgresql() {
     }
 }
 
+/// The relay deliberately reads `delay` behind the present, here 20 minutes, which must not count as lag.
 #[tokio::test(flavor = "multi_thread")]
 async fn monitoring_excludes_the_delay_and_mentions_no_slot() {
-    let scene = Scene::new().await;
-    scene.keyspace.insert(OutboxRow { version: 2, ..OutboxRow::aged(1, 0, 1800) }).await;
-    let settings = scene.with("delay", "20m").with("routes.0.match.payload_version", "1");
+    let fixture = Scene::new().await;
+    // No route matches payload version 2, so this event is parked.
+    fixture.keyspace.insert(OutboxRow { version: 2, ..OutboxRow::aged(1, 0, 1800) }).await;
+    let settings = fixture.with("delay", "20m").with("routes.0.match.payload_version", "1");
     let mut relay = Relay::streaming(&settings).await;
     let is_current =
-        |it: &Value| it["monitor"]["lag_seconds"].as_f64().is_some_and(|lag| lag < 60.0);
+        |status: &Value| status["monitor"]["lag_seconds"].as_f64().is_some_and(|lag| lag < 60.0);
     let status = relay
-        .wait_status("a parked event", |it| {
-            is_current(it) && it.to_string().contains("PgoutboxParked")
+        .wait_status("a parked event", |status| {
+            is_current(status) && status.to_string().contains("PgoutboxParked")
         })
         .await;
     assert!(relay.metric("pgoutbox_lag_seconds", &[]).await.unwrap() < 600.0);
+
     let mut browser = Browser::start().await;
     browser.open(&format!("http://127.0.0.1:{}/", settings.http_port())).await;
     let page = browser.wait_for("body", &["not counting the delay", "no route"]).await;
     let visible = browser.evaluate("document.body.innerText").await;
     has_words(&page, &["1 event"]);
-    let postgres = Regex::new(r"(?i).*(slot|\bwal\b|_wal_|lsn|postgres|publication).*").unwrap();
-    let metrics = relay.get("/metrics").await.unwrap().1;
-    let lines = command(&settings, "status").1;
+
+    // No output may use PostgreSQL's terms.
+    let postgres_terms =
+        Regex::new(r"(?i).*(slot|\bwal\b|_wal_|lsn|postgres|publication).*").unwrap();
+    let (_, metrics) = relay.get("/metrics").await.unwrap();
+    let (_, status_text) = command(&settings, "status");
     let texts = [
         format!("{status:#}"),
         visible.as_str().unwrap().to_owned(),
         metrics,
-        lines,
+        status_text,
         relay.log(),
         succeeds(&settings, "parked list"),
     ];
-    let found: Vec<_> =
-        texts.iter().flat_map(|text| postgres.find_iter(text)).map(|it| it.as_str()).collect();
+    let found: Vec<_> = texts
+        .iter()
+        .flat_map(|text| postgres_terms.find_iter(text))
+        .map(|it| it.as_str())
+        .collect();
     assert!(found.is_empty(), "{found:#?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_example_delivers_a_row() {
-    let mut scene = Scene::on(crate::support::Keyspace::create().await).await;
+    let mut fixture = Scene::on(crate::support::Keyspace::create().await).await;
     let example = include_str!("../../../connectors/cassandra.yaml")
-        .replace("keyspace: shop", &format!("keyspace: {}", scene.keyspace.name))
-        .replace("outbox.event.", &scene.topics.name(""));
+        .replace("keyspace: shop", &format!("keyspace: {}", fixture.keyspace.name))
+        .replace("outbox.event.", &fixture.topics.name(""));
+    // The example's `http` section is cut off, so that the relay gets a free port.
     let settings = Settings::written(example.split("\nhttp:").next().unwrap());
     succeeds(&settings, "init --create-table");
-    scene.keyspace.insert(OutboxRow::aged(1, 0, 60)).await;
+    fixture.keyspace.insert(OutboxRow::aged(1, 0, 60)).await;
     succeeds(&settings, "check");
     let _relay = Relay::streaming(&settings).await;
-    scene.delivers(&[1]);
+    fixture.delivers(&[1]);
 }

@@ -1,4 +1,10 @@
-//! Rows on their way to the brokers.
+//! Tests the delivery of Cassandra rows to brokers: their routing, their order, and when their offsets are committed.
+//!
+//! A row's *offset* is its `timeuuid`. The relay commits offsets to the table `consumer_lock`, as the group `billing`.
+//! A row is *late* if it is inserted after the relay has read past its offset. A *sweep* rereads a period to find such rows.
+//!
+//! A row is built from an event number, which is its payload, and a key number. `OutboxRow::aged` adds an age in seconds.
+//! `$k` in CQL expands to the test's keyspace.
 
 use std::time::Duration;
 
@@ -11,6 +17,7 @@ use crate::support::{
     wait_until,
 };
 
+/// Creates a virtual host in which the queue `orders` receives everything that is published to [`EXCHANGE`].
 fn rabbit() -> Rabbit {
     let rabbit = Rabbit::create(RabbitVersion::Newest, "cassandra");
     rabbit.create_exchange(EXCHANGE, "topic", json!({}));
@@ -21,40 +28,45 @@ fn rabbit() -> Rabbit {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rows_are_routed_by_version_and_header_to_both_brokers() {
-    let mut scene = Scene::new().await;
+    let mut fixture = Scene::new().await;
     let rabbit = rabbit();
     let routes = json!([
         {"match": {"payload_version": "0"}, "drop": true},
         {"match": {"headers.kind": "task"}, "sink": "tasks", "exchange": EXCHANGE, "routing_key": "${topic}"},
-        {"sink": "events", "topic": scene.topics.name("${topic}")},
+        {"sink": "events", "topic": fixture.topics.name("${topic}")},
     ]);
-    let settings = scene
+    let settings = fixture
         .settings
         .clone()
         .with("routes", routes)
         .with("sinks.tasks.rabbitmq.url", rabbit.relay_url());
-    scene.keyspace.insert(OutboxRow { version: 0, ..OutboxRow::new(1, 0) }).await;
-    scene
+
+    // Event 1 is dropped, and event 2 goes to RabbitMQ. Kafka gets the binary event 3 and the tombstone 4.
+    fixture.keyspace.insert(OutboxRow { version: 0, ..OutboxRow::new(1, 0) }).await;
+    fixture
         .keyspace
         .insert(OutboxRow { headers: vec![("kind", "task")], ..OutboxRow::new(2, 1) })
         .await;
     let value = Some(vec![0xFF, 0, 3]);
     let headers = vec![("trace", "é")];
-    let row = scene
+    let row = fixture
         .keyspace
         .insert(OutboxRow { value, version: 7, headers, ..OutboxRow::new(3, 2) })
         .await;
-    let tombstone = scene.keyspace.insert(OutboxRow { value: None, ..OutboxRow::new(4, 2) }).await;
+    let tombstone =
+        fixture.keyspace.insert(OutboxRow { value: None, ..OutboxRow::new(4, 2) }).await;
+
     let mut relay = Relay::streaming(&settings).await;
-    scene.wait_committed("billing", &tombstone).await;
+    fixture.wait_committed("billing", &tombstone).await;
     assert!(relay.terminate().await.success());
 
-    let records = scene.reader.read_to_end();
+    let records = fixture.reader.read_to_end();
     assert_eq!((&records[0].key, &records[0].value), (&Some(b"k2".to_vec()), &row.value));
     let headers = ["id", "payload_version", "trace"].map(|name| records[0].header(name).unwrap());
     assert_eq!(headers, [&*row.id(), "7", "é"]);
     assert_eq!((records[1].header("id"), &records[1].value), (Some(&*tombstone.id()), &None));
     assert!(records.iter().all(|it| it.key.as_deref() == Some(b"k2")));
+
     let mut tasks = RabbitReader::new(&rabbit, &["orders"]).await;
     let message = &tasks.read_count(1).await[0];
     assert_eq!(
@@ -65,12 +77,12 @@ async fn rows_are_routed_by_version_and_header_to_both_brokers() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_offset_is_committed_only_after_the_acknowledgement() {
-    let scene = Scene::new().await;
+    let fixture = Scene::new().await;
     let rabbit = rabbit();
     let url = rabbit.relay_url();
     let port = url.rsplit(':').next().unwrap().split('/').next().unwrap().parse().unwrap();
     let proxy = Proxy::start(port).await;
-    let settings = scene.with("sweeps", json!(["1s", "5s", "20s"]));
+    let settings = fixture.with("sweeps", json!(["1s", "5s", "20s"]));
     let settings = settings
         .with(
             "sinks",
@@ -78,15 +90,22 @@ async fn an_offset_is_committed_only_after_the_acknowledgement() {
         )
         .with("routes", json!([{"exchange": EXCHANGE, "routing_key": "${topic}"}]))
         .with("source.cassandra.delay", "5s");
-    let first = scene.insert(1, 0).await;
+
+    let first = fixture.insert(1, 0).await;
     let mut relay = Relay::streaming(&settings).await;
-    scene.wait_committed("billing", &first).await;
+    fixture.wait_committed("billing", &first).await;
+
+    // The broker cannot acknowledge event 2, so three updates of the lock table must leave the offsets before it.
     proxy.freeze();
-    let row = scene.insert(2, 0).await;
-    relay.wait_status("the second event", |it| it["events_received"].as_u64() >= Some(2)).await;
+    let row = fixture.insert(2, 0).await;
+    relay
+        .wait_status("the second event", |status| {
+            status["events_received"].as_u64().is_some_and(|count| count >= 2)
+        })
+        .await;
     for _ in 0..3 {
         let expiry = async || {
-            scene
+            fixture
                 .keyspace
                 .rows::<(i64,)>("SELECT toUnixTimestamp(max(locked_till)) FROM $k.consumer_lock")
                 .await
@@ -95,58 +114,67 @@ async fn an_offset_is_committed_only_after_the_acknowledgement() {
         wait_until("a renewal of the locks", async || (expiry().await != before).then_some(()))
             .await;
     }
-    assert!(scene.offsets("billing").await.iter().all(|it| *it < Some(row.offset)));
+    let committed = fixture.offsets("billing").await;
+    assert!(committed.iter().flatten().all(|offset| *offset < row.offset));
+
+    // After a crash, the next relay delivers the event.
     relay.kill();
     proxy.cut();
     proxy.resume();
     let _relay = Relay::streaming(&settings).await;
-    scene.wait_committed("billing", &row).await;
+    fixture.wait_committed("billing", &row).await;
     let mut reader = RabbitReader::new(&rabbit, &["orders"]).await;
     assert_eq!(reader.read_to_end().await.last().unwrap().text(), "2");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_late_row_is_marked_and_followed_by_its_keys_later_rows() {
-    let mut scene = Scene::new().await;
+    let mut fixture = Scene::new().await;
+    // Event 1 is inserted only after 2 and 3 are delivered. Event 2 has its key, and event 3 only shares its partition.
     let late = OutboxRow::aged(1, 0, 90);
-    scene.insert(2, 0).await;
-    let last = scene.insert(3, 4).await;
-    let mut relay = Relay::streaming(&scene.with("sweeps", "1h")).await;
-    scene.wait_committed("billing", &last).await;
+    fixture.insert(2, 0).await;
+    let last = fixture.insert(3, 4).await;
+    let mut relay = Relay::streaming(&fixture.with("sweeps", "1h")).await;
+    fixture.wait_committed("billing", &last).await;
     relay.terminate().await;
-    let before = scene.reader.read_to_end().len();
-    scene.keyspace.insert(late).await;
+    let before = fixture.reader.read_to_end().len();
+    fixture.keyspace.insert(late).await;
 
     let mut relay = Relay::streaming(
-        &scene.with("sweeps", json!(["1s", "2s"])).with("source.cassandra.lease", "60s"),
+        &fixture.with("sweeps", json!(["1s", "2s"])).with("source.cassandra.lease", "60s"),
     )
     .await;
     relay.wait_for_log(&["sent late rows"]).await;
-    let records = &scene.reader.read_count(before + 2)[before..];
-    let marks: Vec<_> = records.iter().map(|it| (number(it), it.header("pgoutbox-late"))).collect();
-    assert_eq!(marks, [(1, Some("true")), (2, None)]);
+    let records = &fixture.reader.read_count(before + 2)[before..];
+    let late_headers: Vec<_> =
+        records.iter().map(|it| (number(it), it.header("pgoutbox-late"))).collect();
+    assert_eq!(late_headers, [(1, Some("true")), (2, None)]);
     assert_eq!(relay.metric("pgoutbox_late_events_total", &[]).await, Some(1.0));
 }
 
+/// With `buckets.pool`, writers spread rows over a fixed set of buckets instead of using one per minute. The relay must merge
+/// those buckets by offset, also in a table with custom column names, types and clustering order.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pool_with_other_names_and_types_is_merged_by_offset() {
-    let mut scene = Scene::on(Keyspace::create().await).await;
+    let mut fixture = Scene::on(Keyspace::create().await).await;
     let table = r#"CREATE TABLE $k."Events" (t text, p smallint, b int, o timeuuid, k bigint, v text, h text,
         PRIMARY KEY ((t, p, b), o)) WITH CLUSTERING ORDER BY (o DESC)"#;
-    scene.keyspace.run(table).await;
+    fixture.keyspace.run(table).await;
+    // The rows are 50 minutes apart, end at the present, and rotate through three buckets.
     for n in 1..=30 {
         let offset = OutboxRow::aged(n, 0, u64::from(30 - n) * 3000).offset;
         let values = format!(r#"'orders', 1, {}, {offset}, 17, '{n}', '{{"n": {n}}}'"#, n % 3);
-        scene
+        fixture
             .keyspace
             .run(&format!(r#"INSERT INTO $k."Events" (t, p, b, o, k, v, h) VALUES ({values})"#))
             .await;
     }
+
     let columns = json!({
         "topic": "t", "partition_id": "p", "bucket": "b", "offset": "o", "key": "k", "value": "v",
         "payload_version": null, "headers": "h",
     });
-    let settings = scene
+    let settings = fixture
         .with("table", r#""Events""#)
         .with("source.cassandra.columns", columns)
         .with("source.cassandra.page_size", 2)
@@ -154,11 +182,13 @@ async fn a_pool_with_other_names_and_types_is_merged_by_offset() {
         .with("source.cassandra.buckets.pool", json!([0, 1, 2]));
     succeeds(&settings, "init --create-table");
     let _relay = Relay::streaming(&settings).await;
-    scene.delivers(&Vec::from_iter(1..=30));
-    let first = &scene.reader.records()[0];
+    fixture.delivers(&Vec::from_iter(1..=30));
+    let first = &fixture.reader.records()[0];
     assert_eq!((first.key.as_deref(), first.header("n")), (Some(&b"17"[..]), Some("1")));
+
+    // Only the newest row is younger than 30 minutes.
     let count =
-        async || scene.keyspace.rows::<(i64,)>(r#"SELECT count(*) FROM $k."Events""#).await[0].0;
+        async || fixture.keyspace.rows::<(i64,)>(r#"SELECT count(*) FROM $k."Events""#).await[0].0;
     wait_until("the old rows to be deleted", async || {
         succeeds(&settings, "clean --keep 30m");
         (count().await == 1).then_some(())
@@ -168,47 +198,58 @@ async fn a_pool_with_other_names_and_types_is_merged_by_offset() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backlog_of_many_pages_and_minutes_keeps_its_order() {
-    let mut scene = Scene::without_group().await;
+    let mut fixture = Scene::without_group().await;
     let start = time::OffsetDateTime::now_utc() - time::Duration::hours(3);
     for n in 0..300 {
-        // Three rows share each time, in different partitions.
-        let time = start + time::Duration::seconds(i64::from(n / 3) * if n < 150 { 1 } else { 70 });
-        scene.keyspace.insert(OutboxRow::at(n, n % 7, time)).await;
+        // Three rows of different keys share each time. The first half is dense, so that a minute takes several pages,
+        // and the second half is spread over many minutes.
+        let step_seconds = if n < 150 { 1 } else { 70 };
+        let time = start + time::Duration::seconds(i64::from(n / 3) * step_seconds);
+        fixture.keyspace.insert(OutboxRow::at(n, n % 7, time)).await;
     }
-    let settings = scene.with("page_size", 16);
+
+    let settings = fixture.with("page_size", 16);
     succeeds(&settings, "init");
     let _relay = Relay::streaming(&settings).await;
     let records =
-        scene.reader.read_until("all rows", |it| super::scene::first_numbers(it).len() == 300);
+        fixture.reader.read_until("all rows", |it| super::scene::first_numbers(it).len() == 300);
     let numbers = super::scene::first_numbers(records);
-    assert!((0..7).all(|key| numbers.iter().filter(|n| *n % 7 == key).is_sorted()), "{numbers:?}");
+    for key in 0..7 {
+        assert!(numbers.iter().filter(|n| *n % 7 == key).is_sorted(), "{numbers:?}");
+    }
 }
 
+/// After the late event 1, the relay repeats event 2, so that their key ends with its newest event. JetStream must not drop
+/// that repetition as a duplicate.
 #[tokio::test(flavor = "multi_thread")]
 async fn nats_does_not_deduplicate_the_rows_that_follow_a_late_row() {
-    let mut scene = Scene::new().await;
+    let mut fixture = Scene::new().await;
     let server = NatsServer::start("");
     let streams = server.streams().await;
     streams
         .create("orders", json!({"duplicate_window": Duration::from_secs(3600).as_nanos()}))
         .await;
-    scene.settings = scene
+    fixture.settings = fixture
         .settings
         .with("sinks", json!({"out": {"nats": {"servers": server.url()}}}))
         .with("routes", json!([{"subject": "orders"}]));
+
     let late = OutboxRow::aged(1, 0, 90);
-    let last = scene.insert(2, 0).await;
-    let mut relay = Relay::streaming(&scene.with("sweeps", "1h")).await;
-    scene.wait_committed("billing", &last).await;
+    let last = fixture.insert(2, 0).await;
+    let mut relay = Relay::streaming(&fixture.with("sweeps", "1h")).await;
+    fixture.wait_committed("billing", &last).await;
     relay.terminate().await;
-    scene.keyspace.insert(late).await;
+    fixture.keyspace.insert(late).await;
 
     let mut relay =
-        Relay::streaming(&scene.with("sweeps", "1s").with("source.cassandra.lease", "60s")).await;
+        Relay::streaming(&fixture.with("sweeps", "1s").with("source.cassandra.lease", "60s")).await;
     relay.wait_for_log(&["sent late rows"]).await;
     relay
-        .wait_status("both acknowledgements", |it| it["sinks"][0]["delivered"].as_u64() >= Some(2))
+        .wait_status("both acknowledgements", |status| {
+            status["sinks"][0]["delivered"].as_u64().is_some_and(|count| count >= 2)
+        })
         .await;
-    let stored = streams.read("orders", 0).await;
+    let messages_to_skip = 0;
+    let stored = streams.read("orders", messages_to_skip).await;
     assert_eq!(Vec::from_iter(stored.iter().map(|it| &*it.body)), [b"2", b"1", b"2"]);
 }

@@ -1,4 +1,11 @@
-//! Tables that a migrating team has: tombstones, ancient offsets, stray rows and `uuid` offsets.
+//! Tests the relay on Cassandra tables that were in use before it: with tombstones, very old offsets, *stray* rows (in buckets
+//! that the relay does not read) and an offset column of type `uuid`.
+//!
+//! A row's *offset* is a time-based UUID. Its *bucket* is that offset's minute, or a name from a fixed *pool*. Retention waits
+//! for the last *sweep*, which rereads a period for late rows, so these tests configure a single sweep after 1 s.
+//!
+//! `OutboxRow::aged` takes an event number, a key number and an age in seconds. The relay is the consumer group `billing`,
+//! and reads four partitions. `$k` in CQL expands to the test's keyspace.
 
 use std::time::Duration;
 
@@ -9,38 +16,46 @@ use time::OffsetDateTime;
 use super::scene::{Scene, fails, has_words, succeeds};
 use crate::support::{Keyspace, OutboxRow, Relay};
 
-/// One bucket has more tombstones than a read may cross, and a live row behind them.
-async fn tombstones_and_empty_years_stop_nothing(pool: Option<&str>) {
-    let mut scene = Scene::without_group().await;
-    scene.settings = scene.with("sweeps", "1s");
-    if let Some(name) = pool {
-        scene.settings = scene.with("buckets.pool", json!([name]));
+/// Checks delivery, `resend` and retention on a table with a 30-year-old row, and a bucket in which a live row follows more
+/// tombstones than one read may cross. `pool_bucket` names the only bucket of a pool, and `None` selects minute buckets.
+async fn tombstones_and_empty_years_stop_nothing(pool_bucket: Option<&str>) {
+    let mut fixture = Scene::without_group().await;
+    fixture.settings = fixture.with("sweeps", "1s");
+    if let Some(name) = pool_bucket {
+        fixture.settings = fixture.with("buckets.pool", json!([name]));
     }
-    let placed =
-        |row: OutboxRow| OutboxRow { bucket: pool.map_or(row.bucket, str::to_owned), ..row };
+    let in_configured_bucket =
+        |row: OutboxRow| OutboxRow { bucket: pool_bucket.map_or(row.bucket, str::to_owned), ..row };
     let start = (OffsetDateTime::now_utc() - Duration::from_secs(1200)).replace_second(0).unwrap();
-    let row =
-        |n, millis: u32| placed(OutboxRow::at(n, 0, start + Duration::from_millis(millis.into())));
-    // Each expired row leaves four tombstones. The rows fill the first 52 seconds of the minute.
-    let count = scene.keyspace.max_tombstones_per_read().await / 100 * 26;
+    let row = |n, millis: u32| {
+        in_configured_bucket(OutboxRow::at(n, 0, start + Duration::from_millis(millis.into())))
+    };
+
+    // Each expired row leaves four tombstones, so 26% of the limit in rows just exceeds it. These rows fill the first
+    // 52 seconds of the minute, and the live row follows at 55 seconds.
+    let count = fixture.keyspace.max_tombstones_per_read().await / 100 * 26;
     let expired = Vec::from_iter((0..count).map(|n| row(n, n * 52_000 / count)));
-    scene.keyspace.insert_expired(&expired).await;
-    scene.keyspace.insert(placed(OutboxRow::aged(1, 1, 30 * 365 * 86_400))).await;
-    let hidden = scene.keyspace.insert(row(2, 55_000)).await;
-    scene.keyspace.commit("billing", ["minTimeuuid(0)"; 4]).await;
-    succeeds(&scene.settings, "init");
-    succeeds(&scene.settings, "check");
-    let last = scene.keyspace.insert(placed(OutboxRow::new(3, 2))).await;
-    let _relay = Relay::streaming(&scene.settings).await;
-    scene.delivers(&[1, 2, 3]);
-    scene.wait_committed("billing", &last).await;
-    has_words(&succeeds(&scene.settings, "resend --since 1h --dry-run"), &["2 events"]);
+    fixture.keyspace.insert_expired(&expired).await;
+    fixture.keyspace.insert(in_configured_bucket(OutboxRow::aged(1, 1, 30 * 365 * 86_400))).await;
+    let behind_tombstones = fixture.keyspace.insert(row(2, 55_000)).await;
+
+    // The group's offsets date from 1970.
+    fixture.keyspace.commit("billing", ["minTimeuuid(0)"; 4]).await;
+    succeeds(&fixture.settings, "init");
+    succeeds(&fixture.settings, "check");
+    let last = fixture.keyspace.insert(in_configured_bucket(OutboxRow::new(3, 2))).await;
+    let _relay = Relay::streaming(&fixture.settings).await;
+    fixture.delivers(&[1, 2, 3]);
+    fixture.wait_committed("billing", &last).await;
+
+    has_words(&succeeds(&fixture.settings, "resend --since 1h --dry-run"), &["2 events"]);
+    // Retention deletes the live row too, so that no row matches this condition.
     let condition = format!(
         "WHERE topic = 'orders' AND partition_id = 0 AND bucket = '{}' AND offset = {}",
-        hidden.bucket,
-        hidden.id()
+        behind_tombstones.bucket,
+        behind_tombstones.id()
     );
-    scene.clean_until(&condition, 0).await;
+    fixture.clean_until(&condition, 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -55,49 +70,61 @@ async fn tombstones_and_empty_years_stop_nothing_in_a_pool() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stray_rows_that_outlive_retention_stay_a_warning() {
-    let mut scene = Scene::without_group().await;
-    scene.settings = scene.with("sweeps", "1s");
+    let mut fixture = Scene::without_group().await;
+    fixture.settings = fixture.with("sweeps", "1s");
     for n in [8, 9] {
-        scene
+        fixture
             .keyspace
             .insert(OutboxRow { bucket: n.to_string(), ..OutboxRow::aged(n, 0, 7200) })
             .await;
     }
-    scene.keyspace.insert(OutboxRow::aged(1, 0, 1800)).await;
-    succeeds(&scene.settings, "init");
-    let _relay = Relay::streaming(&scene.settings).await;
-    scene.clean_until("", 2).await;
-    has_words(&succeeds(&scene.settings, "check"), &["2 of 2 sampled buckets do not match"]);
+    fixture.keyspace.insert(OutboxRow::aged(1, 0, 1800)).await;
+    succeeds(&fixture.settings, "init");
+    let _relay = Relay::streaming(&fixture.settings).await;
+    // Retention leaves only the two stray rows in the table. `check` must still succeed, although no bucket matches.
+    fixture.clean_until("", 2).await;
+    has_words(&succeeds(&fixture.settings, "check"), &["2 of 2 sampled buckets do not match"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_uuid_column_is_read_in_its_own_order_and_other_versions_are_kept() {
-    let mut scene = Scene::on(Keyspace::create().await).await;
-    scene.settings = scene.with("sweeps", "1s").with("source.cassandra.page_size", 1);
-    scene
+    let mut fixture = Scene::on(Keyspace::create().await).await;
+    fixture.settings = fixture.with("sweeps", "1s").with("source.cassandra.page_size", 1);
+    fixture
         .keyspace
-        .run(&succeeds(&scene.settings, "init --create-table --print").replace("timeuuid", "uuid"))
+        .run(
+            &succeeds(&fixture.settings, "init --create-table --print").replace("timeuuid", "uuid"),
+        )
         .await;
+
     let first = OutboxRow::aged(0, 0, 1200);
-    // A `timeuuid` column would put the last two first.
-    let ids = [0x00, 0x7F, 0x80, 0xFF].map(|last| {
-        CqlTimeuuid::from_u64_pair(first.offset.as_u64_pair().0, 1 << 63 | last).to_string()
+    // These offsets differ only in their last byte. A `timeuuid` column compares it as signed, and would sort the last
+    // two first.
+    let (time_bits, _) = first.offset.as_u64_pair();
+    let variant_bit = 1 << 63;
+    let ids = [0x00, 0x7F, 0x80, 0xFF].map(|last_byte| {
+        CqlTimeuuid::from_u64_pair(time_bits, variant_bit | last_byte).to_string()
     });
+    // Events 0 to 3 get those offsets, and event 4 gets a random UUID, which has no time.
     for (n, id) in ids.iter().map(String::as_str).chain(["uuid()"]).enumerate() {
         let insert = format!(
             "INSERT INTO $k.outbox_events (topic, partition_id, bucket, offset, value) VALUES ('orders', 0, '{}', {id}, textAsBlob('{n}'))",
             first.bucket
         );
-        scene.keyspace.run(&insert).await;
+        fixture.keyspace.run(&insert).await;
     }
-    scene.keyspace.commit("billing", [&ids[0]; 4]).await;
-    succeeds(&scene.settings, "init");
-    let _relay = Relay::streaming(&scene.settings).await;
-    scene.delivers(&[1, 2, 3]);
-    succeeds(&scene.settings, "wait --timeout 5m");
-    succeeds(&scene.settings, &format!("resend --id {}", ids[2]));
-    assert_eq!(scene.resent(), [2]);
-    assert_eq!(scene.reader.read_to_end()[0].header("id"), Some(&*ids[1]));
-    fails(&scene.settings, "audit", &["not time-based"]);
-    scene.clean_until("", 1).await;
+
+    // The group has already consumed event 0.
+    fixture.keyspace.commit("billing", [&ids[0]; 4]).await;
+    succeeds(&fixture.settings, "init");
+    let _relay = Relay::streaming(&fixture.settings).await;
+    fixture.delivers(&[1, 2, 3]);
+    succeeds(&fixture.settings, "wait --timeout 5m");
+    succeeds(&fixture.settings, &format!("resend --id {}", ids[2]));
+    assert_eq!(fixture.resent(), [2]);
+    assert_eq!(fixture.reader.read_to_end()[0].header("id"), Some(&*ids[1]));
+
+    // The audit reports event 4, which is the only row that retention leaves in the table.
+    fails(&fixture.settings, "audit", &["not time-based"]);
+    fixture.clean_until("", 1).await;
 }

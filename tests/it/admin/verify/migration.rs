@@ -1,4 +1,8 @@
-//! `verify --migration` against records in Debezium's formats, before `init`. The parity tests cover recorded ones.
+//! Tests `verify --migration`, which compares the records that Debezium wrote with those that pgoutbox would write for the
+//! same rows. It must work before `init` has run.
+//!
+//! These tests produce records in Debezium's formats themselves. The Debezium parity tests cover recordings of real ones.
+//! In a report, `with_row` and `without_row` count the sampled records whose outbox row does or does not exist.
 
 use std::time::Duration;
 
@@ -26,14 +30,17 @@ on_postgres!(
 /// 2026-01-02T00:00:00Z in milliseconds. The record of event `n` is `n` minutes later.
 const MIDNIGHT: i64 = 1_767_312_000_000;
 
+/// An outbox on which `init` has not run, and its topic `order`.
 struct Scene {
     database: Database,
     topics: Topics,
+    /// A configuration that matches the default [`DebeziumRecord`], which has no `eventType` header.
     settings: Settings,
 }
 
-/// A record, by default as `StringConverter` writes it.
+/// A record to produce. By default, it is encoded as Kafka Connect's `StringConverter` would encode it.
 struct Written {
+    /// The event's number, from 1, which is also in its payload.
     n: u32,
     key: String,
     value: String,
@@ -41,12 +48,12 @@ struct Written {
 }
 
 impl Scene {
-    /// An outbox with this many events, and an empty topic with six partitions.
-    async fn new(server: Server, events: u32) -> Self {
+    /// Creates an outbox with `event_count` events of one key, and an empty topic with six partitions and one replica.
+    async fn new(server: Server, event_count: u32) -> Self {
         let database = Database::create(server, "migration").await;
         database.create_outbox().await;
         database.sql().run("GRANT SELECT ON outbox TO PUBLIC").await;
-        for n in 1..=events {
+        for n in 1..=event_count {
             database.insert("order", "private-key", n).await;
         }
         let topics = Topics::new(&kafka_brokers(), "migration");
@@ -56,22 +63,27 @@ impl Scene {
         Self { database, topics, settings }
     }
 
-    /// Writes a record for every row, partitioned as by the Java client.
+    /// Produces a record for every row, after `change` has edited it. It chooses partitions as the Java client does.
     async fn produce(&self, change: impl Fn(&mut Written)) {
         let mut config = ClientConfig::new();
         config.set("bootstrap.servers", self.topics.brokers()).set("partitioner", "murmur2");
         let producer: BaseProducer = config.create().unwrap();
+
+        // The query returns a JSON array with each row's number, ID and payload.
         let rows = "SELECT json_agg(json_build_array(payload->'n', id::text, payload::text) ORDER BY payload->'n') FROM outbox";
         let rows = self.database.sql().value(rows).await.unwrap();
         let topic = self.topics.name("order");
+
         for (n, id, value) in serde_json::from_str::<Vec<(u32, String, String)>>(&rows).unwrap() {
             let headers = vec![("__debezium.context.taskId", "0".to_owned()), ("id", id)];
-            let mut written = Written { n, key: "private-key".to_owned(), value, headers };
-            change(&mut written);
-            let headers = written.headers.iter().fold(OwnedHeaders::new(), |all, (key, value)| {
-                all.insert(Header { key, value: Some(value) })
-            });
-            let record = BaseRecord::to(&topic).key(&written.key).payload(&written.value);
+            let mut draft = Written { n, key: "private-key".to_owned(), value, headers };
+            change(&mut draft);
+
+            let mut headers = OwnedHeaders::new();
+            for (key, value) in &draft.headers {
+                headers = headers.insert(Header { key, value: Some(value) });
+            }
+            let record = BaseRecord::to(&topic).key(&draft.key).payload(&draft.value);
             let record = record.headers(headers).timestamp(MIDNIGHT + i64::from(n) * 60_000);
             producer.send(record).map_err(|(error, _)| error).unwrap();
         }
@@ -79,53 +91,56 @@ impl Scene {
     }
 }
 
-/// As `JsonConverter` without schemas writes it, with an additional header.
-fn as_json(written: &mut Written) {
-    written.headers.push(("kind", "happened".to_owned()));
-    let headers = written.headers.iter_mut().map(|(_, value)| value);
-    for text in headers.chain([&mut written.key, &mut written.value]) {
+/// Adds the event type as the header `kind`, and encodes the record as `JsonConverter` does without schemas.
+fn as_json(draft: &mut Written) {
+    draft.headers.push(("kind", "happened".to_owned()));
+    let headers = draft.headers.iter_mut().map(|(_, value)| value);
+    for text in headers.chain([&mut draft.key, &mut draft.value]) {
         *text = json!(text).to_string();
     }
 }
 
+/// Runs `verify --migration`, and returns whether it succeeded, and its report.
 fn migration(settings: &Settings, arguments: &[&str]) -> (bool, Value) {
     verify(settings, &[&["--migration"], arguments].concat())
 }
 
-/// Each difference as `count part setting fix`.
+/// Formats each difference as the number of records, the part that differs, the setting to change and its advised value.
+/// A missing field is shown as `-`.
 fn differences(report: &Value) -> Vec<String> {
-    let line = |it: &Value| {
+    let line = |difference: &Value| {
         let [part, setting, fix] =
-            ["part", "setting", "fix"].map(|name| it[name].as_str().unwrap_or("-"));
-        format!("{} {part} {setting} {fix}", it["count"])
+            ["part", "setting", "fix"].map(|name| difference[name].as_str().unwrap_or("-"));
+        format!("{} {part} {setting} {fix}", difference["count"])
     };
     report["differences"].as_array().unwrap().iter().map(line).collect()
 }
 
 async fn equal_records_pass_and_nothing_is_created(server: Server) {
-    let scene = Scene::new(server, 3).await;
-    let order = scene.topics.name("order");
-    let (is_good, report) = migration(&scene.settings, &["--topic", &order]);
-    assert!(!is_good && report["with_row"] == 0, "{report:#}");
-    let text = said(&scene.settings, &["--migration", "--topic", &order]);
+    let fixture = Scene::new(server, 3).await;
+    let order = fixture.topics.name("order");
+    let (passed, report) = migration(&fixture.settings, &["--topic", &order]);
+    assert!(!passed && report["with_row"] == 0, "{report:#}");
+    let text = said(&fixture.settings, &["--migration", "--topic", &order]);
     assert!(text.contains("failed: nothing was compared"), "{text}");
 
-    scene.produce(|_| {}).await;
-    let (is_good, report) = migration(&scene.settings, &[]);
-    assert!(is_good && report["with_row"] == 3, "{report:#}");
-    let text = said(&scene.settings, &["--migration"]);
+    fixture.produce(|_| {}).await;
+    let (passed, report) = migration(&fixture.settings, &[]);
+    assert!(passed && report["with_row"] == 3, "{report:#}");
+    let text = said(&fixture.settings, &["--migration"]);
     assert!(text.contains("ok: no differences in 3 records"), "{text}");
     assert!(text.contains("does not send the `__debezium.context.*` headers"), "{text}");
+    // The command has created neither the schema `pgoutbox` nor a slot.
     let created = "SELECT count(*) + (SELECT count(*) FROM pg_replication_slots WHERE database = current_database())
                    FROM pg_namespace WHERE nspname = 'pgoutbox'";
-    assert_eq!(scene.database.sql().value(created).await.unwrap(), "0");
+    assert_eq!(fixture.database.sql().value(created).await.unwrap(), "0");
 }
 
 async fn each_difference_names_a_fix_that_removes_it(server: Server) {
-    let scene = Scene::new(server, 7).await;
-    scene.produce(as_json).await;
-    let settings = Settings::new(&scene.database, &scene.topics);
-    let (is_good, report) = migration(&settings, &[]);
+    let fixture = Scene::new(server, 7).await;
+    fixture.produce(as_json).await;
+    let settings = Settings::new(&fixture.database, &fixture.topics);
+    let (passed, report) = migration(&settings, &[]);
     let expected = [
         "7 key routes[0].converters.key json",
         "7 header routes[0].headers.eventType null",
@@ -135,11 +150,14 @@ async fn each_difference_names_a_fix_that_removes_it(server: Server) {
         "7 partition routes[0].converters.key json",
     ];
     assert_eq!(differences(&report), expected);
-    assert!(!is_good && report["different"] == 7);
+    assert!(!passed && report["different"] == 7);
+    // Only the first five events are listed as examples.
     let examples = report["differences"][0]["examples"].as_array().unwrap();
-    assert_eq!((examples.len(), &examples[0]["id"]), (5, &json!(scene.database.id(1).await)));
+    assert_eq!((examples.len(), &examples[0]["id"]), (5, &json!(fixture.database.id(1).await)));
+
     let text = said(&settings, &["--migration"]);
     assert!(text.contains("fix: set `routes[0].converters.key` to `json`"), "{text}");
+    // Neither form of the report reveals a key, a header value or a payload.
     for content in ["private-key", "happened", "n\\\"", "\"n\""] {
         assert!(!format!("{text}{report}").contains(content), "{content} in {text}{report}");
     }
@@ -147,17 +165,19 @@ async fn each_difference_names_a_fix_that_removes_it(server: Server) {
     let fixed = settings
         .with("routes.0.converters", json!({"key": "json", "value": "json", "headers": "json"}))
         .with("routes.0.headers", json!({"eventType": null, "kind": "${type}"}));
-    let (is_good, report) = migration(&fixed, &[]);
-    assert!(is_good && report["with_row"] == 7, "{report:#}");
+    let (passed, report) = migration(&fixed, &[]);
+    assert!(passed && report["with_row"] == 7, "{report:#}");
+
+    // If the key comes from the wrong column, the fix names the right one.
     let (_, report) = migration(&fixed.with("routes.0.key", "${type}"), &[]);
     assert_eq!(differences(&report)[0], "7 key routes[0].key '${aggregate_id}'");
 }
 
 async fn encodings_and_header_names_are_compared_without_rows(server: Server) {
-    let scene = Scene::new(server, 2).await;
-    scene.produce(as_json).await;
-    scene.database.sql().run("DELETE FROM outbox").await;
-    let (is_good, report) = migration(&scene.settings, &[]);
+    let fixture = Scene::new(server, 2).await;
+    fixture.produce(as_json).await;
+    fixture.database.sql().run("DELETE FROM outbox").await;
+    let (passed, report) = migration(&fixture.settings, &[]);
     let expected = [
         "2 key routes[0].converters.key json",
         "2 header routes[0].converters.headers json",
@@ -165,105 +185,123 @@ async fn encodings_and_header_names_are_compared_without_rows(server: Server) {
         "2 value routes[0].converters.value json",
     ];
     assert_eq!(differences(&report), expected);
-    assert!(!is_good && report["without_row"] == 2);
+    assert!(!passed && report["without_row"] == 2);
 
-    let fixed = (scene.settings.clone())
+    let fixed = (fixture.settings.clone())
         .with("routes.0.converters", json!({"key": "json", "value": "json", "headers": "json"}))
         .with("routes.0.headers.kind", "${type}");
-    assert!(migration(&fixed, &[]).0);
+    let (passed, _) = migration(&fixed, &[]);
+    assert!(passed);
     let text = said(&fixed, &["--migration"]);
     assert!(text.contains("partly verified: no differences in 2 records"), "{text}");
 }
 
 async fn an_expanded_payload_needs_two_settings(server: Server) {
-    let scene = Scene::new(server, 1).await;
-    scene.produce(|it| it.value = it.value.replace(' ', "")).await;
+    let fixture = Scene::new(server, 1).await;
+    // When Debezium expands a JSON payload, it serializes it again without PostgreSQL's spaces.
+    fixture.produce(|it| it.value = it.value.replace(' ', "")).await;
     let expected = [
         "1 value routes[0].converters.value json",
         "1 value routes[0].converters.expand_payload true",
     ];
-    assert_eq!(differences(&migration(&scene.settings, &[]).1), expected);
-    scene.database.sql().run("DELETE FROM outbox").await;
-    assert_eq!(differences(&migration(&scene.settings, &[]).1), expected);
+    let (_, report) = migration(&fixture.settings, &[]);
+    assert_eq!(differences(&report), expected);
+
+    fixture.database.sql().run("DELETE FROM outbox").await;
+    let (_, report) = migration(&fixture.settings, &[]);
+    assert_eq!(differences(&report), expected);
 }
 
 async fn records_are_found_although_the_topic_is_wrong(server: Server) {
-    let scene = Scene::new(server, 2).await;
-    scene.produce(|_| {}).await;
+    let fixture = Scene::new(server, 2).await;
+    fixture.produce(|_| {}).await;
     let wrong =
-        scene.settings.clone().with("routes.0.topic", scene.topics.name("x.${aggregate_type}"));
-    let (is_good, report) = migration(&wrong, &[]);
-    let right = scene.topics.name("${aggregate_type}");
+        fixture.settings.clone().with("routes.0.topic", fixture.topics.name("x.${aggregate_type}"));
+    let (passed, report) = migration(&wrong, &[]);
+    let right = fixture.topics.name("${aggregate_type}");
     assert_eq!(differences(&report), [format!("2 topic routes[0].topic '{right}'")]);
-    assert!(!is_good);
+    assert!(!passed);
 
     // Without rows, nothing proves that the topic belongs to this outbox.
-    scene.database.sql().run("DELETE FROM outbox").await;
-    let order = scene.topics.name("order");
-    let (is_good, report) = migration(&wrong, &[]);
-    assert!(!is_good && report["possible_topics"][0] == order, "{report:#}");
+    fixture.database.sql().run("DELETE FROM outbox").await;
+    let order = fixture.topics.name("order");
+    let (passed, report) = migration(&wrong, &[]);
+    assert!(!passed && report["possible_topics"][0] == order, "{report:#}");
     let (_, report) = migration(&wrong, &["--topic", &order]);
     assert_eq!(differences(&report), ["2 topic routes[0].topic -"]);
 }
 
 async fn the_sample_is_the_newest_records_of_the_time_range(server: Server) {
-    let scene = Scene::new(server, 6).await;
-    scene.produce(|it| it.headers.extend((it.n == 3).then(|| ("old", String::new())))).await;
-    let compared = |arguments: &[&str]| {
-        let (is_good, report) = migration(&scene.settings, arguments);
-        (is_good, report["with_row"].as_u64().unwrap())
+    let fixture = Scene::new(server, 6).await;
+    // Only the record of event 3, at 00:03, differs. A comparison fails if its sample includes that record.
+    fixture
+        .produce(|draft| {
+            if draft.n == 3 {
+                draft.headers.push(("old", String::new()));
+            }
+        })
+        .await;
+
+    let passed_and_sample_size = |arguments: &[&str]| {
+        let (passed, report) = migration(&fixture.settings, arguments);
+        (passed, report["with_row"].as_u64().unwrap())
     };
-    assert_eq!(compared(&[]), (false, 6));
-    assert_eq!(compared(&["--sample", "3"]), (true, 3));
-    assert_eq!(compared(&["--since", "2026-01-02 00:05"]), (true, 2));
-    assert_eq!(compared(&["--until", "2026-01-02 00:03"]), (true, 2));
-    assert_eq!(compared(&["--until", "2026-01-02 00:04", "--sample", "1"]), (false, 1));
+    assert_eq!(passed_and_sample_size(&[]), (false, 6));
+    assert_eq!(passed_and_sample_size(&["--sample", "3"]), (true, 3));
+    assert_eq!(passed_and_sample_size(&["--since", "2026-01-02 00:05"]), (true, 2));
+    assert_eq!(passed_and_sample_size(&["--until", "2026-01-02 00:03"]), (true, 2));
+    assert_eq!(
+        passed_and_sample_size(&["--until", "2026-01-02 00:04", "--sample", "1"]),
+        (false, 1)
+    );
 }
 
 async fn large_rows_are_all_compared(server: Server) {
-    let scene = Scene::new(server, 12).await;
-    let sql = scene.database.sql();
+    let fixture = Scene::new(server, 12).await;
+    let sql = fixture.database.sql();
     sql.run(
         "UPDATE outbox SET payload = payload || jsonb_build_object('text', repeat('x', 800000))",
     )
     .await;
-    scene.produce(|_| {}).await;
-    let (is_good, report) = migration(&scene.settings, &[]);
-    assert!(is_good && report["with_row"] == 12, "{report:#}");
+    fixture.produce(|_| {}).await;
+    let (passed, report) = migration(&fixture.settings, &[]);
+    assert!(passed && report["with_row"] == 12, "{report:#}");
 }
 
+/// Serial IDs also occur in other applications' topics, so a matching ID does not prove that a record is from this outbox.
 async fn a_serial_id_alone_does_not_link_another_topic(server: Server) {
-    let scene = Scene::new(server, 2).await;
-    let sql = scene.database.sql();
+    let fixture = Scene::new(server, 2).await;
+    let sql = fixture.database.sql();
     sql.run("ALTER TABLE outbox ALTER id DROP DEFAULT, ALTER id TYPE bigint USING (payload->'n')::bigint").await;
-    scene.produce(|it| it.value = "of another application".to_owned()).await;
-    let other = scene.settings.clone().with("routes.0.topic", scene.topics.name("other"));
+    fixture.produce(|it| it.value = "of another application".to_owned()).await;
+    let other = fixture.settings.clone().with("routes.0.topic", fixture.topics.name("other"));
     let (_, report) = migration(&other, &[]);
     assert!(report["with_row"] == 0 && report["different"] == 0, "{report:#}");
-    let (_, report) = migration(&scene.settings, &[]);
+    let (_, report) = migration(&fixture.settings, &[]);
     assert_eq!(differences(&report), ["2 value routes[0].value -"]);
 }
 
 async fn a_role_without_select_is_told_the_grant(server: Server) {
-    let scene = Scene::new(server, 0).await;
-    scene.database.sql().run("REVOKE SELECT ON outbox FROM PUBLIC").await;
-    let text = said(&scene.settings, &["--migration"]);
+    let fixture = Scene::new(server, 0).await;
+    fixture.database.sql().run("REVOKE SELECT ON outbox FROM PUBLIC").await;
+    let text = said(&fixture.settings, &["--migration"]);
     assert!(text.contains(r#"GRANT SELECT ON "public"."outbox""#), "{text}");
 }
 
 async fn plain_verify_matches_encoded_ids_and_keys(server: Server) {
-    let scene = Scene::new(server, 0).await;
+    let fixture = Scene::new(server, 0).await;
     let converters = json!({"key": "json_with_schema", "headers": "json_with_schema"});
-    let settings = scene.settings.clone().with("routes.0.converters", converters);
-    Relay::init(&settings, &scene.database.admin_url());
+    let settings = fixture.settings.clone().with("routes.0.converters", converters);
+    Relay::init(&settings, &fixture.database.admin_url());
     let mut relay = Relay::streaming(&settings).await;
-    scene.database.insert("order", "a", 1).await;
-    let mut reader = Reader::new(&scene.topics);
+    fixture.database.insert("order", "a", 1).await;
+    let mut reader = Reader::new(&fixture.topics);
     assert!(reader.read_count(1)[0].header("id").unwrap().starts_with("{\"schema\""));
     assert!(relay.terminate().await.success());
-    scene.database.insert("order", "a", 2).await;
-    count_as_published(&scene.database).await;
+    // Event 2 counts as processed but is never sent. Event 1 must be recognized despite its encoding.
+    fixture.database.insert("order", "a", 2).await;
+    count_as_published(&fixture.database).await;
     let (_, report) = verify(&settings, &[]);
     assert_eq!(super::counts(&report), [("missing", 1)], "{report:#}");
-    assert_eq!(report["missing"]["examples"][0]["id"], scene.database.id(2).await);
+    assert_eq!(report["missing"]["examples"][0]["id"], fixture.database.id(2).await);
 }

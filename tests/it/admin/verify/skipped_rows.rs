@@ -1,4 +1,7 @@
-//! Rows that `init --existing skip` excluded are not missing, even if the relay's first snapshot does not show them.
+//! Tests that `verify` does not report the rows that `init --existing skip` excluded as missing, but counts them as `earlier`.
+//!
+//! It normally recognizes them by the snapshot that the first `init` stored. These tests cover rows that this snapshot does
+//! not see, because their table was rewritten or added later.
 
 use serde_json::json;
 use tokio::task::block_in_place;
@@ -13,7 +16,7 @@ on_postgres!(
     rewritten_rows_without_a_creation_time_are_reported_as_uncertain,
 );
 
-/// Gives every row a new `xmin`.
+/// Rewrites the table, which gives every row a new `xmin`.
 const REWRITE: &str = "ALTER TABLE outbox ALTER type TYPE varchar(100)";
 
 fn init_and_skip(history: &History, settings: &Settings) {
@@ -37,6 +40,7 @@ async fn skipped_rows_stay_excluded_after_a_rewrite(server: Server) {
     // A row that was written after the setup and lost is still reported after a rewrite.
     history.write("order", 6..=6).await;
     history.lose_pending().await;
+    // Shortening the column forces a second rewrite.
     history.database.sql().run(&REWRITE.replace("100", "50")).await;
     let (report, _) = history.misses(&settings, 1).await;
     assert_eq!(causes(&report), json!({"no_receipt": 1}));
@@ -58,6 +62,7 @@ async fn skipped_rows_of_an_added_table_are_excluded(server: Server) {
     let (report, _) = history.passes(&settings).await;
     assert_eq!(report["absent"]["earlier"], 1);
 
+    // A row that is written to the added table afterwards and lost is still reported.
     sql.run(add_row).await;
     history.lose_pending().await;
     let (_, text) = history.misses(&settings, 1).await;

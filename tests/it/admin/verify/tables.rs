@@ -1,4 +1,4 @@
-//! Tables of every kind: quoted names, polled ones, those without a column for the writer's transaction.
+//! Tests `verify` on different kinds of outbox tables: with quoted names, polled, and without a transaction ID column.
 
 use serde_json::json;
 
@@ -16,37 +16,41 @@ on_postgres!(
 
 on_each_postgres!(a_clean_topic_has_nothing_to_tell);
 
-/// Without `xid`, and with the table's own server-side columns only.
+/// The table has no `xid` column, so `verify` must rely on PostgreSQL's system columns.
 async fn a_clean_topic_has_nothing_to_tell(server: Server) {
     let database = Database::create(server, "clean").await;
     database.create_outbox().await;
     let topics = Topics::new(&kafka_brokers(), "clean");
-    for word in ["order", "payment"] {
-        topics.create(word, 3, 1, &[]).await;
+    for topic_suffix in ["order", "payment"] {
+        // Each topic has three partitions and one replica.
+        topics.create(topic_suffix, 3, 1, &[]).await;
     }
     let settings = Settings::new(&database, &topics);
+    // This row predates `init`, so the report counts it as `earlier` instead of missing.
     database.insert("order", "before", 0).await;
     Relay::init(&settings, &database.admin_url());
+
     let mut relay = Relay::streaming(&settings).await;
     let insert = "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload)
                   SELECT CASE n % 2 WHEN 0 THEN 'order' ELSE 'payment' END, n % 50, 'happened',
                          jsonb_build_object('n', n) FROM generate_series(1, 1000) AS n";
     let mut reader = Reader::new(&topics);
-    for turn in 1..=3 {
+    for round in 1..=3 {
         database.sql().run(insert).await;
-        reader.read_count(turn * 1000);
-        // What was not confirmed comes again.
+        reader.read_count(round * 1000);
+        // Unconfirmed events are redelivered, so the report may count any number of duplicates (`copies`).
         relay.kill();
         relay = Relay::streaming(&settings).await;
     }
     database.wait_confirmed(database.wal_end().await).await;
     assert!(relay.terminate().await.success());
     count_as_published(&database).await;
-    let (is_good, report) = verify(&settings, &[]);
-    assert!(is_good, "{report:#}");
-    let mut counts = counts(&report);
-    counts.retain(|(kind, _)| *kind != "copies");
-    assert_eq!(counts, [("earlier", 1)], "{report:#}");
+
+    let (passed, report) = verify(&settings, &[]);
+    assert!(passed, "{report:#}");
+    let mut reported = counts(&report);
+    reported.retain(|(kind, _)| *kind != "copies");
+    assert_eq!(reported, [("earlier", 1)], "{report:#}");
     let records = reader.read_to_end().len();
     assert_eq!((&report["events"], &report["records"]), (&json!(3000), &json!(records)));
 }
@@ -67,7 +71,9 @@ async fn a21_quoted_tables_are_compared(server: Server) {
              "order" text)"#,
     )
     .await;
+
     let topics = Topics::new(&kafka_brokers(), "a21v");
+    // All three tables share one topic, which has two partitions and one replica.
     topics.create("all", 2, 1, &[]).await;
     let columns = json!({"id": "Id", "aggregate_type": "aggregateType", "aggregate_id": "aggregateId",
                          "payload": "pay\"load"});
@@ -81,6 +87,7 @@ async fn a21_quoted_tables_are_compared(server: Server) {
         .with("routes.0.topic", topics.name("all"))
         .with("routes.0.headers", json!({"id": null, "Event Id": "${id}"}));
     Relay::init(&settings, &database.admin_url());
+
     let mut relay = Relay::streaming(&settings).await;
     let id = |n: u32| format!("0f0f0f0f-0000-4000-8000-00000000000{n}");
     sql.run(&format!(
@@ -96,11 +103,15 @@ async fn a21_quoted_tables_are_compared(server: Server) {
     Reader::new(&topics).read_count(7);
     assert!(relay.terminate().await.success());
     count_as_published(&database).await;
-    let (is_good, report) = verify(&settings, &[]);
-    assert!(is_good && counts(&report).is_empty(), "{report:#}");
+
+    let (passed, report) = verify(&settings, &[]);
+    assert!(passed && counts(&report).is_empty(), "{report:#}");
     assert_eq!(report["events"], 7);
+    // `public.outbox` has no column that records the insertion order, which the report notes.
     assert!(report["notes"][0].as_str().unwrap().contains("public.outbox"), "{report:#}");
-    // No row is in the place of another.
+
+    // The records of two deleted rows become `unknown`. One of their IDs also occurs in `public.outbox`, whose row must
+    // not be mistaken for the deleted one.
     sql.run(&format!(r#"DELETE FROM "Sales Ops"."OutBox" WHERE "Id" = 7; DELETE FROM billing.outbox WHERE id = '{}'"#, id(2)))
         .await;
     let (_, report) = verify(&settings, &[]);
@@ -110,6 +121,7 @@ async fn a21_quoted_tables_are_compared(server: Server) {
 async fn polled_tables_are_compared(server: Server) {
     let outbox = PolledOutbox::create(server, "polledv").await;
     let PolledOutbox { database, topics, settings } = &outbox;
+    // A second table is polled by its status column. It gets five events, and `outbox` gets three.
     let marked = "CREATE TABLE marked (id bigserial PRIMARY KEY, aggregate_type text DEFAULT 'order', aggregate_id text,
                                        payload jsonb, status text DEFAULT 'new')";
     database.sql().run(marked).await;
@@ -117,6 +129,7 @@ async fn polled_tables_are_compared(server: Server) {
     let tables = json!(["public.outbox", {"table": "public.marked", "mark": mark}]);
     let settings = settings.clone().with("source.postgres.tables", tables);
     Relay::init(&settings, &database.admin_url());
+
     let mut relay = Relay::streaming(&settings).await;
     let insert =
         "INSERT INTO marked (aggregate_id, payload) SELECT 'm', '{}' FROM generate_series(1, 5)";
@@ -127,28 +140,33 @@ async fn polled_tables_are_compared(server: Server) {
     Reader::new(topics).read_count(8);
     outbox.wait_settled().await;
     wait_until("every row to be marked", async || {
-        let open = "SELECT count(*) FROM marked WHERE status = 'new'";
-        (database.sql().value(open).await.as_deref() == Some("0")).then_some(())
+        let count_unmarked = "SELECT count(*) FROM marked WHERE status = 'new'";
+        (database.sql().value(count_unmarked).await.as_deref() == Some("0")).then_some(())
     })
     .await;
     assert!(relay.terminate().await.success());
+
+    // Five more rows are unprocessed, so they are waiting and not missing.
     database.sql().run(insert).await;
-    let (is_good, report) = verify(&settings, &[]);
-    assert!(is_good, "{report:#}");
+    let (passed, report) = verify(&settings, &[]);
+    assert!(passed, "{report:#}");
     assert_eq!(
         (counts(&report), &report["events"]),
         (vec![("waiting", 5)], &json!(8)),
         "{report:#}"
     );
+
+    // A row that is marked without having been sent is missing.
     database.sql().run("UPDATE marked SET status = 'done' WHERE id = 7").await;
-    let (is_good, report) = verify(&settings, &[]);
-    assert!(!is_good && report["missing"]["examples"][0]["id"] == "7", "{report:#}");
+    let (passed, report) = verify(&settings, &[]);
+    assert!(!passed && report["missing"]["examples"][0]["id"] == "7", "{report:#}");
 }
 
 async fn a_queue_cannot_be_read_back(server: Server) {
     let database = Database::create(server, "queue").await;
     let output = Relay::command(&Settings::stdout(&database), "verify", &[]);
     let errors = String::from_utf8(output.stderr).unwrap();
+    // Exit code 2 means a usage or configuration error.
     assert!(
         errors.contains("requires a Kafka sink") && output.status.code() == Some(2),
         "{errors}"
