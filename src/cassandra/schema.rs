@@ -1,4 +1,7 @@
-//! The four tables: their DDL, and what an existing one must have.
+//! Specifies the four Cassandra tables, so that `init` can create them and a relay can validate them before use.
+//!
+//! The outbox and lock tables belong to the application, and their names and columns are configurable. The tables
+//! `pgoutbox_state` and `pgoutbox_sent` belong to the relay.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +10,7 @@ use crate::config::{Buckets, CassandraConfig, MinuteFormat, did_you_mean, neares
 use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 
-/// The CQL types that the relay treats alike.
+/// A family of CQL types that the relay treats alike.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     Text,
@@ -16,43 +19,49 @@ pub enum Kind {
     Timestamp,
     Uuid,
     TimeUuid,
-    /// From text to text or blob.
+    /// A map with text keys, and text or blob values.
     Map,
 }
 
+/// The part of the primary key to which a column must belong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Part {
     Partition,
     Clustering,
-    /// Anywhere in the primary key.
+    /// The column may be in the partition key or be a clustering column.
     Key,
+    /// The column must be outside the primary key.
     Regular,
 }
 
 #[derive(Clone, Debug)]
 struct ColumnSpec {
     name: String,
-    /// Its key under `columns` or `lock_columns`.
+    /// The setting under `columns` or `lock_columns` that names the column. It is empty for the relay's own tables.
     setting: &'static str,
     /// The type that `init` creates.
     cql: &'static str,
+    /// The types that the column may have in an existing table.
     accepted: &'static [Kind],
     part: Part,
 }
 
+/// The columns and primary key that a table must have.
 #[derive(Clone, Debug)]
 pub struct TableSpec {
     pub name: TableName,
-    /// For the application's tables, the settings that name them and their columns.
+    /// The two settings under `source.cassandra` that name the table and its columns, in that order. This is `None` for
+    /// the relay's own tables, whose names are fixed.
     pub settings: Option<[&'static str; 2]>,
     columns: Vec<ColumnSpec>,
 }
 
-/// An existing table that fits its [`TableSpec`].
+/// The details of an existing table that matches its [`TableSpec`].
 #[derive(Clone, Debug)]
 pub struct Described {
+    /// The actual type of each specified column, by column name.
     kinds: BTreeMap<String, Kind>,
-    /// Quoted, in the table's order.
+    /// The quoted names of the partition key's columns, in key order.
     pub partition_key: Vec<String>,
 }
 
@@ -61,19 +70,24 @@ pub fn tables(config: &CassandraConfig) -> [TableSpec; 4] {
     [outbox(config), locks(config), state(config), sent(config)]
 }
 
+/// Specifies the outbox table. A topic's rows are divided into numbered partitions, and those into *buckets*, such as
+/// one per minute. A row's *offset* is a time-based UUID that orders it within its bucket.
 pub fn outbox(config: &CassandraConfig) -> TableSpec {
     use Kind::{Blob, Integer, Map, Text, TimeUuid, Timestamp, Uuid};
     let names = &config.columns;
     let is_number = |name: &String| name.parse::<i64>().is_ok_and(|it| it.to_string() == *name);
-    let bucket: &[Kind] = match &config.buckets {
+    let bucket_types: &[Kind] = match &config.buckets {
+        // At 60,000 per minute, a bucket's name is in milliseconds since 1970, like a CQL timestamp.
         Buckets::Minutes(MinuteFormat::Epoch(60_000)) => &[Text, Integer, Timestamp],
+        // The names for minute 0 serve as a sample of the format.
         buckets if buckets.names(0).iter().all(is_number) => &[Text, Integer],
         _ => &[Text],
     };
+
     let mut columns = vec![
         column(&names.topic, "topic", "text", &[Text], Part::Partition),
         column(&names.partition, "partition_id", "int", &[Integer], Part::Partition),
-        column(&names.bucket, "bucket", "text", bucket, Part::Partition),
+        column(&names.bucket, "bucket", "text", bucket_types, Part::Partition),
         column(&names.offset, "offset", "timeuuid", &[TimeUuid, Uuid], Part::Clustering),
         column(&names.key, "key", "blob", &[Blob, Text, Integer, Uuid, TimeUuid], Part::Regular),
         column(&names.value, "value", "blob", &[Blob, Text], Part::Regular),
@@ -82,13 +96,17 @@ pub fn outbox(config: &CassandraConfig) -> TableSpec {
         (&names.version, "payload_version", "int", &[Integer, Text][..]),
         (&names.headers, "headers", "frozen<map<text, text>>", &[Map, Text, Blob]),
     ];
-    columns.extend(optional.into_iter().filter_map(|(name, setting, cql, accepted)| {
-        Some(column(name.as_ref()?, setting, cql, accepted, Part::Regular))
-    }));
+    for (name, setting, cql_type, accepted) in optional {
+        if let Some(name) = name {
+            columns.push(column(name, setting, cql_type, accepted, Part::Regular));
+        }
+    }
+
     let name = TableName::new(&config.keyspace, &config.table);
     TableSpec { name, settings: Some(["table", "columns"]), columns }
 }
 
+/// Specifies the lock table, in which each consumer group locks its partitions and commits their offsets.
 pub fn locks(config: &CassandraConfig) -> TableSpec {
     let [group, topic, partition, offset, until] = &config.lock_columns;
     let columns = vec![
@@ -102,6 +120,7 @@ pub fn locks(config: &CassandraConfig) -> TableSpec {
     TableSpec { name, settings: Some(["lock_table", "lock_columns"]), columns }
 }
 
+/// Specifies `pgoutbox_state`, which holds the relay's state as JSON documents in `meta`.
 pub fn state(config: &CassandraConfig) -> TableSpec {
     let text = |name, part| column(name, "", "text", &[Kind::Text], part);
     let columns = vec![
@@ -116,6 +135,7 @@ pub fn state(config: &CassandraConfig) -> TableSpec {
     TableSpec { name: TableName::new(&config.keyspace, "pgoutbox_state"), settings: None, columns }
 }
 
+/// Specifies `pgoutbox_sent`, which records the offsets of settled outbox rows.
 pub fn sent(config: &CassandraConfig) -> TableSpec {
     let text = |name| column(name, "", "text", &[Kind::Text], Part::Partition);
     let number = |name, part| column(name, "", "bigint", &[Kind::Integer], part);
@@ -151,11 +171,12 @@ impl TableSpec {
         )
     }
 
-    /// `None` if the table does not exist.
+    /// Reads the table's definition, and fails unless it matches this spec. Returns `None` if the table does not exist.
     pub async fn describe(&self, client: &Client) -> Result<Option<Described>, Failure> {
         let text = "SELECT column_name, kind, type, position FROM system_schema.columns WHERE keyspace_name = ? AND table_name = ?";
         let query = Query::new(text, [(*self.name.keyspace).into(), (*self.name.table).into()]);
         let rows = client.run(&self.name, &query, Consistency::LocalOne).await?.rows;
+        // Maps each column's name to its `kind`, such as `partition_key`, and its type.
         let found: BTreeMap<_, _> = rows
             .iter()
             .filter_map(|row| Some((row.text(0)?, (row.text(1)?, row.text(2)?))))
@@ -163,19 +184,28 @@ impl TableSpec {
         if found.is_empty() {
             return Ok(None);
         }
-        let kinds = self.columns.iter().map(|it| Ok((it.name.clone(), self.check(it, &found)?)));
-        let kinds = kinds.collect::<Result<_, Failure>>()?;
-        let keys =
+
+        let mut kinds = BTreeMap::new();
+        for column in &self.columns {
+            kinds.insert(column.name.clone(), self.check(column, &found)?);
+        }
+
+        // The primary key must not have any further column.
+        let key_columns =
             found.values().filter(|(part, _)| ["partition_key", "clustering"].contains(part));
-        if keys.count() != self.columns.iter().filter(|it| it.part != Part::Regular).count() {
+        let expected_key_columns = self.columns.iter().filter(|it| it.part != Part::Regular);
+        if key_columns.count() != expected_key_columns.count() {
             return Err(self.wrong_key());
         }
-        let key = rows.iter().filter(|row| row.text(1) == Some("partition_key"));
-        let key: BTreeMap<_, _> =
-            key.filter_map(|row| Some((row.int(3)?, identifier(row.text(0)?)))).collect();
-        Ok(Some(Described { kinds, partition_key: key.into_values().collect() }))
+
+        let partition_columns = rows.iter().filter(|row| row.text(1) == Some("partition_key"));
+        let names_by_position: BTreeMap<_, _> = partition_columns
+            .filter_map(|row| Some((row.int(3)?, identifier(row.text(0)?))))
+            .collect();
+        Ok(Some(Described { kinds, partition_key: names_by_position.into_values().collect() }))
     }
 
+    /// Validates the table as [`Self::describe`] does, but also fails if it does not exist.
     pub async fn require(&self, client: &Client) -> Result<Described, Failure> {
         if let Some(described) = self.describe(client).await? {
             return Ok(described);
@@ -193,13 +223,15 @@ impl TableSpec {
         ))
     }
 
+    /// Checks that a column exists, with an accepted type and in the right part of the key, and returns its type.
+    /// `found` maps the table's column names to their `kind` and `type` in `system_schema.columns`.
     fn check(
         &self,
         spec: &ColumnSpec,
         found: &BTreeMap<&str, (&str, &str)>,
     ) -> Result<Kind, Failure> {
         let ColumnSpec { name, setting, cql, .. } = spec;
-        let rename = match self.settings {
+        let fix = match self.settings {
             Some([_, columns]) => {
                 format!("set `source.cassandra.{columns}.{setting}` to a column of type `{cql}`")
             }
@@ -207,19 +239,21 @@ impl TableSpec {
                 format!("rename the table that has taken this name, then run `{INIT}`")
             }
         };
+
         let Some((part, cql)) = found.get(name.as_str()) else {
-            let meant = did_you_mean(nearest(name, found.keys().copied()));
+            let suggestion = did_you_mean(nearest(name, found.keys().copied()));
             let or_null = if ["payload_version", "headers"].contains(setting) {
                 ", or to `null`"
             } else {
                 ""
             };
             return Err(Failure::fixable(format!(
-                "table `{}` has no column `{name}`{meant}",
+                "table `{}` has no column `{name}`{suggestion}",
                 self.name
             ))
-            .fix(format!("{rename}{or_null}")));
+            .fix(format!("{fix}{or_null}")));
         };
+
         let Some(kind) = Kind::of(cql).filter(|kind| spec.accepted.contains(kind)) else {
             let message = format!(
                 "column `{name}` of table `{}` has the unsupported type `{cql}`",
@@ -230,15 +264,16 @@ impl TableSpec {
             } else {
                 ""
             };
-            return Err(Failure::fixable(message).fix(format!("{rename}{or_format}")));
+            return Err(Failure::fixable(message).fix(format!("{fix}{or_format}")));
         };
-        let fits = match spec.part {
+
+        let is_in_expected_part = match spec.part {
             Part::Partition => *part == "partition_key",
             Part::Clustering => *part == "clustering",
             Part::Key => ["partition_key", "clustering"].contains(part),
             Part::Regular => *part == "regular",
         };
-        if fits { Ok(kind) } else { Err(self.wrong_key()) }
+        if is_in_expected_part { Ok(kind) } else { Err(self.wrong_key()) }
     }
 
     fn wrong_key(&self) -> Failure {
@@ -250,6 +285,7 @@ impl TableSpec {
         .fix(format!("`{INIT} --print --create-table` prints the expected tables"))
     }
 
+    /// Formats the expected primary key as CQL, such as `((a, b), c)`.
     fn primary_key(&self) -> String {
         let names = |parts: &[Part]| -> Vec<String> {
             let columns = self.columns.iter().filter(|it| parts.contains(&it.part));
@@ -260,13 +296,16 @@ impl TableSpec {
     }
 }
 
-/// Only an administrator can choose its replication.
+/// Fails if the keyspace of `table` does not exist. The relay never creates a keyspace, because only an administrator can
+/// choose its replication.
 pub async fn require_keyspace(client: &Client, table: &TableName) -> Result<(), Failure> {
     let text = "SELECT keyspace_name FROM system_schema.keyspaces WHERE keyspace_name = ?";
     let query = Query::new(text, [(*table.keyspace).into()]);
     if !client.run(table, &query, Consistency::LocalOne).await?.rows.is_empty() {
         return Ok(());
     }
+
+    // The fix suggests up to three replicas per data center. This sorted list names a data center once for each node.
     let datacenters = client.datacenters();
     let factor = |nodes: &[String]| {
         Some(format!(", {}: {}", super::client::literal(nodes.first()?), nodes.len().min(3)))
@@ -280,12 +319,14 @@ pub async fn require_keyspace(client: &Client, table: &TableName) -> Result<(), 
 }
 
 impl Described {
+    /// Returns the type of a column, or `Text` for one that is not in the table's spec.
     pub fn kind(&self, column: &str) -> Kind {
         self.kinds.get(column).copied().unwrap_or(Kind::Text)
     }
 }
 
 impl Kind {
+    /// Classifies a CQL type name. Returns `None` if the type is unsupported.
     fn of(cql: &str) -> Option<Self> {
         let unfrozen =
             cql.strip_prefix("frozen<").and_then(|it| it.strip_suffix('>')).unwrap_or(cql);

@@ -1,4 +1,8 @@
-//! One relay's time as the lease holder.
+//! Implements [`Source`] for Cassandra. The backend starts a session once this instance holds the *lease*, which is the
+//! exclusive right to read for the relay and to change its stored state.
+//!
+//! The *reader* sends new rows, resent rows, and the *late* rows that its sweeps find behind its cursor. It queues the
+//! resulting progress in the *ledger*. The *keeper* stores that progress once the relay has confirmed the rows.
 //!
 //! ```text
 //!  reader: live rows, sweeps, resend ══ batches ══▶ relay
@@ -7,8 +11,8 @@
 //!  keeper: sent records, progress ◀══ confirmed ══════╛
 //! ```
 //!
-//! Pages are numbered, and an event's place is its page and its index there. So late and resent rows are simply later
-//! events, and the core sees one ordered stream.
+//! Each batch is a numbered *page*, and an event's place is its page number and its index in the page. So late and resent
+//! rows are simply later events, and the core sees one ordered stream.
 
 mod ledger;
 mod feed;
@@ -47,52 +51,61 @@ use crate::relay::backend::OpenContext;
 use crate::relay::resend::ResendOrder;
 use crate::relay::source::{Batch, Health, Source};
 
-/// Batches on their way to the relay.
+/// How many batches can wait in the channel to the relay.
 const BATCHES: usize = 4;
-/// For the last writes.
+/// The time limit for the final checkpoint and the release of the locks and the lease.
 const CLOSING: Duration = Duration::from_secs(5);
 const HEARTBEAT: Duration = Duration::from_millis(200);
 
-/// What the backend has acquired and read.
+/// The connection, lease and stored state that the backend hands to a new session.
 #[derive(Debug)]
 pub struct Holder {
+    /// The outbox table and the relay's consumer group, both validated.
     pub connected: Connected,
+    /// The channel on which a resend to another destination submits its events to the core.
     pub orders: mpsc::Sender<ResendOrder>,
     pub lease: Arc<Mutex<Lease>>,
+    /// Identifies this process's locks in the application's lock table, which keep the group's other consumers out.
     pub locks: OwnLocks,
-    /// The configured topics.
+    /// Where the group began to read each configured topic, by topic name.
     pub starts: BTreeMap<String, Start>,
-    /// As it is stored.
+    /// The stored progress, from which the session resumes.
     pub progress: Progress,
+    /// The rows of skipped events and dead letters, which must not be sent again.
     pub abandoned: Abandoned,
 }
 
+/// The relay's handle to the session's task.
 #[derive(Debug)]
 pub struct CassandraSource {
     ledger: SharedLedger,
-    /// Dropping it ends the session.
+    /// Passes the confirmed position to the keeper. Dropping this sender ends the session.
     confirmed: watch::Sender<Position>,
+    /// Receives the failure that stops reading. It is `None` once `ended` has returned.
     failure: Option<oneshot::Receiver<Failure>>,
     task: JoinHandle<Result<(), Failure>>,
 }
 
 impl CassandraSource {
-    pub fn start(holder: Holder, context: OpenContext<'_>) -> (Self, mpsc::Receiver<Batch>) {
-        let Holder { connected, orders, lease, locks, starts, progress, abandoned } = holder;
+    /// Spawns the session's task, and returns its handle and the stream of batches.
+    pub fn start(resources: Holder, context: OpenContext<'_>) -> (Self, mpsc::Receiver<Batch>) {
+        let Holder { connected, orders, lease, locks, starts, progress, abandoned } = resources;
         let outbox = &connected.outbox;
-        let rows = connected.relay();
+        let relay_state = connected.relay();
         let (sender, batches) = mpsc::channel(BATCHES);
         let (confirmed, confirmations) = watch::channel(Position::new(progress.position, 0));
         let (failed, failure) = oneshot::channel();
+
         let ledger = Ledger::shared(&progress);
-        let sent = SentLog::new(&rows, &outbox.config);
+        let sent_log = SentLog::new(&relay_state, &outbox.config);
         let keeper = Keeper::new(
             lease,
-            sent.clone(),
+            sent_log.clone(),
             Arc::clone(&ledger),
             confirmations.clone(),
             outbox.config.lease,
         );
+
         let feed = Feed {
             outbox: Arc::clone(outbox),
             window: context.window.clone(),
@@ -102,7 +115,8 @@ impl CassandraSource {
             abandoned,
         };
         let resender = Resender::new(Redirect::new(context.config, orders));
-        let reader = Reader::new(feed, context, rows, sent, starts, resender);
+        let reader = Reader::new(feed, context, relay_state, sent_log, starts, resender);
+
         let session = Session { connected, locks, ledger: Arc::clone(&ledger), confirmations };
         let task = tokio::spawn(session.run(reader, keeper, failed));
         (Self { ledger, confirmed, failure: Some(failure), task }, batches)
@@ -112,8 +126,8 @@ impl CassandraSource {
 impl Source for CassandraSource {
     fn confirm(&self, position: Position) {
         self.confirmed.send_if_modified(|confirmed| {
-            // The keeper reads it on its own schedule.
             *confirmed = position.max(*confirmed);
+            // No receiver is woken, because the keeper reads the position on its own schedule.
             false
         });
     }
@@ -122,6 +136,7 @@ impl Source for CassandraSource {
         self.ledger.lock().health()
     }
 
+    /// Never returns, because this source does not watch for a server shutdown.
     async fn server_stops(&self, _: Duration) -> Failure {
         std::future::pending().await
     }
@@ -135,6 +150,7 @@ impl Source for CassandraSource {
         failure.unwrap_or_else(|| Failure::transient("reading from Cassandra stopped"))
     }
 
+    /// Does nothing and reports no position. The task runs until `finish`, which stores the final progress.
     async fn close(&mut self) -> Option<Position> {
         None
     }
@@ -159,31 +175,34 @@ struct Session {
 }
 
 impl Session {
+    /// Runs the session's activities until the relay ends it or one fails, which is reported on `failed`. Once the relay
+    /// has ended the session, this stores the final progress, and releases the locks and the lease.
     async fn run(
         self,
         reader: Reader,
         mut keeper: Keeper,
         failed: oneshot::Sender<Failure>,
     ) -> Result<(), Failure> {
-        let table = LockTable::new(&self.connected.outbox);
+        let lock_table = LockTable::new(&self.connected.outbox);
         let failure = tokio::select! {
             () = self.stopped() => None,
             failure = reader.run() => Some(failure),
             failure = keeper.run() => Some(failure),
-            failure = self.keep_locks(&table) => Some(failure),
+            failure = self.keep_locks(&lock_table) => Some(failure),
             never = Box::pin(audit::watch(&self.connected)) => match never {},
             never = self.beat() => match never {},
         };
         if let Some(failure) = failure {
             drop(failed.send(failure));
-            // The relay still takes acknowledgements, each of which avoids a duplicate.
+            // Until it stops, the relay still confirms acknowledged events. Storing those avoids duplicates.
             self.stopped().await;
         }
+
         let close = async {
             keeper.checkpoint().await?;
             let progress = self.ledger.lock().stored.clone();
-            // A lock that stays only delays the next holder.
-            drop(table.release(&self.locks, &progress).await);
+            // A failure is ignored, because an unreleased lock only delays the next lease holder until it expires.
+            drop(lock_table.release(&self.locks, &progress).await);
             keeper.release().await
         };
         timeout(CLOSING, close)
@@ -191,24 +210,27 @@ impl Session {
             .unwrap_or_else(|_| Err(Failure::transient("timed out waiting for Cassandra")))
     }
 
+    /// Waits until the relay ends the session.
     async fn stopped(&self) {
+        // The condition never holds, so this returns only when the sender is dropped.
         drop(self.confirmations.clone().wait_for(|_| false).await);
     }
 
+    /// Renews the locks three times per lease period, until another consumer takes one or an error is permanent.
     async fn keep_locks(&self, table: &LockTable) -> Failure {
-        let mut was_taken = false;
+        let mut previous_renewal_conflicted = false;
         loop {
             sleep(self.connected.outbox.config.lease / 3).await;
             let progress = self.ledger.lock().stored.clone();
             match table.renew(&self.locks, &progress).await {
-                // Once, it may be a delayed write of this relay.
-                Ok(Some(lock)) if was_taken => {
+                // Only a second conflict in a row counts, because the first may be a delayed write of this relay.
+                Ok(Some(foreign_lock)) if previous_renewal_conflicted => {
                     return Failure::transient(format!(
                         "the group was taken over by {}",
-                        lock.holder()
+                        foreign_lock.holder()
                     ));
                 }
-                Ok(lock) => was_taken = lock.is_some(),
+                Ok(foreign_lock) => previous_renewal_conflicted = foreign_lock.is_some(),
                 Err(failure) if is_retriable(&failure) => {
                     debug!(%failure, "cannot renew the group's locks");
                 }
@@ -217,6 +239,7 @@ impl Session {
         }
     }
 
+    /// Keeps raising the counter from which the liveness check sees that this task is running.
     async fn beat(&self) -> std::convert::Infallible {
         loop {
             self.ledger.lock().turns += 1;

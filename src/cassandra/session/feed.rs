@@ -1,4 +1,7 @@
-//! Hands pages to the relay, and their progress to the ledger.
+//! Turns the rows from the live scan, sweeps and resends into the relay's single stream of batches.
+//!
+//! Each batch is a *page*, whose number takes the place of a commit LSN. The progress that results from a page waits in
+//! the *ledger*, and is stored only after the page is settled.
 
 use std::sync::Arc;
 
@@ -20,30 +23,36 @@ pub(super) struct Feed {
     pub(super) window: Window,
     pub(super) batches: mpsc::Sender<Batch>,
     pub(super) ledger: SharedLedger,
-    /// What holds once everything dispatched is settled.
+    /// The progress to store once every page sent so far is settled. Its `position` is the next page number.
     pub(super) progress: Progress,
+    /// The rows of skipped events and dead letters.
     pub(super) abandoned: Abandoned,
 }
 
 impl Feed {
-    /// Sends rows, each with its added headers. Omits skipped events and dead letters, and returns the number of the others.
+    /// Sends rows to the relay, and returns how many it sent. Each row comes with the encoded headers to add to its event,
+    /// if any. Skipped events and dead letters are omitted.
     pub(super) async fn send(&mut self, topic: &str, mut rows: Vec<(&Row, Option<&[u8]>)>) -> u64 {
         rows.retain(|(row, _)| !self.is_abandoned(topic, row));
         let mut rest = &rows[..];
         while !rest.is_empty() {
-            rest = rest.get(self.send_page(topic, rest).await..).unwrap_or_default();
+            let sent_count = self.send_page(topic, rest).await;
+            rest = rest.get(sent_count..).unwrap_or_default();
         }
         rows.len() as u64
     }
 
+    /// Returns whether the row's event was skipped or is a dead letter.
     pub(super) fn is_abandoned(&self, topic: &str, row: &Row) -> bool {
-        self.abandoned
-            .has(topic, RowId { offset: self.outbox.order.convert(row.id.offset), ..row.id })
+        // A scanned row has its offset in a form that sorts like the column, whereas the set has the column's own value.
+        let offset = self.outbox.order.convert(row.id.offset);
+        self.abandoned.has(topic, RowId { offset, ..row.id })
     }
 
-    /// Sends the first rows, up to a quarter of the window, and returns their number.
+    /// Sends a page of the leading `rows`, until they fill a quarter of the window. Returns how many rows it sent.
     async fn send_page(&mut self, topic: &str, rows: &[(&Row, Option<&[u8]>)]) -> usize {
         let commit_lsn = Lsn::new(self.progress.position);
+        // Each row becomes a `Begin`, which carries the row's own time, and an `Event`. One `Commit` ends the page.
         let mut changes = Vec::with_capacity(2 * rows.len() + 1);
         let mut bytes = 0;
         for (ordinal, (row, headers)) in (0..).zip(rows) {
@@ -63,29 +72,32 @@ impl Feed {
         let count = changes.len() / 2;
         self.progress.position += 1;
         changes.push(Change::Commit(Position::new(self.progress.position, 0)));
-        let share = loop {
+
+        let reservation = loop {
             match self.window.try_take(bytes) {
-                Some(share) => break share,
+                Some(reservation) => break reservation,
                 None => self.window.has_room(bytes).await,
             }
         };
-        // If the relay is ending the session, this page is never confirmed.
-        if self.batches.send(Batch { changes, share }).await.is_err() {
+        // A closed channel means that the session is ending. This page will never be confirmed, so wait to be canceled.
+        if self.batches.send(Batch { changes, share: reservation }).await.is_err() {
             std::future::pending::<()>().await;
         }
         count
     }
 
-    /// Stores the current progress, and `sent`, once all pages so far are settled.
+    /// Queues the current progress and the IDs in `sent`, to be stored once all pages so far are settled. `has_late` says
+    /// whether `sent` includes late rows, which a sweep has found behind the cursor.
     pub(super) fn record(&self, sent: SentRows, has_late: bool) {
         self.ledger.lock().push(Entry { progress: self.progress.clone(), sent, has_late });
     }
 
-    /// How far live rows have been dispatched.
+    /// Returns how far the live scan has sent the topic's rows to the relay.
     pub(super) fn cursor(&self, topic: &str) -> Cursor {
         self.progress.topics.get(topic).map(|topic| topic.cursor).unwrap_or_default()
     }
 
+    /// Changes a topic's progress in memory. An unknown topic is ignored.
     pub(super) fn edit(&mut self, topic: &str, change: impl FnOnce(&mut TopicProgress)) {
         if let Some(topic) = self.progress.topics.get_mut(topic) {
             change(topic);

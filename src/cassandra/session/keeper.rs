@@ -1,6 +1,10 @@
-//! Records settled rows, then stores the progress, which also renews the lease.
+//! Writes a Cassandra session's checkpoints on a timer.
 //!
-//! That order matters: a cursor ahead of the records would make its rows look late.
+//! A checkpoint takes the settled entries from the *ledger*, in which the reader queues its progress. It records their
+//! rows in the *sent log* (`pgoutbox_sent`), and then stores the progress, which also renews this instance's lease.
+//!
+//! That order matters. A row behind the stored cursor that is not in the sent log counts as *late*, meaning inserted after
+//! the cursor had passed, and would be sent again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,32 +19,41 @@ use crate::cassandra::store::sent::{SentLog, SentRows};
 use crate::outbox::Position;
 use crate::primitives::failure::Failure;
 
+/// Keeps the stored progress up to date, and the lease alive.
 pub(super) struct Keeper {
     lease: Arc<Mutex<Lease>>,
     sent: SentLog,
     ledger: SharedLedger,
     confirmed: watch::Receiver<Position>,
     interval: Duration,
-    /// Settled, but not completely written.
+    /// The latest settled progress, with the settled rows that are not in the sent log yet.
     settled: Entry,
 }
 
 impl Keeper {
     pub(super) fn new(
         lease: Arc<Mutex<Lease>>,
-        sent: SentLog,
+        sent_log: SentLog,
         ledger: SharedLedger,
         confirmed: watch::Receiver<Position>,
-        duration: Duration,
+        lease_duration: Duration,
     ) -> Self {
         let settled = Entry {
             progress: ledger.lock().stored.clone(),
             sent: SentRows::default(),
             has_late: false,
         };
-        Self { lease, sent, ledger, confirmed, interval: renewal_interval(duration), settled }
+        Self {
+            lease,
+            sent: sent_log,
+            ledger,
+            confirmed,
+            interval: renewal_interval(lease_duration),
+            settled,
+        }
     }
 
+    /// Writes checkpoints until one fails permanently, or the lease is lost.
     pub(super) async fn run(&mut self) -> Failure {
         loop {
             let next = Instant::now() + self.interval;
@@ -52,23 +65,29 @@ impl Keeper {
         }
     }
 
-    /// Safe to cancel.
+    /// Stores everything that the relay has confirmed. This is safe to cancel, because the next call writes what remains.
     pub(super) async fn checkpoint(&mut self) -> Result<(), Failure> {
         let confirmed = *self.confirmed.borrow();
         self.ledger.lock().take_settled(confirmed, &mut self.settled);
         if self.settled.has_late {
-            // The next session removes what was parked beyond the stored position. Once recorded, a late row is never
-            // read again, so its parked copy must be safe first.
+            // Store the new page number first, without moving the cursors. The next session removes the events that
+            // were parked beyond the stored page, to read them again. But a late row in the sent log is never read
+            // again, so its parked event would be lost.
             let stored = self.ledger.lock().stored.clone();
             self.save(Progress { position: self.settled.progress.position, ..stored }).await?;
         }
-        let before = self.settled.sent.count();
-        let written = self.sent.write(&mut self.settled.sent).await;
-        self.ledger.lock().unrecorded -= before - self.settled.sent.count();
-        written?;
-        if std::mem::take(&mut self.settled.has_late) {
+
+        // The write removes the rows that it has recorded, which can be some of them even if it fails.
+        let rows_before = self.settled.sent.count();
+        let result = self.sent.write(&mut self.settled.sent).await;
+        let recorded_rows = rows_before - self.settled.sent.count();
+        self.ledger.lock().unrecorded -= recorded_rows;
+        result?;
+        if self.settled.has_late {
+            self.settled.has_late = false;
             self.ledger.lock().has_late = false;
         }
+
         self.save(self.settled.progress.clone()).await
     }
 
@@ -76,6 +95,7 @@ impl Keeper {
         self.lease.lock().await.release().await
     }
 
+    /// Stores `progress`, which renews the lease, and notes both in the ledger.
     async fn save(&self, progress: Progress) -> Result<(), Failure> {
         let began = Instant::now();
         self.lease.lock().await.save(&progress).await?;

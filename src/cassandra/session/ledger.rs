@@ -1,4 +1,8 @@
-//! Holds each change of the progress back until the pages before it are settled.
+//! Holds back each change of a Cassandra session's progress until the pages before it are settled.
+//!
+//! The reader sends rows to the relay in numbered batches, called *pages*, and queues the resulting progress here. The
+//! *keeper* takes the settled entries, records their rows in the *sent log* (`pgoutbox_sent`), and stores the progress.
+//! Both also report their health here. A *late* row is one that was inserted behind the reader's cursor.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,7 +17,7 @@ use crate::outbox::Position;
 use crate::primitives::failure::Failure;
 use crate::relay::source::Health;
 
-/// Further entries are merged into the last one.
+/// The limit on queued entries. Further entries are merged into the last one.
 const ENTRIES: usize = 1000;
 
 pub(super) type SharedLedger = Arc<Mutex<Ledger>>;
@@ -21,27 +25,31 @@ pub(super) type SharedLedger = Arc<Mutex<Ledger>>;
 #[derive(Debug)]
 pub(super) struct Ledger {
     entries: VecDeque<Entry>,
-    /// Rows that were dispatched but are not recorded as sent, and whether a late one is among them.
+    /// The number of rows that were sent to the relay, but are not in the sent log yet.
     pub(super) unrecorded: usize,
     pub(super) has_late: bool,
+    /// The progress that was last written to Cassandra.
     pub(super) stored: Progress,
     /// When the last successful renewal of the lease began.
     pub(super) renewed_at: Instant,
     pub(super) reads: Failures,
     pub(super) writes: Failures,
+    /// A counter that rises while the session's task runs, for the liveness check.
     pub(super) turns: u64,
+    /// The number of the page that follows the newest entry.
     position: u64,
 }
 
-/// What holds once the pages below `progress.position` are settled.
+/// The state to store once the pages numbered below `progress.position` are settled.
 #[derive(Debug)]
 pub(super) struct Entry {
     pub(super) progress: Progress,
+    /// The rows to add to the sent log.
     pub(super) sent: SentRows,
     pub(super) has_late: bool,
 }
 
-/// Consecutive failures of one activity. A single one is not worth reporting.
+/// Counts the consecutive failures of reads or of writes. A single failure is not worth reporting.
 #[derive(Debug, Default)]
 pub(super) struct Failures {
     count: u32,
@@ -63,30 +71,32 @@ impl Ledger {
         }))
     }
 
+    /// Queues an entry. It is merged into the last one if both wait for the same page, or if the queue is full.
     pub(super) fn push(&mut self, entry: Entry) {
         self.unrecorded += entry.sent.count();
-        self.has_late |= entry.has_late;
+        if entry.has_late {
+            self.has_late = true;
+        }
         self.position = entry.progress.position;
+
         let is_full = self.entries.len() >= ENTRIES;
-        match self
-            .entries
-            .back_mut()
-            .filter(|last| is_full || last.progress.position == self.position)
-        {
-            Some(last) => last.absorb(entry),
-            None => self.entries.push_back(entry),
+        match self.entries.back_mut() {
+            Some(last) if is_full || last.progress.position == self.position => last.absorb(entry),
+            _ => self.entries.push_back(entry),
         }
     }
 
-    /// Moves the settled entries to `into`.
-    pub(super) fn take_settled(&mut self, confirmed: Position, into: &mut Entry) {
+    /// Removes the entries up to the `confirmed` position, and merges them into `settled`.
+    pub(super) fn take_settled(&mut self, confirmed: Position, settled: &mut Entry) {
         let is_settled = |entry: &&Entry| Position::new(entry.progress.position, 0) <= confirmed;
         let count = self.entries.iter().take_while(is_settled).count();
-        self.entries.drain(..count).for_each(|entry| into.absorb(entry));
+        for entry in self.entries.drain(..count) {
+            settled.absorb(entry);
+        }
     }
 
     pub(super) fn health(&self) -> Health {
-        // Reads pause while the lease cannot be renewed, so their last failure may be stale.
+        // A write failure takes precedence. Reads pause while the lease cannot be renewed, so theirs may be stale.
         let stall = self.writes.recurring().or(self.reads.recurring()).cloned();
         Health {
             heard: Position::new(self.position, 0),
@@ -101,14 +111,17 @@ impl Entry {
     fn absorb(&mut self, later: Self) {
         self.progress = later.progress;
         self.sent.append(later.sent);
-        self.has_late |= later.has_late;
+        if later.has_late {
+            self.has_late = true;
+        }
     }
 }
 
 impl Failures {
+    /// Records an attempt's failure, or `None` for a success. Logs when failures begin to recur, and when they stop.
     pub(super) fn note(&mut self, failure: Option<Failure>) {
         let was_recurring = self.recurring().is_some();
-        self.count = failure.as_ref().map_or(0, |_| self.count.saturating_add(1));
+        self.count = if failure.is_some() { self.count.saturating_add(1) } else { 0 };
         self.last = failure;
         match (was_recurring, self.recurring()) {
             (false, Some(failure)) => {
@@ -119,7 +132,8 @@ impl Failures {
         }
     }
 
+    /// Returns the latest failure if at least two attempts in a row have failed.
     fn recurring(&self) -> Option<&Failure> {
-        self.last.as_ref().filter(|_| self.count > 1)
+        if self.count > 1 { self.last.as_ref() } else { None }
     }
 }

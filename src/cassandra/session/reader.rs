@@ -1,4 +1,10 @@
-//! The task that reads the table. Live rows, sweeps and a resend take turns, one chunk at a time.
+//! Reads the Cassandra outbox table for a session. Three activities take turns, one chunk of rows at a time:
+//!
+//! - The *live* scans read new rows, and stay the configured `delay` behind the current time.
+//! - A *sweep* searches for *late* rows, which were inserted behind a live scan's cursor.
+//! - A resend reads delivered rows again.
+//!
+//! Reading pauses when this instance's lease has expired, because another instance may then be sending the same rows.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,18 +26,21 @@ use crate::cassandra::store::table::StatePartition;
 use crate::primitives::failure::Failure;
 use crate::relay::backend::OpenContext;
 
-/// Between two reads of the commands' requests.
+/// How often to check the state table for requested resends and sweeps.
 const REQUESTS: Duration = Duration::from_secs(2);
-/// The longest pause, so that sweeps and a rate limit need no timers.
+/// The longest sleep of an idle reader. It is so short that sweeps and a resend's rate limit need no timers.
 const PAUSE: Duration = Duration::from_millis(100);
 const RETRY: Duration = Duration::from_millis(500);
-/// Reading pauses while this many rows wait for their record, as behind an event that halts.
+/// Reading pauses while this many rows are read but not yet recorded in `pgoutbox_sent`. They pile up behind an event that
+/// halts the relay, for example.
 const MOST_UNRECORDED: usize = 1_000_000;
 
 pub(super) struct Reader {
+    /// Sends rows to the relay, and queues the resulting progress in its `ledger` until they are settled.
     feed: Feed,
+    /// The relay's partition of the state table, in which commands store their requests.
     rows: StatePartition,
-    /// Each topic, and when it is read next.
+    /// The live scan of each topic, with the time at which it is next due.
     topics: Vec<(Scan, Instant)>,
     sweeper: Sweeper,
     resender: Resender,
@@ -40,33 +49,37 @@ pub(super) struct Reader {
 }
 
 impl Reader {
+    /// Creates a reader for the topics in `starts`, which says where the consumer group began to read each of them.
     pub(super) fn new(
         feed: Feed,
         context: OpenContext<'_>,
-        rows: StatePartition,
-        sent: SentLog,
+        relay_state: StatePartition,
+        sent_log: SentLog,
         starts: BTreeMap<String, Start>,
         resender: Resender,
     ) -> Self {
         let poll_interval = feed.outbox.config.poll_interval;
-        let scan = |(topic, start): (&String, &Start)| {
+        let live_scan = |(topic, start): (&String, &Start)| {
+            // A partition's floor is the offset up to which its rows were consumed or skipped before the group began.
             let partitions = start.of(feed.outbox.own_partitions());
             let mut scan =
                 Scan::new(&feed.outbox, topic, partitions, Projection::Rows, feed.cursor(topic));
+            // The topics share one memory limit.
             scan.reader.max_bytes /= starts.len();
             (scan, Instant::now())
         };
         Self {
-            topics: starts.iter().map(scan).collect(),
+            topics: starts.iter().map(live_scan).collect(),
             feed,
-            rows,
-            sweeper: Sweeper::new(sent, starts, Arc::clone(context.metrics)),
+            rows: relay_state,
+            sweeper: Sweeper::new(sent_log, starts, Arc::clone(context.metrics)),
             resender,
             poll_interval,
             requests_at: Instant::now(),
         }
     }
 
+    /// Reads until a failure occurs that a retry cannot fix.
     pub(super) async fn run(mut self) -> Failure {
         loop {
             if !self.may_read() {
@@ -74,8 +87,11 @@ impl Reader {
                 continue;
             }
             match self.turn().await {
-                Ok(true) => {}
-                Ok(false) => sleep(PAUSE.min(self.poll_interval)).await,
+                Ok(has_more_work) => {
+                    if !has_more_work {
+                        sleep(PAUSE.min(self.poll_interval)).await;
+                    }
+                }
                 Err(failure) if is_retriable(&failure) => {
                     self.feed.ledger.lock().reads.note(Some(failure));
                     sleep(RETRY).await;
@@ -83,53 +99,62 @@ impl Reader {
                 }
                 Err(failure) => return failure,
             }
+            // A successful attempt ends any streak of failures.
             self.feed.ledger.lock().reads.note(None);
         }
     }
 
-    /// Without a current lease, another relay may be sending the same rows.
+    /// Returns whether the lease is still valid, and there is room for more unrecorded rows.
     fn may_read(&self) -> bool {
         let ledger = self.feed.ledger.lock();
         ledger.renewed_at.elapsed() < self.feed.outbox.config.lease
             && ledger.unrecorded < MOST_UNRECORDED
     }
 
-    /// Returns whether there is more to do at once.
+    /// Gives each activity one turn. Returns whether more work is ready, so that the caller should not sleep.
     async fn turn(&mut self) -> Result<bool, Failure> {
         let is_behind = self.read_live().await?;
         if Instant::now() >= self.requests_at {
             self.read_requests().await?;
             self.requests_at = Instant::now() + REQUESTS;
         }
-        Ok(is_behind
-            | self.sweeper.step(&mut self.feed).await?
-            | self.resender.step(&mut self.feed).await?)
+        let has_swept = self.sweeper.step(&mut self.feed).await?;
+        let has_resent = self.resender.step(&mut self.feed).await?;
+        Ok(is_behind || has_swept || has_resent)
     }
 
+    /// Sends the next chunk of each topic that is due. Returns whether any of them has yet to catch up.
     async fn read_live(&mut self) -> Result<bool, Failure> {
         let feed = &mut self.feed;
         let mut is_behind = false;
         for (scan, due) in self.topics.iter_mut().filter(|(_, due)| *due <= Instant::now()) {
             let began = Instant::now();
-            let to = Cursor::at(ago(feed.outbox.config.delay));
-            let chunk = scan.next(to).await?;
-            feed.send(scan.topic(), chunk.rows.iter().map(|row| (row, None)).collect()).await;
+            let end = Cursor::at(ago(feed.outbox.config.delay));
+            let chunk = scan.next(end).await?;
+            let rows_without_extra_headers = chunk.rows.iter().map(|row| (row, None)).collect();
+            feed.send(scan.topic(), rows_without_extra_headers).await;
+
             let mut sent = SentRows::default();
             sent.add(scan.topic(), chunk.minute, chunk.rows.iter().map(|row| row.id));
             feed.edit(scan.topic(), |topic| topic.cursor = scan.cursor());
-            feed.record(sent, false);
-            match scan.cursor() < to {
-                true => is_behind = true,
-                false => *due = began + self.poll_interval,
+            let has_late_rows = false;
+            feed.record(sent, has_late_rows);
+
+            if scan.cursor() < end {
+                is_behind = true;
+            } else {
+                *due = began + self.poll_interval;
             }
         }
         Ok(is_behind)
     }
 
+    /// Passes the stored resend request to the resender, and schedules the sweeps that retention has newly requested.
     async fn read_requests(&mut self) -> Result<(), Failure> {
         self.resender.follow(ResendRequest::read_open(&self.rows, &self.feed.progress).await?);
+
         for (name, request) in SweepRequest::read(&self.rows).await? {
-            let recorded = self
+            let stored_cursor = self
                 .feed
                 .ledger
                 .lock()
@@ -138,12 +163,14 @@ impl Reader {
                 .get(&name)
                 .map(|it| it.cursor)
                 .unwrap_or_default();
+            // The end of a running sweep would overwrite the added period, so the request then waits for a later poll.
             if !self.sweeper.is_busy_with(&name) {
                 self.feed.edit(&name, |topic| {
-                    if std::mem::replace(&mut topic.requested_at, request.asked_at)
-                        != request.asked_at
-                    {
-                        topic.sweep_again(request.from, request.to.min(recorded));
+                    let is_new_request = topic.requested_at != request.asked_at;
+                    if is_new_request {
+                        topic.requested_at = request.asked_at;
+                        // Beyond the stored cursor, a row that is not recorded may be in flight rather than late.
+                        topic.sweep_again(request.from, request.to.min(stored_cursor));
                     }
                 });
             }

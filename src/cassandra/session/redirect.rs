@@ -1,6 +1,10 @@
-//! Sends a resend's pages to another destination.
+//! Delivers the pages of a Cassandra resend whose operator has chosen another destination, such as with `--to-topic`.
 //!
-//! They bypass the stream, where a rejected event would be parked and hold back the live events of its key.
+//! The events go to the core as resend orders. They bypass the source's stream, where a rejected event would be parked and
+//! hold back the live events of its key. This module therefore retries them itself, in order per key.
+//!
+//! Keys are the hashes of ordering keys. A key has *begun* once one of its events is acknowledged. It is *omitted* if its
+//! remaining events are not sent. `ResendProgress::stopped` counts the keys that this leaves incomplete.
 
 use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
@@ -21,33 +25,35 @@ use crate::report::resend::MAX_REASONS;
 use crate::routing::Router;
 
 const RETRY: Duration = Duration::from_secs(5);
-/// Of each kind in the stored progress.
+/// The stored progress lists at most this many omitted keys, and as many rejected keys.
 const MAX_STORED_KEYS: usize = 1000;
-/// Beyond this many keys, any key counts as begun.
+/// The limit on the set of begun keys. Beyond it, the set is discarded and every key counts as begun.
 const MAX_BEGUN: usize = 500_000;
 
 pub(super) struct Redirect {
     router: Router,
     orders: mpsc::Sender<ResendOrder>,
+    /// The last number that was assigned to a submitted event. The core reports each outcome under that number.
     tickets: ResendTicket,
-    /// `None` until this session sends a page of the request.
+    /// The state of the current request's keys, or `None` until this session submits a page of that request.
     pub(super) keys: Option<RedirectedKeys>,
 }
 
 pub(super) struct RedirectedKeys {
-    /// The keys whose remaining events are not sent, and whether they kept failing.
+    /// The omitted keys. The value is `true` if an event of the key kept failing, and `false` if it has parked events.
     omitted: BTreeMap<u64, bool>,
-    /// `None` if that is unknown, as after a restart.
+    /// The begun keys, or `None` if they are unknown, as after a restart. Every key then counts as begun.
     begun: Option<HashSet<u64>>,
 }
 
 pub(super) struct RedirectedPage {
     /// The unsettled events.
     events: Vec<RedirectedEvent>,
-    /// What holds once the page is delivered.
+    /// The progress to store once the page is delivered.
     pub(super) progress: ResendProgress,
-    /// The current attempt.
+    /// Receives the core's reports on the current attempt. It is `None` between attempts.
     reports: Option<mpsc::Receiver<ResendReport>>,
+    /// The results of the current attempt so far. Tickets ascend in the order of `events`.
     results: BTreeMap<ResendTicket, ResendResult>,
     size: usize,
     retry_at: Instant,
@@ -56,7 +62,9 @@ pub(super) struct RedirectedPage {
 struct RedirectedEvent {
     event: OutboxEvent,
     transaction: Transaction,
+    /// This is `None` for an event without an ordering key.
     key: Option<u64>,
+    /// The event's failed attempts, or `None` before its first failure.
     attempts: Option<Attempts>,
 }
 
@@ -65,6 +73,7 @@ impl Redirect {
         Self { router: Router::new(config), orders, tickets: 0, keys: None }
     }
 
+    /// Prepares a page, which [`Self::advance`] then sends.
     pub(super) fn page(
         &mut self,
         events: impl Iterator<Item = (OutboxEvent, Transaction)>,
@@ -88,7 +97,8 @@ impl Redirect {
         }
     }
 
-    /// Returns whether the page is delivered, without waiting for a broker. A later call retries after a failure.
+    /// Submits the page if an attempt is due, and collects the reports that have arrived, without waiting for a broker.
+    /// Returns whether the page is finished. After an error, a later call retries the remaining events.
     pub(super) async fn advance(
         &mut self,
         request: &ResendRequest,
@@ -98,6 +108,7 @@ impl Redirect {
             page.retry_at = Instant::now() + RETRY;
             self.submit(request, page).await?;
         }
+
         let Some((reports, keys)) = page.reports.as_mut().zip(self.keys.as_mut()) else {
             return Ok(false);
         };
@@ -109,41 +120,55 @@ impl Redirect {
         if page.results.len() < page.events.len() {
             return Ok(false);
         }
+
         let failure = keys.settle(page);
         page.reports = None;
-        page.retry_at = Instant::now() + RETRY * u32::from(failure.is_some());
-        failure.map_or(Ok(page.events.is_empty()), Err)
+        if let Some(failure) = failure {
+            page.retry_at = Instant::now() + RETRY;
+            return Err(failure);
+        }
+        page.retry_at = Instant::now();
+        Ok(page.events.is_empty())
     }
 
+    /// Starts an attempt by handing the page's events to the core, except those whose key has parked events.
     async fn submit(
         &mut self,
         request: &ResendRequest,
         page: &mut RedirectedPage,
     ) -> Result<(), Failure> {
         let ordering_keys: Vec<_> = page.events.iter().filter_map(|it| it.key).collect();
-        // The core refuses an event that would overtake a parked one. Only a watch tells which keys have one.
+        // The core refuses an event that would overtake a parked one. Only its reply to a `Watch` order names such keys.
         let (reply, watched) = oneshot::channel();
         let (reports, receiver) = mpsc::channel(MAX_REPORTS);
         let watch =
             WatchRequest { keys: ordering_keys.clone(), incomplete: Vec::new(), reports, reply };
         self.orders.send(ResendOrder::Watch(watch)).await.map_err(|_| ending())?;
+
         let progress = &mut page.progress;
         let keys = self.keys.get_or_insert_with(|| RedirectedKeys {
             omitted: progress.omitted_keys.iter().copied().collect(),
+            // If an earlier session has sent events, it is unknown which keys have begun.
             begun: (progress.sent == 0).then(HashSet::new),
         });
         for key in watched.await.map_err(|_| ending())?.parked {
-            keys.omit(key, false, progress);
+            let has_failed = false;
+            keys.omit(key, has_failed, progress);
         }
-        let omission = |it: &RedirectedEvent| keys.omitted.get(&it.key?).copied();
-        page.events.retain(|it| omission(it) != Some(false));
-        let events = page.events.iter().map(|it| {
+        let has_parked_key = |event: &RedirectedEvent| {
+            let omission = event.key.and_then(|key| keys.omitted.get(&key));
+            omission.is_some_and(|&has_failed| !has_failed)
+        };
+        page.events.retain(|event| !has_parked_key(event));
+
+        let events = page.events.iter().map(|pending| {
             self.tickets += 1;
             ResentEvent {
                 ticket: self.tickets,
-                event: it.event.clone(),
-                transaction: it.transaction,
-                is_omitted: omission(it).is_some(),
+                event: pending.event.clone(),
+                transaction: pending.transaction,
+                // The core reports such an event as rejected, without sending it.
+                is_omitted: pending.key.is_some_and(|key| keys.omitted.contains_key(&key)),
             }
         });
         let asked_at = request.asked_at.to_string();
@@ -152,6 +177,7 @@ impl Redirect {
             asked_at,
             to,
             events: events.collect(),
+            // The core need not watch the live events of these keys any longer.
             finished: ordering_keys,
             ..ResendPage::default()
         };
@@ -161,48 +187,57 @@ impl Redirect {
 }
 
 impl RedirectedKeys {
-    /// Keeps each key's events from its first unacknowledged one on. Returns a failure that requires a retry.
+    /// Counts the results of a finished attempt, and leaves in `page` the events to submit again. For each key, these start
+    /// at its first event that needs a retry. Returns the last failure that calls for a retry, if there is one.
     fn settle(&mut self, page: &mut RedirectedPage) -> Option<Failure> {
         let results = std::mem::take(&mut page.results);
         let progress = &mut page.progress;
         let now = Instant::now();
-        let failing = results.values().filter(|it| matches!(it, ResendResult::Failed(_))).count();
-        let mut retried = HashSet::new();
+        let failed_count =
+            results.values().filter(|it| matches!(it, ResendResult::Failed(_))).count();
+        // The later events of these keys stay in the page whatever their own result, to keep the key in order.
+        let mut blocked_keys = HashSet::new();
         let mut failure = None;
-        for (mut event, result) in
-            std::mem::take(&mut page.events).into_iter().zip(results.into_values())
-        {
-            let is_behind = event.key.is_some_and(|it| retried.contains(&it));
-            match if is_behind { ResendResult::Withheld } else { result } {
+
+        let submitted = std::mem::take(&mut page.events);
+        for (mut event, result) in submitted.into_iter().zip(results.into_values()) {
+            let is_blocked = event.key.is_some_and(|key| blocked_keys.contains(&key));
+            let result = if is_blocked { ResendResult::Withheld } else { result };
+            match result {
                 ResendResult::Acknowledged { .. } => {
                     progress.sent += 1;
-                    event.key.into_iter().for_each(|key| self.on_acknowledged(key, progress));
+                    if let Some(key) = event.key {
+                        self.on_acknowledged(key, progress);
+                    }
                     continue;
                 }
                 ResendResult::Rejected(rejection, reason) => {
-                    event
-                        .key
-                        .into_iter()
-                        .filter(|_| rejection != ResendRejection::Discarded)
-                        .for_each(|key| self.on_rejected(key, progress));
+                    // An event that the configuration discards does not leave its key incomplete.
+                    if rejection != ResendRejection::Discarded
+                        && let Some(key) = event.key
+                    {
+                        self.on_rejected(key, progress);
+                    }
                     event.count_not_sent(&reason, progress);
                     continue;
                 }
-                ResendResult::Failed(attempt)
-                    if event
-                        .attempts
-                        .get_or_insert(Attempts::new(now))
-                        .record(&attempt, failing, page.size, now) =>
-                {
-                    event.key.into_iter().for_each(|key| self.omit(key, true, progress));
-                    event.count_not_sent(&attempt.failure, progress);
-                    retried.extend(event.key);
-                    continue;
+                ResendResult::Failed(attempt) => {
+                    let attempts = event.attempts.get_or_insert(Attempts::new(now));
+                    let is_out_of_retries = attempts.record(&attempt, failed_count, page.size, now);
+                    if is_out_of_retries {
+                        if let Some(key) = event.key {
+                            let has_failed = true;
+                            self.omit(key, has_failed, progress);
+                        }
+                        event.count_not_sent(&attempt.failure, progress);
+                        blocked_keys.extend(event.key);
+                        continue;
+                    }
+                    failure = Some(attempt.failure);
                 }
-                ResendResult::Failed(attempt) => failure = Some(attempt.failure),
                 ResendResult::Withheld => {}
             }
-            retried.extend(event.key);
+            blocked_keys.extend(event.key);
             page.events.push(event);
         }
         failure
@@ -212,40 +247,58 @@ impl RedirectedKeys {
         self.begun.as_ref().is_none_or(|it| it.contains(&key))
     }
 
+    /// Notes that the key has begun, and that it no longer ends on a rejected event.
     fn on_acknowledged(&mut self, key: u64, progress: &mut ResendProgress) {
         progress.rejected_keys.remove(&key);
-        self.begun.take_if(|it| it.insert(key) && it.len() > MAX_BEGUN);
-    }
-
-    fn on_rejected(&self, key: u64, progress: &mut ResendProgress) {
-        if self.has_begun(key) && !self.omitted.contains_key(&key) {
-            match progress.rejected_keys.len() < MAX_STORED_KEYS {
-                true => drop(progress.rejected_keys.insert(key)),
-                false => progress.stopped += u64::from(!progress.rejected_keys.contains(&key)),
+        if let Some(begun) = &mut self.begun {
+            begun.insert(key);
+            if begun.len() > MAX_BEGUN {
+                self.begun = None;
             }
         }
     }
 
-    fn omit(&mut self, key: u64, has_failed: bool, progress: &mut ResendProgress) {
-        if !self.omitted.contains_key(&key) {
-            progress.rejected_keys.remove(&key);
-            progress.stopped += u64::from(has_failed || self.has_begun(key));
-            progress.left_out += u64::from(!has_failed);
-            progress
-                .omitted_keys
-                .extend((self.omitted.len() < MAX_STORED_KEYS).then_some((key, has_failed)));
+    /// Notes that a begun key is incomplete, unless one of its later events is acknowledged.
+    fn on_rejected(&self, key: u64, progress: &mut ResendProgress) {
+        if self.has_begun(key) && !self.omitted.contains_key(&key) {
+            if progress.rejected_keys.len() < MAX_STORED_KEYS {
+                progress.rejected_keys.insert(key);
+            } else if !progress.rejected_keys.contains(&key) {
+                // There is no room to track the key, so it counts as incomplete right away.
+                progress.stopped += 1;
+            }
         }
-        self.omitted.entry(key).or_insert(has_failed);
+    }
+
+    /// Stops sending a key's events. With `has_failed`, one of them kept failing. Otherwise the key has parked events.
+    fn omit(&mut self, key: u64, has_failed: bool, progress: &mut ResendProgress) {
+        if self.omitted.contains_key(&key) {
+            return;
+        }
+
+        progress.rejected_keys.remove(&key);
+        if has_failed || self.has_begun(key) {
+            progress.stopped += 1;
+        }
+        if !has_failed {
+            // This counts the keys that are omitted because they have parked events.
+            progress.left_out += 1;
+        }
+
+        if self.omitted.len() < MAX_STORED_KEYS {
+            progress.omitted_keys.push((key, has_failed));
+        }
+        self.omitted.insert(key, has_failed);
     }
 }
 
 impl RedirectedEvent {
+    /// Counts and logs this event as not sent. The progress keeps the first few reasons for the operator.
     fn count_not_sent(&self, reason: &Failure, progress: &mut ResendProgress) {
         progress.not_sent += 1;
-        progress.refused.push(log_not_sent(
-            &String::from_utf8_lossy(self.event.text(Role::Id).unwrap_or_default()),
-            reason,
-        ));
+        let id = String::from_utf8_lossy(self.event.text(Role::Id).unwrap_or_default());
+        let explanation = log_not_sent(&id, reason);
+        progress.refused.push(explanation);
         progress.refused.truncate(MAX_REASONS);
     }
 }

@@ -1,6 +1,10 @@
-//! Runs a resend as a second cursor, which ends when it reaches the live one.
+//! Carries out an operator's resend from Cassandra, in steps that the session's reader runs between its reads of new rows.
 //!
-//! After a restart it reads again from the request's start, without sending, to learn which keys it had begun.
+//! It scans one topic at a time with a second cursor, until that reaches the *live* cursor, which reads the new rows. The
+//! selected rows join the relay's stream through the [`Feed`], or go to another destination through the [`Redirect`].
+//!
+//! A key is *started* by its first selected row, and its later rows then follow, even if the resend is canceled. After a
+//! restart, the scan therefore repeats from the request's start, without sending, to learn which keys it had started.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,11 +27,14 @@ use crate::primitives::timestamp::Timestamp;
 use crate::routing::RESENT;
 
 pub(super) struct Resender {
+    /// The request that was unfinished at the last poll, if any.
     request: Option<Arc<ResendRequest>>,
+    /// The scan of the topic in progress, and the row filter that remembers its started keys.
     current: Option<(Scan, Selection)>,
-    /// The rate limit permits the next page then.
+    /// When the rate limit permits the next page, or `None` if there is no need to wait.
     resume_at: Option<Instant>,
     redirect: Redirect,
+    /// The page that is being delivered to another destination. No more rows are read until it is finished.
     in_flight: Option<RedirectedPage>,
 }
 
@@ -36,6 +43,7 @@ impl Resender {
         Self { request: None, current: None, resume_at: None, redirect, in_flight: None }
     }
 
+    /// Adopts the stored request. The work in progress is discarded unless the request's time and topics are unchanged.
     pub(super) fn follow(&mut self, request: Option<ResendRequest>) {
         let continues = self
             .request
@@ -51,33 +59,38 @@ impl Resender {
         self.request = request.map(Arc::new);
     }
 
-    /// Reads one chunk. Returns whether there was anything to do.
+    /// Sends the next chunk of rows if possible, and advances the page in flight. Returns `true` if the next step can
+    /// follow immediately, and `false` if the resender is idle or has to wait.
     pub(super) async fn step(&mut self, feed: &mut Feed) -> Result<bool, Failure> {
         let Some(request) = self.request.clone().filter(|it| it.is_open(&feed.progress)) else {
             return Ok(false);
         };
-        let reads =
+
+        let may_read =
             self.in_flight.is_none() && self.resume_at.is_none_or(|at| Instant::now() >= at);
-        if reads {
+        if may_read {
             self.send_next(&request, feed).await?;
         }
-        let Some(mut page) = self.in_flight.take() else { return Ok(reads) };
+
+        let Some(mut page) = self.in_flight.take() else { return Ok(may_read) };
         match self.redirect.advance(&request, &mut page).await {
-            Ok(true) => record(feed, page.progress),
-            Ok(false) => self.in_flight = Some(page),
+            Ok(is_finished) if is_finished => record(feed, page.progress),
+            Ok(_) => self.in_flight = Some(page),
             Err(failure) => {
-                record(
-                    feed,
-                    ResendProgress { waits: Some(failure.to_string()), ..progress(&request, feed) },
-                );
+                // Store why the resend is waiting, so that the command can show it.
+                let stalled =
+                    ResendProgress { waits: Some(failure.to_string()), ..progress(&request, feed) };
+                record(feed, stalled);
                 self.in_flight = Some(page);
             }
         }
         Ok(self.in_flight.is_none())
     }
 
+    /// Sends the next chunk of rows, or prepares it as a redirected page. Ends the resend if no topic remains.
     async fn send_next(&mut self, request: &ResendRequest, feed: &mut Feed) -> Result<(), Failure> {
         let mut state = progress(request, feed);
+        // The keys of `request.from` are the requested topics. Continue the current one, or else start the next.
         let is_next = |topic: &&String| match &state.current {
             Some((current, _)) => *topic == current,
             None => {
@@ -91,22 +104,27 @@ impl Resender {
             record(feed, ResendProgress { ended_at: Some(Timestamp::now()), ..state });
             return Ok(());
         };
+
         let rows = self.read(request, topic, &mut state, feed).await?;
+        // The rate is in events per second.
         self.resume_at =
             request.rate.map(|rate| Instant::now() + Duration::from_secs(rows.len() as u64) / rate);
-        if request.extension.to.is_some() && !rows.is_empty() {
+
+        let is_redirected = request.extension.to.is_some();
+        if is_redirected && !rows.is_empty() {
             let event = |row: &Row| {
+                let extra_headers = None;
                 let commit_time_micros = row.id.offset.time().as_micros();
                 (
-                    feed.outbox.event(topic, row, None),
+                    feed.outbox.event(topic, row, extra_headers),
                     Transaction { commit_time_micros, ..Transaction::default() },
                 )
             };
             self.in_flight = Some(self.redirect.page(rows.iter().map(event), state));
         } else {
             let header = pairs::encode(&[(RESENT, Some(request.asked_at.to_string().as_bytes()))]);
-            state.sent +=
-                feed.send(topic, rows.iter().map(|row| (row, Some(&*header))).collect()).await;
+            let rows_with_header = rows.iter().map(|row| (row, Some(&*header))).collect();
+            state.sent += feed.send(topic, rows_with_header).await;
             record(feed, state);
         }
         Ok(())
@@ -123,28 +141,37 @@ impl Resender {
         let (scan, selection) = self.current.get_or_insert_with(|| {
             let mut scan = resend::scan(&feed.outbox, request, topic, feed.outbox.config.shard())
                 .with_late_rows();
+            // A chunk has at most one second's worth of rows.
             scan.reader.max_rows =
                 scan.reader.max_rows.min(request.rate.unwrap_or(u32::MAX) as usize);
             (scan, Selection::default())
         });
-        let sent_to = state.current.as_ref().map(|(_, cursor)| *cursor);
-        state.canceled_at =
-            state.canceled_at.or(request.is_canceled.then_some(sent_to.unwrap_or_default()));
+
+        // This is `None` before the topic's first chunk. After a restart, it is ahead of the scan.
+        let sent_up_to = state.current.as_ref().map(|(_, cursor)| *cursor);
+        if request.is_canceled && state.canceled_at.is_none() {
+            // No key is started after this cursor.
+            state.canceled_at = Some(sent_up_to.unwrap_or_default());
+        }
+
         let Chunk { minute, mut rows } = scan.next(feed.cursor(topic)).await?;
         rows.retain(|row| {
-            let at = Cursor { minute, after: row.id.offset };
-            selection.takes(
-                request,
-                &feed.outbox,
-                row,
-                state.canceled_at.is_none_or(|end| at <= end),
-            ) && Some(at) > sent_to
-                && !feed.is_abandoned(topic, row)
+            let row_cursor = Cursor { minute, after: row.id.offset };
+            let may_start_key = state.canceled_at.is_none_or(|end| row_cursor <= end);
+            // The selection must also see the rows that were already sent, to learn their keys.
+            let is_selected = selection.takes(request, &feed.outbox, row, may_start_key);
+            let is_already_sent = sent_up_to.is_some_and(|end| row_cursor <= end);
+            // Abandoned rows are those of skipped events and dead letters.
+            is_selected && !is_already_sent && !feed.is_abandoned(topic, row)
         });
-        state.current = sent_to.max(Some(scan.cursor())).map(|cursor| (topic.to_owned(), cursor));
-        let may_start = state.canceled_at.is_none_or(|at| scan.cursor() < at);
-        if scan.cursor() >= feed.cursor(topic)
-            || selection.is_exhausted(request, scan.cursor(), may_start)
+
+        let scanned_up_to = scan.cursor();
+        let furthest = sent_up_to.map_or(scanned_up_to, |cursor| cursor.max(scanned_up_to));
+        state.current = Some((topic.to_owned(), furthest));
+
+        let may_start_key = state.canceled_at.is_none_or(|end| scanned_up_to < end);
+        let has_reached_live_cursor = scanned_up_to >= feed.cursor(topic);
+        if has_reached_live_cursor || selection.is_exhausted(request, scanned_up_to, may_start_key)
         {
             state.done.push(topic.to_owned());
             state.current = None;
@@ -154,17 +181,22 @@ impl Resender {
     }
 }
 
+/// Returns the progress of `request`, which is empty for a new one, with any reason for waiting cleared.
 fn progress(request: &ResendRequest, feed: &Feed) -> ResendProgress {
     let known = feed.progress.resend.clone().filter(|it| it.asked_at == request.asked_at);
     ResendProgress {
         asked_at: request.asked_at,
+        // This tells the command that the relay has read the options that earlier releases lack, such as a redirect.
         is_extended: request.is_extended(),
         waits: None,
         ..known.unwrap_or_default()
     }
 }
 
+/// Queues `progress`, to be stored once the rows that were sent so far are settled.
 fn record(feed: &mut Feed, progress: ResendProgress) {
     feed.progress.resend = Some(progress);
-    feed.record(SentRows::default(), false);
+    // Only the progress changes, because a resend records no rows in `pgoutbox_sent`.
+    let has_late_rows = false;
+    feed.record(SentRows::default(), has_late_rows);
 }
