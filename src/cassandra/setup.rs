@@ -1,4 +1,9 @@
-//! Creates the tables, and registers a group and its topics. Whatever exists is kept.
+//! Implements `pgoutbox init` for Cassandra. It creates the tables, and registers the relay's consumer group and topics.
+//! Whatever exists is kept, so the command can be repeated.
+//!
+//! A row's *offset* is a time-based UUID. Each partition of a new topic can get a *floor*, which is the offset up to which
+//! its rows count as consumed. Floors are adopted from the application's *lock table*, in which the group's earlier
+//! consumers have committed their offsets.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,45 +27,56 @@ use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::counted;
 
-/// For counting the skipped rows of one topic.
+/// The time limit for counting the skipped rows of one topic.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SetupOptions {
-    /// Also create the application's tables.
+    /// Whether to also create the application's outbox and lock tables.
     pub create_table: bool,
     /// Rows that exist now count as consumed, unless the lock table has an offset for their partition.
     pub skip_existing: bool,
-    /// Unregister topics that are not configured.
+    /// Whether to unregister the topics that are no longer configured.
     pub prune: bool,
 }
 
-/// Takes each step as a verb and its object.
+/// A callback that reports each step as a verb and its object, such as `created` and `group orders`.
 pub type Report<'a> = &'a mut dyn FnMut(&str, &str) -> Result<(), Failure>;
 
-/// The DDL and grants, as a script for cqlsh.
+/// Returns the DDL and grants as a script for cqlsh. With `create_table`, it also creates the application's tables.
 pub fn script(config: &CassandraConfig, create_table: bool) -> String {
     let mut script =
         "-- Run this as an administrator, then register the group with `pgoutbox init`.\n"
             .to_owned();
     let tables = schema::tables(config);
-    script
-        .extend(tables.iter().filter(|it| is_created(it, create_table)).map(|it| it.ddl() + ";\n"));
+    script.extend(
+        tables
+            .iter()
+            .filter(|table| is_created(table, create_table))
+            .map(|table| table.ddl() + ";\n"),
+    );
+
     if let Some((user, _)) = &config.login {
         for (index, table) in tables.iter().enumerate() {
-            let permissions = if index > 0 || config.keep.is_some() {
-                &["SELECT", "MODIFY"][..]
-            } else {
-                &["SELECT"]
+            // The relay modifies the outbox table only for retention.
+            let is_outbox = index == 0;
+            let has_retention = config.keep.is_some();
+            let permissions =
+                if !is_outbox || has_retention { &["SELECT", "MODIFY"][..] } else { &["SELECT"] };
+            let grant = |permission| {
+                format!(
+                    "GRANT {permission} ON TABLE {} TO {};\n",
+                    table.name.cql(),
+                    identifier(user)
+                )
             };
-            let grant =
-                |it| format!("GRANT {it} ON TABLE {} TO {};\n", table.name.cql(), identifier(user));
             script.extend(permissions.iter().map(grant));
         }
     }
     script
 }
 
+/// Creates the missing tables, checks a sample of the rows against the configuration, and registers the group and topics.
 pub async fn init(
     config: &CassandraConfig,
     options: SetupOptions,
@@ -76,23 +92,26 @@ pub async fn init(
         table.require(&client).await?;
         report(if is_missing { "created" } else { "found" }, &format!("table {}", table.name))?;
     }
+
     let outbox = Outbox::describe(client.clone(), config).await?;
     let registry = Registry::new(&client, config);
-    first_error(&sampled(&outbox, &registry).await.0)?;
-    // Before the group exists, so that a refusal leaves nothing that holds back retention.
-    let starts =
-        starts(&outbox, registry.group(&config.group).await?.as_ref(), options.skip_existing)
-            .await?;
+    let (sample_checks, _) = sampled(&outbox, &registry).await;
+    first_error(&sample_checks)?;
+
+    // Find the starts before the group is registered, so that a failure leaves no group that holds back retention.
+    let existing_group = registry.group(&config.group).await?;
+    let starts = starts(&outbox, existing_group.as_ref(), options.skip_existing).await?;
     let is_new = registry.add_group(config).await?;
     let group = registry.require(config).await?;
     report(if is_new { "created" } else { "found" }, &format!("group {}", group.name))?;
+
     for topic in &config.topics {
-        let Some((start, from)) = starts.get(topic) else {
+        let Some((start, description)) = starts.get(topic) else {
             report("found", &format!("topic {topic}"))?;
             continue;
         };
         registry.add_topic(&group, topic, start).await?;
-        report("added", &format!("topic {topic}, {from}"))?;
+        report("added", &format!("topic {topic}, {description}"))?;
         if options.skip_existing
             && let Some(rows) = skipped_rows(&outbox, topic, start).await
         {
@@ -103,11 +122,13 @@ pub async fn init(
             report("skipped", &format!("{rows} of topic {topic}: treated as already sent; {fix}"))?;
         }
     }
+
     for relay in registry.relays(&group) {
         LeaseRow::create(&relay).await?;
     }
     for topic in group.topics.keys().filter(|topic| options.prune && !config.topics.contains(topic))
     {
+        // Keep how far the topic was searched for late rows, so that a later registration does not miss any.
         Handover::record(&client, config, &group, topic).await?;
         registry.remove_topic(&group, topic).await?;
         report("removed", &format!("topic {topic}"))?;
@@ -115,25 +136,28 @@ pub async fn init(
     Ok(())
 }
 
-/// Where each configured topic that the group lacks begins, also in words.
+/// Decides where to begin each configured topic that `group` has not registered. `group` is `None` if it is new itself.
+///
+/// Returns each start with its description for the operator, by topic. Fails if another consumer of the group is active.
 pub async fn starts(
     outbox: &Arc<Outbox>,
     group: Option<&Group>,
-    skips: bool,
+    skip_existing: bool,
 ) -> Result<BTreeMap<String, (Start, String)>, Failure> {
     let config = &outbox.config;
     let is_new = |topic: &&String| group.is_none_or(|group| !group.topics.contains_key(*topic));
-    let (topics, mut starts): (Vec<_>, _) =
-        (config.topics.iter().filter(is_new).collect(), BTreeMap::new());
+    let topics: Vec<_> = config.topics.iter().filter(is_new).collect();
+    let mut starts = BTreeMap::new();
     if topics.is_empty() {
         return Ok(starts);
     }
+
     let locks = LockTable::new(outbox).all().await?;
     let now = Offset::before(Timestamp::now());
     for topic in topics {
-        let locks =
+        let topic_locks =
             || locks.iter().filter(|lock| lock.group == config.group && lock.topic == *topic);
-        if let Some(lock) = locks().find(|lock| lock.is_live()) {
+        if let Some(lock) = topic_locks().find(|lock| lock.is_live()) {
             return Err(Failure::transient(format!(
                 "group `{}` is in use by {}",
                 config.group,
@@ -141,28 +165,38 @@ pub async fn starts(
             ))
             .fix("stop the group's other consumers, and try again once their locks have expired"));
         }
+
+        // The handover record lowers an offset that an earlier relay committed before it had searched for late rows.
         let handover = Handover::claim(&outbox.client, config, topic).await?;
         let adopt =
             |lock: &Lock| Some((lock.partition, handover.floor(lock.partition, lock.offset?)));
-        let adopted: BTreeMap<_, _> = locks().filter_map(adopt).collect();
-        let skipped = (0..config.partitions).filter(|_| skips).map(|partition| (partition, now));
-        let floors: BTreeMap<_, _> = skipped.chain(adopted.clone()).collect();
+        let adopted: BTreeMap<_, _> = topic_locks().filter_map(adopt).collect();
+        let mut floors = BTreeMap::new();
+        if skip_existing {
+            floors.extend((0..config.partitions).map(|partition| (partition, now)));
+        }
+        // An adopted offset takes precedence over `skip_existing`.
+        floors.extend(adopted.clone());
         let mut start = Start { cursor: Cursor::default(), layout: config.layout(), floors };
         let partitions = start.of(0..config.partitions);
-        // A bucket can have a row of the next minute.
-        let oldest = partitions
+
+        // Search from one minute before the lowest floor, because a minute's bucket can hold a row of the next minute.
+        let oldest_minute = partitions
             .iter()
             .map(|(_, floor)| minute_of(floor.time()) - 1)
             .min()
             .unwrap_or_default();
-        // From here on, sweeps must find the rows that are inserted later.
-        let recent =
-            minute_of(ago(config.delay + config.sweeps.last().copied().unwrap_or_default()));
-        let first = first_minute(outbox, topic, partitions, oldest.max(0)..recent)
-            .await?
-            .unwrap_or(oldest.max(recent));
-        start.cursor = Cursor::start(first.min(minute_of(ago(config.delay))));
-        let from = match (adopted.len(), skips) {
+        // Late rows can still appear in recent minutes. The sweeps that search for them must cover those minutes even
+        // if they are empty now, so only older empty minutes are passed over.
+        let longest_sweep_age = config.sweeps.last().copied().unwrap_or_default();
+        let recent_minute = minute_of(ago(config.delay + longest_sweep_age));
+        let first_nonempty_minute =
+            first_minute(outbox, topic, partitions, oldest_minute.max(0)..recent_minute).await?;
+        let start_minute = first_nonempty_minute.unwrap_or(oldest_minute.max(recent_minute));
+        let latest_readable_minute = minute_of(ago(config.delay));
+        start.cursor = Cursor::start(start_minute.min(latest_readable_minute));
+
+        let description = match (adopted.len(), skip_existing) {
             (0, true) => "without its existing rows".to_owned(),
             (0, false) => "from its first row".to_owned(),
             (count, _) => format!(
@@ -170,15 +204,16 @@ pub async fn starts(
                 config.lock_table, config.partitions
             ),
         };
-        starts.insert(topic.clone(), (start, from));
+        starts.insert(topic.clone(), (start, description));
     }
     Ok(starts)
 }
 
-/// The number of rows that precede the topic's start, in words; `None` if there are none.
+/// Counts the rows before the topic's start, and returns text such as "at least 12 rows", or `None` if there are none.
 async fn skipped_rows(outbox: &Arc<Outbox>, topic: &str, start: &Start) -> Option<String> {
     let mut rows = 0;
     let end = Cursor::at(start.floors.values().max()?.time());
+    // Scan every partition without a floor, from minute 0 of the Unix epoch.
     let partitions = whole(0..outbox.config.partitions);
     let mut scan = Scan::new(outbox, topic, partitions, Projection::Offsets, Cursor::start(0));
     let count = async {
@@ -187,13 +222,16 @@ async fn skipped_rows(outbox: &Arc<Outbox>, topic: &str, start: &Start) -> Optio
         }
         Ok::<_, Failure>(())
     };
-    match (timeout(COUNT_TIMEOUT, Box::pin(count)).await, rows) {
+    let outcome = timeout(COUNT_TIMEOUT, Box::pin(count)).await;
+    match (outcome, rows) {
         (Ok(Ok(())), _) => (rows > 0).then(|| counted(rows, "row")),
+        // The count has failed or timed out, so it is only a lower bound.
         (_, 0) => Some("an unknown number of rows".to_owned()),
         _ => Some(format!("at least {}", counted(rows, "row"))),
     }
 }
 
+/// Returns whether `init` may create `table`. That is always so for the relay's own tables, which no settings name.
 fn is_created(table: &TableSpec, create_table: bool) -> bool {
     create_table || table.settings.is_none()
 }

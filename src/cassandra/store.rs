@@ -1,4 +1,17 @@
-//! Everything that a relay stores in Cassandra.
+//! Reads and writes everything that a relay stores in Cassandra, for its sessions and for the commands.
+//!
+//! | Module | Responsibility |
+//! |---|---|
+//! | `table` | Access to `pgoutbox_state`, a table of JSON documents |
+//! | `progress` | How far a relay has read each topic, searched it for late inserts, and resent it |
+//! | `registry` | The consumer groups of an outbox table, and where each began to read |
+//! | `lease` | The lease that lets only one instance change a relay's state |
+//! | `unread` | The last audit's list of Cassandra partitions with rows that the relay does not read |
+//! | `requests` | The resends and searches for late inserts that a relay is asked to run |
+//! | `sent` | The IDs of the settled rows, in `pgoutbox_sent` |
+//! | `locks` | The application's table of consumer locks and committed offsets |
+//! | `handover` | The data that a new group needs to resume safely from those offsets |
+//! | `parked` | Parked events |
 
 pub mod table;
 pub mod progress;

@@ -1,7 +1,13 @@
-//! Finds and sends late rows: those that appeared behind the cursor.
+//! Finds and sends *late* rows, which were inserted behind the *live cursor* that reads a Cassandra topic's new rows.
 //!
-//! A pass compares a period's offsets with the sent records. From the first late row on, it reads whole rows and continues
-//! to the live cursor, so that the later rows of each affected key follow again. Only then is anything recorded.
+//! A *sweep* searches a period, from its `done` cursor to its `target`, for rows that are missing from the *sent log*
+//! (`pgoutbox_sent`). Each topic has one sweep per configured age, and an extra one for requests. The session's reader
+//! drives one run of a sweep, called a *pass*, at a time:
+//!
+//! 1. The pass reads only the rows' offsets, which identify them, and compares those with the sent log.
+//! 2. From the first chunk with a late row on, it reads whole rows. It sends the late rows, and repeats the later rows of
+//!    their keys up to the live cursor, so that each key ends on its newest event.
+//! 3. Only then does it record the late rows, so a crash in between repeats both kinds of rows.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -22,117 +28,138 @@ use crate::primitives::sabotage::{self, Fault};
 use crate::primitives::timestamp::Timestamp;
 
 const LATE: &str = "pgoutbox-late";
-/// The time of the sweep, which gives a repeated event a new deduplication ID.
+/// This header carries the time of the sweep, which gives a repeated event a new deduplication ID.
 const SWEEP: &str = "pgoutbox-sweep";
-/// A pass leaves further late rows to the next one.
+/// After this many late rows, a pass stops searching and leaves the rest of its period to the next pass.
 const MOST_LATE: usize = 200_000;
 
 pub(super) struct Sweeper {
     sent: SentLog,
+    /// Where the consumer group began to read each topic, by topic name.
     starts: BTreeMap<String, Start>,
     metrics: Arc<Metrics>,
     pass: Option<Pass>,
 }
 
 struct Pass {
+    /// The index of the sweep among the topic's scheduled sweeps. The index after those means the extra sweep.
     level: usize,
+    /// Where the search for late rows ends.
     target: Cursor,
     scan: Scan,
+    /// The keys of the late rows so far, whose later rows must be repeated.
     followers: Followers,
+    /// The late rows that were sent, to be recorded when the pass ends.
     late: SentRows,
 }
 
 impl Sweeper {
     pub(super) fn new(
-        sent: SentLog,
+        sent_log: SentLog,
         starts: BTreeMap<String, Start>,
         metrics: Arc<Metrics>,
     ) -> Self {
-        Self { sent, starts, metrics, pass: None }
+        Self { sent: sent_log, starts, metrics, pass: None }
     }
 
-    /// Reads one chunk. Returns whether there was anything to do.
+    /// Handles the next chunk of the current pass, or of a new one. Returns `false` if no pass can run now.
     pub(super) async fn step(&mut self, feed: &mut Feed) -> Result<bool, Failure> {
         self.schedule(feed);
-        self.pass = self.pass.take().or_else(|| self.begin(feed));
+        if self.pass.is_none() {
+            self.pass = self.begin(feed);
+        }
         let Some(pass) = &mut self.pass else { return Ok(false) };
+
         let topic = Arc::clone(pass.scan.topic());
-        let from = pass.scan.cursor();
+        let chunk_start = pass.scan.cursor();
         let projection = pass.scan.reader.projection;
-        let is_searching = from < pass.target;
-        let chunk =
-            pass.scan.next(if is_searching { pass.target } else { feed.cursor(&topic) }).await?;
+        // Beyond its target, the pass only repeats the rows of affected keys, and no row counts as late.
+        let is_searching = chunk_start < pass.target;
+        let scan_end = if is_searching { pass.target } else { feed.cursor(&topic) };
+        let chunk = pass.scan.next(scan_end).await?;
         let late = self.sent.missing(&topic, &chunk, |_| is_searching).await;
-        let late = late.inspect_err(|_| pass.scan.seek(from, projection))?;
+        // After a failure, rewind so that the retry reads the same chunk.
+        let late = late.inspect_err(|_| pass.scan.seek(chunk_start, projection))?;
+
         match projection {
             Projection::Offsets if late.is_empty() => {
-                feed.edit(&topic, |it| it.sweep_mut(pass.level).done = pass.scan.cursor());
-                feed.record(SentRows::default(), false);
+                feed.edit(&topic, |progress| {
+                    progress.sweep_mut(pass.level).done = pass.scan.cursor()
+                });
+                let has_late_rows = false;
+                feed.record(SentRows::default(), has_late_rows);
             }
-            Projection::Offsets => pass.scan.seek(from, Projection::Rows),
+            // The chunk has a late row, so read it again with all columns.
+            Projection::Offsets => pass.scan.seek(chunk_start, Projection::Rows),
             Projection::Rows => {
                 pass.send(feed, &chunk, &late).await;
                 self.metrics.late_events.inc_by(late.len() as u64);
             }
         }
+
         let end = if pass.followers.is_empty() { pass.target } else { feed.cursor(&topic) };
-        if let Some(Pass { level, target, late, .. }) =
+        if let Some(Pass { level: sweep_index, target, late, .. }) =
             self.pass.take_if(|pass| pass.scan.cursor() >= end)
         {
             let rows = late.count();
             if rows > 0 {
                 warn!(%topic, rows, fix = "raise `source.cassandra.delay`, or check the writers' clocks", "sent late rows out of order");
             }
-            feed.edit(&topic, |it| it.sweep_mut(level).done = target);
-            feed.record(late, rows > 0);
+            feed.edit(&topic, |progress| progress.sweep_mut(sweep_index).done = target);
+            let has_late_rows = rows > 0;
+            feed.record(late, has_late_rows);
         }
         Ok(true)
     }
 
-    /// Whether a pass over the topic is under way. Its end would overwrite a widened period.
+    /// Returns whether a pass over the topic is running. A sweep's period must not be extended meanwhile, because the end
+    /// of the pass would overwrite that change.
     pub(super) fn is_busy_with(&self, topic: &str) -> bool {
         self.pass.as_ref().is_some_and(|pass| **pass.scan.topic() == *topic)
     }
 
-    /// Each sweep covers what was recorded by the end of its previous run, one age later. Counting from the read rather than
-    /// from the offset also covers writers that retry after an outage.
+    /// Gives each finished sweep its next period, which ends at the stored cursor and is due after the sweep's age. The age
+    /// counts from now rather than from the rows' own times, which also covers writers that retry after an outage.
     fn schedule(&self, feed: &mut Feed) {
         let ledger = feed.ledger.lock();
         for (name, topic) in &mut feed.progress.topics {
-            let recorded = ledger.stored.topics.get(name).map(|it| it.cursor).unwrap_or_default();
+            let stored_cursor =
+                ledger.stored.topics.get(name).map(|it| it.cursor).unwrap_or_default();
             for (sweep, age) in topic.sweeps.iter_mut().zip(&feed.outbox.config.sweeps) {
-                if !sweep.is_open() && sweep.done < recorded {
-                    sweep.target = recorded;
+                if !sweep.is_open() && sweep.done < stored_cursor {
+                    sweep.target = stored_cursor;
                     sweep.due = in_future(*age);
                 }
             }
         }
     }
 
-    /// The sweep that is due longest. None starts until the last one's rows are recorded, or it would find them again.
+    /// Starts a pass for the most overdue sweep, if any is due. No pass starts until the late rows of the previous one are in
+    /// the sent log, because it would find them again.
     fn begin(&self, feed: &Feed) -> Option<Pass> {
         if feed.ledger.lock().has_late || sabotage::active(Fault::SkipSweep) {
             return None;
         }
-        let sweeps = self
-            .starts
-            .iter()
-            .filter_map(|(name, start)| Some((name, start, feed.progress.topics.get(name)?)));
-        let sweeps = sweeps.flat_map(|(name, start, topic)| {
-            topic
-                .sweeps
-                .iter()
-                .chain([&topic.extra])
-                .enumerate()
-                .map(move |(level, sweep)| (name, start, level, sweep))
-        });
-        let due = sweeps.filter(|(.., sweep)| sweep.is_open() && sweep.due <= Timestamp::now());
-        let (topic, start, level, sweep) = due.min_by_key(|(.., sweep)| sweep.due)?;
+
+        let mut due_sweeps = Vec::new();
+        for (topic, start) in &self.starts {
+            let Some(progress) = feed.progress.topics.get(topic) else { continue };
+            let sweeps = progress.sweeps.iter().chain([&progress.extra]);
+            for (sweep_index, sweep) in sweeps.enumerate() {
+                if sweep.is_open() && sweep.due <= Timestamp::now() {
+                    due_sweeps.push((topic, start, sweep_index, sweep));
+                }
+            }
+        }
+        let (topic, start, sweep_index, sweep) =
+            due_sweeps.into_iter().min_by_key(|(.., sweep)| sweep.due)?;
+
+        // A partition's floor is the offset up to which its rows were consumed or skipped before the group began.
         let partitions = start.of(feed.outbox.own_partitions());
         let scan = Scan::new(&feed.outbox, topic, partitions, Projection::Offsets, sweep.done)
             .with_late_rows();
         Some(Pass {
-            level,
+            level: sweep_index,
             target: sweep.target,
             scan,
             followers: Followers::default(),
@@ -142,22 +169,28 @@ impl Sweeper {
 }
 
 impl Pass {
+    /// Sends the chunk's `late` rows, and repeats its rows that follow a late row of the same key.
     async fn send(&mut self, feed: &mut Feed, chunk: &Chunk, late: &HashSet<RowId>) {
         let now = Timestamp::now().to_string();
-        let sweep = feed.outbox.config.marks_repeats.then_some((SWEEP, Some(now.as_bytes())));
-        let header = pairs::encode(&[&[(LATE, Some(&b"true"[..]))], sweep.as_slice()].concat());
-        let repeat = sweep.map(|it| pairs::encode(&[it]));
+        let late_header = (LATE, Some(&b"true"[..]));
+        // The sweep header is only needed if a receiver would otherwise discard the events as duplicates.
+        let sweep_header =
+            feed.outbox.config.marks_repeats.then_some((SWEEP, Some(now.as_bytes())));
+        let late_row_headers = pairs::encode(&[&[late_header], sweep_header.as_slice()].concat());
+        let repeated_row_headers = sweep_header.map(|header| pairs::encode(&[header]));
+
         let mut rows = Vec::new();
         for row in &chunk.rows {
             let key = feed.outbox.key(row);
             if late.contains(&row.id) {
                 self.followers.insert(key.as_deref());
-                rows.push((row, Some(&*header)));
+                rows.push((row, Some(&*late_row_headers)));
             } else if self.followers.contains(key.as_deref()) {
-                rows.push((row, repeat.as_deref()));
+                rows.push((row, repeated_row_headers.as_deref()));
             }
         }
         feed.send(self.scan.topic(), rows).await;
+
         self.late.add(self.scan.topic(), chunk.minute, late.iter().copied());
         if self.late.count() >= MOST_LATE {
             self.target = self.target.min(self.scan.cursor());

@@ -1,7 +1,8 @@
-//! What a group's offsets in the lock table leave unsaid. It outlives the group.
+//! Stores what `init` must know to adopt the offsets that a consumer group has committed in the application's lock table.
 //!
-//! They do not name their outbox table. And a relay commits them ahead of its sweeps, so a successor that adopted them
-//! would miss the late rows of that period.
+//! The offsets alone are not enough, for two reasons. They do not name their outbox table. And a relay commits them before
+//! it has *swept* that far, which means searched for rows that were inserted late, so a successor would miss those rows.
+//! A *handover* record supplies both facts, and is kept when the group is dropped.
 
 use std::collections::BTreeMap;
 
@@ -16,34 +17,38 @@ use crate::cassandra::offset::Offset;
 use crate::config::CassandraConfig;
 use crate::primitives::failure::Failure;
 
+/// The value of the state table's `kind` column for handover records.
 const KIND: &str = "handover";
 
-/// For one group and topic.
+/// The handover record of one group and topic.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct Handover {
+    /// The outbox table to which the offsets refer.
     table: String,
-    /// By partition.
+    /// How far a successor must go back, by partition number.
     rewinds: BTreeMap<u32, Rewind>,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 struct Rewind {
+    /// The furthest offset that the relay may have committed to the lock table.
     committed: Offset,
+    /// The offset up to which the relay had swept, and from which a successor must resume.
     swept: Offset,
 }
 
 impl Handover {
-    /// Reserves the offsets for the configured table.
+    /// Returns the record, creating it for the configured outbox table if necessary. Fails if it names another table.
     pub async fn claim(
         client: &Client,
         config: &CassandraConfig,
         topic: &str,
     ) -> Result<Self, Failure> {
-        let (rows, name) = row(client, config, topic);
+        let (state, name) = row(client, config, topic);
         let CassandraConfig { table, group, lock_table, .. } = config;
         loop {
             let new = Self { table: table.clone(), rewinds: BTreeMap::new() };
-            match rows.get::<Self>(KIND, &name).await? {
+            match state.get::<Self>(KIND, &name).await? {
                 Some(stored) if stored.table == *table => return Ok(stored),
                 Some(Self { table: other, .. }) => {
                     return Err(Failure::fixable(format!(
@@ -51,13 +56,18 @@ impl Handover {
                     ))
                     .fix("set `source.cassandra.group` to another name"));
                 }
-                None if rows.replace(KIND, &name, None, &new).await? => return Ok(new),
-                None => {}
+                None => {
+                    // Expecting `None` makes this an insert. If another process was faster, read its record.
+                    let is_inserted = state.replace(KIND, &name, None, &new).await?;
+                    if is_inserted {
+                        return Ok(new);
+                    }
+                }
             }
         }
     }
 
-    /// Stores how far the group's relays have swept the topic, before it is unregistered.
+    /// Stores how far the group's relays have swept the topic. Call this before the topic is unregistered.
     pub async fn record(
         client: &Client,
         config: &CassandraConfig,
@@ -74,32 +84,39 @@ impl Handover {
             };
             let committed = progress.cursor.offset();
             let swept = unswept_from(&relay, topic, progress).await?.offset();
-            let partitions =
-                start.of((0..config.partitions).filter(|it| it % group.shards == shard));
-            rewinds.extend(partitions.into_iter().map(|(partition, floor)| {
-                (partition, Rewind { committed, swept: swept.max(floor) })
-            }));
+            let shard_partitions =
+                (0..config.partitions).filter(|partition| partition % group.shards == shard);
+            for (partition, floor) in start.of(shard_partitions) {
+                // The rows up to `floor` were consumed or skipped before the group began, so no rewind goes below it.
+                rewinds.insert(partition, Rewind { committed, swept: swept.max(floor) });
+            }
         }
-        let (rows, name) = row(client, config, topic);
+
+        // Merge the rewinds into the stored record, and retry if it has changed meanwhile.
+        let (state, name) = row(client, config, topic);
         loop {
-            let old = rows.get::<Self>(KIND, &name).await?;
+            let old = state.get::<Self>(KIND, &name).await?;
             let mut new = old
                 .clone()
                 .unwrap_or_else(|| Self { table: config.table.clone(), rewinds: BTreeMap::new() });
             new.rewinds.extend(&rewinds);
-            if rows.replace(KIND, &name, old.as_ref(), &new).await? {
+            if state.replace(KIND, &name, old.as_ref(), &new).await? {
                 return Ok(());
             }
         }
     }
 
-    /// The offset up to which a partition counts as consumed: the one in the lock table, unless a relay wrote that.
-    pub fn floor(&self, partition: u32, locked: Offset) -> Offset {
-        let rewind = self.rewinds.get(&partition).filter(|rewind| locked <= rewind.committed);
-        rewind.map_or(locked, |rewind| rewind.swept.min(locked))
+    /// Returns the offset up to which a partition counts as consumed. That is `lock_offset`, from the lock table, if another
+    /// consumer has committed it. If a relay may have committed it, it counts only as far as that relay had swept.
+    pub fn floor(&self, partition: u32, lock_offset: Offset) -> Offset {
+        match self.rewinds.get(&partition) {
+            Some(rewind) if lock_offset <= rewind.committed => rewind.swept.min(lock_offset),
+            _ => lock_offset,
+        }
     }
 }
 
+/// Returns the partition of the state table and the row name under which the record is stored.
 fn row(client: &Client, config: &CassandraConfig, topic: &str) -> (StatePartition, String) {
     (
         StatePartition::new(client, config, format!("/{}", config.lock_table)),

@@ -1,8 +1,8 @@
-//! A relay's lease, which fences every change of its state.
+//! Implements a relay's *lease*, the row of `pgoutbox_state` that lets only one instance change the relay's state.
 //!
-//! Each change is one batch that requires the lease's owner and version, and raises the version. An owner alone would not
-//! do: a write that timed out could take effect after later ones. After an uncertain outcome, the same batch is repeated
-//! before any other.
+//! Each change is one conditional batch that requires the lease's owner and version, and raises the version. Checking the
+//! owner alone would not be enough, because a write that timed out could take effect after later ones. After an uncertain
+//! outcome, the same batch is repeated before any other. A standby takes over once the version stops changing.
 
 use std::time::Duration;
 
@@ -14,71 +14,89 @@ use crate::cassandra::client::{Consistency, Param, Query};
 use crate::primitives::failure::{Class, Failure};
 use crate::primitives::host;
 
+/// The value of the lease row's `kind` column. Its `name` is empty, and its `meta` has the progress as JSON.
 const KIND: &str = "lease";
+/// The failure code which means that another process has taken or removed the lease.
 const FENCED: &str = "fenced";
 
+/// The lease as it is stored.
 #[derive(Clone, Debug)]
 pub struct LeaseRow {
-    /// `None` after a clean stop.
+    /// The process that holds the lease, or `None` before the first start and after a clean stop.
     pub owner: Option<String>,
     pub version: i64,
     pub progress: Progress,
 }
 
+/// This process's handle for taking the lease and writing under it.
 #[derive(Debug)]
 pub struct Lease {
+    /// The relay's partition of the state table.
     pub rows: StatePartition,
-    /// The owner that the next batch sets, and the one that it requires.
+    /// The owner that the next batch sets. It is this process, or `None` to release the lease.
     owner: Option<String>,
+    /// The owner that the next batch expects to find.
     stored_owner: Option<String>,
+    /// The version that the next batch expects to find.
     version: i64,
-    /// A batch whose outcome is not known, and whether it was sent.
+    /// The batch whose outcome is not known yet, and whether it has been sent at least once.
     pending: Option<(Vec<Query>, bool)>,
 }
 
-/// Tells from a monotonic clock whether the holder has stopped renewing. Wall clocks could disagree.
+/// Lets a standby detect that the holder has stopped renewing. It remembers the latest version, and when that was first
+/// seen. The time is from a monotonic clock, because the wall clocks of two hosts could disagree.
 #[derive(Debug, Default)]
 pub struct Expiry(Option<(i64, Instant)>);
 
 impl LeaseRow {
-    pub async fn read(rows: &StatePartition) -> Result<Option<Self>, Failure> {
-        let query = rows.select("owner, version, meta", KIND, "");
-        let found = rows.client.run(&rows.table, &query, Consistency::Quorum).await?;
+    pub async fn read(partition: &StatePartition) -> Result<Option<Self>, Failure> {
+        let query = partition.select("owner, version, meta", KIND, "");
+        let found = partition.client.run(&partition.table, &query, Consistency::Quorum).await?;
         let Some(row) = found.rows.first() else { return Ok(None) };
         let owner = row.text(0).map(str::to_owned);
         let version = row.int(1).unwrap_or_default();
-        Ok(Some(Self { owner, version, progress: rows.parse(row.text(2))? }))
+        Ok(Some(Self { owner, version, progress: partition.parse(row.text(2))? }))
     }
 
-    pub async fn create(rows: &StatePartition) -> Result<(), Failure> {
+    /// Creates the row without an owner, unless it exists.
+    pub async fn create(partition: &StatePartition) -> Result<(), Failure> {
         let text = format!(
             "INSERT INTO {} (relay, kind, name, version, meta) VALUES (?, '{KIND}', '', 0, ?) IF NOT EXISTS",
-            rows.table.cql()
+            partition.table.cql()
         );
-        rows.apply(Query::new(text, [(*rows.key).into(), Param::Text(json(&Progress::default()))]))
+        partition
+            .apply(Query::new(
+                text,
+                [(*partition.key).into(), Param::Text(json(&Progress::default()))],
+            ))
             .await
             .map(drop)
     }
 
-    /// The owner without its random part.
+    /// Returns the owner's process ID and host for messages, without the random suffix.
     pub fn holder(&self) -> Option<&str> {
         self.owner.as_deref()?.split(" #").next()
     }
 }
 
 impl Expiry {
+    /// Observes a freshly read row. Returns whether it has no owner, or has not changed for a whole lease period.
     pub fn is_free(&mut self, row: &LeaseRow) -> bool {
-        let (_, since) = match self.0.filter(|(version, _)| *version == row.version) {
-            Some(seen) => seen,
-            None => *self.0.insert((row.version, Instant::now())),
+        let unchanged_since = match self.0 {
+            Some((version, first_seen_at)) if version == row.version => first_seen_at,
+            _ => {
+                let now = Instant::now();
+                self.0 = Some((row.version, now));
+                now
+            }
         };
-        row.owner.is_none() || since.elapsed() >= row.progress.lease
+        row.owner.is_none() || unchanged_since.elapsed() >= row.progress.lease
     }
 }
 
 impl Lease {
-    /// The first write takes the lease, provided that the row is still as it was read.
-    pub fn after(rows: StatePartition, row: &LeaseRow) -> Self {
+    /// Creates a handle whose first write takes the lease, provided that the stored row still equals `row`.
+    pub fn after(partition: StatePartition, row: &LeaseRow) -> Self {
         let owner = format!(
             "pid {} on `{}` #{:016x}",
             std::process::id(),
@@ -86,7 +104,7 @@ impl Lease {
             rand::random::<u64>()
         );
         Self {
-            rows,
+            rows: partition,
             owner: Some(owner),
             stored_owner: row.owner.clone(),
             version: row.version,
@@ -100,10 +118,11 @@ impl Lease {
 
     /// Stores the progress, which also renews the lease.
     pub async fn save(&mut self, progress: &Progress) -> Result<(), Failure> {
-        self.write(vec![self.rows.put(KIND, "", progress, None)]).await
+        let body = None;
+        self.write(vec![self.rows.put(KIND, "", progress, body)]).await
     }
 
-    /// Lets a standby take over at once.
+    /// Clears the owner, so that a standby can take over immediately.
     pub async fn release(&mut self) -> Result<(), Failure> {
         self.flush().await?;
         self.owner = None;
@@ -112,45 +131,59 @@ impl Lease {
 
     /// Deletes the relay's state, which fences any holder.
     pub async fn destroy(mut self) -> Result<(), Failure> {
-        let rows = &self.rows;
+        let partition = &self.rows;
         let text = format!("DELETE FROM {} WHERE relay = ?", self.rows.table.cql());
-        // The partition's tombstone also covers the update, which has the same timestamp.
-        let batch =
-            [self.condition("meta = null", Vec::new()), Query::new(text, [(*rows.key).into()])];
-        self.pending = Some((batch.into(), false));
+        // The update only serves to carry the condition. It leaves no row behind, because the partition's tombstone
+        // has the same timestamp and so covers it.
+        let batch = [
+            self.condition("meta = null", Vec::new()),
+            Query::new(text, [(*partition.key).into()]),
+        ];
+        let is_sent = false;
+        self.pending = Some((batch.into(), is_sent));
         self.flush().await
     }
 
+    /// Completes any pending batch, and then applies `changes` atomically under the lease.
     pub async fn write(&mut self, changes: Vec<Query>) -> Result<(), Failure> {
         self.flush().await?;
         self.queue(changes);
         self.flush().await
     }
 
-    /// Makes `changes` the pending batch. [`Lease::flush`] must have succeeded.
+    /// Makes `changes` the pending batch. [`Lease::flush`] must have succeeded first, so that no other batch is pending.
     pub fn queue(&mut self, mut changes: Vec<Query>) {
         let values = vec![self.owner().into(), (self.version + 1).into()];
         changes.insert(0, self.condition("owner = ?, version = ?", values));
-        self.pending = Some((changes, false));
+        let is_sent = false;
+        self.pending = Some((changes, is_sent));
     }
 
-    /// Settles the pending batch. It stays pending unless it has taken effect or certainly never will. Safe to cancel.
+    /// Sends the pending batch. It stays pending unless it has taken effect or certainly never will. This is safe to cancel.
     pub async fn flush(&mut self) -> Result<(), Failure> {
         let Some((batch, is_sent)) = &mut self.pending else { return Ok(()) };
         let was_sent = std::mem::replace(is_sent, true);
         let result =
             self.rows.client.batch(&self.rows.table, batch).await.inspect_err(|failure| {
-                self.pending.take_if(|_| !was_sent && failure.class() != Class::Transient);
+                // Only a definite rejection of the first attempt proves that the batch will never take effect.
+                if !was_sent && failure.class() != Class::Transient {
+                    self.pending = None;
+                }
             })?;
+
+        // If the condition has failed, Cassandra returns the row's current values.
         let owner = result.found("owner").and_then(|(row, index)| row.text(index));
         let version = result.found("version").and_then(|(row, index)| row.int(index));
-        if !(result.is_applied() || (owner, version) == (self.owner(), Some(self.version + 1))) {
+        let was_applied_earlier = owner == self.owner() && version == Some(self.version + 1);
+        if !result.is_applied() && !was_applied_earlier {
             return Err(
                 Failure::transient("another process has taken or removed the lease").code(FENCED)
             );
         }
-        (self.stored_owner, self.version, self.pending) =
-            (self.owner.clone(), self.version + 1, None);
+
+        self.stored_owner = self.owner.clone();
+        self.version += 1;
+        self.pending = None;
         Ok(())
     }
 
@@ -159,6 +192,8 @@ impl Lease {
         self.pending.is_some()
     }
 
+    /// Builds the update of the lease row that makes a batch depend on the expected owner and version. `set` is its `SET`
+    /// clause, and `values` are that clause's parameters.
     fn condition(&self, set: &str, mut values: Vec<Param>) -> Query {
         let text = format!(
             "UPDATE {} SET {set} WHERE relay = ? AND kind = '{KIND}' AND name = '' IF owner = ? AND version = ?",
@@ -178,11 +213,12 @@ pub fn is_retriable(failure: &Failure) -> bool {
     failure.class() == Class::Transient && !is_fenced(failure)
 }
 
+/// Returns whether the failure means that this process has lost the lease.
 pub fn is_fenced(failure: &Failure) -> bool {
     failure.peer_code() == Some(FENCED)
 }
 
-/// Between two renewals, whatever the event rate.
+/// Returns how often the holder renews a lease of this duration, whatever the event rate.
 pub fn renewal_interval(lease: Duration) -> Duration {
     (lease / 4).min(Duration::from_secs(1))
 }

@@ -1,6 +1,8 @@
-//! The application's lock table, in which a relay acts as one of its group's consumers.
+//! Reads and writes the application's *lock table*, in which a relay acts as one of its group's consumers.
 //!
-//! This keeps earlier consumers out, and lets them resume after a rollback. The relay's own safety rests on its lease.
+//! The table has a row per consumer group, topic and partition, with a committed offset and the lock's expiry time. By
+//! holding the locks, a relay keeps out the consumers that it replaces. By committing its offsets, it lets them resume after
+//! a rollback. The relay's own safety does not depend on these locks, but on its lease in `pgoutbox_state`.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,26 +18,31 @@ use crate::config::CassandraConfig;
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 
-/// Lock rows that are read or written concurrently.
+/// How many lock rows are updated concurrently.
 const CONCURRENCY: usize = 16;
+/// How many of its latest expiry times a process recognizes as its own.
+const MAX_OWN_EXPIRY_TIMES: usize = 16;
 
 #[derive(Clone, Debug)]
 pub struct LockTable {
     client: Client,
     config: CassandraConfig,
+    /// Converts between a stored UUID and the [`Offset`] that sorts as it does in the outbox table, in either direction.
     order: OffsetOrder,
     pub name: TableName,
     /// The CQL condition for one row: group, topic and partition.
     row: String,
 }
 
+/// One row of the lock table.
 #[derive(Clone, Debug)]
 pub struct Lock {
     pub group: String,
     pub topic: String,
     pub partition: u32,
+    /// The committed offset, if there is one.
     pub offset: Option<Offset>,
-    /// In milliseconds since 1970.
+    /// When the lock expires, in milliseconds since 1970. It is `None` if the row or the value is missing.
     until: Option<i64>,
 }
 
@@ -44,10 +51,12 @@ pub struct Lock {
 pub struct OwnLocks(Arc<parking_lot::Mutex<VecDeque<i64>>>);
 
 impl Lock {
+    /// Returns whether the lock is held and has not expired.
     pub fn is_live(&self) -> bool {
         self.until.is_some_and(|until| until > Timestamp::now().as_micros() / 1000)
     }
 
+    /// Describes the lock's holder for a message.
     pub fn holder(&self) -> String {
         format!(
             "another consumer, which has locked partition {} of `{}`",
@@ -59,17 +68,17 @@ impl Lock {
 impl LockTable {
     pub fn new(Outbox { client, config, order, .. }: &Outbox) -> Self {
         let [group, topic, partition, ..] = config.lock_columns.each_ref().map(|it| identifier(it));
-        let row = format!("{group} = ? AND {topic} = ? AND {partition} = ?");
+        let row_condition = format!("{group} = ? AND {topic} = ? AND {partition} = ?");
         Self {
             client: client.clone(),
             config: config.clone(),
             name: schema::locks(config).name,
-            row,
+            row: row_condition,
             order: *order,
         }
     }
 
-    /// The locks of all groups.
+    /// Reads the locks of all groups.
     pub async fn all(&self) -> Result<Vec<Lock>, Failure> {
         let columns = self.config.lock_columns.each_ref().map(|it| identifier(it)).join(", ");
         let query = Query::new(format!("SELECT {columns} FROM {}", self.name.cql()), []);
@@ -89,34 +98,38 @@ impl LockTable {
         Ok(locks.collect())
     }
 
-    /// Takes or renews the shard's locks, and commits the cursors to them. Returns a lock that another consumer holds.
+    /// Takes or renews the locks of this shard's partitions, and commits the cursors of `progress` as their offsets.
+    /// Returns `None` on success, or else a lock that another consumer holds or has just changed.
     pub async fn renew(
         &self,
         own: &OwnLocks,
         progress: &Progress,
     ) -> Result<Option<Lock>, Failure> {
-        let until = in_future(self.config.lease).as_micros() / 1000;
+        let expires_at_ms = in_future(self.config.lease).as_micros() / 1000;
         let locks = self.read().await?;
         {
             let mut own = own.0.lock();
-            let is_own = |lock: &Lock| lock.until.is_some_and(|until| own.contains(&until));
+            let is_own =
+                |lock: &Lock| lock.until.is_some_and(|expires_at_ms| own.contains(&expires_at_ms));
             if let Some(other) = locks.iter().find(|lock| lock.is_live() && !is_own(lock)) {
                 return Ok(Some(other.clone()));
             }
-            own.push_front(until);
-            own.truncate(16);
+            own.push_front(expires_at_ms);
+            own.truncate(MAX_OWN_EXPIRY_TIMES);
         }
-        self.write(&locks, until, progress).await
+        self.write(&locks, expires_at_ms, progress).await
     }
 
-    /// Commits the cursors, and lets the locks expire now.
+    /// Commits the cursors of `progress` to the locks that this process holds, and makes those expire now.
     pub async fn release(&self, own: &OwnLocks, progress: &Progress) -> Result<(), Failure> {
         let mut locks = self.read().await?;
-        locks.retain(|lock| lock.until.is_some_and(|until| own.0.lock().contains(&until)));
+        locks.retain(|lock| {
+            lock.until.is_some_and(|expires_at_ms| own.0.lock().contains(&expires_at_ms))
+        });
         self.write(&locks, Timestamp::now().as_micros() / 1000, progress).await.map(drop)
     }
 
-    /// Fails without the permission to write. Changes nothing.
+    /// Checks the permission to write, by deleting a row that cannot exist.
     pub async fn check_writable(&self) -> Result<(), Failure> {
         let query = Query::new(
             format!("DELETE FROM {} WHERE {} IF EXISTS", self.name.cql(), self.row),
@@ -140,23 +153,25 @@ impl LockTable {
         )
     }
 
+    /// Reads the lock of each topic and partition of this shard. A missing row yields a lock without offset and expiry.
     async fn read(&self) -> Result<Vec<Lock>, Failure> {
         let CassandraConfig {
             group,
             topics,
             partitions,
             sharding,
-            lock_columns: [.., offset, until],
+            lock_columns: [.., offset, expiry_column],
             ..
         } = &self.config;
         let text: Arc<str> = format!(
             "SELECT {}, {} FROM {} WHERE {}",
             identifier(offset),
-            identifier(until),
+            identifier(expiry_column),
             self.name.cql(),
             self.row
         )
         .into();
+
         let mut locks = Vec::new();
         let mut queries = Vec::new();
         for topic in topics {
@@ -174,21 +189,22 @@ impl LockTable {
                 });
             }
         }
+
         let results = self.client.run_all(&self.name, &queries, Consistency::Quorum).await?;
-        for (lock, row) in
-            locks.iter_mut().zip(&results).filter_map(|(lock, it)| Some((lock, it.rows.first()?)))
-        {
+        for (lock, result) in locks.iter_mut().zip(&results) {
+            let Some(row) = result.rows.first() else { continue };
             lock.offset = row.offset(0).map(|it| self.order.convert(it));
             lock.until = row.int(1);
         }
         Ok(locks)
     }
 
-    /// Returns a lock that has changed since it was read.
+    /// Sets the expiry time and the offset of each lock, provided that its expiry time is unchanged since it was read.
+    /// Returns `None` on success, or else the first lock that has changed.
     async fn write(
         &self,
         locks: &[Lock],
-        until: i64,
+        expires_at_ms: i64,
         progress: &Progress,
     ) -> Result<Option<Lock>, Failure> {
         let [.., offset, expiry] = self.config.lock_columns.each_ref().map(|it| identifier(it));
@@ -198,24 +214,27 @@ impl LockTable {
             self.row
         )
         .into();
+
         for chunk in locks.chunks(CONCURRENCY) {
-            let update = |Lock { group, topic, partition, offset, until: seen }: &Lock| {
-                // An offset never moves backwards: another consumer may have been further.
-                let offset = progress.topics.get(topic).map(|it| it.cursor.offset()).max(*offset);
-                let values = [
-                    offset.map(|it| self.order.convert(it)).into(),
-                    until.into(),
-                    (**group).into(),
-                    (**topic).into(),
-                    (*partition).into(),
-                    (*seen).into(),
-                ];
-                Query::new(Arc::clone(&text), values)
-            };
+            let update =
+                |Lock { group, topic, partition, offset, until: expected_expiry }: &Lock| {
+                    // An offset never moves backwards, because another consumer may have read further than this relay.
+                    let own_offset = progress.topics.get(topic).map(|it| it.cursor.offset());
+                    let offset = [own_offset, *offset].into_iter().flatten().max();
+                    let values = [
+                        offset.map(|it| self.order.convert(it)).into(),
+                        expires_at_ms.into(),
+                        (**group).into(),
+                        (**topic).into(),
+                        (*partition).into(),
+                        (*expected_expiry).into(),
+                    ];
+                    Query::new(Arc::clone(&text), values)
+                };
             let updates: Vec<_> = chunk.iter().map(update).collect();
             let running: Vec<_> = updates
                 .iter()
-                .map(|it| self.client.run(&self.name, it, Consistency::Quorum))
+                .map(|update| self.client.run(&self.name, update, Consistency::Quorum))
                 .collect();
             let results = try_join_all(running).await?;
             if let Some((lock, _)) =

@@ -1,4 +1,7 @@
-//! A relay's parked events without their values. The lease holder is their only writer, so its copy stays current.
+//! Keeps the metadata of a relay's parked events in memory, and loads their column values from Cassandra on demand.
+//!
+//! The store's worker and the commands use this index. Only the active instance writes parked events, so its copy stays
+//! current. A *queue* is the events of one ordering key and sink, in order. A record's `fate` is its [`ParkedState`].
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -11,35 +14,39 @@ use crate::primitives::failure::Failure;
 use crate::relay::parked::{Fate, ParkedEvent, ParkedFilter, ParkedUnit};
 use crate::relay::store::StoreContent;
 
+/// The value of the state table's `kind` column for parked events.
 pub(super) const KIND: &str = "parked";
 
 #[derive(Debug)]
 pub struct ParkedIndex {
     pub records: BTreeMap<Place, Record>,
+    /// The relay's partition of the state table.
     pub(super) rows: StatePartition,
+    /// The outbox table from which the events came.
     table: TableConfig,
 }
 
 impl ParkedIndex {
-    pub async fn read(rows: &StatePartition, table: &TableConfig) -> Result<Self, Failure> {
-        let records = rows.list(KIND).await?.into_iter();
-        // Ignoring such a row would let a range delete remove it.
-        let invalid = |name: &str| {
-            Failure::definite(format!(
-                "parked event `{name}` has an invalid name in the state table"
-            ))
-        };
-        let records = records
-            .map(|(name, record)| Ok((record::place(&name).ok_or_else(|| invalid(&name))?, record)))
-            .collect::<Result<_, Failure>>()?;
-        Ok(Self { records, rows: rows.clone(), table: table.clone() })
+    pub async fn read(partition: &StatePartition, table: &TableConfig) -> Result<Self, Failure> {
+        let mut records = BTreeMap::new();
+        for (name, record) in partition.list::<Record>(KIND).await? {
+            let Some(place) = record::place(&name) else {
+                // The row cannot be ignored, because the range deletion of a neighbor would then remove it.
+                return Err(Failure::definite(format!(
+                    "parked event `{name}` has an invalid name in the state table"
+                )));
+            };
+            records.insert(place, record);
+        }
+        Ok(Self { records, rows: partition.clone(), table: table.clone() })
     }
 
-    /// Keyspace and table.
+    /// Returns the keyspace and the name of the outbox table.
     pub fn table(&self) -> (String, String) {
         (self.table.schema.clone(), self.table.table.clone())
     }
 
+    /// Returns the events that an operator's filter selects, oldest first.
     pub fn selected<'a>(
         &'a self,
         filter: &'a ParkedFilter,
@@ -49,22 +56,29 @@ impl ParkedIndex {
         self.iter().filter(move |(_, record)| has_table && record.is_selected(filter))
     }
 
-    /// The events at these places, with their values.
+    /// Reads the complete events at these places. Fails if one is missing or cannot be decoded.
     pub async fn load(&self, places: &[Place]) -> Result<Vec<ParkedEvent>, Failure> {
-        let Self { rows, table, records } = self;
-        let queries: Vec<_> =
-            places.iter().map(|it| rows.select("body", KIND, &record::name(*it))).collect();
-        let bodies = rows.client.run_all(&rows.table, &queries, Consistency::Quorum).await?;
-        let mut shape = None;
-        let events = places.iter().zip(&bodies).map(|(place, body)| {
-            records.get(place)?.event(table, *place, body.rows.first()?.bytes(0)?, &mut shape)
+        let Self { rows: partition, table, records } = self;
+        let queries: Vec<_> = places
+            .iter()
+            .map(|place| partition.select("body", KIND, &record::name(*place)))
+            .collect();
+        let bodies =
+            partition.client.run_all(&partition.table, &queries, Consistency::Quorum).await?;
+
+        let mut cached_shape = None;
+        let events = places.iter().zip(&bodies).map(|(place, result)| {
+            let record = records.get(place)?;
+            let body = result.rows.first()?.bytes(0)?;
+            record.event(table, *place, body, &mut cached_shape)
         });
-        let changed =
-            || Failure::transient(format!("a parked event is missing from `{}`", rows.table));
-        events.collect::<Option<_>>().ok_or_else(changed)
+        let missing_event =
+            || Failure::transient(format!("a parked event is missing from `{}`", partition.table));
+        events.collect::<Option<_>>().ok_or_else(missing_event)
     }
 
-    /// `start` is where the session's source began.
+    /// Summarizes the store for the core: the queues, the totals, and the stored events that the source may redeliver.
+    /// `start` is the position at which the session's source began.
     pub fn content(&self, start: Position) -> StoreContent {
         let mut content = StoreContent::default();
         let (schema, table) = self.table();
@@ -82,26 +96,31 @@ impl ParkedIndex {
                 events: queue.len() as u64,
             });
         }
+
+        // The record of a halted event is only a copy of an event that is still unsettled, so it does not count.
         for (place, record) in self.iter().filter(|(_, record)| record.fate != Fate::Halted) {
             if record.fate != Fate::Skipped {
                 content.totals.events += 1;
                 content.totals.bytes += record.bytes;
             }
-            if Position::of_commit(place) >= start {
+            let may_be_redelivered = Position::of_commit(place) >= start;
+            if may_be_redelivered {
                 content.kept.insert((place, record.id.clone()));
             }
         }
         content
     }
 
-    /// The parked events of the queue that has `first`, from there on.
+    /// Returns the parked events that are in the same queue as the event at `first`, from that place on.
     pub(super) fn queue_from(&self, first: Place) -> impl Iterator<Item = (Place, &Record)> {
         let queue = self.records.get(&first).map(|head| head.queue(first));
         let later = self.records.range(first..).map(|(place, record)| (*place, record));
-        later.filter(move |(place, it)| it.fate == Fate::Parked && Some(it.queue(*place)) == queue)
+        later.filter(move |(place, record)| {
+            record.fate == Fate::Parked && Some(record.queue(*place)) == queue
+        })
     }
 
-    /// The included events by queue, oldest queue first.
+    /// Groups the events for which `includes` holds into queues, and returns the queue with the oldest event first.
     pub(super) fn queues(&self, includes: fn(&Record) -> bool) -> Vec<Vec<(Place, &Record)>> {
         let mut queues = HashMap::<_, Vec<_>>::new();
         for (place, record) in self.iter().filter(|(_, record)| includes(record)) {
@@ -112,23 +131,30 @@ impl ParkedIndex {
         queues
     }
 
-    /// Deletes the whole gap around each removed event. A tombstone per event would eventually make the partition
-    /// unreadable, whereas a wider range replaces the narrower ones.
+    /// Builds the statements that delete the `removed` events. Each deletes the whole range between two remaining events.
+    ///
+    /// A tombstone per event would eventually make the partition unreadable, whereas a wider range tombstone replaces the
+    /// narrower ones.
     pub(super) fn deletions(&self, removed: &BTreeSet<Place>) -> Vec<Query> {
         let mut deletions = Vec::new();
-        let mut after = String::new();
-        let mut has_gap = false;
+        // Row names are hexadecimal, so "" sorts before all of them, and "z" after all of them.
+        let mut last_kept_name = String::new();
+        let mut has_removed_since_last_kept = false;
         for place in self.records.keys() {
             if removed.contains(place) {
-                has_gap = true;
+                has_removed_since_last_kept = true;
                 continue;
             }
             let name = record::name(*place);
-            deletions
-                .extend(std::mem::take(&mut has_gap).then(|| self.rows.clear(KIND, &after, &name)));
-            after = name;
+            if has_removed_since_last_kept {
+                deletions.push(self.rows.clear(KIND, &last_kept_name, &name));
+                has_removed_since_last_kept = false;
+            }
+            last_kept_name = name;
         }
-        deletions.extend(has_gap.then(|| self.rows.clear(KIND, &after, "z")));
+        if has_removed_since_last_kept {
+            deletions.push(self.rows.clear(KIND, &last_kept_name, "z"));
+        }
         deletions
     }
 

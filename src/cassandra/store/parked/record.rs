@@ -1,4 +1,7 @@
-//! The stored form of a parked event: a JSON document, and the row's values as the body.
+//! Converts a parked event to and from its row in `pgoutbox_state`.
+//!
+//! The row's name encodes the event's place. Its JSON document is a [`ParkedRecord`], and its *body* holds the column values
+//! of the outbox row. Records persist across releases, so their field names must not change.
 
 use std::sync::Arc;
 
@@ -16,27 +19,34 @@ use crate::primitives::lsn::Lsn;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::parked::{Assignment, Fate, ParkedEvent, ParkedFilter, PendingLetter, Refusal};
 
+/// The metadata of a parked event.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Record {
     pub id: String,
+    /// Whether the event is parked, halted, dead or skipped.
     pub fate: Fate,
+    /// The sink's name, or `None` for an event without a route.
     pub sink: Option<String>,
     pub destination: String,
-    /// The parts of the ordering key, in Base64.
+    /// The parts of the ordering key in Base64, each `None` if it is NULL. The field is `None` for an event without a key.
     key: Option<Vec<Option<String>>>,
     aggregate_id: Option<String>,
-    /// Topic, partition and offset.
+    /// The topic, partition and offset that identify the event's row in the outbox table.
     origin: Option<(String, u32, Offset)>,
     xid: u32,
+    /// When the application wrote the event.
     pub written_at: Timestamp,
     pub parked_at: Timestamp,
+    /// The failed deliveries, or `None` if the event only waits behind an earlier one.
     refusal: Option<StoredRefusal>,
     pub skip: Option<Skip>,
+    /// The size of the body.
     pub bytes: u64,
-    /// Names and types.
+    /// The name and the type OID of each value in the body.
     columns: Vec<(String, u32)>,
 }
 
+/// Records when, by whom and why an event was skipped.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Skip {
     pub at: Timestamp,
@@ -44,8 +54,10 @@ pub struct Skip {
     pub reason: String,
 }
 
+/// The stored form of a [`Refusal`]: the latest delivery failure, and the number and times of the attempts.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 struct StoredRefusal {
+    /// The name of the failure's class.
     class: String,
     reason: String,
     code: Option<String>,
@@ -53,16 +65,20 @@ struct StoredRefusal {
     attempts: u32,
     first_at: Timestamp,
     last_at: Timestamp,
+    /// This is set if the event is a dead letter that has yet to reach its dead-letter destination.
     #[serde(skip_serializing_if = "Option::is_none")]
     letter: Option<Box<PendingLetter>>,
 }
 
 impl Record {
-    /// With its body.
+    /// Converts an event to its record and its body.
     pub(super) fn of(parked: &ParkedEvent) -> (Self, Bytes) {
         let ParkedEvent { event, transaction, .. } = parked;
         let mut body = BytesMut::with_capacity(event.tuple.size());
-        event.tuple.values().for_each(|value| value.put(&mut body));
+        for value in event.tuple.values() {
+            value.put(&mut body);
+        }
+
         let mut record = Self {
             id: parked.id.clone(),
             fate: parked.fate,
@@ -82,17 +98,22 @@ impl Record {
             columns: event.shape.columns.iter().map(|it| (it.name.clone(), it.type_oid)).collect(),
         };
         record.assign(Assignment::of(parked));
-        parked.refusal.iter().for_each(|refusal| record.refuse(refusal));
+        if let Some(refusal) = &parked.refusal {
+            record.refuse(refusal);
+        }
         (record, body.freeze())
     }
 
-    /// `shape` is that of the previous event, which the router has a plan for.
+    /// Rebuilds the event from this record and its `body`. Returns `None` if the body is malformed.
+    ///
+    /// `cached_shape` holds the shape of the previous event. It is reused if the columns match, because the router has
+    /// already prepared its routes for that shape.
     pub(super) fn event(
         &self,
         table: &TableConfig,
         place: Place,
         body: &[u8],
-        shape: &mut Option<Arc<Shape>>,
+        cached_shape: &mut Option<Arc<Shape>>,
     ) -> Option<ParkedEvent> {
         let columns: Vec<_> = self
             .columns
@@ -100,8 +121,13 @@ impl Record {
             .map(|(name, type_oid)| Column { name: name.clone(), type_oid: *type_oid })
             .collect();
         let tuple = Tuple::parse(Bytes::copy_from_slice(body), columns.len()).ok()?;
-        shape.take_if(|shape| shape.columns != columns);
-        let shape = Arc::clone(shape.get_or_insert_with(|| Arc::new(Shape::of(table, columns))));
+
+        if cached_shape.as_ref().is_some_and(|shape| shape.columns != columns) {
+            *cached_shape = None;
+        }
+        let shape =
+            Arc::clone(cached_shape.get_or_insert_with(|| Arc::new(Shape::of(table, columns))));
+
         let commit_time_micros = self.written_at.as_micros();
         Some(ParkedEvent {
             place,
@@ -120,21 +146,24 @@ impl Record {
         })
     }
 
+    /// Sets the sink, destination and ordering key that routing has chosen.
     pub(super) fn assign(&mut self, Assignment { sink, destination, key }: Assignment) {
         let encode = |parts: Vec<Option<Bytes>>| {
-            parts.into_iter().map(|it| it.map(|it| STANDARD.encode(it))).collect()
+            parts.into_iter().map(|part| part.map(|bytes| STANDARD.encode(bytes))).collect()
         };
         self.sink = sink;
         self.destination = destination;
         self.key = key.map(encode);
     }
 
+    /// Records the latest delivery failure. If that makes the event a pending dead letter, it leaves its key's queue.
     pub(super) fn refuse(
         &mut self,
         Refusal { failure, attempts, first_at, last_at, letter }: &Refusal,
     ) {
         let text = failure.to_string();
         let code = failure.peer_code();
+        // The code is stored separately, and would otherwise appear twice when the failure is restored.
         let reason =
             code.and_then(|code| text.strip_suffix(&format!(" ({code})"))).unwrap_or(&text);
         let class = CLASSES
@@ -151,12 +180,16 @@ impl Record {
             last_at: *last_at,
             letter: letter.clone(),
         });
-        if let Some(letter) = letter.as_ref().filter(|_| self.key.is_some() || *attempts == 0) {
+
+        // An event has only just become a dead letter if it still has its key, or was never sent as one.
+        let is_new_dead_letter = self.key.is_some() || *attempts == 0;
+        if is_new_dead_letter && let Some(letter) = letter {
             self.key = None;
             self.destination = letter.destination.clone();
         }
     }
 
+    /// Restores the history of the event's failed deliveries, if it has any.
     pub fn refusal(&self) -> Option<Refusal> {
         let StoredRefusal { class, reason, code, fix, attempts, first_at, last_at, letter } =
             self.refusal.clone()?;
@@ -164,14 +197,15 @@ impl Record {
             .iter()
             .find(|(_, name)| *name == class)
             .map_or(Class::Fixable, |(class, _)| *class);
-        let failure = code.into_iter().fold(Failure::new(class, reason), Failure::code);
-        Some(Refusal {
-            failure: fix.into_iter().fold(failure, Failure::fix),
-            attempts,
-            first_at,
-            last_at,
-            letter,
-        })
+
+        let mut failure = Failure::new(class, reason);
+        if let Some(code) = code {
+            failure = failure.code(code);
+        }
+        if let Some(fix) = fix {
+            failure = failure.fix(fix);
+        }
+        Some(Refusal { failure, attempts, first_at, last_at, letter })
     }
 
     /// The last rejection's message, without its code.
@@ -179,6 +213,7 @@ impl Record {
         self.refusal.as_ref().map(|refusal| refusal.reason.as_str())
     }
 
+    /// Decodes the parts of the ordering key.
     pub fn key(&self) -> Option<Vec<Option<Bytes>>> {
         let decode = |part: &Option<String>| Some(STANDARD.decode(part.as_ref()?).ok()?.into());
         Some(self.key.as_ref()?.iter().map(decode).collect())
@@ -191,47 +226,57 @@ impl Record {
         Some(self.key()?.into_iter().map(text).collect::<Vec<_>>().join("/"))
     }
 
+    /// Returns the topic and the ID of the event's row in the outbox table.
     pub(super) fn origin(&self) -> Option<(String, RowId)> {
         self.origin.clone().map(|(topic, partition, offset)| (topic, RowId { offset, partition }))
     }
 
+    /// Returns whether the event still awaits delivery, unlike a skipped event or a dead letter.
     pub fn is_waiting(&self) -> bool {
         matches!(self.fate, Fate::Parked | Fate::Halted)
     }
 
-    /// Equal for the events of one queue. Each event without a key has its own queue.
+    /// Returns a value that is equal for the events of one queue, which share a sink and an ordering key. An event without
+    /// a key is a queue of its own, identified by its `place`.
     pub(super) fn queue(&self, place: Place) -> impl Eq + std::hash::Hash + use<'_> {
-        (&self.sink, self.key.as_ref().ok_or(place))
+        let key_or_place = self.key.as_ref().ok_or(place);
+        (&self.sink, key_or_place)
     }
 
-    /// Whether the filter selects it, apart from the table.
+    /// Returns whether the filter selects this event. The caller must check the filter's table.
     pub(super) fn is_selected(&self, filter: &ParkedFilter) -> bool {
         let ParkedFilter { ids, key, to, cause, table, all, held: _ } = filter;
         let code = self.refusal.as_ref().and_then(|refusal| refusal.code.as_ref());
-        let is_key = |key: &String| {
+        let matches_key = |key: &String| {
             self.aggregate_id.as_ref() == Some(key) || self.key_text().as_ref() == Some(key)
         };
-        let is_to = |name: &String| {
+        // The name can be that of a sink, a destination, or either half of a RabbitMQ destination.
+        let matches_destination = |name: &String| {
             self.sink.as_ref() == Some(name)
                 || self.destination == *name
                 || self.destination.starts_with(&format!("exchange {name}, routing key "))
                 || self.destination.ends_with(&format!(", routing key {name}"))
         };
-        (*all || !ids.is_empty() || [key, to, cause, table].iter().any(|it| it.is_some()))
+
+        // A filter without conditions selects nothing, unless it has `all`.
+        let has_condition =
+            !ids.is_empty() || [key, to, cause, table].iter().any(|it| it.is_some());
+        (*all || has_condition)
             && (ids.is_empty() || ids.iter().any(|id| id.eq_ignore_ascii_case(&self.id)))
-            && key.as_ref().is_none_or(is_key)
-            && to.as_ref().is_none_or(is_to)
+            && key.as_ref().is_none_or(matches_key)
+            && to.as_ref().is_none_or(matches_destination)
             && cause
                 .as_ref()
                 .is_none_or(|cause| code.is_some_and(|code| code.eq_ignore_ascii_case(cause)))
     }
 }
 
-/// A row's name, which sorts as its place does.
+/// Encodes a place as a row name of 16 + 8 hexadecimal digits, so that names sort as places do.
 pub(super) fn name(place: Place) -> String {
     format!("{:016x}{:08x}", place.commit_lsn.as_u64(), place.ordinal)
 }
 
+/// Decodes the result of [`row_name`]. With Cassandra, a place's commit LSN is the number of a page of rows.
 pub(super) fn place(name: &str) -> Option<Place> {
     let (page, ordinal) = name.split_at_checked(16)?;
     let commit_lsn = Lsn::new(u64::from_str_radix(page, 16).ok()?);

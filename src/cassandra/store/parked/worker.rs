@@ -1,4 +1,10 @@
-//! Runs the relay's store jobs. A conditional write is as durable as the cursor, so no answer has a barrier.
+//! Implements the relay's `store` contract for Cassandra, by running the core's jobs on parked events in order.
+//!
+//! Every write is a conditional batch under the *lease*, so it fails once another instance has taken over. Such a write is
+//! as durable as the stored progress, so no answer needs a barrier.
+//!
+//! A *queue* is the events of one ordering key and sink. A record's `fate` is its [`ParkedState`], and it is *waiting* if
+//! that is parked or halted. The source reads rows in numbered *pages*, and a place's `commit_lsn` is its page number.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
@@ -24,10 +30,12 @@ use crate::relay::parked::{Assignment, Fate, ParkedEvent, ParkedPage, Refusal, R
 use crate::relay::store::{ParkReceipt, Store, StoreAnswer, StoreContent, StoreJob};
 
 const RETRY: Pauses = Pauses { first: Duration::from_millis(250), longest: Duration::from_secs(5) };
-/// Most bytes that are loaded at once; one event may have more.
+/// A load takes no further event once it has this many bytes. Its last event may exceed the limit.
 const LOADED_BYTES: u64 = 4 << 20;
-/// Half of the server's default limit for a mutation.
+/// Larger events cannot be parked. This is half of the server's default limit for a mutation.
 const LARGEST_EVENT: usize = 8 << 20;
+/// How many events are loaded at a time for rerouting.
+const REROUTE_BATCH_SIZE: usize = 1000;
 
 #[derive(Debug)]
 pub struct ParkedStore {
@@ -36,21 +44,23 @@ pub struct ParkedStore {
     abandoned: Abandoned,
 }
 
-/// The rows of skipped events and dead letters, by topic. A read that returns one again must omit it.
+/// The topics and row IDs of skipped events and dead letters. The source omits these rows if it reads them again.
 #[derive(Clone, Debug, Default)]
 pub struct Abandoned(Arc<parking_lot::Mutex<HashSet<(String, RowId)>>>);
 
+/// A record to write at a place. A new event also has a body with its column values, whereas `None` keeps the stored body.
+type RecordWrite = (Place, Record, Option<Bytes>);
+
 #[derive(Debug, Default)]
 struct Changes {
-    /// With the body of a new event.
-    written: Vec<(Place, Record, Option<Bytes>)>,
+    written: Vec<RecordWrite>,
     removed: BTreeSet<Place>,
 }
 
 #[derive(Debug)]
 enum WriteError {
     NothingWritten(Failure),
-    /// The index may be out of date.
+    /// Some changes may have been applied, so the index may be out of date and the session must end.
     EndsSession(Failure),
 }
 
@@ -71,13 +81,15 @@ impl ParkedStore {
         Ok(store)
     }
 
-    /// Removes the events of unsettled pages, which are read again: an earlier event of their key may be among those rows,
-    /// and would queue behind them. Returns a page number above all stored events.
+    /// Removes the waiting events of `topics` from `page` on, which is the first unsettled page. The new session reads
+    /// those rows again. An earlier event of the same key may be among them, and would otherwise queue behind these events.
+    ///
+    /// Returns the page number at which the session starts, which is above those of all stored events.
     pub async fn forget_from(&mut self, page: u64, topics: &[String]) -> Result<u64, Failure> {
-        let is_read =
+        let is_read_again =
             |record: &Record| record.origin().is_some_and(|(topic, _)| topics.contains(&topic));
-        self.remove_where(|place, it| {
-            place.commit_lsn.as_u64() >= page && it.is_waiting() && is_read(it)
+        self.remove_where(|place, record| {
+            place.commit_lsn.as_u64() >= page && record.is_waiting() && is_read_again(record)
         })
         .await?;
         let last = self.index.records.keys().next_back();
@@ -90,8 +102,9 @@ impl ParkedStore {
         let mut changes = Changes::default();
         let mut places = self.index.iter().peekable();
         while places.peek().is_some() {
-            let page = take_page(&mut places, 1000, &mut 0);
-            for event in self.index.load(&page).await? {
+            let mut batch_bytes = 0;
+            let batch = take_page(&mut places, REROUTE_BATCH_SIZE, &mut batch_bytes);
+            for event in self.index.load(&batch).await? {
                 let assignment = rerouter.assign(&event);
                 if assignment != Assignment::of(&event) {
                     changes
@@ -101,6 +114,7 @@ impl ParkedStore {
             }
         }
         drop(places);
+
         if !changes.written.is_empty() {
             info!(events = changes.written.len(), "rerouting parked events");
         }
@@ -111,7 +125,7 @@ impl ParkedStore {
         self.abandoned.clone()
     }
 
-    /// `start` is where the session's source begins.
+    /// Spawns the worker, and returns its handle and a summary of the store. `start` is where the session's source begins.
     pub fn start(self, start: Position) -> (Store, StoreContent) {
         let content = self.index.content(start);
         (Store::spawn(|jobs, answers| self.run(start, jobs, answers)), content)
@@ -126,8 +140,8 @@ impl ParkedStore {
         while let Some(job) = jobs.recv().await {
             let answer = match job {
                 StoreJob::Park(events) => answer(self.park(&events).await, StoreAnswer::Parked),
-                StoreJob::Load(firsts, limit) => {
-                    StoreAnswer::Loaded(self.load(&firsts, limit).await)
+                StoreJob::Load(queue_heads, limit) => {
+                    StoreAnswer::Loaded(self.load(&queue_heads, limit).await)
                 }
                 StoreJob::Remove(places, dead) => match self.remove(&places, &dead).await {
                     Ok(()) => StoreAnswer::Removed {
@@ -137,18 +151,21 @@ impl ParkedStore {
                     Err(error) => StoreAnswer::Fenced(error.into_failure()),
                 },
                 StoreJob::Refuse(place, refusal) => {
-                    let written = self.refused(place, &refusal, None).into_iter().collect();
+                    let new_state = None;
+                    let written = self.refused(place, &refusal, new_state).into_iter().collect();
                     if let Err(error) = self.write(Changes { written, ..Changes::default() }).await
                     {
                         debug!(?error, "cannot record another rejection of a parked event");
                     }
+                    // This job is best effort, and has no answer.
                     continue;
                 }
+                // This backend stores no receipts.
                 StoreJob::Record(_) => StoreAnswer::Recorded,
                 StoreJob::Ask(request) => {
-                    let asked =
+                    let result =
                         self.ask(request).await.map(|places| (places, self.index.content(start)));
-                    answer(asked, StoreAnswer::Asked)
+                    answer(result, StoreAnswer::Asked)
                 }
             };
             if answers.send(answer).await.is_err() {
@@ -157,18 +174,23 @@ impl ParkedStore {
         }
     }
 
+    /// Stores events, or updates those that are already stored. An oversized event is reported as `missing`, and so are the
+    /// later events of its queue, which must not overtake it.
     async fn park(&mut self, events: &[ParkedEvent]) -> Result<ParkReceipt, WriteError> {
         let mut changes = Changes::default();
         let mut missing = Vec::<&ParkedEvent>::new();
         for event in events {
-            let follows = |it: &&ParkedEvent| {
-                event.key.is_some() && (&it.sink, &it.key) == (&event.sink, &event.key)
+            let is_in_same_queue = |earlier: &&ParkedEvent| {
+                event.key.is_some() && (&earlier.sink, &earlier.key) == (&event.sink, &event.key)
             };
-            if event.event.tuple.size() > LARGEST_EVENT || missing.iter().any(follows) {
+            if event.event.tuple.size() > LARGEST_EVENT || missing.iter().any(is_in_same_queue) {
                 missing.push(event);
                 continue;
             }
-            let known = self.changed(event.place, |record| {
+
+            // The copy of a halted event takes on the new route and state. A parked event can only become dead or
+            // skipped, and those two states are kept.
+            let updated = self.changed(event.place, |record| {
                 if record.fate == Fate::Halted {
                     record.assign(Assignment::of(event));
                 }
@@ -177,13 +199,16 @@ impl ParkedStore {
                 {
                     record.fate = event.fate;
                 }
-                event.refusal.iter().for_each(|refusal| record.refuse(refusal));
+                if let Some(refusal) = &event.refusal {
+                    record.refuse(refusal);
+                }
             });
-            changes.written.push(known.unwrap_or_else(|| {
+            changes.written.push(updated.unwrap_or_else(|| {
                 let (record, body) = Record::of(event);
                 (event.place, record, Some(body))
             }));
         }
+
         self.write(changes).await?;
         Ok(ParkReceipt {
             missing: missing.iter().map(|event| event.place).collect(),
@@ -191,17 +216,22 @@ impl ParkedStore {
         })
     }
 
-    async fn load(&self, firsts: &[Place], limit: usize) -> Result<Vec<ParkedPage>, Failure> {
+    /// Loads up to `limit` events from each queue that starts at one of `queue_heads`. The remaining queues are left out
+    /// once [`MAX_LOAD_BYTES`] is reached.
+    async fn load(&self, queue_heads: &[Place], limit: usize) -> Result<Vec<ParkedPage>, Failure> {
         let mut pages = Vec::new();
         let mut bytes = 0;
-        for first in firsts {
+        for first in queue_heads {
             if bytes >= LOADED_BYTES {
                 break;
             }
             let mut queue = self.index.queue_from(*first).peekable();
             let places = take_page(&mut queue, limit, &mut bytes);
-            pages.push((*first, places, queue.next().map(|(place, _)| place)));
+            let next = queue.next().map(|(place, _)| place);
+            pages.push((*first, places, next));
         }
+
+        // Read all events together, and then divide them among their queues.
         let places: Vec<Place> = pages.iter().flat_map(|(_, places, _)| places).copied().collect();
         let mut events = self.index.load(&places).await?.into_iter();
         let page = |(first, places, next): (_, Vec<_>, _)| ParkedPage {
@@ -212,22 +242,27 @@ impl ParkedStore {
         Ok(pages.into_iter().map(page).collect())
     }
 
+    /// Deletes the delivered events at `places`. Those in `dead` were permanently rejected, and stay as dead letters.
     async fn remove(
         &mut self,
         places: &[Place],
         dead: &[(Place, Refusal)],
     ) -> Result<(), WriteError> {
         let written = dead.iter().filter_map(|(place, refusal)| {
-            self.refused(*place, refusal, refusal.letter.is_none().then_some(Fate::Dead))
+            // An event that has yet to reach its dead-letter destination keeps waiting.
+            let new_state = if refusal.letter.is_none() { Some(Fate::Dead) } else { None };
+            self.refused(*place, refusal, new_state)
         });
         let is_delivered = |place: &Place| {
             self.index.records.get(place).is_some_and(Record::is_waiting)
-                && dead.iter().all(|it| it.0 != *place)
+                && dead.iter().all(|(dead_place, _)| dead_place != place)
         };
         let removed = places.iter().copied().filter(is_delivered).collect();
         self.write(Changes { written: written.collect(), removed }).await
     }
 
+    /// Applies an operator's request. A skip returns the places of the newly skipped events, and a retry returns the first
+    /// place of each queue to retry. Other requests change nothing.
     async fn ask(&mut self, request: ParkedRequest) -> Result<Vec<Place>, WriteError> {
         let (filter, skip) = match request {
             ParkedRequest::Refresh | ParkedRequest::Resend | ParkedRequest::Locate(_) => {
@@ -238,16 +273,24 @@ impl ParkedStore {
                 (filter, Some(Skip { at: Timestamp::now(), by, reason }))
             }
         };
-        let fate = if skip.is_some() { Fate::Skipped } else { Fate::Parked };
-        // Skipped events and dead letters are retried only by ID.
-        let changes = |record: &Record| match fate {
-            Fate::Skipped => record.fate != fate,
+
+        let new_state = if skip.is_some() { Fate::Skipped } else { Fate::Parked };
+        let needs_update = |record: &Record| match new_state {
+            Fate::Skipped => record.fate != new_state,
+            // A retry parks skipped events and dead letters again, but only if it names their IDs.
             _ => !record.is_waiting() && !filter.ids.is_empty(),
         };
-        let places: Vec<_> =
-            self.index.selected(&filter).filter(|it| changes(it.1)).map(|it| it.0).collect();
+        let places: Vec<_> = self
+            .index
+            .selected(&filter)
+            .filter(|(_, record)| needs_update(record))
+            .map(|(place, _)| place)
+            .collect();
         let change = |place: &Place| {
-            self.changed(*place, |record| (record.fate, record.skip) = (fate, skip.clone()))
+            self.changed(*place, |record| {
+                record.fate = new_state;
+                record.skip = skip.clone();
+            })
         };
         self.write(Changes {
             written: places.iter().filter_map(change).collect(),
@@ -257,61 +300,71 @@ impl ParkedStore {
         if skip.is_some() {
             return Ok(places);
         }
+
         let selected: HashSet<Place> =
             self.index.selected(&filter).map(|(place, _)| place).collect();
         let queues = self.index.queues(Record::is_waiting).into_iter();
         let queues = queues.filter(|queue| queue.iter().any(|(place, _)| selected.contains(place)));
-        Ok(queues.filter_map(|queue| Some(queue.first()?.0)).collect())
+        Ok(queues.filter_map(|queue| queue.first().map(|(place, _)| *place)).collect())
     }
 
     async fn remove_where(
         &mut self,
         is_removed: impl Fn(Place, &Record) -> bool,
     ) -> Result<(), Failure> {
-        let removed =
-            self.index.iter().filter(|(place, it)| is_removed(*place, it)).map(|it| it.0).collect();
+        let removed = self
+            .index
+            .iter()
+            .filter(|(place, record)| is_removed(*place, record))
+            .map(|(place, _)| place)
+            .collect();
         self.write(Changes { removed, ..Changes::default() })
             .await
             .map_err(WriteError::into_failure)
     }
 
+    /// Prepares the write that records a rejection, and `new_state` if given. Returns `None` unless the event is waiting.
     fn refused(
         &self,
         place: Place,
         refusal: &Refusal,
-        fate: Option<Fate>,
-    ) -> Option<(Place, Record, Option<Bytes>)> {
-        self.index.records.get(&place).filter(|record| record.is_waiting())?;
+        new_state: Option<Fate>,
+    ) -> Option<RecordWrite> {
+        if !self.index.records.get(&place)?.is_waiting() {
+            return None;
+        }
         self.changed(place, |record| {
             record.refuse(refusal);
-            record.fate = fate.unwrap_or(record.fate);
+            record.fate = new_state.unwrap_or(record.fate);
         })
     }
 
-    fn changed(
-        &self,
-        place: Place,
-        change: impl FnOnce(&mut Record),
-    ) -> Option<(Place, Record, Option<Bytes>)> {
+    /// Applies `change` to a copy of the record at `place`, and returns it for writing. Returns `None` if there is no record.
+    fn changed(&self, place: Place, change: impl FnOnce(&mut Record)) -> Option<RecordWrite> {
         let mut record = self.index.records.get(&place)?.clone();
         change(&mut record);
         Some((place, record, None))
     }
 
-    /// Retries until the outcome is certain. Deletions come last and in order, so a partial write removes no later event
-    /// of a queue before an earlier one.
+    /// Writes the changes to Cassandra, retrying transient failures, and then applies them to the index. Deletions come last
+    /// and in order, so a partial write removes no later event of a queue before an earlier one.
     async fn write(&mut self, Changes { written, removed }: Changes) -> Result<(), WriteError> {
-        let put = |(place, record, body): &(Place, Record, Option<Bytes>)| {
+        let put = |(place, record, body): &RecordWrite| {
             self.index.rows.put(KIND, &record::name(*place), record, body.clone())
         };
         let queries = written.iter().map(put).chain(self.index.deletions(&removed)).collect();
-        for (number, batch) in batches(queries).into_iter().enumerate() {
-            let mut batch = Some(batch);
+
+        for (completed_batches, batch) in batches(queries).into_iter().enumerate() {
+            let mut unqueued_batch = Some(batch);
             let mut failures = 0;
             loop {
                 let mut lease = self.lease.lock().await;
+                // The lease keeps a batch pending until its outcome is known. So this batch is queued only once, after any
+                // earlier one has completed, and a retry only flushes.
                 let mut result = lease.flush().await;
-                if let Some(batch) = batch.take_if(|_| result.is_ok()) {
+                if result.is_ok()
+                    && let Some(batch) = unqueued_batch.take()
+                {
                     lease.queue(batch);
                     result = lease.flush().await;
                 }
@@ -320,7 +373,7 @@ impl ParkedStore {
                     Err(failure) if is_retriable(&failure) => {
                         debug!(%failure, "retrying a write of parked events");
                     }
-                    Err(failure) if number > 0 || lease.is_uncertain() => {
+                    Err(failure) if completed_batches > 0 || lease.is_uncertain() => {
                         return Err(WriteError::EndsSession(failure));
                     }
                     Err(failure) => return Err(WriteError::NothingWritten(failure)),
@@ -330,6 +383,7 @@ impl ParkedStore {
                 failures += 1;
             }
         }
+
         let records = &mut self.index.records;
         records.extend(written.into_iter().map(|(place, record, _)| (place, record)));
         records.retain(|place, _| !removed.contains(place));
@@ -346,17 +400,18 @@ impl WriteError {
     }
 }
 
+/// Wraps a job's result in the answer `variant`, unless its error must end the session.
 fn answer<T>(
     result: Result<T, WriteError>,
-    answer: fn(Result<T, Failure>) -> StoreAnswer,
+    variant: fn(Result<T, Failure>) -> StoreAnswer,
 ) -> StoreAnswer {
     match result {
         Err(WriteError::EndsSession(failure)) => StoreAnswer::Fenced(failure),
-        result => answer(result.map_err(WriteError::into_failure)),
+        result => variant(result.map_err(WriteError::into_failure)),
     }
 }
 
-/// Takes up to `limit` places, until `bytes` reaches [`LOADED_BYTES`].
+/// Takes up to `limit` places, and adds their events' sizes to `bytes`. It stops once that reaches [`MAX_LOAD_BYTES`].
 fn take_page<'a>(
     records: &mut impl Iterator<Item = (Place, &'a Record)>,
     limit: usize,
