@@ -1,8 +1,7 @@
-//! The command line.
+//! Parses the command line, runs the chosen command, and turns its result into an exit code.
 //!
-//! Data goes to standard output, everything else to standard error. Exit codes: 0 for a stop that
-//! was asked for, 1 for a failure, 2 for a wrong configuration or command line, 141 if the reader of
-//! standard output has gone.
+//! Data goes to standard output, and everything else to standard error. The exit code is 0 for success or a requested stop,
+//! 1 for a failure, 2 for an invalid configuration or command line, and 141 if standard output is a broken pipe.
 
 mod log;
 mod screen;
@@ -106,14 +105,15 @@ enum Command {
     Import(import::ImportArgs),
 }
 
-/// The code of the failure that a command's output has no reader.
+/// The failure code which means that the reader of standard output has closed the pipe.
 const NO_READER: &str = "EPIPE";
 
-/// What a shell gives for a program that SIGPIPE ends.
+/// The exit code that a shell reports for a program that was killed by SIGPIPE, which is signal 13.
 const SIGPIPE: u8 = 128 + 13;
 
 const USUAL_FILE: &str = "pgoutbox.yaml";
 
+// The options with which a command selects its configuration file and shard.
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct ConfigArgs {
     /// Path to the configuration file
@@ -131,6 +131,7 @@ pub(crate) struct ConfigArgs {
 }
 
 impl ConfigArgs {
+    /// Loads the configuration, and remembers its path so that the commands in printed fixes name the same file.
     pub(crate) fn load(&self) -> Result<Config, Failure> {
         if self.is_absent() {
             return Err(Failure::configuration(format!(
@@ -145,20 +146,23 @@ impl ConfigArgs {
         Ok(Config::load(&self.config, self.shard)?)
     }
 
-    /// The same for a command that has no Cassandra form.
+    /// Loads the configuration for a command that supports only PostgreSQL, and fails for any other source.
     pub(crate) fn load_postgres(&self, command: &str) -> Result<Config<PostgresConfig>, Failure> {
         let unsupported =
             || Failure::configuration(format!("`pgoutbox {command}` needs PostgreSQL"));
         self.load()?.postgres().ok_or_else(unsupported)
     }
 
-    /// For a command that always covers the whole set of PostgreSQL shards.
+    /// Fails if `--shard` was given. Commands that always cover all shards call this.
     pub(crate) fn refuse_shard(&self, command: &str) -> Result<(), Failure> {
+        if self.shard.is_none() {
+            return Ok(());
+        }
         let message = format!("`pgoutbox {command}` always covers all shards");
-        self.shard.map_or(Ok(()), |_| Err(Failure::configuration(message).fix("omit `--shard`")))
+        Err(Failure::configuration(message).fix("omit `--shard`"))
     }
 
-    /// Nobody has named a file, and the usual one is not there.
+    /// Returns whether the path is the default one, and no such file exists.
     pub(crate) fn is_absent(&self) -> bool {
         self.config == Path::new(USUAL_FILE) && !self.config.exists()
     }
@@ -166,16 +170,19 @@ impl ConfigArgs {
 
 /// Runs the program with the process's arguments.
 pub fn main() -> ExitCode {
-    // Before librdkafka does it: this call registers no exit handler, which would free OpenSSL's locks while threads that
-    // the exit does not wait for still use them.
+    // Initialize OpenSSL before librdkafka does, because this call registers no exit handler. Such a handler would free
+    // OpenSSL's locks while background threads still use them.
     openssl::init();
-    if let Some(share) = manual::wanted(env::args_os()) {
-        return ended(manual::write(&share, &Cli::command()).map(|()| ExitCode::SUCCESS));
+
+    // Packaging runs the hidden command `write-manual`, which writes the man pages and shell completions.
+    if let Some(share_directory) = manual::wanted(env::args_os()) {
+        return ended(manual::write(&share_directory, &Cli::command()).map(|()| ExitCode::SUCCESS));
     }
+
     let cli = Cli::parse();
-    let is_direct = matches!(&cli.command, Command::Run(arguments) if arguments.is_direct());
-    let is_report = matches!(&cli.command, Command::Check(arguments) if !arguments.json);
-    ended(log::init(is_direct, is_report).and_then(|()| match cli.command {
+    let is_trial = matches!(&cli.command, Command::Run(arguments) if arguments.is_direct());
+    let prints_check_report = matches!(&cli.command, Command::Check(arguments) if !arguments.json);
+    ended(log::init(is_trial, prints_check_report).and_then(|()| match cli.command {
         Command::Init(arguments) => init::run(arguments),
         Command::Drop(arguments) => drop::run(arguments),
         Command::Reshard(arguments) => reshard::run(arguments),
@@ -197,10 +204,11 @@ pub fn main() -> ExitCode {
     }))
 }
 
+/// Prints the command's failure, if any, and returns the process's exit code.
 fn ended(outcome: Result<ExitCode, Failure>) -> ExitCode {
     match outcome {
         Ok(code) => code,
-        // As with `| head`: there is no reader to report it to.
+        // A closed pipe is normal with `| head`, so exit silently.
         Err(failure) if failure.peer_code() == Some(NO_READER) => ExitCode::from(SIGPIPE),
         Err(failure) => {
             report(&failure);
@@ -209,26 +217,27 @@ fn ended(outcome: Result<ExitCode, Failure>) -> ExitCode {
     }
 }
 
-/// The last words: what is wrong, and the fix on lines of its own.
+/// Prints a failure on standard error, with its fix on separate lines.
 fn report(failure: &Failure) {
     let mut text = format!("error: {}\n", escape_lines(&failure.to_string()));
     if let Some(fix) = failure.known_fix() {
+        // Each further command of the fix gets its own line, indented by the 7 columns of the label.
         text.push_str(&format!("  fix: {}\n", command_by_line(fix, 7)));
     }
-    // Where this is not read, the exit code still says it.
+    // If standard error cannot be written, the exit code still reports the failure.
     io::stderr().write_all(text.as_bytes()).ok();
 }
 
-/// What a command ends with where its output cannot be written.
+/// Converts an error from writing to standard output into the command's failure.
 pub(crate) fn unwritable(error: io::Error) -> Failure {
     let failure = Failure::definite("cannot write to standard output");
-    let is_unread = error.kind() == io::ErrorKind::BrokenPipe;
-    let failure = if is_unread { failure.code(NO_READER) } else { failure };
+    let is_broken_pipe = error.kind() == io::ErrorKind::BrokenPipe;
+    let failure = if is_broken_pipe { failure.code(NO_READER) } else { failure };
     failure.cause(error)
 }
 
 pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
-    // The relay's loop has the main thread; these serve HTTP and the guard.
+    // The relay's loop runs on the main thread. The workers run the HTTP endpoint and background tasks such as `wal::guard`.
     tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
@@ -236,12 +245,12 @@ pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
         .map_err(|error| Failure::transient("cannot start the runtime").cause(error))
 }
 
-/// A duration on the command line.
+/// Parses the value of a duration option for clap.
 fn duration(text: &str) -> Result<Duration, &'static str> {
     parse_duration(text).ok_or("expected a number with a unit, such as `90s` or `2m`")
 }
 
-/// Where a listener is reached from its own machine.
+/// Returns the address at which a client on the same host reaches a listener. A wildcard becomes the loopback address.
 fn reached(listen: SocketAddr) -> SocketAddr {
     let ip = match listen.ip() {
         IpAddr::V4(Ipv4Addr::UNSPECIFIED) => Ipv4Addr::LOCALHOST.into(),
@@ -257,10 +266,10 @@ mod tests {
 
     #[test]
     fn a_relay_that_listens_everywhere_is_asked_at_home() {
-        let reached = |listen: &str| reached(listen.parse().unwrap()).to_string();
-        assert_eq!(reached("0.0.0.0:7432"), "127.0.0.1:7432");
-        assert_eq!(reached("[::]:7432"), "[::1]:7432");
-        assert_eq!(reached("10.0.0.7:80"), "10.0.0.7:80");
+        let connect_address = |listen: &str| reached(listen.parse().unwrap()).to_string();
+        assert_eq!(connect_address("0.0.0.0:7432"), "127.0.0.1:7432");
+        assert_eq!(connect_address("[::]:7432"), "[::1]:7432");
+        assert_eq!(connect_address("10.0.0.7:80"), "10.0.0.7:80");
     }
 
     #[test]

@@ -1,4 +1,7 @@
-//! Removes a group's state. Its offsets stay in the lock table, from which any consumer can resume.
+//! Implements `pgoutbox drop` for Cassandra, which removes the state of a consumer group and its relays.
+//!
+//! The group's offsets stay in the application's lock table, from which any consumer can resume. Such a consumer would miss
+//! the parked events, and the *late* rows that were inserted behind the cursor and that no *sweep* has found yet.
 
 use std::sync::Arc;
 
@@ -22,7 +25,7 @@ use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 use crate::relay::parked::Fate;
 
-/// A group, with however many shards it has.
+/// The removal of a group. It covers all registered shards, whatever number the configuration has.
 #[derive(Debug)]
 pub struct Teardown {
     client: Client,
@@ -32,7 +35,7 @@ pub struct Teardown {
 }
 
 impl Teardown {
-    /// `None` if the group has no state.
+    /// Connects and looks up the configured group. Returns `None` if the group has no state.
     pub async fn find(config: &CassandraConfig) -> Result<Option<Self>, Failure> {
         let client = Client::connect(config).await?;
         if schema::state(config).describe(&client).await?.is_none() {
@@ -43,7 +46,9 @@ impl Teardown {
         Ok(group.map(|group| Self { client, config: config.clone(), registry, group }))
     }
 
-    /// Why dropping the group would lose events, or stop a relay. The fix ends where the forcing command belongs.
+    /// Returns why dropping the group would lose events or stop a running relay, or `None` if it is safe.
+    ///
+    /// The failure's fix is an unfinished sentence, to which the caller appends the `drop --force` command.
     pub async fn refusal(&self) -> Result<Option<Failure>, Failure> {
         let name = &self.group.name;
         let outbox = Outbox::describe(self.client.clone(), &self.config).await?;
@@ -52,21 +57,26 @@ impl Teardown {
         for (index, relay) in (0..).zip(self.registry.relays(&self.group)) {
             let Some(row) = LeaseRow::read(&relay).await? else { continue };
             if let Some(holder) = row.holder() {
+                // A crashed relay still owns its lease. Wait for three renewals, which only a running relay would make.
                 sleep(3 * renewal_interval(row.progress.lease)).await;
-                if LeaseRow::read(&relay).await?.is_some_and(|now| now.version != row.version) {
+                if LeaseRow::read(&relay)
+                    .await?
+                    .is_some_and(|current| current.version != row.version)
+                {
                     let failure = Failure::fixable(format!("group `{name}` is in use by {holder}"));
                     return Ok(Some(failure.fix("stop its relays first, or stop them with")));
                 }
             }
+
             let records = ParkedIndex::read(&relay, &self.config.events).await?.records;
-            parked +=
-                records.values().filter(|it| matches!(it.fate, Fate::Parked | Fate::Dead)).count()
-                    as u64;
-            late += self
-                .late_rows(&outbox, &relay, Shard { index, of: self.group.shards }, &row.progress)
-                .await?;
+            let undelivered =
+                records.values().filter(|record| matches!(record.fate, Fate::Parked | Fate::Dead));
+            parked += undelivered.count() as u64;
+            let shard = Shard { index, of: self.group.shards };
+            late += self.late_rows(&outbox, &relay, shard, &row.progress).await?;
         }
-        let (what, fix) = match (parked, late) {
+
+        let (undelivered, fix) = match (parked, late) {
             (0, 0) => return Ok(None),
             (0, late) => (
                 counted(late, "undelivered late row"),
@@ -78,17 +88,18 @@ impl Teardown {
             ),
         };
         Ok(Some(
-            Failure::fixable(format!("group `{name}` has {what}"))
+            Failure::fixable(format!("group `{name}` has {undelivered}"))
                 .fix(format!("{fix}, or discard them with")),
         ))
     }
 
-    /// Can be repeated after an interruption.
+    /// Records how far the group has swept, and then deletes its state. This can be repeated after an interruption.
     pub async fn execute(&self) -> Result<(), Failure> {
         for topic in self.group.topics.keys() {
             Handover::record(&self.client, &self.config, &self.group, topic).await?;
         }
         for relay in self.registry.relays(&self.group) {
+            // The deletion is fenced if a running relay renews its lease first, so repeat it until the lease is gone.
             while let Some(row) = LeaseRow::read(&relay).await? {
                 match Lease::after(relay.clone(), &row).destroy().await {
                     Err(failure) if !is_fenced(&failure) => return Err(failure),
@@ -100,7 +111,7 @@ impl Teardown {
         self.registry.remove_group(&self.group).await
     }
 
-    /// Rows behind the cursor that a pending sweep would send. Whoever resumes from the lock table misses them.
+    /// Counts the late rows of one shard that a pending sweep would send.
     async fn late_rows(
         &self,
         outbox: &Arc<Outbox>,
@@ -108,7 +119,7 @@ impl Teardown {
         shard: Shard,
         progress: &Progress,
     ) -> Result<u64, Failure> {
-        let sent = SentLog::new(relay, &self.config);
+        let sent_log = SentLog::new(relay, &self.config);
         let mut late = 0;
         for (name, start) in &self.group.topics {
             let Some(topic) = progress.topics.get(name) else { continue };
@@ -116,8 +127,9 @@ impl Teardown {
             let from = unswept_from(relay, name, topic).await?;
             let mut scan = Scan::new(outbox, name, partitions, Projection::Offsets, from);
             while scan.cursor() < topic.cursor {
-                late += sent.missing(name, &scan.next(topic.cursor).await?, |_| true).await?.len()
-                    as u64;
+                let chunk = scan.next(topic.cursor).await?;
+                let every_row = |_| true;
+                late += sent_log.missing(name, &chunk, every_row).await?.len() as u64;
             }
         }
         Ok(late)

@@ -1,4 +1,4 @@
-//! `pgoutbox alerts`: lists the rules with their states, and sends a test alert.
+//! Implements `pgoutbox alerts`, which lists the alert rules with their states, or sends a test alert.
 
 use std::io;
 use std::process::ExitCode;
@@ -48,30 +48,40 @@ enum What {
 pub(super) fn run(arguments: AlertsArgs) -> Result<ExitCode, Failure> {
     match arguments.what {
         What::List { config, json } => {
-            let (rules, note) = runtime()?.block_on(rules(&config.load()?));
-            print_rules(&rules, note, json).map_err(unwritable)?;
+            let (rules, unknown_states_reason) = runtime()?.block_on(rules(&config.load()?));
+            print_rules(&rules, unknown_states_reason, json).map_err(unwritable)?;
             Ok(ExitCode::SUCCESS)
         }
         What::Test { config } => test(&config.load()?),
     }
 }
 
-/// The relay's answer, or the configuration's rules and why there is no such answer.
+/// Fetches the rules and their current states from the running relay. If that fails, it returns the configured rules,
+/// together with the reason why their states are unknown.
 async fn rules(config: &Config) -> (AlertsAnswer, Option<String>) {
-    let of_config = || AlertsAnswer { relay: config.name.clone(), alerts: alert::rules(config) };
+    let configured_rules =
+        || AlertsAnswer { relay: config.name.clone(), alerts: alert::rules(config) };
     let Ok(peer) = endpoint::configured(config) else {
-        return (of_config(), Some("`http.listen` is `off`".to_owned()));
+        return (configured_rules(), Some("`http.listen` is `off`".to_owned()));
     };
     let url = &peer.url;
-    let answer = peer.get("/alerts").await.ok();
-    let answer = answer.and_then(|it| serde_json::from_slice::<AlertsAnswer>(it.body()).ok());
+    let response = peer.get("/alerts").await.ok();
+    let answer =
+        response.and_then(|response| serde_json::from_slice::<AlertsAnswer>(response.body()).ok());
+    // Another relay may be listening at this address.
     match answer.filter(|answer| answer.relay == config.name) {
         Some(answer) => (answer, None),
-        None => (of_config(), Some(format!("relay `{}` is unreachable at {url}", config.name))),
+        None => {
+            (configured_rules(), Some(format!("relay `{}` is unreachable at {url}", config.name)))
+        }
     }
 }
 
-fn print_rules(rules: &AlertsAnswer, note: Option<String>, json: bool) -> io::Result<()> {
+fn print_rules(
+    rules: &AlertsAnswer,
+    unknown_states_reason: Option<String>,
+    json: bool,
+) -> io::Result<()> {
     if json {
         return print(&(serde_json::to_string_pretty(rules)? + "\n"));
     }
@@ -86,12 +96,15 @@ fn print_rules(rules: &AlertsAnswer, note: Option<String>, json: bool) -> io::Re
             print(&format!("         fix: {fix}\n"))?;
         }
     }
-    match note {
-        Some(note) => print(&format!("current states unknown: {note}\n")),
+    match unknown_states_reason {
+        Some(unknown_states_reason) => {
+            print(&format!("current states unknown: {unknown_states_reason}\n"))
+        }
         None => Ok(()),
     }
 }
 
+/// Sends a test alert to every receiver and prints each result. The exit code is a failure unless all accept it.
 fn test(config: &Config) -> Result<ExitCode, Failure> {
     if config.alerts.receivers.is_empty() {
         return Err(Failure::configuration("no alert receiver is configured")
@@ -101,16 +114,14 @@ fn test(config: &Config) -> Result<ExitCode, Failure> {
     let mut code = ExitCode::SUCCESS;
     for (receiver, result) in results {
         let receiver = format!("{} at {}", receiver.kind.name(), receiver.address);
-        match result {
-            Ok(()) => {
-                print(&format!("ok     {receiver}: accepted the test alert, firing and resolved\n"))
-            }
+        let line = match result {
+            Ok(()) => format!("ok     {receiver}: accepted the test alert, firing and resolved\n"),
             Err(failure) => {
                 code = ExitCode::FAILURE;
-                print(&format!("error  {receiver}: {failure}\n"))
+                format!("error  {receiver}: {failure}\n")
             }
-        }
-        .map_err(unwritable)?;
+        };
+        print(&line).map_err(unwritable)?;
     }
     Ok(code)
 }

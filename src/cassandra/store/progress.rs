@@ -1,4 +1,7 @@
-//! The document in a relay's lease row. Pure.
+//! Defines the progress that a Cassandra relay stores as JSON in its lease row, and resumes from. This module does no I/O.
+//!
+//! A [`Cursor`] is a point in the time order of a topic's rows. A row is *late* if it is inserted behind the cursor that
+//! reads new rows. A *sweep* searches a period for late rows, once that period has reached a configured age.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,60 +14,74 @@ use crate::primitives::timestamp::Timestamp;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Progress {
-    /// Pages are numbered. Those below this number are settled.
+    /// The relay reads rows in consecutively numbered pages. All pages below this number are settled.
     pub position: u64,
-    /// How long a standby must wait for the holder.
+    /// How long the lease must go without a renewal before a standby may take over.
     pub lease: Duration,
+    /// The progress of each topic, by name.
     pub topics: BTreeMap<String, TopicProgress>,
+    /// The progress of the latest resend, if there has been one.
     pub resend: Option<ResendProgress>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct TopicProgress {
-    /// The partition count and bucket names under which the topic was read.
+    /// Identifies the partition count and the naming of the table's buckets with which the topic was read.
     pub layout: String,
-    /// The rows that were present up to here are settled and recorded.
+    /// The rows up to here, apart from late ones, are settled and recorded in `pgoutbox_sent`.
     pub cursor: Cursor,
-    /// One per configured age.
+    /// The scheduled sweeps, one for each age in the `sweeps` setting.
     pub sweeps: Vec<Sweep>,
-    /// A sweep outside the schedule, and the time of the last request for one.
+    /// An unscheduled sweep, such as one that retention has requested.
     pub extra: Sweep,
+    /// The time of the last request that was added to `extra`, so that no request is added twice.
     pub requested_at: Timestamp,
 }
 
 /// A period that is to be searched for late rows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Sweep {
+    /// How far the search has come.
     pub done: Cursor,
+    /// Where the period ends.
     pub target: Cursor,
+    /// When the search may start. The default value means immediately.
     pub due: Timestamp,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct ResendProgress {
-    /// Identifies the request.
+    /// When the resend was requested, which identifies the request.
     pub asked_at: Timestamp,
+    /// The number of events that were sent.
     pub sent: u64,
     /// The topics that are complete.
     pub done: Vec<String>,
-    /// The topic in progress, and how far it is.
+    /// The topic in progress, and the cursor up to which it has been resent.
     pub current: Option<(String, Cursor)>,
-    /// No key is started after this cursor.
+    /// Where the resend was when it was canceled. After this cursor, it only completes the keys that it has started.
     pub canceled_at: Option<Cursor>,
     pub ended_at: Option<Timestamp>,
-    /// The relay has read the request's extension. An earlier release drops this field.
+    /// Whether the relay has read options of the request that earlier releases lack, such as `--only`. Those releases drop
+    /// this field, which lets the command detect them.
     pub is_extended: bool,
-    /// For another destination: rejected events with the first reasons, keys omitted for their parked events, and why it stalls.
+
+    // The remaining fields are used only by a resend to another destination.
+    /// The number of events that were rejected or kept failing.
     pub not_sent: u64,
+    /// The reasons for the first few of the events that were not sent.
     pub refused: Vec<String>,
+    /// The number of keys that were omitted because they have parked events.
     pub left_out: u64,
+    /// The failure that currently stalls the resend, if any.
     pub waits: Option<String>,
     /// How many keys have stopped before their newest event.
     pub stopped: u64,
-    /// The hashes of the keys whose remaining events are not sent, and whether each kept failing.
+    /// The hashes of the keys whose remaining events are not sent. The flag is `true` if an event of the key kept failing,
+    /// and `false` if the key has parked events.
     pub omitted_keys: Vec<(u64, bool)>,
-    /// Those whose latest event was rejected after an earlier one was sent.
+    /// The hashes of the keys whose latest event was rejected after an earlier one was sent.
     pub rejected_keys: BTreeSet<u64>,
 }
 
@@ -80,39 +97,40 @@ impl TopicProgress {
         }
     }
 
-    /// Everything up to here has had its last scheduled sweep.
+    /// Returns the cursor up to which all sweeps have finished.
     pub fn swept(&self) -> Cursor {
-        let extra = Some(&self.extra).filter(|it| it.is_open());
+        let extra = if self.extra.is_open() { Some(&self.extra) } else { None };
         self.sweeps.iter().chain(extra).map(|sweep| sweep.done).min().unwrap_or_default()
     }
 
-    /// Adapts to the configured sweeps. `latest` is when each would be due if it were scheduled now.
-    pub fn configure(&mut self, latest: &[Timestamp]) {
-        if self.sweeps.len() != latest.len() {
+    /// Adapts the stored sweeps to the configured ones. If their number has changed, all restart from the least advanced.
+    ///
+    /// `deadlines` has the time at which each configured sweep would be due if it were scheduled now. A sweep that is due
+    /// later than that is brought forward.
+    pub fn configure(&mut self, deadlines: &[Timestamp]) {
+        if self.sweeps.len() != deadlines.len() {
             let done = self.swept();
             self.sweeps =
-                vec![Sweep { done, target: done, due: Timestamp::default() }; latest.len()];
+                vec![Sweep { done, target: done, due: Timestamp::default() }; deadlines.len()];
         }
-        self.sweeps
-            .iter_mut()
-            .zip(latest)
-            .for_each(|(sweep, latest)| sweep.due = sweep.due.min(*latest));
+        for (sweep, deadline) in self.sweeps.iter_mut().zip(deadlines) {
+            sweep.due = sweep.due.min(*deadline);
+        }
     }
 
-    /// Adds a period to the extra sweep.
+    /// Makes the extra sweep cover this period as well as any unfinished one, and makes it due immediately.
     pub fn sweep_again(&mut self, from: Cursor, to: Cursor) {
-        let Sweep { done, target, .. } = if self.extra.is_open() {
-            self.extra
-        } else {
-            Sweep { done: from, target: to, ..self.extra }
-        };
-        self.extra =
-            Sweep { done: done.min(from), target: target.max(to), due: Timestamp::default() };
+        let mut sweep = Sweep { done: from, target: to, due: Timestamp::default() };
+        if self.extra.is_open() {
+            sweep.done = self.extra.done.min(from);
+            sweep.target = self.extra.target.max(to);
+        }
+        self.extra = sweep;
     }
 
-    /// A scheduled sweep by its index, or else the extra one.
-    pub fn sweep_mut(&mut self, level: usize) -> &mut Sweep {
-        self.sweeps.get_mut(level).unwrap_or(&mut self.extra)
+    /// Returns the scheduled sweep at `index`, or the extra sweep if the index is beyond those.
+    pub fn sweep_mut(&mut self, index: usize) -> &mut Sweep {
+        self.sweeps.get_mut(index).unwrap_or(&mut self.extra)
     }
 }
 
@@ -126,10 +144,10 @@ impl Sweep {
 mod tests {
     use super::*;
 
-    fn sweep(done: i64, target: i64) -> Sweep {
+    fn sweep(done_minute: i64, target_minute: i64) -> Sweep {
         Sweep {
-            done: Cursor::start(done),
-            target: Cursor::start(target),
+            done: Cursor::start(done_minute),
+            target: Cursor::start(target_minute),
             due: Timestamp::default(),
         }
     }
@@ -138,6 +156,7 @@ mod tests {
     fn removing_a_sweep_leaves_nothing_unswept() {
         let mut topic = TopicProgress::new(String::new(), Cursor::start(0));
         topic.sweeps = vec![sweep(9, 10), sweep(3, 8)];
+        // Only one sweep remains, and it resumes from minute 3, where the slower one was.
         topic.configure(&[Timestamp::default()]);
         assert_eq!(topic.sweeps, [sweep(3, 3)]);
     }

@@ -1,4 +1,7 @@
-//! The consumer groups of an outbox table, and where each began to read its topics.
+//! Registers the consumer groups of a Cassandra outbox table, and where each began to read its topics.
+//!
+//! A *group* reads the whole table, with one relay per shard. `init` adds it and `drop` removes it. Relays find their state
+//! through the registry, and retention learns from it which groups it must wait for.
 
 use std::collections::BTreeMap;
 
@@ -12,22 +15,28 @@ use crate::primitives::advice::{DROP, INIT};
 use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 
+/// The version of the stored state that this release writes, and the newest that it reads.
 const FORMAT: u32 = 1;
+
+// These are the values of the state table's `kind` column for the registry's rows.
 const GROUP: &str = "group";
 const TOPIC: &str = "topic";
 const CLEANED: &str = "cleaned";
 
 #[derive(Clone, Debug)]
 pub struct Registry {
+    /// The partition of `pgoutbox_state` that is named after the outbox table.
     rows: StatePartition,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Group {
     pub name: String,
+    /// The number of shards.
     pub shards: u32,
+    /// The start of each registered topic, by name.
     pub topics: BTreeMap<String, Start>,
-    /// Part of its relays' keys, so that nothing of a dropped group counts for a new one.
+    /// A random ID that is part of the keys of the group's state, so that a new group inherits nothing from a dropped one.
     generation: String,
 }
 
@@ -41,10 +50,11 @@ struct StoredGroup {
 /// Where a group began to read a topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Start {
+    /// The point at which the first scan begins.
     pub cursor: Cursor,
-    /// The partition count and bucket names under which `cursor` was found.
+    /// Identifies the partition count and the naming of the table's buckets with which `cursor` was found.
     pub layout: String,
-    /// By partition, the offset up to which rows were consumed before, or skipped.
+    /// The *floor* of each partition, by number: the offset up to which its rows were already consumed, or were skipped.
     pub floors: BTreeMap<u32, Offset>,
 }
 
@@ -53,6 +63,7 @@ impl Registry {
         Self { rows: StatePartition::new(client, config, config.table.clone()) }
     }
 
+    /// Reads all groups with their topics. Fails if a group is stored in an unknown format.
     pub async fn groups(&self) -> Result<Vec<Group>, Failure> {
         let stored = self.rows.list(GROUP).await?;
         let topics = self.rows.list::<Start>(TOPIC).await?;
@@ -64,10 +75,10 @@ impl Registry {
                 .fix("run the pgoutbox version that wrote it, or a later one"));
             }
             let prefix = format!("{generation}/");
-            let own = topics.iter().filter_map(|(key, start)| {
+            let group_topics = topics.iter().filter_map(|(key, start)| {
                 Some((key.strip_prefix(&prefix)?.to_owned(), start.clone()))
             });
-            Ok(Group { name, shards, topics: own.collect(), generation })
+            Ok(Group { name, shards, topics: group_topics.collect(), generation })
         };
         stored.into_iter().map(group).collect()
     }
@@ -76,7 +87,7 @@ impl Registry {
         Ok(self.groups().await?.into_iter().find(|group| group.name == name))
     }
 
-    /// The configured group, which must have the configured number of shards.
+    /// Reads the configured group. Fails unless it exists and has the configured number of shards.
     pub async fn require(&self, config: &CassandraConfig) -> Result<Group, Failure> {
         let group = self.group(&config.group).await?.ok_or_else(|| no_state(&config.group))?;
         if group.shards == config.shard().of {
@@ -90,14 +101,15 @@ impl Registry {
             )))
     }
 
-    /// Returns whether the group is new.
+    /// Registers the configured group unless it exists. Returns whether it is new.
     pub async fn add_group(&self, config: &CassandraConfig) -> Result<bool, Failure> {
         let generation = format!("{:016x}", rand::random::<u64>());
         let group = StoredGroup { format: FORMAT, shards: config.shard().of, generation };
+        // Expecting `None` writes the row only if it is missing.
         self.rows.replace(GROUP, &config.group, None, &group).await
     }
 
-    /// A topic that is registered already keeps its start.
+    /// Registers a topic for the group. A topic that is already registered keeps its start.
     pub async fn add_topic(
         &self,
         group: &Group,
@@ -112,7 +124,7 @@ impl Registry {
     }
 
     pub async fn remove_group(&self, group: &Group) -> Result<(), Failure> {
-        // First: without its topics, a relay of the group would register them again.
+        // The group is removed first, because a relay that found it without its topics would register them again.
         self.rows.remove(GROUP, &group.name).await?;
         for topic in group.topics.keys() {
             self.remove_topic(group, topic).await?;
@@ -120,26 +132,29 @@ impl Registry {
         Ok(())
     }
 
-    /// Retention may have deleted the topic's rows before this time.
+    /// Returns the time before which retention may have deleted the topic's rows, or `None` if it has deleted none.
     pub async fn cleaned(&self, topic: &str) -> Result<Option<Timestamp>, Failure> {
         self.rows.get(CLEANED, topic).await
     }
 
+    /// Advances [`Self::cleaned_before`] to `time`, unless it is already later. Retries after a concurrent change.
     pub async fn raise_cleaned(&self, topic: &str, time: Timestamp) -> Result<(), Failure> {
         loop {
             let old = self.cleaned(topic).await?;
-            if old >= Some(time) || self.rows.replace(CLEANED, topic, old.as_ref(), &time).await? {
+            let is_up_to_date = old.is_some_and(|stored| stored >= time);
+            if is_up_to_date || self.rows.replace(CLEANED, topic, old.as_ref(), &time).await? {
                 return Ok(());
             }
         }
     }
 
-    /// The state of one of the group's relays.
+    /// Returns the partition of the state table that belongs to the relay of one shard.
     pub fn relay(&self, group: &Group, shard: u32) -> StatePartition {
         let key = format!("{}/{}/{}/{shard}", self.rows.key, group.name, group.generation);
         StatePartition { key, ..self.rows.clone() }
     }
 
+    /// Returns the state partitions of all the group's relays, in shard order.
     pub fn relays(&self, group: &Group) -> Vec<StatePartition> {
         (0..group.shards).map(|shard| self.relay(group, shard)).collect()
     }
@@ -152,16 +167,18 @@ impl Group {
 }
 
 impl Start {
+    /// Returns the offset up to which the group does not read the partition's rows.
     pub fn floor(&self, partition: u32) -> Offset {
         self.floors.get(&partition).copied().unwrap_or(Offset::MIN)
     }
 
-    /// Each partition with its floor.
+    /// Pairs each partition number with its floor.
     pub fn of(&self, partitions: impl IntoIterator<Item = u32>) -> Vec<(u32, Offset)> {
         partitions.into_iter().map(|partition| (partition, self.floor(partition))).collect()
     }
 }
 
+/// Returns the failure for a group that `init` has not set up.
 pub fn no_state(group: &str) -> Failure {
     Failure::fixable(format!("group `{group}` has no relay state")).fix(format!("`{INIT}`"))
 }

@@ -1,4 +1,7 @@
-//! What commands ask of a relay. Only its lease row says how far it is.
+//! Stores requests for a Cassandra relay in its partition of `pgoutbox_state`, which the relay polls.
+//!
+//! An operator requests a resend. Retention requests a *sweep*, which searches a period for rows that were inserted behind
+//! the relay's cursor. A request stays stored when it is finished, and only the relay's [`Progress`] says how far it is.
 
 use std::collections::BTreeMap;
 
@@ -12,40 +15,46 @@ use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::routing::ResendTarget;
 
+/// The `kind` of a resend's rows. The request has the empty name, and its extension is named after the request's time.
 const RESEND: &str = "resend";
+/// The `kind` of the sweep requests, each of which is named after its topic.
 const SWEEP: &str = "sweep";
 
+/// An operator's resend. It selects the rows that match all of `ids`, `key`, `since` and `until`, as far as those are set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct ResendRequest {
+    /// When the resend was requested, which identifies the request.
     pub asked_at: Timestamp,
-    /// The topics to read, and from where.
+    /// The topics to read, each with the cursor at which to start.
     pub from: BTreeMap<String, Cursor>,
-    /// Every one of these four that is given must hold.
+    /// The IDs of the selected events, which are the offsets of their rows.
     pub ids: Vec<Offset>,
     pub key: Option<String>,
     pub since: Option<Timestamp>,
     pub until: Option<Timestamp>,
-    /// Events per second.
+    /// The rate limit in events per second, if there is one.
     pub rate: Option<u32>,
-    /// The number of events of all shards when the request was made.
+    /// The number of events to resend across all shards, as counted when the request was made.
     pub events: u64,
     pub is_canceled: bool,
     #[serde(skip)]
     pub extension: ResendExtension,
 }
 
-/// Options that earlier releases lack. They are stored with `from` in a row of their own, so that such a release finds a request
-/// without topics and sends nothing.
+/// The options of a resend that earlier releases lack. If any is set, they are stored in a second row together with the
+/// request's `from`. An earlier release then finds a request without topics, and sends nothing instead of ignoring them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct ResendExtension {
     /// Omits the later rows of the selected keys.
     pub only: bool,
+    /// The destination that replaces the routed one, if any.
     pub to: Option<ResendTarget>,
-    /// If there are any, only these rows are selected.
+    /// The rows that `audit --resend` sends. Unless this is empty, no other rows are selected.
     pub strays: Vec<StrayRange>,
 }
 
-/// Rows of a stray bucket whose offsets are in one minute.
+/// A range of offsets within one minute, in a *stray bucket*: a Cassandra partition of the outbox table with rows that are
+/// not where the configuration expects them, so that the relay does not read them.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct StrayRange {
     pub bucket: StrayBucket,
@@ -53,37 +62,44 @@ pub struct StrayRange {
     pub until: Offset,
 }
 
-/// Retention has found rows in this period that the relay has not sent.
+/// A request to sweep a period in which retention has found rows that the relay has not sent.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct SweepRequest {
+    /// When the sweep was requested, which identifies the request.
     pub asked_at: Timestamp,
     pub from: Cursor,
     pub to: Cursor,
 }
 
 impl ResendRequest {
-    /// The last request as it is stored, without its extension.
+    /// Reads the latest request, finished or not, without its extension.
     pub async fn read(relay: &StatePartition) -> Result<Option<Self>, Failure> {
         relay.get(RESEND, "").await
     }
 
-    /// The unfinished request, with its extension.
+    /// Reads the latest request with its extension. Returns `None` if there is none, or `progress` shows that it has ended.
     pub async fn read_open(
         relay: &StatePartition,
         progress: &Progress,
     ) -> Result<Option<Self>, Failure> {
         let mut request = Self::read(relay).await?.filter(|it| it.is_open(progress));
-        if let Some(it) = request.as_mut().filter(|it| it.from.is_empty()) {
-            (it.from, it.extension) =
-                relay.get(RESEND, &it.asked_at.to_string()).await?.unwrap_or_default();
+        if let Some(request) = &mut request
+            && request.from.is_empty()
+        {
+            let extension_row = relay.get(RESEND, &request.asked_at.to_string()).await?;
+            let (from, extension) = extension_row.unwrap_or_default();
+            request.from = from;
+            request.extension = extension;
         }
         Ok(request)
     }
 
-    /// Returns whether `old` was still the stored request.
+    /// Stores this request in place of `old`, which is `None` for the first one, and deletes the extension of `old`.
+    /// Returns `false` if another command has changed the stored request meanwhile.
     pub async fn store(&self, relay: &StatePartition, old: Option<&Self>) -> Result<bool, Failure> {
         let mut stored = self.clone();
         if self.is_extended() {
+            // Move the topics to the extension's row, which is not expected to exist yet.
             let extension = (std::mem::take(&mut stored.from), &self.extension);
             relay.replace(RESEND, &self.asked_at.to_string(), None, &extension).await?;
         }
@@ -93,7 +109,8 @@ impl ResendRequest {
         relay.replace(RESEND, "", old, &stored).await
     }
 
-    /// Returns whether this was still the stored request. With `force`, it loses its topics, which ends it immediately.
+    /// Cancels this request. `force` also removes its topics, which ends the resend without completing the started keys.
+    /// Returns `false` if this is no longer the stored request.
     pub async fn cancel(&self, relay: &StatePartition, force: bool) -> Result<bool, Failure> {
         let from = if force { BTreeMap::new() } else { self.from.clone() };
         let is_canceled = relay
@@ -105,6 +122,7 @@ impl ResendRequest {
         Ok(is_canceled)
     }
 
+    /// Returns whether any option of the extension is set.
     pub fn is_extended(&self) -> bool {
         self.extension != ResendExtension::default()
     }
@@ -113,30 +131,35 @@ impl ResendRequest {
         progress
             .resend
             .as_ref()
-            .is_none_or(|it| it.asked_at != self.asked_at || it.ended_at.is_none())
+            .is_none_or(|resend| resend.asked_at != self.asked_at || resend.ended_at.is_none())
     }
 }
 
 impl SweepRequest {
-    /// By topic.
+    /// Reads the latest request for each topic, paired with the topic's name.
     pub async fn read(relay: &StatePartition) -> Result<Vec<(String, Self)>, Failure> {
         relay.list(SWEEP).await
     }
 
-    /// A request that gets lost is made again by the next cleaning.
+    /// Replaces the topic's request. A concurrent write may win, but the next retention run then repeats the request.
     pub async fn store(&self, relay: &StatePartition, topic: &str) -> Result<(), Failure> {
         let old: Option<Self> = relay.get(SWEEP, topic).await?;
         relay.replace(SWEEP, topic, old.as_ref(), self).await.map(drop)
     }
 }
 
-/// The start of the period that a scheduled or requested sweep has yet to search.
+/// Returns the earliest cursor from which a scheduled or requested sweep has yet to search the topic.
 pub async fn unswept_from(
     relay: &StatePartition,
     topic: &str,
     progress: &TopicProgress,
 ) -> Result<Cursor, Failure> {
     let request: Option<SweepRequest> = relay.get(SWEEP, topic).await?;
-    let request = request.filter(|request| request.asked_at != progress.requested_at);
-    Ok(request.map_or(progress.swept(), |request| request.from.min(progress.swept())))
+    match request {
+        // The relay has not seen this request yet, so its progress does not include the period.
+        Some(request) if request.asked_at != progress.requested_at => {
+            Ok(request.from.min(progress.swept()))
+        }
+        _ => Ok(progress.swept()),
+    }
 }

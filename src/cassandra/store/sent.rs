@@ -1,7 +1,10 @@
-//! `pgoutbox_sent`: the rows that a relay has settled. A row that is missing here counts as unsent.
+//! Reads and writes the *sent log*, the table `pgoutbox_sent`, which lists the outbox rows that a relay has settled.
 //!
-//! A record has the rows of one second, each as a 16-byte offset and a 4-byte partition. Records are only ever added, under
-//! random page numbers, so they need no fencing.
+//! A row that is missing from the log is unprocessed, so the search for late rows sends it, and retention keeps it.
+//!
+//! An *entry* identifies an outbox row by its offset, a time-based UUID, and its partition number. A *record* is a row of
+//! the log, with entries of one second. Each record gets a random `page` in its primary key, so no write replaces another,
+//! and writes need no fencing. Minutes are counted from 1970.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -15,22 +18,24 @@ use crate::cassandra::schema;
 use crate::config::CassandraConfig;
 use crate::primitives::failure::Failure;
 
+/// An entry has a 16-byte offset and a 4-byte partition number.
 const ENTRY: usize = 20;
-/// Most bytes of one record.
 const RECORD: usize = 10_000 * ENTRY;
 
 #[derive(Clone, Debug)]
 pub struct SentLog {
     client: Client,
     table: TableName,
+    /// The key that identifies the relay, both here and in the state table.
     relay: String,
 }
 
-/// Rows to record, by topic, minute and second.
+/// The rows that are yet to be recorded. It maps a topic and minute, and then a second, to the concatenated entries.
 #[derive(Debug, Default)]
 pub struct SentRows(BTreeMap<(Arc<str>, i64), BTreeMap<i64, Vec<u8>>>);
 
 impl SentRows {
+    /// Adds rows that the scan of `minute` has read.
     pub fn add(&mut self, topic: &Arc<str>, minute: i64, ids: impl IntoIterator<Item = RowId>) {
         let mut ids = ids.into_iter().peekable();
         if ids.peek().is_none() {
@@ -45,14 +50,15 @@ impl SentRows {
     }
 
     pub fn append(&mut self, other: Self) {
-        for (minute, seconds) in other.0 {
-            let own = self.0.entry(minute).or_default();
-            seconds
-                .into_iter()
-                .for_each(|(second, record)| own.entry(second).or_default().extend(record));
+        for (topic_and_minute, seconds) in other.0 {
+            let own_seconds = self.0.entry(topic_and_minute).or_default();
+            for (second, entries) in seconds {
+                own_seconds.entry(second).or_default().extend(entries);
+            }
         }
     }
 
+    /// Returns the number of rows.
     pub fn count(&self) -> usize {
         self.0.values().flat_map(BTreeMap::values).map(Vec::len).sum::<usize>() / ENTRY
     }
@@ -67,55 +73,59 @@ impl SentLog {
         }
     }
 
-    /// Removes from `rows` what it has written.
+    /// Records `rows`, and removes each minute from them once it is written. After a failure, they hold what remains.
     pub async fn write(&self, rows: &mut SentRows) -> Result<(), Failure> {
         let text: Arc<str> = format!(
             "INSERT INTO {} (relay, topic, minute, second, page, offsets) VALUES (?, ?, ?, ?, ?, ?)",
             self.table.cql()
         )
         .into();
-        while let Some(entry) = rows.0.first_entry() {
-            let (topic, minute) = entry.key();
+
+        while let Some(minute_rows) = rows.0.first_entry() {
+            let (topic, minute) = minute_rows.key();
             let mut inserts = Vec::new();
-            for (second, records) in entry.get() {
-                inserts.extend(records.chunks(RECORD).map(|record| {
-                    let numbers = [*minute, *second, rand::random()].map(Param::Int);
-                    let values =
-                        [(*self.relay).into(), (**topic).into()].into_iter().chain(numbers);
-                    Query::new(
-                        Arc::clone(&text),
-                        values.chain([Param::Bytes(record.to_vec().into())]).collect::<Vec<_>>(),
-                    )
-                }));
+            for (second, entries) in minute_rows.get() {
+                for record in entries.chunks(RECORD) {
+                    let page = rand::random();
+                    let values = [
+                        (*self.relay).into(),
+                        (**topic).into(),
+                        Param::Int(*minute),
+                        Param::Int(*second),
+                        Param::Int(page),
+                        Param::Bytes(record.to_vec().into()),
+                    ];
+                    inserts.push(Query::new(Arc::clone(&text), values));
+                }
             }
             for batch in batches(inserts) {
                 self.client.batch(&self.table, &batch).await?;
             }
-            entry.remove();
+            minute_rows.remove();
         }
         Ok(())
     }
 
-    /// The rows of the chunk that are `wanted` but not recorded.
+    /// Returns the IDs of the scanned rows in `chunk` that pass the filter `should_check`, and are not in the log.
     pub async fn missing(
         &self,
         topic: &str,
         chunk: &Chunk,
-        wanted: impl Fn(RowId) -> bool,
+        should_check: impl Fn(RowId) -> bool,
     ) -> Result<HashSet<RowId>, Failure> {
-        let ids = chunk.rows.iter().map(|row| row.id).filter(|id| wanted(*id)).collect();
+        let ids = chunk.rows.iter().map(|row| row.id).filter(|id| should_check(*id)).collect();
         self.unrecorded(topic, chunk.minute, ids).await
     }
 
-    /// Those of the rows that are not recorded under `minute`.
+    /// Returns those of `ids` that the log does not have under `minute`.
     pub async fn unrecorded(
         &self,
         topic: &str,
         minute: i64,
-        mut missing: HashSet<RowId>,
+        mut ids: HashSet<RowId>,
     ) -> Result<HashSet<RowId>, Failure> {
-        let (Some(first), Some(last)) = (missing.iter().min(), missing.iter().max()) else {
-            return Ok(missing);
+        let (Some(first), Some(last)) = (ids.iter().min(), ids.iter().max()) else {
+            return Ok(ids);
         };
         let text = format!(
             "SELECT offsets FROM {} WHERE relay = ? AND topic = ? AND minute = ? AND second >= ? AND second <= ?",
@@ -124,17 +134,19 @@ impl SentLog {
         let [minute, first, last] =
             [minute, first.offset.second(), last.offset.second()].map(Param::Int);
         let query = Query::new(text, [(*self.relay).into(), topic.into(), minute, first, last]);
+
         let mut pages = self.client.pages(&self.table, query, Consistency::Quorum);
         while let Some(records) = pages.next().await? {
             let entries =
                 records.iter().filter_map(|row| row.bytes(0)).flat_map(|it| it.chunks(ENTRY));
             for id in entries.filter_map(entry) {
-                missing.remove(&id);
+                ids.remove(&id);
             }
         }
-        Ok(missing)
+        Ok(ids)
     }
 
+    /// Deletes the records of one topic and minute.
     pub async fn delete(&self, topic: &str, minute: i64) -> Result<(), Failure> {
         let text = format!(
             "DELETE FROM {} WHERE relay = ? AND topic = ? AND minute = ?",
@@ -153,8 +165,10 @@ impl SentLog {
         let mut pages = self.client.pages(&self.table, query, Consistency::Quorum);
         while let Some(rows) = pages.next().await? {
             for row in &rows {
-                if let (true, Some(topic), Some(minute)) =
-                    (row.text(0) == Some(&self.relay), row.text(1), row.int(2))
+                let is_own = row.text(0) == Some(&self.relay);
+                if is_own
+                    && let Some(topic) = row.text(1)
+                    && let Some(minute) = row.int(2)
                 {
                     self.delete(topic, minute).await?;
                 }

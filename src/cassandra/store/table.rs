@@ -1,6 +1,9 @@
-//! Rows of `pgoutbox_state`: JSON documents by partition, kind and name.
+//! Gives the other store modules access to `pgoutbox_state`, a table of JSON documents.
 //!
-//! Every write is conditional. Mixing in plain writes would break the order that Paxos gives a partition.
+//! The column `relay` is the partition key, and `kind` and `name` identify a row within a partition. The column `meta` holds
+//! the document, and `body` can hold binary data with it.
+//!
+//! Every write is a lightweight transaction. Mixing in plain writes would break the order that Paxos gives a partition.
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -16,6 +19,7 @@ use crate::primitives::failure::Failure;
 pub struct StatePartition {
     pub client: Client,
     pub table: TableName,
+    /// The partition key.
     pub key: String,
 }
 
@@ -26,7 +30,7 @@ impl StatePartition {
         Self { client: client.clone(), table: schema::state(config).name, key }
     }
 
-    /// The documents of one kind, by name.
+    /// Reads all documents of one kind, each paired with its name.
     pub async fn list<T: DeserializeOwned>(&self, kind: &str) -> Result<Vec<(String, T)>, Failure> {
         let text =
             format!("SELECT name, meta FROM {} WHERE relay = ? AND kind = ?", self.table.cql());
@@ -37,6 +41,7 @@ impl StatePartition {
         rows.iter().map(|row| document(row.text(0), row.text(1))).collect()
     }
 
+    /// Reads one document. Returns `None` if its row does not exist.
     pub async fn get<T: DeserializeOwned>(
         &self,
         kind: &str,
@@ -49,7 +54,7 @@ impl StatePartition {
         rows.rows.first().map(|row| self.parse(row.text(0))).transpose()
     }
 
-    /// Writes `new` if the row still has `old`, or does not exist for `None`. Returns whether it did.
+    /// Writes `new` if the stored document equals `old`, where `None` expects no document. Returns whether it was written.
     pub async fn replace<T: Serialize>(
         &self,
         kind: &str,
@@ -76,12 +81,14 @@ impl StatePartition {
         Ok(self.client.run(&self.table, &query, Consistency::Quorum).await?.is_applied())
     }
 
+    /// Builds the query for some comma-separated columns of one row.
     pub fn select(&self, columns: &str, kind: &str, name: &str) -> Query {
         let text = format!("SELECT {columns} FROM {} WHERE {ROW}", self.table.cql());
         Query::new(text, [(*self.key).into(), kind.into(), name.into()])
     }
 
-    /// For a conditional batch: writes a document, and its body if there is one.
+    /// Builds the statement that writes a document, and its body if one is given. The statement has no condition of its own,
+    /// so it must run in a conditional batch.
     pub fn put(
         &self,
         kind: &str,
@@ -95,7 +102,7 @@ impl StatePartition {
         Query::new(format!("UPDATE {} SET {set} WHERE {ROW}", self.table.cql()), values)
     }
 
-    /// For a conditional batch: deletes the rows strictly between two names.
+    /// Builds the statement that deletes the rows strictly between two names. It must run in a conditional batch.
     pub fn clear(&self, kind: &str, after: &str, before: &str) -> Query {
         let text = format!(
             "DELETE FROM {} WHERE relay = ? AND kind = ? AND name > ? AND name < ?",
@@ -104,6 +111,7 @@ impl StatePartition {
         Query::new(text, [&*self.key, kind, after, before].map(Param::from))
     }
 
+    /// Parses the value of a `meta` column. A NULL value is invalid.
     pub fn parse<T: DeserializeOwned>(&self, meta: Option<&str>) -> Result<T, Failure> {
         serde_json::from_str(meta.unwrap_or_default()).map_err(|error| {
             Failure::definite(format!("`{}` has an invalid row for `{}`", self.table, self.key))
@@ -113,7 +121,7 @@ impl StatePartition {
     }
 }
 
-/// The documents have only text keys, so this cannot fail.
+/// Serializes a document. This cannot fail, because all map keys in the documents can be written as JSON strings.
 pub fn json(document: &impl Serialize) -> String {
     serde_json::to_string(document).unwrap_or_default()
 }

@@ -1,4 +1,7 @@
-//! The result of a group's last audit, in the partition of its first shard.
+//! Stores the result of a consumer group's last audit, in the state partition of its first shard.
+//!
+//! A *bucket* is a Cassandra partition of the outbox table. The relay queries only the buckets in which the configuration
+//! expects rows, so the audit lists the table's buckets to find the rows that are never read.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -13,14 +16,16 @@ use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::report::lag::UnreadStatus;
 
+/// The value of the state table's `kind` column for the result. There is only one such row, and its name is empty.
 const KIND: &str = "unread";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct UnreadBuckets {
-    /// The topics and layout that it holds for.
+    /// Describes the topics, partition count and bucket naming that were audited. A change calls for a full audit.
     pub scope: String,
-    /// When the last complete audit began, and the last one that included old rows.
+    /// When the last audit that ran to its end began, or `None` if none has.
     pub checked_at: Option<Timestamp>,
+    /// When the last full audit began, which also covers old rows. `None` means that the next audit must be a full one.
     pub listed_at: Option<Timestamp>,
     pub buckets: BTreeSet<StrayBucket>,
 }
@@ -38,11 +43,12 @@ impl UnreadBuckets {
         relay.get(KIND, "").await
     }
 
-    /// Does nothing if another audit has replaced `old` meanwhile.
+    /// Stores this result in place of `old`. Does nothing if another audit has replaced `old` meanwhile.
     pub async fn store(&self, relay: &StatePartition, old: Option<&Self>) -> Result<(), Failure> {
         relay.replace(KIND, "", old, self).await.map(drop)
     }
 
+    /// Summarizes the result for the relay's status.
     pub fn status(&self) -> UnreadStatus {
         UnreadStatus {
             buckets: self.buckets.len() as u64,
@@ -51,6 +57,7 @@ impl UnreadBuckets {
         }
     }
 
+    /// Returns the failure that reports the unread buckets, or `None` if there are none.
     pub fn failure(&self) -> Option<Failure> {
         self.status().problem().map(Advice::into_failure)
     }
