@@ -1,4 +1,7 @@
-//! `pgoutbox audit`: finds published rows without a receipt, and resends or accepts them.
+//! Implements `pgoutbox audit`, which finds *unaccounted* rows: processed rows that have no receipt.
+//!
+//! An audit adds such rows to a list in the database. `--resend` sends the listed rows, and `--accept` records that they
+//! need not be sent. The command fails while any row stays listed. The Cassandra form of the command is in `buckets`.
 
 #[cfg(feature = "cassandra")]
 mod buckets;
@@ -21,10 +24,11 @@ use crate::primitives::advice::AUDIT;
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 
-/// Further rows are listed only as JSON.
+/// How many rows or buckets are printed as text. `--json` lists all of them.
 const SHOWN: usize = 100;
-/// How often, and after which pause, the receipts of resent rows are looked for.
-const RECEIPT_CHECKS: (u32, Duration) = (20, Duration::from_millis(250));
+/// How many times to check for the receipts of resent rows, which the relay stores shortly after their delivery.
+const MAX_RECEIPT_CHECKS: u32 = 20;
+const RECEIPT_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 const EXAMPLES: &str = "\
 A row that counts as published but has no receipt may never have been sent. Retention keeps it until it is resent or
@@ -80,18 +84,21 @@ pub(super) fn run(arguments: AuditArgs) -> Result<ExitCode, Failure> {
 
 impl AuditArgs {
     async fn audit(&self, config: &Config) -> Result<(), Failure> {
-        // The printed fix has `WHY` where the reason belongs.
+        // `WHY` is the placeholder in the printed fix, so it was pasted without filling in a reason.
         if self.reason.as_deref().is_some_and(|it| matches!(it.trim(), "" | "WHY")) {
             return Err(Failure::configuration("a reason is required to accept rows")
                 .fix("give a reason, such as `--reason 'imported history'`"));
         }
-        // The parser waives a required option if another option conflicts with it, as `--resend` does with `--accept`.
+
+        // These combinations get past clap, which waives a required option if another option conflicts with it, as
+        // `--resend` does with `--accept`.
         if self.reason.is_some() && !self.accept {
             note("warning: `--reason` has no effect without `--accept`");
         }
         if !self.resend && (self.only || !self.url.is_empty()) {
             note("warning: `--only` and `--url` have no effect without `--resend`");
         }
+
         match &config.source {
             SourceConfig::Postgres(source) => {
                 self.audit_receipts(&config.for_postgres(source)).await
@@ -101,6 +108,7 @@ impl AuditArgs {
         }
     }
 
+    /// Runs the PostgreSQL form of the command, and fails if unaccounted rows remain.
     async fn audit_receipts(&self, config: &Config<PostgresConfig>) -> Result<(), Failure> {
         let mut audit = audit::open(config).await?;
         let remaining = match &self.reason {
@@ -120,71 +128,86 @@ impl AuditArgs {
             .fix(format!("`{AUDIT} --resend`, or `{AUDIT} --accept --reason WHY`")))
     }
 
+    /// Scans all tables, prints the unaccounted rows, and returns their number.
     async fn list(&self, audit: &mut Audit) -> Result<usize, Failure> {
-        let (compared, omitted) = audit.run().await?;
+        let (compared, omitted_table_notes) = audit.run().await?;
         let rows = audit.findings().await?.list().await?;
         if self.json {
             print_json(
-                &serde_json::json!({"compared": compared, "omitted": omitted, "unaccounted": rows}),
+                &serde_json::json!({"compared": compared, "omitted": omitted_table_notes, "unaccounted": rows}),
             )?;
             return Ok(rows.len());
         }
-        omitted.iter().for_each(|text| note(text));
+
+        for text in &omitted_table_notes {
+            note(text);
+        }
         let line = |UnaccountedRow { table, id, created_at, .. }: &UnaccountedRow| {
             let created = created_at.map(|at| format!(", created at {at}")).unwrap_or_default();
             StatusLine::new("unaccounted", format!("{id} in {table}{created}")).tone(Tone::Bad)
         };
         let mut lines = vec![StatusLine::new("compared", counted(compared, "published row"))];
         lines.extend(rows.iter().take(SHOWN).map(line));
-        lines.extend((rows.len() > SHOWN).then(|| {
-            StatusLine::new("", format!("and {} more; --json lists all", rows.len() - SHOWN))
-        }));
-        Screen::new(false).show(&lines).map_err(unwritable)?;
+        if rows.len() > SHOWN {
+            lines.push(StatusLine::new(
+                "",
+                format!("and {} more; --json lists all", rows.len() - SHOWN),
+            ));
+        }
+        Screen::scrolling().show(&lines).map_err(unwritable)?;
         Ok(rows.len())
     }
 
+    /// Accepts the selected rows, and returns how many unaccounted rows remain.
     async fn accept(&self, audit: &mut Audit, reason: &str) -> Result<usize, Failure> {
-        let (selected, others) = self.select(audit).await?;
+        let (selected, unselected_count) = self.select(audit).await?;
         audit::accept(audit, &selected, user(), reason.to_owned()).await?;
         let line = StatusLine::new("accepted", counted(selected.len() as u64, "row"));
-        Screen::new(false).show(&[line]).map_err(unwritable)?;
-        Ok(others)
+        Screen::scrolling().show(&[line]).map_err(unwritable)?;
+        Ok(unselected_count)
     }
 
+    /// Resends the selected rows, waits briefly for their receipts, and returns how many unaccounted rows remain.
     async fn resend(
         &self,
         audit: &mut Audit,
         config: &Config<PostgresConfig>,
     ) -> Result<usize, Failure> {
-        let (selected, others) = self.select(audit).await?;
+        let (selected, unselected_count) = self.select(audit).await?;
         if selected.is_empty() {
             note("no unaccounted rows are listed");
-            return Ok(others);
+            return Ok(unselected_count);
         }
-        // `resend` knows a `char(n)` ID without its padding.
+        // A resend compares a `char(n)` ID without its padding, so pass both forms.
         let ids = selected.iter().flat_map(|row| [&*row.id, row.id.trim_end_matches(' ')]);
         let mut ids: Vec<_> = ids.map(str::to_owned).collect();
         ids.dedup();
+
         let rows = audit.locate(&selected).await?;
         ResendArgs::new(ids, self.only, self.url.clone())
             .with_rows(rows)
             .resend(&config.generic())
             .await?;
-        for _ in 0..RECEIPT_CHECKS.0 {
-            if audit.resolve().await?.len() <= others {
+
+        for _ in 0..MAX_RECEIPT_CHECKS {
+            let still_unaccounted = audit.resolve().await?.len();
+            if still_unaccounted <= unselected_count {
                 break;
             }
-            sleep(RECEIPT_CHECKS.1).await;
+            sleep(RECEIPT_CHECK_INTERVAL).await;
         }
         Ok(audit.findings().await?.list().await?.len())
     }
 
-    /// The listed rows that `--id` and `--table` select, and the number of the others.
+    /// Returns the listed rows that `--id` and `--table` select, and the number of the others. Fails if a given ID or table
+    /// matches no row.
     async fn select(&self, audit: &mut Audit) -> Result<(Vec<UnaccountedRow>, usize), Failure> {
+        // This first takes the rows that are accounted for by now off the list.
         let listed = audit.resolve().await?;
         if listed.len() >= MAX_UNACCOUNTED {
             note(&format!("the list is full; run `{AUDIT}` afterwards to find the remaining rows"));
         }
+
         let is_selected = |row: &UnaccountedRow| {
             let is_named =
                 |name: &String| row.table == *name || row.table.ends_with(&format!(".{name}"));
@@ -192,11 +215,13 @@ impl AuditArgs {
                 && (self.id.is_empty() || self.id.contains(&row.id))
         };
         let (selected, others): (Vec<_>, Vec<_>) = listed.into_iter().partition(is_selected);
-        let place = self.table.as_ref().map(|it| format!(" in `{it}`")).unwrap_or_default();
-        let message = match self.id.iter().find(|id| selected.iter().all(|row| row.id != **id)) {
-            Some(id) => format!("no unaccounted row{place} has the ID `{id}`"),
+
+        let in_table = self.table.as_ref().map(|it| format!(" in `{it}`")).unwrap_or_default();
+        let unmatched_id = self.id.iter().find(|id| selected.iter().all(|row| row.id != **id));
+        let message = match unmatched_id {
+            Some(id) => format!("no unaccounted row{in_table} has the ID `{id}`"),
             None if selected.is_empty() && self.table.is_some() => {
-                format!("no unaccounted row is listed{place}")
+                format!("no unaccounted row is listed{in_table}")
             }
             None => return Ok((selected, others.len())),
         };

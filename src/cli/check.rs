@@ -1,5 +1,8 @@
-//! `pgoutbox check`: everything `run` needs, one line each.
+//! Implements `pgoutbox check`, which tests the configuration, the database and the brokers, and prints each finding.
+//!
+//! If the relay is running on this host, the problems that it currently reports are added as warnings.
 
+use std::cmp::Reverse;
 use std::io;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -15,6 +18,9 @@ use crate::config::Config;
 use crate::primitives::failure::Failure;
 use crate::report::finding::{Finding, Level};
 use crate::service::status::Problem;
+
+/// How long to wait for the status of a running relay.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 const EXAMPLES: &str = "\
 If the relay runs on this host, its current problems follow as warnings.
@@ -39,27 +45,34 @@ pub(super) fn run(CheckArgs { config, json }: CheckArgs) -> Result<ExitCode, Fai
     let config = config.load()?;
     let runtime = runtime()?;
     let mut findings = runtime.block_on(everything(&config))?;
+
     let mut problems =
         runtime.block_on(join_all(config.selected_shards().iter().map(problems))).concat();
-    problems.sort_by(|a, b| (b.severity, a.kind, &a.cause).cmp(&(a.severity, b.kind, &b.cause)));
+    // List the most severe problems first, and a problem that several shards share only once.
+    problems.sort_by(|a, b| {
+        (Reverse(a.severity), a.kind, &a.cause).cmp(&(Reverse(b.severity), b.kind, &b.cause))
+    });
     problems.dedup_by(|a, b| a.cause == b.cause);
     findings.extend(problems.iter().map(Problem::finding));
+
     print_findings(&findings, json).map_err(unwritable)?;
     let has_error = findings.iter().any(|finding| finding.severity == Level::Error);
     Ok(if has_error { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
-/// The current problems of this configuration's relay, if it runs on this host.
+/// Returns the current problems of this configuration's relay, or none if it does not answer on this host.
 async fn problems(config: &Config) -> Vec<Problem> {
-    let asked = async { endpoint::ask(&endpoint::configured(config)?).await };
-    let Ok(Ok((_, status))) = timeout(Duration::from_secs(2), asked).await else {
+    let request = async { endpoint::ask(&endpoint::configured(config)?).await };
+    let Ok(Ok((_, status))) = timeout(STATUS_TIMEOUT, request).await else {
         return Vec::new();
     };
+
+    // Another relay may be listening at this address. Only a Cassandra relay has a group, and a polling one has no slot.
     let slot = config.source.postgres().and_then(|it| it.slot.as_ref());
-    let is_own = status.name == config.name
+    let is_configured_relay = status.name == config.name
         && status.relay.group.as_deref() == config.source.group()
         && status.relay.slot.as_ref().is_none_or(|it| Some(it) == slot);
-    if is_own { status.problems } else { Vec::new() }
+    if is_configured_relay { status.problems } else { Vec::new() }
 }
 
 pub(super) fn print_findings(findings: &[Finding], json: bool) -> io::Result<()> {

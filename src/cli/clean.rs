@@ -1,4 +1,6 @@
-//! `pgoutbox clean`: what a relay does by itself where a table has a `retention`, now and with progress.
+//! Implements `pgoutbox clean`, which runs retention once and shows its progress.
+//!
+//! It deletes the same old, processed rows that a running relay deletes automatically from a table with `retention`.
 
 use std::io::{self, IsTerminal as _};
 use std::process::ExitCode;
@@ -46,7 +48,7 @@ pub(super) struct CleanArgs {
     yes: bool,
 }
 
-/// Between two looks at how far it is.
+/// The minimum time between two updates of the progress on a terminal.
 const LOOK: Duration = Duration::from_secs(1);
 
 pub(super) fn run(arguments: CleanArgs) -> Result<ExitCode, Failure> {
@@ -63,11 +65,13 @@ pub(super) fn run(arguments: CleanArgs) -> Result<ExitCode, Failure> {
     done.map(|()| ExitCode::SUCCESS)
 }
 
-/// The warning for a `--keep` that deletes rows which the configuration would keep, as if `1m` was meant as a month.
+/// Returns a warning if `--keep` deletes rows that the configuration would keep. That may be a mistake, such as `1m` (one
+/// minute) where a month was meant.
 fn retention_warning(config: &Config, keep: Duration) -> Option<String> {
+    // Each table's name and configured retention period, where `None` keeps its rows forever.
     let periods: Vec<(String, Option<Duration>)> = match &config.source {
         SourceConfig::Postgres(source) => {
-            // Logical messages have no schema, and no rows to delete.
+            // The source lists logical messages like tables, but with an empty schema. They have no rows to delete.
             let tables = source.kinds().filter(|table| !table.schema.is_empty());
             let name_and_period = |table: &TableConfig| {
                 let period = table.retention.as_ref().map(|retention| retention.keep);
@@ -78,6 +82,7 @@ fn retention_warning(config: &Config, keep: Duration) -> Option<String> {
         #[cfg(feature = "cassandra")]
         SourceConfig::Cassandra(source) => vec![("the outbox".to_owned(), source.keep)],
     };
+
     let mut shortened = Vec::new();
     for (table, period) in periods {
         match period {
@@ -98,7 +103,7 @@ fn retention_warning(config: &Config, keep: Duration) -> Option<String> {
 
 impl CleanArgs {
     async fn clean(&self, config: &Config) -> Result<(), Failure> {
-        let mut screen = Screen::new(true);
+        let mut screen = Screen::redrawing();
         let reports = match &config.source {
             SourceConfig::Postgres(source) => {
                 self.clean_tables(&config.for_postgres(source), &mut screen).await?
@@ -111,14 +116,15 @@ impl CleanArgs {
         self.show(reports, &mut screen)
     }
 
+    /// Cleans PostgreSQL's tables, or previews that for a dry run. Returns one report per table.
     async fn clean_tables(
         &self,
         config: &Config<PostgresConfig>,
         screen: &mut Screen,
     ) -> Result<Vec<CleaningReport>, Failure> {
         let plan = clean::plan(config, self.keep).await?;
-        let is_watched = !self.json && io::stdout().is_terminal();
-        let mut shown = Instant::now();
+        let shows_progress = !self.json && io::stdout().is_terminal();
+        let mut last_shown_at = Instant::now();
         let mut observe = |event: CleanEvent<'_>| {
             match event {
                 CleanEvent::Denied(failure) => {
@@ -127,19 +133,21 @@ impl CleanArgs {
                 CleanEvent::ManagedByPartman(name) => {
                     note(&format!("skipping `{name}`: it is managed by pg_partman"));
                 }
-                CleanEvent::Started => shown = Instant::now(),
+                CleanEvent::Started => last_shown_at = Instant::now(),
                 CleanEvent::Progress { done, current, scanned } => {
-                    if is_watched && shown.elapsed() >= LOOK {
-                        shown = Instant::now();
+                    if shows_progress && last_shown_at.elapsed() >= LOOK {
+                        last_shown_at = Instant::now();
                         screen.show(&self.progress(done, current, scanned)).map_err(unwritable)?;
                     }
                 }
             }
             Ok(())
         };
-        match self.dry_run {
-            true => plan.preview(&mut observe).await,
-            false => clean::apply(&plan, &mut observe).await,
+
+        if self.dry_run {
+            plan.preview(&mut observe).await
+        } else {
+            clean::apply(&plan, &mut observe).await
         }
     }
 
@@ -151,18 +159,20 @@ impl CleanArgs {
         screen.show(&lines).map_err(unwritable)
     }
 
+    /// Formats the totals of the finished tables and the current one, and how much of the current one is scanned.
     fn progress(
         &self,
         done: &[CleaningReport],
         current: &CleaningReport,
-        scanned: f64,
+        scanned_fraction: f64,
     ) -> Vec<StatusLine> {
         let mut lines: Vec<_> = done.iter().chain([current]).map(|it| self.gone(it)).collect();
-        let percent = (scanned * 100.0).floor();
+        let percent = (scanned_fraction * 100.0).floor();
         lines.push(StatusLine::new("scanned", format!("{percent}% of the table")));
         lines
     }
 
+    /// Formats the rows and partitions that were deleted from a table, or that a dry run would delete.
     fn gone(&self, report: &CleaningReport) -> StatusLine {
         let CleaningReport { table, rows, partitions, .. } = report;
         let mut text = format!("{} of {table}", counted(*rows, "row"));
@@ -173,6 +183,7 @@ impl CleanArgs {
         StatusLine::new(if self.dry_run { "to delete" } else { "deleted" }, text)
     }
 
+    /// Formats a table's result: what was deleted, which old rows had to be kept, and which partitions were in use.
     fn lines(&self, report: &CleaningReport) -> Vec<StatusLine> {
         let mut lines = vec![self.gone(report)];
         for held in &report.held_back {

@@ -1,4 +1,5 @@
-//! `pgoutbox config`: what the relay makes of its configuration file.
+//! Implements `pgoutbox config`, which shows or validates a configuration file, tests its routes, or prints the JSON Schema
+//! of such files. No subcommand connects to a server.
 
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -77,9 +78,11 @@ pub(super) fn run(command: ConfigCommand) -> Result<ExitCode, Failure> {
     }
 }
 
+/// Prints the effective configuration with its secrets redacted.
 fn show(config: &ConfigArgs) -> Result<ExitCode, Failure> {
     let config = config.load()?;
-    // Before any output, because an invalid value may have a password anywhere.
+    // First reject the settings that a client library cannot parse. Such a value may have a password anywhere, which
+    // redaction could miss.
     if let Some((_, failure)) = client_errors(&config).into_iter().next() {
         return Err(failure);
     }
@@ -87,33 +90,45 @@ fn show(config: &ConfigArgs) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
+/// Prints the findings about a file. The exit code is 2 for an error, 1 for a warning if `strict` is set, and else 0.
 fn run_validation(
     ConfigArgs { config: file, shard }: &ConfigArgs,
     strict: bool,
     json: bool,
 ) -> Result<ExitCode, Failure> {
+    // Unlike a normal load, an inspection collects all errors, and tolerates unset variables and missing files.
     let mut findings = validate(file, &Inspection::load(file, *shard)?);
     let has = |level| findings.iter().any(|it| it.severity == level);
-    let code = if has(Level::Error) { 2 } else { u8::from(strict && has(Level::Warning)) };
-    findings.extend((code == 0).then(|| Finding::ok(file.display().to_string(), "valid")));
+    let code: u8 = if has(Level::Error) {
+        2
+    } else if strict && has(Level::Warning) {
+        1
+    } else {
+        findings.push(Finding::ok(file.display().to_string(), "valid"));
+        0
+    };
     print_findings(&findings, json).map_err(unwritable)?;
     Ok(code.into())
 }
 
+/// Runs the route tests in `files`, each of which compares the message for a sample row with the expected one.
 fn run_tests(
     ConfigArgs { config: path, shard }: &ConfigArgs,
     files: &[PathBuf],
     json: bool,
 ) -> Result<ExitCode, Failure> {
+    // The configuration may lack secrets, but not a value on which routing depends.
     let config = route_test::routable(Inspection::load(path, *shard)?)
-        .map_err(|it| it.in_file(Some(path)))?;
+        .map_err(|error| error.in_file(Some(path)))?;
+
     let mut results = Vec::new();
     for file in files {
         for test in config::route_test::load(file)? {
-            results
-                .push(route_test::run(&config, file, &test).map_err(|it| it.in_file(Some(file)))?);
+            let result = route_test::run(&config, file, &test);
+            results.push(result.map_err(|error| error.in_file(Some(file)))?);
         }
     }
+
     let failed = results.iter().filter(|it| !it.differences.is_empty()).count();
     if json {
         print_json(&results)?;
@@ -122,7 +137,7 @@ fn run_tests(
         print(&format!("{lines}{} passed, {failed} failed\n", results.len() - failed))
             .map_err(unwritable)?;
     }
-    Ok(u8::from(failed > 0).into())
+    Ok(if failed > 0 { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
 fn describe(TestResult { file, name, line, differences }: &TestResult) -> String {

@@ -1,7 +1,7 @@
-//! A relay from the command line: `run --url`, and the file that `init --example` writes.
+//! Generates a configuration *directly* from command-line options and from what the database contains.
 //!
-//! Both are the same text, made from the options and from what the database has. `run --url` reads it as if it had
-//! been a file, so that nothing behind the configuration knows the difference.
+//! `init --example` prints that configuration as a YAML file. A trial (`run --url`) parses the same YAML as if it came from
+//! a file, so that it runs on an ordinary configuration. This module also prints the trial's progress lines.
 
 mod mapping;
 mod table;
@@ -34,9 +34,11 @@ use crate::primitives::unit::counted;
 use crate::relay::report::state::{RelayStatus, State};
 use crate::report::finding::Finding;
 
-/// However many events are sent, their number is told at this pace.
+/// The minimum time between two lines that report the number of delivered events.
 const BETWEEN_COUNTS: Duration = Duration::from_secs(1);
 
+// These options take the place of a configuration file's sink, table, slot and mode. Each requires the argument group
+// `direct`, which is `--url` for `run`, and `--example` for `init`.
 /// What a file would say, beside the database's URL.
 #[derive(Clone, Debug, Args)]
 pub(super) struct DirectArgs {
@@ -63,6 +65,7 @@ pub(super) struct DirectArgs {
     poll: bool,
 }
 
+/// Wraps an option's value for clap, so that it is never printed. This cannot fail.
 pub(super) fn secret(text: &str) -> Result<Secret, String> {
     Ok(Secret::new(text))
 }
@@ -76,43 +79,47 @@ pub(super) enum Purpose {
     ExampleFile,
 }
 
-/// The options, and what was found in the database.
+/// The inputs of a generated configuration: the options, and what was discovered in the database.
 #[derive(Debug)]
 pub(super) struct Direct {
     options: DirectArgs,
     database: BareUrl,
-    /// `None` is standard output.
+    /// The sink that the options select. If there is none, a trial prints its events on standard output.
     sink: Option<DirectSink>,
     dbname: String,
-    /// `host:port/dbname`
+    /// The database as `host:port/dbname`, for messages.
     place: String,
     server: FoundServer,
-    /// Why the write-ahead log cannot be read, with the fix.
+    /// Why the WAL cannot be read, or `None` if it can.
     unreadable: Option<Failure>,
-    /// As a file names it.
+    /// The outbox table as `schema.table`, quoted as in a configuration file.
     table: String,
-    /// Empty if the table was not found.
+    /// The names of the table's columns. The list is empty if the table was not found.
     columns: Vec<String>,
     publication: String,
     /// The relay's name if `--slot` does not give one.
     slot: String,
+    /// Whether the table was found, and how its columns map to roles.
     layout: Layout,
+    /// The warning for a payload column that refers to large objects instead of holding the payload.
     payload_warning: Option<Finding>,
-    /// For a file: a description of the relay that is already stored under its `slot`.
+    /// For `init --example`, this describes the relay that is already stored under the file's `slot`, if there is one.
     existing_relay: Option<String>,
 }
 
 impl DirectArgs {
-    /// With what is usual where only a part was typed.
+    /// Adds the default schema to `--table`, and the default port to `--kafka`, where they are missing.
     fn completed(self) -> Self {
-        let table = self.table.map(|it| if it.contains('.') { it } else { format!("public.{it}") });
-        let kafka = self.kafka.map(|it| if it.contains(':') { it } else { format!("{it}:9092") });
+        let table =
+            self.table.map(|name| if name.contains('.') { name } else { format!("public.{name}") });
+        let kafka =
+            self.kafka.map(|host| if host.contains(':') { host } else { format!("{host}:9092") });
         Self { table, kafka, ..self }
     }
 }
 
 impl Direct {
-    /// Looks at the database behind `url`.
+    /// Connects to the database at `url`, and discovers its capabilities and its outbox table. This changes nothing.
     pub(super) async fn find(
         options: DirectArgs,
         url: &Secret,
@@ -120,14 +127,18 @@ impl Direct {
         purpose: Purpose,
     ) -> Result<Self, Failure> {
         let options = options.completed();
-        let settings = Settings::parse(url.expose(), None)?;
+        let separate_password = None;
+        let settings = Settings::parse(url.expose(), separate_password)?;
         let database = BareUrl::new(settings.url(), settings.password.as_ref(), "PGPASSWORD");
         let password = database.password.clone();
-        // The preview works through a connection pooler and on a standby.
+
+        // A trial without `--slot` can fall back to a preview, which only queries the table. That also works through a
+        // connection pooler and on a standby server.
         let may_preview = purpose == Purpose::Trial && options.slot.is_none();
         let may_be_pooled = options.poll || may_preview;
         let settings = Settings { password, may_be_pooled, ..settings };
         let sink = DirectSink::of(&options)?;
+
         let catalog = Catalog::open(&settings, may_preview).await?;
         let mode = if options.poll { SourceMode::Table } else { SourceMode::Wal };
         let slot = catalog.default_name(&settings.dbname, mode).await?;
@@ -137,6 +148,7 @@ impl Direct {
                 catalog.existing_relay(options.slot.as_ref().unwrap_or(&slot)).await?
             }
         };
+
         let mut direct = Self {
             server: catalog.server().await?,
             slot,
@@ -157,7 +169,8 @@ impl Direct {
         Ok(direct)
     }
 
-    /// Decides how the trial reads. On a terminal, this asks before it creates or guesses a table.
+    /// Decides how the trial reads. On a terminal, this asks for consent to create a table or to use a guessed mapping.
+    /// `existing` is the choice of `--existing` to send or skip the rows that are already in the table.
     pub(super) async fn plan(
         &self,
         creates_table: bool,
@@ -185,7 +198,7 @@ impl Direct {
         }
     }
 
-    /// The broker that events go to, if they go to any.
+    /// Returns the sink's address for messages, or `None` if the events go to standard output.
     pub(super) fn broker(&self) -> Option<String> {
         self.sink.as_ref().map(|sink| sink.address.clone())
     }
@@ -203,49 +216,56 @@ pub(super) fn require_slot_for_backfill(
     Ok(())
 }
 
-/// Asks a question whose default is yes. Without a terminal, the user does not agree.
+/// Asks a question whose default is yes. Returns `false` if there is no terminal to ask on.
 fn user_agrees(question: &str) -> bool {
     prompt::ask(io::stderr(), question, Answer::Yes) == Answer::Yes
 }
 
-/// A line like those of `init`.
-pub(super) fn say(verb: &str, what: &str) {
-    write(&format!("{verb:8} {what}\n"));
+/// Prints a progress line on standard error, in the two columns that `init` uses: a verb and its details.
+pub(super) fn say(verb: &str, details: &str) {
+    write(&format!("{verb:8} {details}\n"));
 }
 
-/// To standard error: the events have the other stream.
+/// Writes to standard error, because standard output carries the events.
 pub(super) fn write(text: &str) {
-    // Without a reader there is nobody to tell.
+    // A failed write is ignored, because there is nowhere else to report it.
     io::stderr().write_all(escape_lines(text).as_bytes()).ok();
 }
 
-/// Tells what the relay does: `streams` once events flow, then how many have gone `to` a broker.
+/// Prints a trial's changes of state until the relay ends.
+///
+/// `reading_message` is printed when the relay first streams, and "resumed" on later occasions. If there is a
+/// `sink_address`, the running total of delivered events is printed too.
 pub(super) async fn tell(
     mut status: watch::Receiver<RelayStatus>,
-    mut streams: String,
-    to: Option<String>,
+    mut reading_message: String,
+    sink_address: Option<String>,
 ) {
-    let mut told = State::default();
-    let mut sent = 0;
+    let mut reported_state = State::default();
+    let mut reported_count = 0;
     loop {
         let RelayStatus { state, sinks, .. } = status.borrow_and_update().clone();
-        if state != told {
+        if state != reported_state {
             match &state {
                 State::Streaming => {
-                    say("reading", &mem::replace(&mut streams, "resumed".to_owned()));
+                    say("reading", &mem::replace(&mut reading_message, "resumed".to_owned()));
                 }
-                // A warning says it.
+                // These states need no line, because any problem in them is logged as a warning.
                 State::Starting { .. } | State::Stopping { .. } => {}
                 _ => say(state.name(), state.reason().unwrap_or_default()),
             }
-            told = state;
+            reported_state = state;
         }
+
         let delivered = sinks.iter().map(|sink| sink.delivered).sum();
-        if let (Some(to), true) = (&to, delivered != sent) {
-            say("sent", &format!("{} to {to}", counted(delivered, "event")));
-            sent = delivered;
+        if let Some(sink_address) = &sink_address
+            && delivered != reported_count
+        {
+            say("sent", &format!("{} to {sink_address}", counted(delivered, "event")));
+            reported_count = delivered;
             sleep(BETWEEN_COUNTS).await;
         }
+
         if status.changed().await.is_err() {
             return;
         }

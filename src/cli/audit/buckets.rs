@@ -1,4 +1,7 @@
-//! `pgoutbox audit` for Cassandra.
+//! Implements `pgoutbox audit` for Cassandra, where it finds the rows that the relay never reads.
+//!
+//! A *bucket* is a Cassandra partition of the outbox table. A row is *unread* if it is in another bucket than the
+//! configuration expects, or if its *offset*, the UUID that orders it, is not time-based.
 
 use super::{AuditArgs, SHOWN};
 use crate::admin::cassandra::GroupAudit;
@@ -11,6 +14,7 @@ use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 
 impl AuditArgs {
+    /// Lists the unread rows, and resends or accepts them on request. Fails if any remain.
     pub(super) async fn audit_buckets(
         &self,
         config: &Config,
@@ -22,31 +26,36 @@ impl AuditArgs {
         if self.table.is_some() {
             return Err(Failure::configuration("`--table` needs PostgreSQL"));
         }
+
         let mut audit = GroupAudit::run(config, source).await?;
         self.show_buckets(&audit)?;
         if self.accept {
             let line = StatusLine::new("accepted", counted(audit.accept().await?, "row"));
-            Screen::new(false).show(&[line]).map_err(unwritable)?;
+            Screen::scrolling().show(&[line]).map_err(unwritable)?;
         }
-        let resend = ResendArgs::new(Vec::new(), self.only, self.url.clone());
+
+        let no_id_filter = Vec::new();
+        let resend = ResendArgs::new(no_id_filter, self.only, self.url.clone());
+        // The size of one request is limited, so it can take several resends to cover all rows.
         while self.resend
             && let Some(plan) = audit.plan(self.only).await?
         {
             resend.execute(&audit.resends, config, &plan).await?;
             audit.confirm(&plan.request).await?;
         }
+
         let remaining = audit.lines();
-        let fix = match remaining.iter().any(|it| it.rows > 0) {
-            _ if remaining.is_empty() => return Ok(()),
-            true if self.resend => {
-                format!(
-                    "once all relays of the group have passed their offsets: `{AUDIT} --resend`"
-                )
-            }
-            true => format!("`{AUDIT} --resend`, or `{AUDIT} --accept --reason WHY`"),
-            false => {
-                "insert the rows again with version 1 UUIDs, and delete the originals".to_owned()
-            }
+        if remaining.is_empty() {
+            return Ok(());
+        }
+        // `rows` counts only the rows with a time-based offset. The others can be neither resent nor accepted.
+        let has_resendable_rows = remaining.iter().any(|bucket| bucket.rows > 0);
+        let fix = if has_resendable_rows && self.resend {
+            format!("once all relays of the group have passed their offsets: `{AUDIT} --resend`")
+        } else if has_resendable_rows {
+            format!("`{AUDIT} --resend`, or `{AUDIT} --accept --reason WHY`")
+        } else {
+            "insert the rows again with version 1 UUIDs, and delete the originals".to_owned()
         };
         Err(Failure::fixable(format!(
             "the relay does not read the rows in {}",
@@ -60,19 +69,21 @@ impl AuditArgs {
         if self.json {
             return print_json(&serde_json::json!({"unread": buckets}));
         }
+
         let mut lines =
             vec![StatusLine::new("unread", counted(buckets.iter().map(|it| it.rows).sum(), "row"))];
-        lines.extend(buckets.iter().take(SHOWN).map(|it| {
-            let rows = it.oldest.map(|at| format!("{} since {at}", counted(it.rows, "row")));
+        lines.extend(buckets.iter().take(SHOWN).map(|unread| {
+            let rows =
+                unread.oldest.map(|at| format!("{} since {at}", counted(unread.rows, "row")));
             let invalid =
-                it.has_invalid_offsets.then(|| "rows whose UUID is not time-based".to_owned());
+                unread.has_invalid_offsets.then(|| "rows whose UUID is not time-based".to_owned());
             let parts: Vec<_> = rows.into_iter().chain(invalid).collect();
-            StatusLine::new("bucket", format!("{}: {}", it.bucket, parts.join(", and ")))
+            StatusLine::new("bucket", format!("{}: {}", unread.bucket, parts.join(", and ")))
                 .tone(Tone::Bad)
         }));
         if buckets.len() > SHOWN {
             note(&format!("--json lists all {} buckets", buckets.len()));
         }
-        Screen::new(false).show(&lines).map_err(unwritable)
+        Screen::scrolling().show(&lines).map_err(unwritable)
     }
 }

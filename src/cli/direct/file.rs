@@ -1,4 +1,7 @@
-//! The configuration as a file for people, and the commands that do the same.
+//! Renders the command-line options and the discovered outbox table as a YAML configuration.
+//!
+//! `init --example` prints the YAML with its comments, and a trial parses it. This module also builds the commands that
+//! repeat the user's options in hints. Neither the YAML nor a command contains a password.
 
 use super::sink::DirectSink;
 use super::table::{Layout, PROCESSED_AT};
@@ -8,9 +11,10 @@ use crate::config::{Config, PostgresConfig, SourceMode, TrialSource, literal};
 use crate::primitives::failure::Failure;
 use crate::primitives::shell;
 
-/// Where Kafka is, until somebody says it.
+/// The Kafka address in an example file, if the options name no sink.
 const KAFKA: &str = "localhost:9092";
 
+/// The comment near the top of an example file. `$more` is replaced with any further options for `init`.
 const COMMANDS: &str = "
 #
 #   pgoutbox init$more   # once: create the publication and slot; add `--url ADMIN` to connect as an administrator
@@ -26,25 +30,31 @@ No outbox table was found. `pgoutbox init --create-table` creates this one. To u
 - {table: public.events, columns: {id: event_id, payload: body}}";
 
 impl Direct {
-    /// A file to go on with, where a broker without an address has that of a usual one.
+    /// Returns the commented file that `init --example` prints. It uses a local Kafka if the options name no sink.
     pub(in crate::cli) fn file(&self) -> String {
         let server = &self.server;
         let tls = server.tls.as_deref().unwrap_or("no TLS");
         let version = &server.version;
         let level = &server.wal_level;
-        let place = &self.place;
-        let found = format!("PostgreSQL {version} at {place}: wal_level {level}, {tls}.");
+        let address = &self.place;
+        let found = format!("PostgreSQL {version} at {address}: wal_level {level}, {tls}.");
         let commands =
             COMMANDS.replace("$more", if self.lacks_table() { " --create-table" } else { "" });
-        comment(0, &found).trim_end().to_owned() + &commands + &self.content(Some(KAFKA))
+        let indent = 0;
+        let heading = comment(indent, &found).trim_end().to_owned();
+        heading + &commands + &self.content(Some(KAFKA))
     }
 
-    /// `kafka` is where events go if the options name no broker; without it that is standard output.
-    fn content(&self, kafka: Option<&str>) -> String {
+    /// Renders the source, the sink and the route. If the options name no sink, events go to the brokers in
+    /// `default_kafka`, or to standard output if that is `None`.
+    fn content(&self, default_kafka: Option<&str>) -> String {
         let source = render(&Mapping::of("source", Mapping::of("postgres", self.postgres())));
-        let fallback = DirectSink::kafka(kafka.unwrap_or_default());
+
+        // A route to standard output has the same form as one to Kafka.
+        let fallback = DirectSink::kafka(default_kafka.unwrap_or_default());
         let sink = self.sink.as_ref().unwrap_or(&fallback);
-        let has_sink = self.sink.is_some() || kafka.is_some();
+        let has_sink = self.sink.is_some() || default_kafka.is_some();
+
         let route = match &self.layout {
             Layout::Guessed(guess) => mapping::route(guess, sink),
             _ if !has_sink => return source,
@@ -56,6 +66,7 @@ impl Direct {
                 route
             }
         };
+
         let sinks =
             has_sink.then(|| render(&Mapping::of("sinks", Mapping::of("events", sink.settings()))));
         let mut routes = Mapping::default();
@@ -64,6 +75,7 @@ impl Direct {
         [source, sinks.unwrap_or_default(), render(&routes)].join("\n")
     }
 
+    /// Builds the settings under `source.postgres`. A *note* becomes a comment above its setting.
     fn postgres(&self) -> Mapping {
         let options = &self.options;
         let mut postgres = Mapping::default();
@@ -71,6 +83,7 @@ impl Direct {
         if self.database.password.is_some() {
             postgres.set("password", format!("${{env:{}}}", self.database.variable));
         }
+
         let mut notes = Vec::new();
         if options.poll {
             postgres.noted(
@@ -79,14 +92,17 @@ impl Direct {
                 "table",
             );
         } else {
-            notes.extend(self.unreadable.as_ref().map(|failure| {
+            if let Some(failure) = &self.unreadable {
                 let fix = failure.known_fix().unwrap_or_default();
-                format!("{failure}: {fix}. Alternatively, set `mode: table` to poll the tables.")
-            }));
+                notes.push(format!(
+                    "{failure}: {fix}. Alternatively, set `mode: table` to poll the tables."
+                ));
+            }
             let note =
                 "The slot retains WAL for undelivered events, even while the relay is stopped.";
             notes.push(note.to_owned());
         }
+
         postgres.noted(notes, "slot", options.slot.as_ref().unwrap_or(&self.slot).as_str());
         postgres.set("publication", literal(&self.publication));
         let (notes, table) = self.table_entry();
@@ -94,12 +110,13 @@ impl Direct {
         postgres
     }
 
-    /// The entry of `tables`, and the comments above it.
+    /// Returns the comments above `tables`, and the entry for the outbox table.
     fn table_entry(&self) -> (Vec<String>, Node) {
+        // This escapes any `${` in the name, which the parser would take for a variable.
         let name = literal(&self.table);
         let columns = self.columns.join(", ");
         let note = match &self.layout {
-            // As it was typed, which may be with a variable.
+            // The value of `--table` stays unescaped, because the user may have put a variable in it.
             Layout::Unknown => return (Vec::new(), Node::from(&*self.table)),
             Layout::Missing => NO_TABLE.to_owned(),
             Layout::Standard { event_type: None } => format!("Columns: {columns}."),
@@ -119,17 +136,18 @@ impl Direct {
                     "The mapping and the route are guessed from these names. Review them; see docs/frameworks.md.".to_owned(),
                     mapping::caveat(guess).to_owned(),
                 ];
-                notes.extend(self.would_mark().then(|| {
-                    format!("Polling may use `{PROCESSED_AT}` as the status column and update it. See docs/polling.md.")
-                }));
+                if self.would_mark() {
+                    notes.push(format!("Polling may use `{PROCESSED_AT}` as the status column and update it. See docs/polling.md."));
+                }
                 return (notes, mapping::table(guess, &name).into());
             }
         };
         (vec![note], name.into())
     }
 
-    /// What is to run. Without `--slot` its slot goes with it.
+    /// Returns the configuration for a trial. Without `--slot` and `--poll`, it uses a temporary slot and stores no position.
     pub(super) fn config(&self) -> Result<Config<PostgresConfig>, Failure> {
+        // The YAML refers to its secrets as `${env:NAME}`. These values stand in for the environment.
         let secrets = [
             self.database.password.clone().map(|it| (self.database.variable, it)),
             self.sink.as_ref().and_then(|it| it.secret.clone()),
@@ -138,14 +156,19 @@ impl Direct {
             let (_, secret) = secrets.iter().flatten().find(|(variable, _)| *variable == name)?;
             Some(secret.expose().to_owned())
         };
-        let parsed = Config::parse(&self.content(None), None, &env);
+
+        let default_kafka = None;
+        let file_path = None;
+        let parsed = Config::parse(&self.content(default_kafka), file_path, &env);
         let config = parsed.map_err(|error| {
-            // There is no file to look into.
-            let place = |c: char| c.is_ascii_digit() || matches!(c, ':' | ' ');
-            Failure::configuration(error.to_string().trim_start_matches(place))
+            // Remove the leading line and column, because the user has no file in which to look them up.
+            let is_location_char = |c: char| c.is_ascii_digit() || matches!(c, ':' | ' ');
+            Failure::configuration(error.to_string().trim_start_matches(is_location_char))
         })?;
         let mut config =
             config.postgres().ok_or_else(|| Failure::configuration("`--url` needs PostgreSQL"))?;
+
+        // An ordinary trial reads as its `mode` and `slot` say. Planning may later choose a read-only source instead.
         config.source.trial = Some(TrialSource::Ordinary);
         if self.options.slot.is_none() && config.source.mode == SourceMode::Wal {
             config.source = config.source.without_position(TrialSource::Ordinary);
@@ -153,9 +176,9 @@ impl Direct {
         Ok(config)
     }
 
-    /// `pgoutbox run` with the same options and `more`.
-    pub(super) fn run_command(&self, more: &[&str]) -> String {
-        self.command(&["run"], more)
+    /// Returns the `pgoutbox run` command with the user's options, followed by `extra_arguments`.
+    pub(super) fn run_command(&self, extra_arguments: &[&str]) -> String {
+        self.command(&["run"], extra_arguments)
     }
 
     /// The command that writes these options to a configuration file.
@@ -163,27 +186,34 @@ impl Direct {
         self.command(&["init", "--example"], &[]) + " > pgoutbox.yaml"
     }
 
-    /// `pgoutbox VERB` with the same options and `more`. Passwords come from the environment.
-    fn command(&self, verb: &[&str], more: &[&str]) -> String {
+    /// Returns a shell command that runs `subcommand` with the user's options and `extra_arguments`. A password that was part
+    /// of a URL becomes a placeholder before the command, such as `PGPASSWORD=…`.
+    fn command(&self, subcommand: &[&str], extra_arguments: &[&str]) -> String {
         let Self { options, database, sink, .. } = self;
         let mut command = database.password_assignment();
-        command.extend(sink.as_ref().map(|it| it.assignment.as_str()));
-        let mut words = [&["pgoutbox"], verb, &["--url", &database.url]].concat();
+        if let Some(sink) = sink {
+            command.push_str(&sink.assignment);
+        }
+
+        let mut words = [&["pgoutbox"], subcommand, &["--url", &database.url]].concat();
         for (option, value) in
             [("--table", options.table.as_ref()), ("--slot", options.slot.as_ref())]
         {
-            words.extend(value.into_iter().flat_map(|value| [option, value.as_str()]));
+            if let Some(value) = value {
+                words.extend([option, value.as_str()]);
+            }
         }
         command += &shell::command(words);
-        let rest = options
-            .poll
-            .then_some("--poll")
-            .into_iter()
-            .chain(more.iter().copied())
-            .map(|it| shell::command([it]));
-        sink.iter()
-            .map(DirectSink::argument)
-            .chain(rest)
-            .fold(command, |all, word| all + " " + &word)
+
+        // The sink quotes its own option, which may have a variable for the shell to expand.
+        let mut quoted_parts = vec![command];
+        quoted_parts.extend(sink.as_ref().map(DirectSink::argument));
+        if options.poll {
+            quoted_parts.push(shell::command(["--poll"]));
+        }
+        for argument in extra_arguments {
+            quoted_parts.push(shell::command([*argument]));
+        }
+        quoted_parts.join(" ")
     }
 }

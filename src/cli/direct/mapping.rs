@@ -1,4 +1,7 @@
-//! A guessed mapping as settings, and as a line for people.
+//! Turns a [`Guess`] into YAML settings and into messages, for a trial and for `init --example`.
+//!
+//! A guess assigns roles to the columns of a nonstandard outbox table, based on their names. It may also recognize the
+//! application framework that created the table. A [`Mapping`] is a YAML mapping.
 
 use super::sink::DirectSink;
 use crate::admin::discover::Guess;
@@ -6,7 +9,7 @@ use crate::admin::import::yaml::{Mapping, Node};
 use crate::config::literal;
 use crate::outbox::Role;
 
-/// The entry of `tables`; `name` is already escaped.
+/// Builds the table's entry in the `tables` setting. The caller must have escaped any `${` in `name`.
 pub(super) fn table(guess: &Guess, name: &str) -> Mapping {
     let mut table = Mapping::of("table", name);
     let mut columns = Mapping::default();
@@ -14,26 +17,31 @@ pub(super) fn table(guess: &Guess, name: &str) -> Mapping {
         columns.set(role.name(), literal(column));
     }
     table.set("columns", columns);
+    // Some frameworks keep the key in a member of a JSON column, instead of an aggregate ID column.
     if let Some(key) = guess.key {
         table.set("order_by", vec![Node::from(key)]);
     }
     table
 }
 
-/// The route to Kafka or standard output, or else to RabbitMQ.
+/// Builds the route that sends the table's events to `sink`.
 pub(super) fn route(guess: &Guess, sink: &DirectSink) -> Mapping {
     let mut route = sink.destination(&guess.topic);
-    match key(guess) {
-        _ if !sink.has_keys() => {}
-        Some(key) => route.set("key", format!("${{{key}}}")),
-        None => {
-            let note = "Without a key, Kafka spreads events over partitions and does not keep their order.";
-            route.noted(vec![note.to_owned()], "key", Node::Null);
+    if sink.has_keys() {
+        match key(guess) {
+            Some(key) => route.set("key", format!("${{{key}}}")),
+            None => {
+                let note = "Without a key, Kafka spreads events over partitions and does not keep their order.";
+                route.noted(vec![note.to_owned()], "key", Node::Null);
+            }
         }
     }
+
+    // Add the framework's own route settings. Adjacent ones with paths such as `a.b` and `a.c` are nested under one `a`.
     let settings = guess.framework.map(|it| it.route).unwrap_or_default();
-    let outer = |path: &'static str| path.split_once('.').map_or(path, |(outer, _)| outer);
-    for group in settings.chunk_by(|(a, _), (b, _)| outer(a) == outer(b)) {
+    let outer_key =
+        |path: &'static str| path.split_once('.').map_or(path, |(outer_key, _)| outer_key);
+    for group in settings.chunk_by(|(a, _), (b, _)| outer_key(a) == outer_key(b)) {
         let mut nested = Mapping::default();
         for (path, value) in group {
             match path.split_once('.') {
@@ -41,29 +49,38 @@ pub(super) fn route(guess: &Guess, sink: &DirectSink) -> Mapping {
                 None => route.set(path, *value),
             }
         }
-        if let Some((path, _)) = group.first().filter(|_| !nested.is_empty()) {
-            route.set(outer(path), nested);
+        if !nested.is_empty()
+            && let Some((path, _)) = group.first()
+        {
+            route.set(outer_key(path), nested);
         }
     }
     route
 }
 
-/// `id = Id, payload = Content, destination = outbox.event.Events, no key`
+/// Describes the guess in one line, such as `id = Id, payload = Content, destination = outbox.event.Events, no key`.
 pub(super) fn summary(guess: &Guess) -> String {
-    let mut parts: Vec<_> =
-        guess.framework.map(|it| format!("{}'s layout", it.name)).into_iter().collect();
+    let mut parts = Vec::new();
+    if let Some(framework) = guess.framework {
+        parts.push(format!("{}'s layout", framework.name));
+    }
     parts.extend(guess.roles.iter().map(|(role, column)| format!("{} = {column}", role.name())));
     parts.push(format!("destination = {}", guess.topic));
     parts.push(key(guess).map_or("no key".to_owned(), |key| format!("key = {key}")));
     parts.join(", ")
 }
 
+/// Returns the warning that the application or its framework may also be sending the table's rows.
 pub(super) fn caveat(guess: &Guess) -> &'static str {
     let general =
         "If the application publishes these rows itself, stop that, or events are sent twice.";
     guess.framework.map_or(general, |it| it.caveat)
 }
 
+/// Returns the name of the value to use as the message key: the framework's own key, or else the aggregate ID, if any.
 fn key(guess: &Guess) -> Option<&'static str> {
-    guess.key.or(guess.column(Role::AggregateId).map(|_| Role::AggregateId.name()))
+    match guess.key {
+        None if guess.column(Role::AggregateId).is_some() => Some(Role::AggregateId.name()),
+        framework_key => framework_key,
+    }
 }

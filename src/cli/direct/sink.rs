@@ -1,4 +1,7 @@
-//! The sink that a command-line option selects.
+//! Describes the sink that `--kafka`, `--rabbitmq`, `--nats` or `--webhook` selects for a trial or `init --example`.
+//!
+//! The sink can be rendered as YAML settings, or as an option of a printed command. In both, an environment variable takes
+//! the place of its secret.
 
 use super::DirectArgs;
 use super::url::BareUrl;
@@ -7,7 +10,9 @@ use crate::config::Secret;
 use crate::primitives::failure::Failure;
 use crate::primitives::shell;
 
+/// The generated NATS stream captures only the subjects with this prefix.
 const PREFIX: &str = "outbox.event.";
+/// The environment variable for a webhook's URL, all of which is treated as a secret.
 const WEBHOOK_VARIABLE: &str = "WEBHOOK_URL";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,11 +26,11 @@ enum SinkOption {
 #[derive(Debug)]
 pub(super) struct DirectSink {
     option: SinkOption,
-    /// Has no secret.
+    /// The address without any secret, which is safe to print. For a webhook, it is only the words "the webhook".
     pub address: String,
-    /// With the environment variable that stands for it in a file.
+    /// The name of the environment variable that stands for the sink's password or URL, and its value.
     pub secret: Option<(&'static str, Secret)>,
-    /// What a printed command needs in front of it.
+    /// The prefix that a printed command needs to pass the password, such as `AMQP_PASSWORD=… `. It may be empty.
     pub assignment: String,
 }
 
@@ -38,6 +43,7 @@ impl DirectSink {
         Self::new(SinkOption::Kafka, brokers)
     }
 
+    /// Returns the sink that the options select, or `None` if they name none.
     pub(super) fn of(options: &DirectArgs) -> Result<Option<Self>, Failure> {
         Ok(if let Some(url) = &options.rabbitmq {
             let url = BareUrl::of_rabbitmq(url)?;
@@ -64,7 +70,7 @@ impl DirectSink {
         self.option == SinkOption::Kafka
     }
 
-    /// What the sink creates in its broker if it is missing.
+    /// Names the kinds of objects that the sink creates in its broker if they are missing. A webhook has none.
     pub(super) fn created_objects(&self) -> Option<&'static str> {
         match self.option {
             SinkOption::Kafka => Some("topics"),
@@ -74,7 +80,7 @@ impl DirectSink {
         }
     }
 
-    /// The option as shell text.
+    /// Returns the option and value that select this sink, quoted for a shell.
     pub(super) fn argument(&self) -> String {
         let flag = match self.option {
             SinkOption::Kafka => "--kafka",
@@ -85,7 +91,7 @@ impl DirectSink {
         shell::command([flag, &self.address])
     }
 
-    /// The beginning of a route to what Kafka would call `topic`.
+    /// Returns a route that has only its destination, which is this sink's equivalent of the Kafka topic `topic`.
     pub(super) fn destination(&self, topic: &str) -> Mapping {
         match self.option {
             SinkOption::Kafka => Mapping::of("topic", topic),
@@ -97,9 +103,11 @@ impl DirectSink {
         }
     }
 
+    /// Builds the sink's entry in `sinks`, including the setting that makes it create missing objects.
     pub(super) fn settings(&self) -> Mapping {
-        let secret = self.secret.as_ref().map(|(variable, _)| format!("${{env:{variable}}}"));
-        let (kind, key, note, create, how) = match self.option {
+        let secret_reference =
+            self.secret.as_ref().map(|(variable, _)| format!("${{env:{variable}}}"));
+        let (kind, address_key, create_comment, create_key, create_options) = match self.option {
             SinkOption::Kafka => (
                 "kafka",
                 "brokers",
@@ -112,6 +120,7 @@ impl DirectSink {
                 "url",
                 "Creates missing exchanges, each with a queue of the same name.",
                 "create",
+                // The binding key `#` matches every routing key.
                 Mapping::of("queues", Mapping::of("${exchange}", "#")),
             ),
             SinkOption::Nats => (
@@ -122,12 +131,18 @@ impl DirectSink {
                 Mapping::default(),
             ),
             SinkOption::Webhook => {
-                return Mapping::of("http", Mapping::of("url", secret.unwrap_or_default()));
+                return Mapping::of(
+                    "http",
+                    Mapping::of("url", secret_reference.unwrap_or_default()),
+                );
             }
         };
-        let mut sink = Mapping::of(key, &*self.address);
-        secret.into_iter().for_each(|it| sink.set("password", it));
-        sink.noted(vec![note.to_owned()], create, how);
+
+        let mut sink = Mapping::of(address_key, &*self.address);
+        if let Some(reference) = secret_reference {
+            sink.set("password", reference);
+        }
+        sink.noted(vec![create_comment.to_owned()], create_key, create_options);
         Mapping::of(kind, sink)
     }
 }
