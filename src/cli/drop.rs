@@ -1,4 +1,6 @@
-//! `pgoutbox drop`: removes what `init` created for a relay. The outbox table is the application's, and stays.
+//! Implements `pgoutbox drop`, which removes what `init` or a trial has created for a relay.
+//!
+//! The outbox table belongs to the application, and is kept. `admin::drop` plans and applies the steps that are printed here.
 
 use std::process::ExitCode;
 
@@ -54,8 +56,9 @@ pub(super) struct DropArgs {
 }
 
 pub(super) fn run(arguments: DropArgs) -> Result<ExitCode, Failure> {
-    // With a configuration file, `--url` and `--slot` select any relay of that file's database.
-    let is_trial = arguments.trial || arguments.slot.is_some() && arguments.config.is_absent();
+    // Without a configuration file, `--url` with `--slot` implies `--trial`. With a file, these options select any relay of
+    // that file's database.
+    let is_trial = arguments.trial || (arguments.slot.is_some() && arguments.config.is_absent());
     if is_trial && let Some(url) = &arguments.url {
         runtime()?.block_on(async {
             let plan = drop::plan_trial(url, arguments.slot.clone(), arguments.force).await?;
@@ -63,25 +66,27 @@ pub(super) fn run(arguments: DropArgs) -> Result<ExitCode, Failure> {
         })?;
         return Ok(ExitCode::SUCCESS);
     }
+
     let config = arguments.config.load()?;
     let done = runtime()?.block_on(arguments.drop(&config));
     done.map(|()| ExitCode::SUCCESS)
 }
 
 impl DropArgs {
+    /// Removes the configured relay, or the one that `--slot` names.
     async fn drop(self, config: &Config) -> Result<(), Failure> {
-        let Self { url, slot, force, dry_run, yes, config: file, trial: _ } = self;
+        let Self { url, slot, force, dry_run, yes, config: config_args, trial: _ } = self;
         let options = DropOptions { url, slot, force, trial: None };
         match &config.source {
             SourceConfig::Postgres(source) => {
-                file.refuse_shard("drop")?;
+                config_args.refuse_shard("drop")?;
                 let config = config.for_postgres(source);
                 warn_of_other_server(&config, options.url.as_ref(), yes || dry_run).await;
                 carry_out(&drop::plan(&config, options).await?, dry_run).await
             }
             #[cfg(feature = "cassandra")]
             SourceConfig::Cassandra(source) => {
-                if file.shard.is_some() {
+                if config_args.shard.is_some() {
                     let warning = "`--shard` has no effect: `drop` removes all shards of the group";
                     super::prompt::warn_and_count_down(warning, yes || dry_run);
                 }
@@ -89,12 +94,15 @@ impl DropArgs {
                 if !dry_run {
                     plan.apply().await?;
                 }
-                show(&plan.steps, dry_run).and_then(|()| plan.check())
+                show(&plan.steps, dry_run)?;
+                // A dry run fails here if the real drop would be refused.
+                plan.check()
             }
         }
     }
 }
 
+/// Applies a plan for PostgreSQL unless this is a dry run, and prints its warnings and steps.
 async fn carry_out(plan: &DropPlan, dry_run: bool) -> Result<(), Failure> {
     for warning in &plan.warnings {
         note(&format!("warning: {warning}"));
@@ -102,19 +110,25 @@ async fn carry_out(plan: &DropPlan, dry_run: bool) -> Result<(), Failure> {
     if !dry_run {
         drop::apply(plan).await?;
     }
-    show(&plan.steps, dry_run).and_then(|()| plan.check())
+    show(&plan.steps, dry_run)?;
+    // A dry run fails here if the real drop would be refused, because the slot is in use or events would be lost.
+    plan.check()
 }
 
+/// Prints one line per step, in the past tense unless this is a dry run.
 fn show(steps: &[DropStep], dry_run: bool) -> Result<(), Failure> {
-    let [drop, end, keep] =
+    let [drop_verb, stop_verb, keep_verb] =
         if dry_run { ["drop", "stop", "keep"] } else { ["dropped", "stopped", "kept"] };
     let line = |step: &DropStep| match step {
-        DropStep::Drop(what, _) | DropStep::DropSlot(what, _) | DropStep::DropLocking(what, _) => {
-            format!("{drop:8} {what}\n")
+        DropStep::Drop(object, _)
+        | DropStep::DropSlot(object, _)
+        | DropStep::DropLocking(object, _) => {
+            format!("{drop_verb:8} {object}\n")
         }
-        DropStep::End(what, _) => format!("{end:8} {what}\n"),
-        DropStep::Keep(what, why) => format!("{keep:8} {what}: {why}\n"),
+        DropStep::End(object, _) => format!("{stop_verb:8} {object}\n"),
+        DropStep::Keep(object, reason) => format!("{keep_verb:8} {object}: {reason}\n"),
     };
+
     let lines: String = steps.iter().map(line).collect();
     let keeps_everything = steps.iter().all(|step| matches!(step, DropStep::Keep(..)));
     let heading = if keeps_everything { "nothing to drop\n" } else { "" };

@@ -1,4 +1,4 @@
-//! How commands reach a running relay.
+//! Locates the HTTP endpoint of a running relay and fetches its status, for commands such as `status`, `wait` and `parked`.
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -10,13 +10,13 @@ use crate::primitives::advice::RUN;
 use crate::primitives::failure::Failure;
 use crate::service::status::{ProblemTracker, StatusAnswer};
 
-/// The relay at `url`, with the TLS settings of `config`.
+/// Returns a client for the relay at `url`. It uses the TLS settings of `config`, or the defaults if there is none.
 pub(super) fn at(url: &str, config: Option<&Config>) -> Result<RelayPeer, Failure> {
     let tls = config.and_then(|it| it.http_tls.as_ref()).map(HttpTls::client).unwrap_or_default();
     Ok(RelayPeer { url: checked(url)?, credentials: None, tls })
 }
 
-/// The relay of this configuration, on this host.
+/// Returns a client for the relay at this configuration's `http.listen` address. Fails if that is `off`.
 pub(super) fn configured(config: &Config) -> Result<RelayPeer, Failure> {
     match config.http_listen {
         Some(listen) => {
@@ -27,42 +27,45 @@ pub(super) fn configured(config: &Config) -> Result<RelayPeer, Failure> {
     }
 }
 
-/// `--url`, if it is one.
+/// Checks that the value of `--url` is an HTTP or HTTPS URL, and returns it without trailing slashes.
 fn checked(url: &str) -> Result<String, Failure> {
     if ["http://", "https://"].iter().any(|scheme| url.starts_with(scheme)) {
         return Ok(url.trim_end_matches('/').to_owned());
     }
-    // It may be the connection string of a database, with a password.
+    // Do not print a value that looks like a database's connection string, because it may contain a password.
     let option = if url.contains(['@', '=']) { "--url".to_owned() } else { format!("--url {url}") };
     Err(Failure::configuration(format!("`{option}` does not begin with `http://` or `https://`"))
         .fix("use a full URL, such as `--url http://127.0.0.1:7432`"))
 }
 
-/// The relay's status as it came, and what of it this version knows.
+/// Fetches `/status`. Returns both the complete JSON document, and the parsed fields that this version knows.
 pub(super) async fn ask(peer: &RelayPeer) -> Result<(Value, StatusAnswer), Failure> {
     let url = &peer.url;
-    let answer = peer.get("/status").await.map_err(|error| unanswered(url, error))?;
-    let is_other = "check that the URL is a relay's `http.listen` address";
-    if !answer.status().is_success() {
-        let message = format!("`{url}/status` returned {}", answer.status());
-        return Err(Failure::definite(message).fix(is_other));
+    let response = peer.get("/status").await.map_err(|error| unanswered(url, error))?;
+    let wrong_address_fix = "check that the URL is a relay's `http.listen` address";
+    if !response.status().is_success() {
+        let message = format!("`{url}/status` returned {}", response.status());
+        return Err(Failure::definite(message).fix(wrong_address_fix));
     }
-    let read = serde_json::from_slice::<Value>(answer.body())
+
+    let parsed = serde_json::from_slice::<Value>(response.body())
         .and_then(|document| Ok((StatusAnswer::deserialize(&document)?, document)));
-    let (mut status, document) = read.map_err(|error| {
+    let (mut status, document) = parsed.map_err(|error| {
         Failure::definite(format!(
             "`{url}/status` did not return a relay status that this version can read"
         ))
         .cause(error)
-        .fix(is_other)
+        .fix(wrong_address_fix)
     })?;
-    // Older relays do not list them.
+
+    // Older relays do not list their problems, so derive those from the rest of the status.
     if document.get("problems").is_none() {
         status.problems = ProblemTracker::default().update(&status);
     }
     Ok((document, status))
 }
 
+/// Converts the error of a request to the relay at `url` into a failure with a fix.
 pub(super) fn unanswered(url: &str, error: HttpError) -> Failure {
     let message = match error {
         HttpError::Tls(failure) => {

@@ -15,21 +15,21 @@ struct RelayIdentity {
     name: String,
     /// The Cassandra consumer group.
     group: Option<String>,
-    /// The replication slot, which is a shard's own. A polling relay has none.
+    /// The replication slot in use, which differs for each shard. A polling relay has none.
     slot: Option<String>,
-    /// Relays before version 0.7.0 do not report it.
+    /// The configured database and `slot` setting, which all shards share. Relays before version 0.7.0 do not report them.
     source: Option<SourceIdentity>,
 }
 
-/// How the relay that answers differs from the configured one, in words that follow "the relay".
+/// How the answering relay differs from the configured one. The text is a phrase such as "has slot `a`, but …".
 enum Mismatch {
-    /// It has other stored state, so it is another relay.
+    /// Its slot or group differs, so it uses other stored state and is another relay.
     Certain(String),
     /// It may be the same relay, after a rename or with another address for its database.
     Possible(String),
 }
 
-/// What a configuration file says about its relay.
+/// The identity that the configured relay should report. Its fields correspond to those of [`RelayIdentity`].
 #[derive(Clone, Debug)]
 pub(super) struct ExpectedRelay {
     name: String,
@@ -59,7 +59,7 @@ impl ExpectedRelay {
         ))
     }
 
-    /// `None` if nothing in `status` contradicts the configuration.
+    /// Compares a `/status` document with the configuration. Returns `None` if it is unreadable, or nothing differs.
     fn mismatch(&self, status: &Value) -> Option<Mismatch> {
         let actual = RelayIdentity::deserialize(status).ok()?;
         if actual.group != self.group {
@@ -69,6 +69,7 @@ impl ExpectedRelay {
                 self.group.as_deref(),
             )));
         }
+
         let expected_slot = self.source.as_ref().and_then(|it| it.slot.as_deref());
         match (&actual.source, &actual.slot) {
             (Some(source), _) if source.slot.as_deref() != expected_slot => {
@@ -78,6 +79,7 @@ impl ExpectedRelay {
                     expected_slot,
                 )));
             }
+            // An older relay reports only its shard's slot.
             (None, Some(slot)) if expected_slot.is_some() && !self.slots.contains(slot) => {
                 return Some(Mismatch::Certain(differs("slot", Some(slot), expected_slot)));
             }
@@ -99,7 +101,7 @@ impl ExpectedRelay {
         None
     }
 
-    /// The warning for a command that uses the relay at `url` although its `status` does not match.
+    /// Returns a warning if the `status` of the relay at `url` differs in any way, for a command that uses it regardless.
     pub(super) fn warning(&self, url: &str, status: &Value) -> Option<String> {
         let (Mismatch::Certain(difference) | Mismatch::Possible(difference)) =
             self.mismatch(status)?;

@@ -1,4 +1,7 @@
-//! `pgoutbox import`: a configuration from that of another relay, on standard output.
+//! Implements `pgoutbox import`, which converts a Debezium connector's configuration to one for pgoutbox.
+//!
+//! The YAML goes to standard output. A summary of the assumptions, and of the differences that consumers would see, goes to
+//! standard error. The conversion itself is in `admin::import`.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -62,7 +65,7 @@ struct DebeziumArgs {
     #[arg(long)]
     strict: bool,
     /// Let `--strict` pass despite the differences with this name; repeatable
-    #[arg(long, value_name = "NAME", requires = "strict", value_delimiter = ',', value_parser = DifferenceKind::ALL.map(|it| it.1))]
+    #[arg(long, value_name = "NAME", requires = "strict", value_delimiter = ',', value_parser = DifferenceKind::ALL.map(|(_, name)| name))]
     accept: Vec<String>,
 }
 
@@ -70,15 +73,18 @@ pub(super) fn run(arguments: ImportArgs) -> Result<ExitCode, Failure> {
     let OtherRelay::Debezium(arguments) = arguments.from;
     let file = named(&arguments.file);
     let worker_file = arguments.worker.as_deref().map(named);
-    if file.is_none() && worker_file == Some(None) {
+    let connector_is_stdin = file.is_none();
+    let worker_is_stdin = worker_file == Some(None);
+    if connector_is_stdin && worker_is_stdin {
         return Err(Failure::configuration("only one of the files can be standard input"));
     }
+
     let text = read(file)?;
-    let worker = worker_file.map(read).transpose()?;
+    let worker_text = worker_file.map(read).transpose()?;
     let imported = import::debezium(&ImportRequest {
         input: Input { text: &text, file },
         connector: arguments.connector.as_deref(),
-        worker: worker.as_deref().map(|text| Input { text, file: worker_file.flatten() }),
+        worker: worker_text.as_deref().map(|text| Input { text, file: worker_file.flatten() }),
         converters: [
             arguments.key_converter,
             arguments.value_converter,
@@ -86,21 +92,28 @@ pub(super) fn run(arguments: ImportArgs) -> Result<ExitCode, Failure> {
         ],
         overrides: &arguments.set,
     })?;
-    let accepted = DifferenceKind::ALL
-        .into_iter()
-        .filter(|(_, name)| arguments.accept.iter().any(|it| it == name));
-    let unaccepted = imported.summary.unaccepted(&Vec::from_iter(accepted.map(|it| it.0)));
-    let is_refused = arguments.strict && !unaccepted.is_empty();
-    if !is_refused {
+
+    let mut accepted = Vec::new();
+    for (kind, name) in DifferenceKind::ALL {
+        if arguments.accept.iter().any(|given| given == name) {
+            accepted.push(kind);
+        }
+    }
+    let unaccepted = imported.summary.unaccepted(&accepted);
+    let fails_strict_check = arguments.strict && !unaccepted.is_empty();
+    if !fails_strict_check {
         io::stdout().write_all(imported.yaml.as_bytes()).map_err(unwritable)?;
     }
+
     let summary = if arguments.strict {
+        // The alternate format labels each difference with its name for `--accept`.
         format!("{:#}", imported.summary)
     } else {
         imported.summary.to_string()
     };
     io::stderr().write_all(summary.as_bytes()).map_err(unwritable)?;
-    if is_refused {
+
+    if fails_strict_check {
         return Err(Failure::fixable("consumers may see different records").fix(format!(
             "resolve the items above, or add `--accept {}`",
             Vec::from_iter(unaccepted).join(",")
@@ -109,16 +122,18 @@ pub(super) fn run(arguments: ImportArgs) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
+/// Parses the value of `--set` into a name and a value.
 fn assignment(text: &str) -> Result<(String, String), String> {
     let (name, value) = text.split_once('=').ok_or("expected `NAME=VALUE`")?;
     Ok((name.trim().to_owned(), value.to_owned()))
 }
 
-/// `None` is standard input.
+/// Returns the path, or `None` if it is `-`, which stands for standard input.
 fn named(file: &Path) -> Option<&Path> {
     (file != Path::new("-")).then_some(file)
 }
 
+/// Reads the text of a file, or of standard input for `None`.
 fn read(file: Option<&Path>) -> Result<String, Failure> {
     let (name, bytes) = match file {
         Some(file) => {

@@ -1,4 +1,7 @@
-//! `pgoutbox init`: arguments, progress lines and the backfill prompt.
+//! Implements `pgoutbox init`, which sets up the database for a relay or prints the statements that would do so.
+//!
+//! Two further forms of the command print a starter configuration (`--example`), and create an *inbox* (`--inbox`), the table
+//! with which a consumer deduplicates events. `run --init` and `reshard` share this module's progress output.
 
 mod ignored;
 
@@ -41,6 +44,7 @@ Create an inbox in a consumer's database to deduplicate events (docs/inbox.md):
 Generate a starter configuration from a database:
   pgoutbox init --example --url postgres://relay@db/shop > pgoutbox.yaml";
 
+// These are the headings under which `--help` groups the options.
 const SETUP: &str = "Database setup";
 const ROWS: &str = "Existing rows";
 const SQL: &str = "Printing SQL";
@@ -72,10 +76,12 @@ pub(super) struct InitArgs {
     /// Grant this role access to the inbox
     #[arg(long, value_name = "ROLE", requires = "inbox", help_heading = INBOX)]
     role: Option<String>,
+    // The options that choose the sink, table and slot for `--example`.
     #[command(flatten, next_help_heading = EXAMPLE)]
     direct: DirectArgs,
 }
 
+/// The IDs of the arguments that cannot be combined with `--inbox`.
 const NOT_FOR_INBOX: [&str; 6] =
     ["example", "create_table", "notify", "share_publication", "existing", "existing_where"];
 
@@ -128,12 +134,14 @@ impl SetupArgs {
             backfill: self.existing.map(|existing| existing == Existing::Send),
             existing_where: self.existing_where,
             skips_countdown: self.yes,
+            // Unlike with `run --init`, an operator is reading the output, so every step is reported.
             is_manual: true,
             is_brief: false,
         }
     }
 }
 
+// The values of `--existing`, which decides about the rows that are in a table before the relay first reads it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Existing {
     /// Backfill them in insertion order before new events
@@ -147,31 +155,40 @@ pub(super) fn run(arguments: InitArgs) -> Result<ExitCode, Failure> {
     let InitArgs { config, print, migration, schedule_only, example, inbox, role, direct, setup } =
         arguments;
     let mut out = io::stdout();
+
     if inbox && print {
         write(&mut out, &inbox::script(role.as_deref()))?;
         return Ok(ExitCode::SUCCESS);
     }
     if inbox {
         let settings = match &setup.url {
-            Some(url) => Settings::parse(url.expose(), None)?,
+            Some(url) => {
+                let separate_password = None;
+                Settings::parse(url.expose(), separate_password)?
+            }
             None => Settings::of(&config.load_postgres("init --inbox")?)?,
         };
         let settings = Settings { may_be_pooled: true, ..settings };
         runtime()?.block_on(inbox::create(&settings, role.as_deref(), &mut Console(&mut out)))?;
         return Ok(ExitCode::SUCCESS);
     }
-    if let (true, Some(url)) = (example, &setup.url) {
-        let finding = Direct::find(direct, url, setup.create_table, Purpose::ExampleFile);
-        let found = runtime()?.block_on(finding)?;
-        found.warn_about_file();
-        write(&mut out, &found.file())?;
+
+    if example && let Some(url) = &setup.url {
+        let discovery = Direct::find(direct, url, setup.create_table, Purpose::ExampleFile);
+        let discovered = runtime()?.block_on(discovery)?;
+        discovered.warn_about_file();
+        write(&mut out, &discovered.file())?;
         return Ok(ExitCode::SUCCESS);
     }
+
     let config = config.load()?;
-    // `init` is usually the first command to use the file, and a failed login would not name a mistake in it.
-    for warning in validate::warnings(&config, &[]) {
+    // Warn of likely mistakes in the file before connecting. `init` is usually the first command to use it, and an error
+    // such as a failed login would not point to the mistake.
+    let known_columns = [];
+    for warning in validate::warnings(&config, &known_columns) {
         write(&mut io::stderr(), &format!("{warning}\n"))?;
     }
+
     let options = setup.options();
     if migration {
         let source = config.source.postgres().ok_or_else(|| {
@@ -180,10 +197,8 @@ pub(super) fn run(arguments: InitArgs) -> Result<ExitCode, Failure> {
         })?;
         let config = config.for_postgres(source);
         let plan = init::plan(&config, &options)?;
-        write(
-            &mut out,
-            &if schedule_only { plan.schedule_migration()? } else { plan.migration()? },
-        )?;
+        let sql = if schedule_only { plan.schedule_migration()? } else { plan.migration()? };
+        write(&mut out, &sql)?;
     } else if print {
         write(&mut out, &script(&config, &options)?)?;
     } else {
@@ -197,6 +212,7 @@ pub(super) fn run(arguments: InitArgs) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
+/// Returns the SQL or CQL script that `--print` prints.
 fn script(config: &Config, options: &InitOptions) -> Result<String, Failure> {
     match &config.source {
         SourceConfig::Postgres(source) => {
@@ -224,6 +240,7 @@ pub(super) async fn init(
     }
 }
 
+/// Writes the steps of a setup to the given stream, and asks its questions on the terminal.
 pub(super) struct Console<'a>(pub(super) &'a mut dyn Write);
 
 impl InitObserver for Console<'_> {
@@ -241,13 +258,14 @@ impl InitObserver for Console<'_> {
         self.confirm(&found, "Backfill them before sending new events?")
     }
 
+    /// Asks about the described `rows`, whose status column has neither the `unsent` nor the `sent` value.
     fn confirm_reset(&mut self, rows: &str) -> Result<bool, Failure> {
         self.confirm(rows, "Set them to the `unsent` value, and send all unsent rows?")
     }
 }
 
 impl Console<'_> {
-    /// Asks only on a terminal.
+    /// Reports what was `found`, and asks a question whose default is no. Without a terminal, it only returns `false`.
     fn confirm(&mut self, found: &str, question: &str) -> Result<bool, Failure> {
         if !prompt::can_ask(&io::stdout()) {
             return Ok(false);

@@ -1,4 +1,6 @@
-//! Logs: text on a terminal, JSON lines otherwise; never payloads, never secrets.
+//! Sets up the process's logging on standard error, as text on a terminal and as JSON lines otherwise.
+//!
+//! Logs must never contain payloads or secrets, so the libraries that would log them are silenced at every level.
 
 mod escaped;
 mod hint;
@@ -18,63 +20,76 @@ use self::hint::WithHint;
 use self::moved::{WithReleasedTarget, with_current_paths};
 use crate::primitives::failure::Failure;
 
-/// What is logged: `info,pgoutbox::relay=debug`. A mistake in it is an error.
+/// The environment variable with the log filter, such as `info,pgoutbox::relay=debug`. An invalid value is an error.
 const VARIABLE: &str = "PGOUTBOX_LOG";
 
-/// The same, where that is not set. Other programs may be meant by it, so a mistake is not an error.
+/// This is used if `PGOUTBOX_LOG` is not set. It may be meant for other programs, so an invalid value is ignored.
 const COMMON_VARIABLE: &str = "RUST_LOG";
 
-/// What may be named without a level and without `::`. Another bare word would be taken for a crate
-/// that logs nothing, and so would mute everything: most likely it is a level misspelt.
+/// The crates that a filter may name as a bare word, without a level or `::`. Any other word that is not a level is rejected.
+/// It is most likely a misspelled level, and `EnvFilter` would take it for a crate and log nothing else.
 const CRATES: &[&str] = &["pgoutbox", "rdkafka", "tokio_postgres", "rustls", "hyper"];
 
-/// Silent, whatever is asked for: lapin logs returned messages with their payloads, and at `trace` the
-/// login. What it has to say comes as errors.
-/// The same goes for the NATS and Cassandra clients, for AWS's SDK, which logs tokens, and for reqwest, which logs URLs.
-/// tokio-postgres logs the parameters of statements, and the notices of triggers.
+/// The prefixes of the targets that are never logged, whatever the filter says. These libraries return their problems as
+/// errors, and their logs can leak data:
+///
+/// - lapin logs returned messages with their payloads, and the login at `trace`.
+/// - The NATS and Cassandra clients can also log payloads or logins.
+/// - The AWS SDK logs tokens, and reqwest logs URLs.
+/// - tokio-postgres logs the parameters of statements, and the notices of triggers.
 const SILENT: [&str; 6] = ["lapin", "async_nats", "scylla", "aws_", "reqwest", "tokio_postgres"];
 
-/// On a terminal, `is_direct` leaves out what only a service has to say. `is_report` always does, and logs text.
-pub(super) fn init(is_direct: bool, is_report: bool) -> Result<(), Failure> {
+/// Installs the global subscriber. Fails if `PGOUTBOX_LOG` is invalid.
+///
+/// The default level is `info`, but `warn` where a person reads the command's own output instead: for a trial on a terminal,
+/// and for the text report of `pgoutbox check`. The latter also logs as text without a terminal.
+pub(super) fn init(is_trial: bool, prints_check_report: bool) -> Result<(), Failure> {
     let is_terminal = io::stderr().is_terminal();
-    let usual = if is_report || is_direct && is_terminal { "warn" } else { "info" };
+    let default_level =
+        if prints_check_report || (is_trial && is_terminal) { "warn" } else { "info" };
     let is_set = |text: &String| !text.trim().is_empty();
-    let common = || env::var(COMMON_VARIABLE).ok().filter(is_set);
+    let fallback_filter = || env::var(COMMON_VARIABLE).ok().filter(is_set);
     let filter = match env::var(VARIABLE) {
         Ok(text) if is_set(&text) => filter(&text)?,
         Err(VarError::NotUnicode(_)) => {
             let message = format!("environment variable `{VARIABLE}` is not valid UTF-8");
             return Err(Failure::configuration(message));
         }
-        _ => common()
+        _ => fallback_filter()
             .and_then(|text| EnvFilter::try_new(with_current_paths(&text)).ok())
-            .unwrap_or_else(|| EnvFilter::new(usual)),
+            .unwrap_or_else(|| EnvFilter::new(default_level)),
     };
-    // As a directive of the filter, a longer target would beat it: `lapin::channel=trace`.
-    let heard = filter_fn(|metadata| !SILENT.iter().any(|it| metadata.target().starts_with(it)));
+
+    // This is a separate layer, because a directive in the filter would lose to a longer one, like `lapin::channel=trace`.
+    let silencing_layer =
+        filter_fn(|metadata| !SILENT.iter().any(|prefix| metadata.target().starts_with(prefix)));
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(io::stderr)
-        // It would report a line that cannot be written to the same place, and panic.
+        // Otherwise a failed write to standard error would be reported on standard error, which panics.
         .log_internal_errors(false);
-    // A second start changes nothing and is not worth an error.
-    drop(if is_terminal || is_report {
+    let installation = if is_terminal || prints_check_report {
         let builder = if is_terminal { builder } else { builder.with_ansi(false) };
-        builder.fmt_fields(EscapedFields).finish().with(heard).try_init()
+        builder.fmt_fields(EscapedFields).finish().with(silencing_layer).try_init()
     } else {
         let json = builder.with_ansi(false).json().flatten_event(true);
+        // For compatibility, the wrappers restore the released `target` of a moved module, and repeat `fix` as `hint`. The
+        // outermost one escapes unprintable characters.
         json.map_event_format(|json| EscapedJson(WithHint(WithReleasedTarget(json))))
             .finish()
-            .with(heard)
+            .with(silencing_layer)
             .try_init()
-    });
+    };
+    // This fails only if a subscriber is already installed, which is harmless.
+    drop(installation);
     Ok(())
 }
 
+/// Parses the value of `PGOUTBOX_LOG`, and translates the earlier paths of moved modules to their current ones.
 fn filter(text: &str) -> Result<EnvFilter, Failure> {
     let parts: Vec<&str> = text.split(',').map(str::trim).filter(|it| !it.is_empty()).collect();
     for part in &parts {
-        let wrong =
+        let invalid_directive =
             || {
                 Failure::configuration(format!(
                 "environment variable `{VARIABLE}`: `{part}` is neither a level nor `TARGET=LEVEL`"
@@ -84,9 +99,9 @@ fn filter(text: &str) -> Result<EnvFilter, Failure> {
             };
         let is_bare = !part.contains(['=', '[']) && !part.contains("::");
         if is_bare && part.parse::<LevelFilter>().is_err() && !CRATES.contains(part) {
-            return Err(wrong());
+            return Err(invalid_directive());
         }
-        part.parse::<Directive>().map_err(|error| wrong().cause(error))?;
+        part.parse::<Directive>().map_err(|error| invalid_directive().cause(error))?;
     }
     EnvFilter::try_new(with_current_paths(&parts.join(","))).map_err(|error| {
         Failure::configuration(format!("invalid environment variable `{VARIABLE}`")).cause(error)
@@ -99,13 +114,13 @@ mod tests {
 
     #[test]
     fn what_is_asked_for_is_heard_whatever_blanks_are_in_it() {
-        for (text, heard) in [
+        for (text, expected) in [
             ("info", "info"),
             ("WARN, pgoutbox::relay=debug", "pgoutbox::relay=debug,warn"),
             ("rdkafka", "rdkafka=trace"),
             ("[span]=debug", "[span]=debug"),
         ] {
-            assert_eq!(filter(text).unwrap().to_string(), heard);
+            assert_eq!(filter(text).unwrap().to_string(), expected);
         }
     }
 

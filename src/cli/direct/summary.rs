@@ -1,4 +1,6 @@
-//! What a trial says when it starts to read, and when it ends.
+//! Composes the messages that `pgoutbox run --url` prints when its trial starts to read, and when it ends.
+//!
+//! They explain which events the trial can miss, what it leaves in the database and the broker, and how to remove that.
 
 use std::net::SocketAddr;
 
@@ -9,7 +11,7 @@ use crate::config::{PostgresConfig, PreviewStart, SourceMode, TrialSource};
 use crate::primitives::shell;
 
 impl Direct {
-    /// The lines that say how the trial reads, what it can miss, and where its web UI is.
+    /// Returns the lines that say how the trial reads, what it can miss, and where its web UI is, if it has one.
     pub(in crate::cli) fn startup_summary(
         &self,
         plan: &TrialPlan,
@@ -24,6 +26,7 @@ impl Direct {
             }
         }
         lines.extend(web_ui.map(|address| format!("web UI: http://{address}")));
+        // If no table was found, the trial has created an empty one.
         if self.lacks_table() {
             lines.push(format!(
                 "to try it: INSERT INTO {} (aggregate_type, aggregate_id, event_type, payload) \
@@ -31,10 +34,11 @@ impl Direct {
                 self.table
             ));
         }
+        // The caller prints a label of 8 columns before the first line, so indent the others to match.
         lines.join(&format!("\n{:8} ", ""))
     }
 
-    /// The commands that a user is likely to want after a trial.
+    /// Suggests the commands that a user is likely to want after a trial.
     pub(in crate::cli) fn next_steps(&self) -> String {
         let mut text = String::new();
         if self.sink.is_none() {
@@ -45,7 +49,7 @@ impl Direct {
         text + &format!("\nTo generate a configuration file:\n  {}\n", self.example_command())
     }
 
-    /// The command that removes whatever a trial had created when it failed, if there can be anything.
+    /// Explains how to remove the publication or relay that a failed trial may have created. Returns `None` if it needed neither.
     pub(in crate::cli) fn leftovers_after_failure(&self, plan: &TrialPlan) -> Option<String> {
         let command = match &plan.effect {
             TrialEffect::TemporarySlotAndPublication => self.drop_command(None),
@@ -55,7 +59,7 @@ impl Direct {
         Some(format!("To remove anything that this trial has created:\n  {command}\n\n"))
     }
 
-    /// What the trial leaves behind, and the command that removes it.
+    /// Describes what the trial leaves behind, and the command that removes it.
     pub(in crate::cli) fn leftovers(&self, plan: &TrialPlan) -> String {
         let source = &plan.config.source;
         let mut text = match &plan.effect {
@@ -83,6 +87,7 @@ impl Direct {
                 source.slot.as_deref().unwrap_or_default()
             ),
         };
+
         if self.lacks_table() {
             text += &format!("Table {} stays until you drop it.\n", self.table);
         }
@@ -92,6 +97,7 @@ impl Direct {
         text
     }
 
+    /// Returns the command that cleans up after a trial. `relay` is its stored name, or `None` if its slot was temporary.
     fn drop_command(&self, relay: Option<&str>) -> String {
         let mut words = vec!["pgoutbox", "drop", "--trial", "--url", &self.database.url];
         if let Some(name) = relay {
@@ -101,6 +107,7 @@ impl Direct {
     }
 }
 
+/// Describes how the trial reads, as a phrase that follows the table's name.
 fn how_it_reads(source: &PostgresConfig) -> String {
     const PREVIEW: &str =
         "as a read-only preview: it changes nothing, and can miss rows that are deleted quickly";

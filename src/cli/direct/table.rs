@@ -1,4 +1,7 @@
-//! Which table is relayed, and whether a guessed mapping may be used.
+//! Chooses the outbox table for a trial or `init --example`, and works out the roles of its columns.
+//!
+//! If the columns do not have the standard names, their roles are guessed. A trial uses such a guess, or creates a missing
+//! table, only with the user's consent.
 
 use postgres_protocol::escape::escape_identifier;
 
@@ -13,24 +16,27 @@ use crate::primitives::failure::Failure;
 /// Polling treats a column of this name as the status column.
 pub(super) const PROCESSED_AT: &str = "processed_at";
 
-/// What is known of the table's columns.
+/// Whether the table was found, and how its columns map to roles.
 #[derive(Debug)]
 pub(super) enum Layout {
     /// There is no outbox table.
     Missing,
     /// `--table` is a pattern, or names a table that does not exist yet.
     Unknown,
-    /// The default route needs no mapping.
+    /// The columns that the default route needs have their default names.
     Standard {
         /// A column that looks like the event type, but does not have a default name.
         event_type: Option<String>,
     },
+    /// The roles were guessed from the columns' names.
     Guessed(Guess),
-    /// None looks like an ID, or none like a payload.
+    /// No guess is possible, because no column looks like an ID, or none like a payload.
     Unmapped,
 }
 
 impl Direct {
+    /// Selects the table that `--table` names, or else searches for one. Fails if the search is ambiguous. `creates_table`
+    /// is the option `--create-table`.
     pub(super) async fn find_table(
         &mut self,
         catalog: &Catalog,
@@ -39,14 +45,22 @@ impl Direct {
         if let Some(name) = self.options.table.clone() {
             match &catalog.named(&name).await?[..] {
                 [table] => self.choose(table),
-                _ => (self.table, self.layout) = (name, Layout::Unknown),
+                _ => {
+                    self.table = name;
+                    self.layout = Layout::Unknown;
+                }
             }
             return Ok(());
         }
+
         let mut found = catalog.outboxes().await?;
-        found.retain(|it| !creates_table || it.is_usual() || has_default_columns(it, &STANDARD));
+        if creates_table {
+            // The user has asked for a standard table, so only such a table or the default `public.outbox` can serve.
+            found.retain(|table| table.is_usual() || has_default_columns(table, &STANDARD));
+        }
         let outbox = match &found[..] {
             [] => return Ok(()),
+            // The default table wins over any other candidates.
             [outbox, others @ ..] if others.is_empty() || outbox.is_usual() => outbox,
             several => {
                 let names: Vec<String> =
@@ -57,6 +71,7 @@ impl Direct {
                 return Err(Failure::configuration(message).fix(format!("choose one: `{fix}`")));
             }
         };
+
         if !outbox.is_usual() && has_default_columns(outbox, &STANDARD) {
             let name = &outbox.name;
             let columns = outbox.columns.join(", ");
@@ -69,20 +84,28 @@ impl Direct {
         Ok(())
     }
 
+    /// Adopts `table` as the outbox, determines its layout, and prints anything that had to be guessed.
     fn choose(&mut self, table: &FoundOutbox) {
         self.table = configured(&table.name);
         self.columns = table.columns.clone();
         self.payload_warning = large_object_payload(table);
-        // RabbitMQ's default route has no key.
+
+        // A table that `--table` names may lack the aggregate ID if the sink, like RabbitMQ, has no message keys.
         let is_needed = |role: &Role| {
             self.sink.as_ref().is_none_or(DirectSink::has_keys) || *role != Role::AggregateId
         };
         let needed: Vec<Role> = STANDARD.into_iter().filter(is_needed).collect();
-        let is_enough = self.options.table.is_some() && has_default_columns(table, &needed);
+        let is_named_and_sufficient =
+            self.options.table.is_some() && has_default_columns(table, &needed);
+
         self.layout = match Guess::of(table) {
-            guess if is_enough || has_default_columns(table, &STANDARD) => {
-                let guess = guess.filter(|_| !has_default_columns(table, &[Role::EventType]));
-                let event_type = guess.and_then(|it| it.column(Role::EventType).map(str::to_owned));
+            guess if is_named_and_sufficient || has_default_columns(table, &STANDARD) => {
+                let event_type = match guess {
+                    Some(guess) if !has_default_columns(table, &[Role::EventType]) => {
+                        guess.column(Role::EventType).map(str::to_owned)
+                    }
+                    _ => None,
+                };
                 if let Some(column) = &event_type {
                     say("guessed", &format!("table {}: event_type = {column}", table.name));
                 }
@@ -97,34 +120,35 @@ impl Direct {
         };
     }
 
-    /// Fails unless the table can be relayed without a configuration file. A guess needs the user's consent: an
-    /// answer, or `--table`.
+    /// Fails unless the table can be relayed without a configuration file. A guessed mapping or a new table needs the user's
+    /// consent, which is given at a prompt, or with `--table` or `--create-table`.
     pub(super) fn accept_table(&self, creates_table: bool) -> Result<(), Failure> {
         let table = &self.table;
-        let file = self.example_command();
-        // Any other trial previews a table that polling would update.
-        let is_lasting = self.sink.is_some() || self.options.slot.is_some();
+        let example_command = self.example_command();
+        // Without a sink and a slot, a trial only reads a table whose status column polling would otherwise set.
+        let may_update_rows = self.sink.is_some() || self.options.slot.is_some();
         let nonstandard = || {
             let columns = self.columns.join("`, `");
             Failure::fixable(format!(
                 "table `{table}` does not have the standard outbox columns; it has `{columns}`"
             ))
         };
+
         match &self.layout {
             Layout::Unmapped => {
-                Err(nonstandard().fix(format!("map the columns in a configuration file: `{file}`")))
+                Err(nonstandard().fix(format!("map the columns in a configuration file: `{example_command}`")))
             }
-            Layout::Guessed(_) if self.would_mark() && is_lasting => Err(Failure::fixable(format!(
+            Layout::Guessed(_) if self.would_mark() && may_update_rows => Err(Failure::fixable(format!(
                 "polling may update `{PROCESSED_AT}` in `{table}`, whose mapping is only a guess"
             ))
-            .fix(format!("review the mapping in a configuration file: `{file}`"))),
+            .fix(format!("review the mapping in a configuration file: `{example_command}`"))),
             Layout::Guessed(_) if self.options.table.is_none() => {
                 if user_agrees(&format!("Relay `{table}` with the guessed mapping?")) {
                     return Ok(());
                 }
                 let accept = self.run_command(&["--table", table]);
                 Err(nonstandard().fix(format!(
-                    "accept the guessed mapping with `{accept}`, or edit it in a configuration file: `{file}`"
+                    "accept the guessed mapping with `{accept}`, or edit it in a configuration file: `{example_command}`"
                 )))
             }
             Layout::Missing if !creates_table => {
@@ -135,29 +159,29 @@ impl Direct {
                 let create = self.run_command(&["--create-table"]);
                 Err(Failure::fixable(message).fix(format!(
                     "create one with `{create}`; for an existing table with another name, add \
-                     `--table SCHEMA.TABLE`, or map its columns in a configuration file: `{file}`"
+                     `--table SCHEMA.TABLE`, or map its columns in a configuration file: `{example_command}`"
                 )))
             }
             _ => Ok(()),
         }
     }
 
+    /// Returns whether the search found no outbox table. This stays true after the trial has created one.
     pub(in crate::cli) fn lacks_table(&self) -> bool {
         matches!(self.layout, Layout::Missing)
     }
 
-    /// Whether the relay may use a status column that nobody has named.
+    /// Returns whether polling may set the table's `processed_at` column, although the user has not asked for that.
     pub(super) fn would_mark(&self) -> bool {
         self.options.poll && self.columns.iter().any(|it| it == PROCESSED_AT)
     }
 }
 
-/// The name as `tables` in a file has it.
+/// Formats a name as `schema.table` for the `tables` setting, and quotes each part that needs it.
 fn configured(name: &TableName) -> String {
     let is_plain = |c: char| c == '_' || (c.is_alphanumeric() && !c.is_uppercase());
-    let part = |part: &str| match part.chars().all(is_plain) {
-        true => part.to_owned(),
-        false => escape_identifier(part),
+    let quote = |part: &str| {
+        if part.chars().all(is_plain) { part.to_owned() } else { escape_identifier(part) }
     };
-    format!("{}.{}", part(&name.schema), part(&name.table))
+    format!("{}.{}", quote(&name.schema), quote(&name.table))
 }

@@ -1,4 +1,7 @@
-//! A URL whose password is kept apart: files and messages name a variable of the environment in its place.
+//! Separates the password from a URL that was given on the command line.
+//!
+//! Generated configuration files and printed commands show the remaining URL, and name an environment variable in place of
+//! the password.
 
 use std::env;
 
@@ -7,39 +10,50 @@ use crate::primitives::failure::Failure;
 
 #[derive(Debug)]
 pub(super) struct BareUrl {
-    /// Without a password.
+    /// The URL without its password, which is safe to print.
     pub(super) url: String,
-    /// From the URL, or else from the environment.
+    /// The password from the original URL, or else from the environment variable.
     pub(super) password: Option<Secret>,
+    /// The name of the environment variable for the password, such as `PGPASSWORD`.
     pub(super) variable: &'static str,
     is_typed: bool,
 }
 
 impl BareUrl {
-    /// A URL that came with this `password`, if with any.
+    /// Takes a URL whose password is already removed, and that password if it had one. Otherwise this reads `variable`.
     pub(super) fn new(url: String, password: Option<&Secret>, variable: &'static str) -> Self {
-        let known = || env::var(variable).ok().filter(|it| !it.is_empty()).map(Secret::new);
-        let is_typed = password.is_some();
-        Self { url, password: password.cloned().or_else(known), variable, is_typed }
+        let from_environment =
+            || env::var(variable).ok().filter(|it| !it.is_empty()).map(Secret::new);
+        let had_password_in_url = password.is_some();
+        Self {
+            url,
+            password: password.cloned().or_else(from_environment),
+            variable,
+            is_typed: had_password_in_url,
+        }
     }
 
+    /// Validates the value of `--rabbitmq`, and separates its password.
     pub(super) fn of_rabbitmq(url: &Secret) -> Result<Self, Failure> {
         let parsed = AmqpUrl::parse(url.expose())
             .map_err(|error| Failure::configuration(format!("`--rabbitmq` {error}")))?;
-        // The last `@`, as it is read.
-        let login = url.expose().rsplit_once('@');
-        let parts = login.and_then(|(login, place)| {
-            let (scheme, login) = login.split_once("://")?;
-            let (user, _) = login.split_once(':')?;
-            Some(format!("{scheme}://{user}@{place}"))
-        });
-        let password = parts.is_some().then_some(&parsed.password);
-        let bare = parts.unwrap_or_else(|| url.expose().to_owned());
-        // In a file `${` would mean something.
+
+        // Split at the last `@`, as the parser does, because the password may contain one too.
+        let url_without_password =
+            url.expose().rsplit_once('@').and_then(|(scheme_and_login, address)| {
+                let (scheme, login) = scheme_and_login.split_once("://")?;
+                let (user, _) = login.split_once(':')?;
+                Some(format!("{scheme}://{user}@{address}"))
+            });
+        // The parsed password counts only if the URL has spelled one out.
+        let password = if url_without_password.is_some() { Some(&parsed.password) } else { None };
+        let bare = url_without_password.unwrap_or_else(|| url.expose().to_owned());
+
+        // Percent-encode `$`, because `${` would start a variable in a configuration file.
         Ok(Self::new(bare.replace('$', "%24"), password, "AMQP_PASSWORD"))
     }
 
-    /// What a command needs in front of it.
+    /// Returns the prefix for a printed command, such as `PGPASSWORD=… `. It is empty unless the URL had a password.
     pub(super) fn password_assignment(&self) -> String {
         if self.is_typed { format!("{}=… ", self.variable) } else { String::new() }
     }

@@ -1,14 +1,16 @@
 //! Warns about options that the chosen form of `init` ignores.
 //!
-//! Released versions accept these combinations, so they cannot become errors. Some pass the parser only because it waives
-//! a required option if another option conflicts with it.
+//! Released versions accept these combinations, so they cannot become errors. Some get past clap only because it does not
+//! enforce `requires` when the required option conflicts with another given option.
 
 use super::InitArgs;
 use crate::cli::prompt;
 
-/// Prints one warning that names all ignored options. It counts down if the command will then set up a relay.
+/// Prints one warning that names all ignored options. If the command will then change a relay's database, a user at a
+/// terminal gets a countdown in which to cancel it.
 pub(super) fn warn(arguments: &InitArgs) {
     let InitArgs { setup, print, migration, example, inbox, .. } = arguments;
+    // `--example` only prints a configuration, and `--inbox` only creates a consumer's deduplication table.
     let is_for_relay = !example && !inbox;
     let options = [
         // Each row has the option, whether it was given, and whether this form uses it.
@@ -37,5 +39,6 @@ pub(super) fn warn(arguments: &InitArgs) {
     };
     let warning = format!("ignoring {}: this command {action}", names.join(", "));
     let changes_relay = is_for_relay && !print;
-    prompt::warn_and_count_down(&warning, setup.yes || !changes_relay);
+    let skips_countdown = setup.yes || !changes_relay;
+    prompt::warn_and_count_down(&warning, skips_countdown);
 }

@@ -1,4 +1,5 @@
-//! Escapes unprintable characters in log lines, whose fields can hold text from outbox rows.
+//! Escapes unprintable characters in log lines. Their fields can hold text from outbox rows, which must not be able to
+//! control the reader's terminal or forge a line.
 
 use std::fmt;
 
@@ -10,7 +11,7 @@ use tracing_subscriber::registry::LookupSpan;
 
 use crate::primitives::terminal::{escape, escape_lines};
 
-/// The message and the fields of a text line.
+/// Formats the message and the fields of a text line as usual, and then escapes them.
 pub(super) struct EscapedFields;
 
 impl<'w> FormatFields<'w> for EscapedFields {
@@ -21,7 +22,7 @@ impl<'w> FormatFields<'w> for EscapedFields {
     }
 }
 
-/// Wraps a JSON formatter. JSON itself escapes only the characters below U+0020.
+/// Wraps a JSON formatter, and escapes the unprintable characters that it leaves. JSON escapes only those below U+0020.
 pub(super) struct EscapedJson<F>(pub(super) F);
 
 impl<S, N, F> FormatEvent<S, N> for EscapedJson<F>
@@ -52,13 +53,15 @@ mod tests {
     use super::*;
     use crate::primitives::terminal::is_unprintable;
 
-    const NAME: &str = "a\u{1b}[2J\n\u{9b}\u{202e}";
+    /// This has a clear-screen sequence, a newline, a C1 control character and a right-to-left override.
+    const UNPRINTABLE_TEXT: &str = "a\u{1b}[2J\n\u{9b}\u{202e}";
 
-    /// The line that `subscriber` writes to `file`.
+    /// Logs the text in a span, a field and a message. Returns the line that `subscriber` has written to `file`, after
+    /// asserting that all of it is printable.
     fn logged(subscriber: impl Subscriber + Send + Sync + 'static, file: &NamedTempFile) -> String {
         tracing::subscriber::with_default(subscriber, || {
-            let _span = tracing::info_span!("sink", name = %NAME).entered();
-            tracing::warn!(key = %NAME, "cannot send to {NAME}");
+            let _span = tracing::info_span!("sink", name = %UNPRINTABLE_TEXT).entered();
+            tracing::warn!(key = %UNPRINTABLE_TEXT, "cannot send to {UNPRINTABLE_TEXT}");
         });
         let line = fs::read_to_string(file).unwrap().trim_end().to_owned();
         assert!(!line.contains(is_unprintable), "{line:?}");
@@ -79,6 +82,9 @@ mod tests {
         let file = NamedTempFile::new().unwrap();
         let builder = tracing_subscriber::fmt().json().with_writer(file.reopen().unwrap());
         let line = logged(builder.map_event_format(EscapedJson).finish(), &file);
-        assert_eq!(serde_json::from_str::<Value>(&line).unwrap()["fields"]["key"], NAME);
+        assert_eq!(
+            serde_json::from_str::<Value>(&line).unwrap()["fields"]["key"],
+            UNPRINTABLE_TEXT
+        );
     }
 }
