@@ -1,7 +1,7 @@
-//! Man pages and completions, made from the command line's own definition.
+//! Generates man pages and shell completions from the clap definition of the command line.
 //!
-//! `make install` and `make dist` call this as `pgoutbox write-manual SHARE`. It is no command of the
-//! definition: nothing that is made here, nor `--help`, shows it.
+//! `make install` and `make dist` call this as `pgoutbox write-manual DIRECTORY`. That command is recognized before clap
+//! parses the arguments, so it appears neither in `--help` nor in the generated files.
 
 use std::ffi::OsString;
 use std::fs;
@@ -14,18 +14,21 @@ use crate::primitives::failure::Failure;
 
 const WORD: &str = "write-manual";
 
-/// The directory to write to, if that is what the process's arguments ask for.
+/// Returns the directory if the process's arguments are `PROGRAM write-manual DIRECTORY`, and otherwise `None`.
 pub(super) fn wanted(arguments: impl IntoIterator<Item = OsString>) -> Option<PathBuf> {
     let mut arguments = arguments.into_iter().skip(1);
-    (arguments.next()? == WORD).then(|| arguments.next().map(PathBuf::from)).flatten()
+    if arguments.next()? != WORD {
+        return None;
+    }
+    arguments.next().map(PathBuf::from)
 }
 
-/// Writes them to where `man` and the shells look below `share`, such as `/usr/share`.
-pub(super) fn write(share: &Path, command: &clap::Command) -> Result<(), Failure> {
-    let written = write_pages(&share.join("man/man1"), command)
-        .and_then(|()| write_completions(share, command));
+/// Writes the man pages and completions to their standard locations below `share_directory`, such as `/usr/share`.
+pub(super) fn write(share_directory: &Path, command: &clap::Command) -> Result<(), Failure> {
+    let written = write_pages(&share_directory.join("man/man1"), command)
+        .and_then(|()| write_completions(share_directory, command));
     written.map_err(|error| {
-        Failure::definite(format!("cannot write to `{}`", share.display())).cause(error)
+        Failure::definite(format!("cannot write to `{}`", share_directory.display())).cause(error)
     })
 }
 
@@ -34,13 +37,13 @@ fn write_pages(folder: &Path, command: &clap::Command) -> io::Result<()> {
     clap_mangen::generate_to(command.clone(), folder)
 }
 
-fn write_completions(share: &Path, command: &clap::Command) -> io::Result<()> {
+fn write_completions(share_directory: &Path, command: &clap::Command) -> io::Result<()> {
     for (shell, folder) in [
         (Shell::Bash, "bash-completion/completions"),
         (Shell::Zsh, "zsh/site-functions"),
         (Shell::Fish, "fish/vendor_completions.d"),
     ] {
-        let folder = share.join(folder);
+        let folder = share_directory.join(folder);
         fs::create_dir_all(&folder)?;
         generate_to(shell, &mut command.clone(), command.get_name(), folder)?;
     }
@@ -54,24 +57,26 @@ mod tests {
     use super::*;
     use crate::cli::Cli;
 
-    /// Each command with the words that lead to it: `["pgoutbox", "parked", "list"]`.
-    fn commands(command: &clap::Command, above: &[String]) -> Vec<Vec<String>> {
-        let words = [above, &[command.get_name().to_owned()]].concat();
-        let below = command.get_subcommands().flat_map(|below| commands(below, &words));
-        std::iter::once(words.clone()).chain(below).collect()
+    /// Lists the paths of `command` and all its subcommands, such as `["pgoutbox", "parked", "list"]`.
+    fn commands(command: &clap::Command, parent_path: &[String]) -> Vec<Vec<String>> {
+        let words = [parent_path, &[command.get_name().to_owned()]].concat();
+        let descendants = command.get_subcommands().flat_map(|child| commands(child, &words));
+        std::iter::once(words.clone()).chain(descendants).collect()
     }
 
     #[test]
     fn every_command_has_a_page_and_completions_in_every_shell() {
-        let share = tempfile::tempdir().unwrap();
-        write(share.path(), &Cli::command()).unwrap();
-        let read = |name: &str| fs::read_to_string(share.path().join(name)).unwrap();
+        let share_directory = tempfile::tempdir().unwrap();
+        write(share_directory.path(), &Cli::command()).unwrap();
+        let read = |name: &str| fs::read_to_string(share_directory.path().join(name)).unwrap();
         let completions = [
             read("bash-completion/completions/pgoutbox.bash"),
             read("zsh/site-functions/_pgoutbox"),
             read("fish/vendor_completions.d/pgoutbox.fish"),
         ];
+
         let commands = commands(&Cli::command(), &[]);
+        // This lower bound ensures that the loop really covers the subcommands.
         assert!(commands.len() > 15, "{commands:?}");
         for words in commands {
             let page = read(&format!("man/man1/{}.1", words.join("-")));

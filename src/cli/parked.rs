@@ -1,7 +1,9 @@
-//! `pgoutbox parked`: events that could not be delivered, and what becomes of them.
+//! Implements `pgoutbox parked`, which lists, shows, retries and skips the events that could not be delivered.
 //!
-//! They are read from the table. Whatever changes something is asked of the running relay: only it knows what
-//! waits in memory, and it does it at once, without a restart.
+//! Events are read from the parking table. A retry or skip is sent to the running relay instead, because only the relay knows
+//! which events it holds in memory, and it applies the change immediately, without a restart.
+//!
+//! Each subcommand receives its `relay_client` as a `Result`, because reading the table also works without a relay to contact.
 
 mod wanted;
 mod event;
@@ -31,10 +33,12 @@ use crate::relay::control::{ParkedAnswer, ParkedRequest};
 use crate::relay::parked::{Fate, ParkedFilter};
 use crate::report::parked::ParkedLine;
 
-/// Rows that are read at a time where all of them count.
+/// How many events to read per query when all of them must be counted.
 const PAGE: usize = 1000;
+/// How many events a dry run prints.
+const MAX_PREVIEW_EVENTS: usize = 50;
 
-/// What still wants an operator, or a broker.
+/// The states of the events that still await a delivery or an operator's decision, which are all but the skipped ones.
 const OPEN: [Fate; 3] = [Fate::Parked, Fate::Halted, Fate::Dead];
 
 const EXAMPLES: &str = "\
@@ -182,21 +186,21 @@ struct SkipArgs {
     yes: bool,
 }
 
-pub(super) fn run(ParkedArgs { what }: ParkedArgs) -> Result<ExitCode, Failure> {
-    let relay = match &what {
+pub(super) fn run(ParkedArgs { what: subcommand }: ParkedArgs) -> Result<ExitCode, Failure> {
+    let relay = match &subcommand {
         ParkedCommand::List(ListArgs { relay, .. })
         | ParkedCommand::Show(ParkedShowArgs { relay, .. })
         | ParkedCommand::Retry(RetryArgs { relay, .. })
         | ParkedCommand::Skip(SkipArgs { relay, .. }) => relay,
     };
     let config = relay.config.load()?;
-    let line = RelayLine::new(&config, &relay.url);
+    let relay_client = RelayLine::new(&config, &relay.url);
     let outcome = runtime()?.block_on(async {
-        match what {
-            ParkedCommand::List(arguments) => list(&config, line, arguments).await,
-            ParkedCommand::Show(arguments) => show(&config, line, arguments).await,
-            ParkedCommand::Retry(arguments) => retry(&config, line, arguments).await,
-            ParkedCommand::Skip(arguments) => skip(&config, line, arguments).await,
+        match subcommand {
+            ParkedCommand::List(arguments) => list(&config, relay_client, arguments).await,
+            ParkedCommand::Show(arguments) => show(&config, relay_client, arguments).await,
+            ParkedCommand::Retry(arguments) => retry(&config, relay_client, arguments).await,
+            ParkedCommand::Skip(arguments) => skip(&config, relay_client, arguments).await,
         }
     });
     outcome.map(|()| ExitCode::SUCCESS)
@@ -204,33 +208,37 @@ pub(super) fn run(ParkedArgs { what }: ParkedArgs) -> Result<ExitCode, Failure> 
 
 async fn list(
     config: &Config,
-    line: Result<RelayLine, Failure>,
+    relay_client: Result<RelayLine, Failure>,
     arguments: ListArgs,
 ) -> Result<(), Failure> {
-    let ListArgs { wanted, skipped, events, count, after, json, .. } = arguments;
-    let table = open_table(config, line).await?;
-    let filter = wanted.filter();
-    let is_everything = filter.all && !skipped && after.is_none();
-    let fates = if skipped { &[Fate::Skipped][..] } else { &OPEN };
-    let nothing = if is_everything { "nothing is parked\n" } else { "no matching events\n" };
+    let ListArgs { wanted: filter_args, skipped, events: lists_events, count, after, json, .. } =
+        arguments;
+    let table = open_table(config, relay_client).await?;
+    let filter = filter_args.filter();
+    let is_unfiltered = filter.all && !skipped && after.is_none();
+    let states = if skipped { &[Fate::Skipped][..] } else { &OPEN };
+    let empty_message = if is_unfiltered { "nothing is parked\n" } else { "no matching events\n" };
+
+    // A terminal gets a summary by ordering key, unless an option calls for individual events.
     let selects_events = !filter.ids.is_empty() || filter.key.is_some() || after.is_some();
-    if stdout().is_terminal() && !(events || json || skipped || selects_events) {
+    if stdout().is_terminal() && !(lists_events || json || skipped || selects_events) {
         let keys = blocked_keys(&table, filter).await?;
         let shown = match keys.lines(count, Timestamp::now()) {
-            Some(lines) => Screen::new(false).show(&lines),
-            None => print(nothing),
+            Some(lines) => Screen::scrolling().show(&lines),
+            None => print(empty_message),
         };
         return shown.map_err(unwritable);
     }
-    // One more than is shown says whether there are more.
-    let mut found = table.find(&filter, fates, after, count.saturating_add(1)).await?;
+
+    // Read one extra event to learn whether another page follows.
+    let mut found = table.find(&filter, states, after, count.saturating_add(1)).await?;
     if found.is_empty() && !json {
-        return print(nothing).map_err(unwritable);
+        return print(empty_message).map_err(unwritable);
     }
-    let is_whole = found.len() <= count;
+    let has_more = found.len() > count;
     end_page(&mut found, count);
     print_events(&found, json)?;
-    if let Some(last) = found.last().filter(|_| !is_whole) {
+    if has_more && let Some(last) = found.last() {
         note(&format!("more events follow; continue with --after {}", last.place()));
     }
     Ok(())
@@ -238,15 +246,15 @@ async fn list(
 
 async fn show(
     config: &Config,
-    line: Result<RelayLine, Failure>,
+    relay_client: Result<RelayLine, Failure>,
     ParkedShowArgs { id, table, json, .. }: ParkedShowArgs,
 ) -> Result<(), Failure> {
-    let rows = open_table(config, line).await?.show(&id, table).await?;
+    let rows = open_table(config, relay_client).await?.show(&id, table).await?;
     if rows.is_empty() {
         return Err(Failure::definite(format!("event `{id}` is not parked"))
             .fix(format!("list parked events: `{PARKED_LIST}`")));
     }
-    let mut screen = Screen::new(false);
+    let mut screen = Screen::scrolling();
     for row in &rows {
         let shown = if json { print(&json_line(row)) } else { screen.show(&details(row)) };
         shown.map_err(unwritable)?;
@@ -256,44 +264,48 @@ async fn show(
 
 async fn retry(
     config: &Config,
-    line: Result<RelayLine, Failure>,
-    RetryArgs { chosen, dry_run, yes, .. }: RetryArgs,
+    relay_client: Result<RelayLine, Failure>,
+    RetryArgs { chosen: selection, dry_run, yes, .. }: RetryArgs,
 ) -> Result<(), Failure> {
-    if let Ok(line) = &line {
-        line.warn_of_other_relay(yes || dry_run).await;
+    if let Ok(relay_client) = &relay_client {
+        relay_client.warn_of_other_relay(yes || dry_run).await;
     }
-    let filter = chosen.filter();
-    // What was given up comes back only by its id.
-    let fates = if filter.ids.is_empty() {
+
+    let filter = selection.filter();
+    // Skipped events and dead letters are retried only if they are selected by ID.
+    let states = if filter.ids.is_empty() {
         vec![Fate::Parked, Fate::Halted]
     } else {
         vec![Fate::Parked, Fate::Halted, Fate::Dead, Fate::Skipped]
     };
     if dry_run {
-        return preview(config, line, &filter, &fates, "would retry").await;
+        return preview(config, relay_client, &filter, &states, "would retry").await;
     }
-    let answer = line?.ask(&ParkedRequest::Retry(filter)).await?;
+
+    let answer = relay_client?.ask(&ParkedRequest::Retry(filter)).await?;
     done(answer, "retrying")?;
-    let look = format!("to check the result: `{PARKED_LIST}`");
-    note(&look);
+    let hint = format!("to check the result: `{PARKED_LIST}`");
+    note(&hint);
     Ok(())
 }
 
 async fn skip(
     config: &Config,
-    line: Result<RelayLine, Failure>,
-    SkipArgs { chosen, reason, by, dry_run, yes, .. }: SkipArgs,
+    relay_client: Result<RelayLine, Failure>,
+    SkipArgs { chosen: selection, reason, by, dry_run, yes, .. }: SkipArgs,
 ) -> Result<(), Failure> {
-    if let Ok(line) = &line {
-        line.warn_of_other_relay(yes || dry_run).await;
+    if let Ok(relay_client) = &relay_client {
+        relay_client.warn_of_other_relay(yes || dry_run).await;
     }
-    let filter = chosen.filter();
+
+    let filter = selection.filter();
     if dry_run {
-        return preview(config, line, &filter, &OPEN, "would skip").await;
+        return preview(config, relay_client, &filter, &OPEN, "would skip").await;
     }
+
     let reason = reason.unwrap_or_default();
     let by = by.unwrap_or_else(user);
-    let answer = line?.ask(&ParkedRequest::Skip { filter, reason, by }).await?;
+    let answer = relay_client?.ask(&ParkedRequest::Skip { filter, reason, by }).await?;
     done(answer, "skipped")?;
     if answer.in_doubt > 0 {
         note(&format!(
@@ -308,11 +320,11 @@ async fn skip(
 /// Opens the table after asking the relay to store the events that it holds only in memory.
 async fn open_table(
     config: &Config,
-    line: Result<RelayLine, Failure>,
+    relay_client: Result<RelayLine, Failure>,
 ) -> Result<ParkedTable, Failure> {
     let refresh = async {
-        let refreshed = match line {
-            Ok(line) => line.ask(&ParkedRequest::Refresh).await,
+        let refreshed = match relay_client {
+            Ok(relay_client) => relay_client.ask(&ParkedRequest::Refresh).await,
             Err(failure) => Err(failure),
         };
         if let Err(failure) = refreshed {
@@ -322,41 +334,51 @@ async fn open_table(
     ParkedTable::open(config, refresh).await
 }
 
+/// Reads all unresolved events that match the filter, and groups them by ordering key.
 async fn blocked_keys(
     table: &ParkedTable,
     mut filter: ParkedFilter,
 ) -> Result<BlockedKeys, Failure> {
-    // Events that only wait have no code, so the cause selects whole keys.
+    // `--cause` is applied to whole keys after grouping. In the query, it would omit the events that only wait behind a
+    // rejected one, because those have no error code.
     let mut keys = BlockedKeys::with_cause(filter.cause.take());
     let mut after = None;
+    // The filter may now have no condition left, and would then select nothing without `all`.
     filter.all = true;
     loop {
         let found = table.find(&filter, &OPEN, after, PAGE).await?;
-        after = found.last().filter(|_| found.len() >= PAGE).map(ParkedLine::place);
-        found.into_iter().for_each(|event| keys.add(event));
-        if after.is_none() {
+        let is_last_page = found.len() < PAGE;
+        after = found.last().map(ParkedLine::place);
+        for event in found {
+            keys.add(event);
+        }
+        if is_last_page {
             return Ok(keys);
         }
     }
 }
 
-/// Shows the first of the events that are meant, and counts all.
+/// Carries out a dry run. It prints the first selected events, and then their total after `action`, such as "would skip".
 async fn preview(
     config: &Config,
-    line: Result<RelayLine, Failure>,
+    relay_client: Result<RelayLine, Failure>,
     filter: &ParkedFilter,
-    fates: &[Fate],
-    what: &str,
+    states: &[Fate],
+    action: &str,
 ) -> Result<(), Failure> {
-    let table = open_table(config, line).await?;
-    table.check_unambiguous(filter, fates).await?;
+    let table = open_table(config, relay_client).await?;
+    // Events of different tables can have the same ID.
+    table.check_unambiguous(filter, states).await?;
+
     let mut events = 0;
     let mut keys = HashSet::new();
     let mut after = None;
     loop {
-        let found = table.find(filter, fates, after, PAGE).await?;
-        if after.is_none() {
-            print_events(found.get(..50).unwrap_or(&found), false)?;
+        let found = table.find(filter, states, after, PAGE).await?;
+        let is_first_page = after.is_none();
+        if is_first_page {
+            let json = false;
+            print_events(found.get(..MAX_PREVIEW_EVENTS).unwrap_or(&found), json)?;
         }
         events += found.len() as u64;
         keys.extend(found.iter().map(unit));
@@ -365,21 +387,26 @@ async fn preview(
             break;
         }
     }
-    done(ParkedAnswer { events, keys: keys.len() as u64, ..ParkedAnswer::default() }, what)
+    done(ParkedAnswer { events, keys: keys.len() as u64, ..ParkedAnswer::default() }, action)
 }
 
+/// Prints each event as a line of JSON or a block of text. The text shows each distinct fix only once.
 fn print_events(events: &[ParkedLine], json: bool) -> Result<(), Failure> {
-    let mut screen = Screen::new(false);
+    let mut screen = Screen::scrolling();
     let tables: HashSet<_> = events.iter().map(|it| (&it.schema, &it.table)).collect();
-    let mut fixes = HashSet::new();
+    let has_several_tables = tables.len() > 1;
+    let mut printed_fixes = HashSet::new();
     for event in events {
         let shown = if json {
             print(&json_line(event))
         } else {
-            let mut lines = block(event, tables.len() > 1);
-            let fix =
-                event.fix.as_ref().filter(|it| event.fate != Fate::Skipped && fixes.insert(*it));
-            lines.extend(fix.map(|fix| StatusLine::new("fix", fix)));
+            let mut lines = block(event, has_several_tables);
+            if let Some(fix) = &event.fix
+                && event.fate != Fate::Skipped
+                && printed_fixes.insert(fix)
+            {
+                lines.push(StatusLine::new("fix", fix));
+            }
             screen.show(&lines)
         };
         shown.map_err(unwritable)?;
@@ -387,8 +414,8 @@ fn print_events(events: &[ParkedLine], json: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The last line of a command that was about some events; about none is a failure.
-fn done(ParkedAnswer { events, keys, .. }: ParkedAnswer, what: &str) -> Result<(), Failure> {
+/// Prints a command's last line, such as "skipped: 3 events with 2 keys". Fails if no event was selected.
+fn done(ParkedAnswer { events, keys, .. }: ParkedAnswer, action: &str) -> Result<(), Failure> {
     if events == 0 {
         return Err(Failure::definite(
             "no matching events are parked; an automatic retry may have delivered them",
@@ -396,28 +423,31 @@ fn done(ParkedAnswer { events, keys, .. }: ParkedAnswer, what: &str) -> Result<(
         .fix(format!("to see what is still parked: `{PARKED_LIST}`")));
     }
     let events = counted(events, "event");
-    // The relay does not always know.
+    // Zero means that the relay does not know the number of keys.
     let keys = if keys == 0 { String::new() } else { format!(" with {}", counted(keys, "key")) };
-    let line = format!("{what}: {events}{keys}");
-    Screen::new(false).show(&[StatusLine::whole(line)]).map_err(unwritable)
+    let line = format!("{action}: {events}{keys}");
+    Screen::scrolling().show(&[StatusLine::whole(line)]).map_err(unwritable)
 }
 
 fn json_line(event: &impl serde::Serialize) -> String {
-    // Nothing in it can fail: all keys are texts.
+    // Serialization cannot fail, because all map keys are strings.
     serde_json::to_string(event).unwrap_or_default() + "\n"
 }
 
-/// Who has typed the command, as far as the system says.
+/// Returns the name of the operating system user who ran the command, or else their numeric ID.
 pub(super) fn user() -> String {
     let names = ["SUDO_USER", "USER", "LOGNAME"].iter().filter_map(|name| std::env::var(name).ok());
     let name = names.into_iter().find(|name| !name.is_empty());
-    // Containers and cron often set none of them.
+    // Containers and cron often set none of these variables.
     name.unwrap_or_else(|| format!("uid {}", rustix::process::getuid().as_raw()))
 }
 
-/// What waits together: the events of one key for one sink, or a single event without a key.
-fn unit(event: &ParkedLine) -> [Option<String>; 5] {
+/// Identifies a queue of events that wait together. It has the sink, schema, table and ordering key, and lastly the ID of
+/// an event without a key, which is a queue of its own.
+type QueueIdentity = [Option<String>; 5];
+
+fn unit(event: &ParkedLine) -> QueueIdentity {
     let ParkedLine { sink, schema, table, key, id, .. } = event;
-    let alone = key.is_none().then(|| id.clone());
-    [sink.clone(), Some(schema.clone()), Some(table.clone()), key.clone(), alone]
+    let id_if_keyless = key.is_none().then(|| id.clone());
+    [sink.clone(), Some(schema.clone()), Some(table.clone()), key.clone(), id_if_keyless]
 }

@@ -63,17 +63,17 @@ fn read_answer(
     }
 }
 
-/// Prints `warning` on standard error. If that is a terminal, and the user has not passed `--yes`,
-/// this then blocks for 10 s so that they can press Ctrl-C.
+/// Prints `warning` on standard error. If that is a terminal, this then blocks for 10 s so that the user can press Ctrl-C.
+/// Callers set `skips_countdown` for `--yes`, and when the command will change nothing.
 ///
 /// Call it before the command changes anything or installs a signal handler, because it relies on
 /// SIGINT ending the process.
 #[expect(clippy::disallowed_methods, reason = "the command has nothing else to do meanwhile")]
-pub(super) fn warn_and_count_down(warning: &str, has_yes_option: bool) {
+pub(super) fn warn_and_count_down(warning: &str, skips_countdown: bool) {
     // A failed write means that no person is reading, which is no reason to stop the command.
     let mut stderr = io::stderr();
     writeln!(stderr, "warning: {}", escape_lines(warning)).ok();
-    if has_yes_option || !stderr.is_terminal() {
+    if skips_countdown || !stderr.is_terminal() {
         return;
     }
     for seconds_left in (1..=COUNTDOWN_SECONDS).rev() {
@@ -88,7 +88,7 @@ pub(super) fn warn_and_count_down(warning: &str, has_yes_option: bool) {
 mod tests {
     use super::*;
 
-    /// Returns the answer and everything that was printed.
+    /// Asks a question with `typed` as the input. Returns the answer and everything that was printed.
     fn answer(typed: &str, default: Answer) -> (Answer, String) {
         let mut screen = Vec::new();
         let answer = read_answer(&mut typed.as_bytes(), &mut screen, "Send?", default).unwrap();

@@ -1,4 +1,7 @@
-//! `pgoutbox recover`: arguments and output.
+//! Implements `pgoutbox recover`, which requests a backfill of unprocessed rows, usually after the slot was lost.
+//!
+//! For each selected shard, the command plans the recovery, warns if it skips or repeats events, and stores the request. The
+//! relay then carries it out.
 
 use std::process::ExitCode;
 
@@ -74,6 +77,7 @@ pub(super) fn run(arguments: RecoverArgs) -> Result<ExitCode, Failure> {
         return Err(Failure::configuration(message)
             .fix("add `--shard` with the index of the affected shard"));
     }
+
     let runtime = runtime()?;
     let mut skips_countdown = arguments.yes || arguments.dry_run;
     runtime.block_on(warn_of_other_server(&config, arguments.url.as_ref(), skips_countdown));
@@ -95,11 +99,13 @@ impl RecoverArgs {
         RecoverOptions { url, from, all, condition, tables, skip, accept, without }
     }
 
-    /// The warning for a recovery that skips undelivered events, or repeats delivered ones. A dry run prints the plan instead.
+    /// Returns a warning if the recovery skips undelivered events, or repeats delivered ones. A dry run needs none, because it
+    /// only prints the plan.
     fn warning(&self, plan: &RecoverPlan<'_>) -> Option<String> {
         if self.dry_run {
             return None;
         }
+        // A relay's state is stored under the name of its slot.
         let relay = plan.slot;
         if let Some(notice) = &plan.skipped {
             return Some(format!("relay `{relay}` will not send {}", notice.message));
@@ -110,7 +116,9 @@ impl RecoverArgs {
                 "relay `{relay}` will discard every event that it has not delivered yet"
             ));
         }
-        if plan.repeats && !plan.unsent.is_none() {
+        let has_rows_to_send = !plan.unsent.is_none();
+        let may_repeat_delivered_rows = plan.repeats;
+        if may_repeat_delivered_rows && has_rows_to_send {
             let rows = plan.unsent.rows();
             return Some(format!(
                 "relay `{relay}` will send {rows}, including any that it has already delivered"
@@ -119,40 +127,54 @@ impl RecoverArgs {
         None
     }
 
+    /// Stores the request for one shard unless this is a dry run, and prints its plan.
     async fn recover(
         &self,
         config: &Config<PostgresConfig>,
         plan: RecoverPlan<'_>,
     ) -> Result<(), Failure> {
         let name = plan.slot;
-        let unsent = &plan.unsent;
-        let mut lines =
-            Vec::from_iter(config.source.sharding.own.label().map(|index| ("shard", index)));
-        lines.push(("send", unsent.to_string()));
+        let unprocessed = &plan.unsent;
+        let mut lines = Vec::new();
+        // Only a relay that is split into shards has a shard label.
+        if let Some(index) = config.source.sharding.own.label() {
+            lines.push(("shard", index));
+        }
+        lines.push(("send", unprocessed.to_string()));
         lines.extend(plan.skipped.as_ref().map(|notice| ("skip", notice.to_string())));
-        for table in plan.unordered.iter().filter(|_| !unsent.is_none()) {
-            lines.push((
+
+        let has_rows_to_send = !unprocessed.is_none();
+        if has_rows_to_send {
+            for table in &plan.unordered {
+                lines.push((
                 "warning",
                 format!(
                     "table {table} has no identity or serial column, so its order is not guaranteed"
                 ),
             ));
+            }
         }
-        if plan.repeats && config.sinks.iter().any(|(_, it)| matches!(it, SinkConfig::Http(_))) {
+        let has_webhook = config.sinks.iter().any(|(_, sink)| matches!(sink, SinkConfig::Http(_)));
+        if plan.repeats && has_webhook {
+            // The receiver accepts a key's old events again, but discards its recent ones as duplicates.
             let text = "a webhook that remembers only recent `webhook-id` values ends each key on an old event";
             lines.push((
                 "warning",
                 format!("{text}; `{RESEND} --all` repeats delivered events with new IDs"),
             ));
         }
+
         match plan.fate {
+            // A polling relay has no slot.
             SlotFate::None => {}
             SlotFate::Kept => lines.push(("keep", format!("slot {name} with its backlog; it is replaced only if the server cannot decode it"))),
             SlotFate::Created => {
-                lines.extend(unsent.lost().map(|lost| ("lost", lost)));
+                // A backfill cannot restore what only the old slot had, such as deleted rows and logical messages.
+                lines.extend(unprocessed.lost().map(|lost| ("lost", lost)));
                 lines.push(("create", format!("slot {name}, after the backfill")));
             }
         }
+
         if self.dry_run {
             return say(&lines);
         }
@@ -173,7 +195,9 @@ impl RecoverArgs {
     }
 }
 
+/// Prints each step as a verb and its details, in two columns.
 fn say(lines: &[(&str, String)]) -> Result<(), Failure> {
-    let lines: String = lines.iter().map(|(verb, what)| format!("{verb:8} {what}\n")).collect();
+    let lines: String =
+        lines.iter().map(|(verb, details)| format!("{verb:8} {details}\n")).collect();
     print(&lines).map_err(unwritable)
 }

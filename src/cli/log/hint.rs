@@ -1,4 +1,4 @@
-//! Repeats the `fix` field of a JSON log line as `hint`, its deprecated name.
+//! Repeats the `fix` field of a JSON log line under its deprecated name `hint`, so that existing log queries keep working.
 
 use std::fmt;
 
@@ -8,7 +8,7 @@ use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
 
-/// Wraps a formatter that writes one flat JSON object per line.
+/// Wraps a formatter that writes one flat JSON object per line, and adds `hint` to each line that has a `fix`.
 pub(super) struct WithHint<F>(pub(super) F);
 
 impl<S, N, F> FormatEvent<S, N> for WithHint<F>
@@ -26,11 +26,15 @@ where
         if event.metadata().fields().field("fix").is_none() {
             return self.0.format_event(context, writer, event);
         }
+
         let mut line = String::new();
         self.0.format_event(context, Writer::new(&mut line), event)?;
         let fields: Value = serde_json::from_str(&line).unwrap_or_default();
+        // Insert the field as text before the closing brace, which leaves the rest of the line unchanged.
         match (line.trim_end().strip_suffix('}'), fields.get("fix")) {
-            (Some(open), Some(fix)) => writeln!(writer, r#"{open},"hint":{fix}}}"#),
+            (Some(unclosed_object), Some(fix)) => {
+                writeln!(writer, r#"{unclosed_object},"hint":{fix}}}"#)
+            }
             _ => writer.write_str(&line),
         }
     }

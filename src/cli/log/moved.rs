@@ -1,4 +1,7 @@
-//! Keeps the released names of moved modules working, in log filters and as the `target` of a JSON log line.
+//! Keeps the paths that modules had in earlier releases working, after those modules were moved.
+//!
+//! A module's path is its log target, on which operators' log filters and saved searches depend. So a filter may use the
+//! *released* path, and the `target` of a JSON log line still shows it.
 
 use std::fmt;
 
@@ -9,7 +12,7 @@ use tracing_subscriber::registry::LookupSpan;
 
 const POSTGRES: &str = "pgoutbox::postgres::";
 
-/// The modules that were directly below `postgres`, by the folder that holds them now.
+/// Each entry has a folder of `postgres`, and the modules that were moved into it from `postgres` itself.
 const MOVED_MODULES: [(&str, &[&str]); 7] = [
     ("replication", &["pgoutput", "standbys", "walsender"]),
     ("table", &["scan"]),

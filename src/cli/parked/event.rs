@@ -1,4 +1,6 @@
-//! A parked event as people read it: a block in a list, or all that is known of one.
+//! Formats a parked event as labeled lines, briefly for `parked list` and in full for `parked show`.
+//!
+//! A [`ParkedLine`] has an event's metadata, in which `fate` is its state. A [`ParkedRow`] adds the columns of its row.
 
 use crate::cli::screen::{StatusLine, Tone};
 use crate::primitives::advice::{PARKED_RETRY, PARKED_SKIP};
@@ -8,24 +10,24 @@ use crate::relay::parked::{Fate, qualified_name};
 use crate::report::parked::{ParkedColumn, ParkedLine, ParkedRow};
 use crate::routing::Destination;
 
-/// Characters of a value that are shown.
+/// A column's value is truncated to this many characters.
 const BEGINNING: usize = 300;
 
-/// One event of a list.
+/// Formats an event as an entry of a list. `with_table` adds a line that names its table.
 pub(super) fn block(event: &ParkedLine, with_table: bool) -> Vec<StatusLine> {
     let key = event.key.as_ref().map_or_else(String::new, |key| format!(", key {key}"));
     let mut lines = vec![
         StatusLine::new("event", format!("{}{key}", name(event))),
         StatusLine::new("to", to(event)),
     ];
-    lines.extend(
-        with_table.then(|| StatusLine::new("table", qualified_name(&event.schema, &event.table))),
-    );
+    if with_table {
+        lines.push(StatusLine::new("table", qualified_name(&event.schema, &event.table)));
+    }
     lines.extend(state(event));
     lines
 }
 
-/// Everything about one event, and what to type.
+/// Formats all details of an event, followed by the commands that retry or skip it.
 pub(super) fn details(ParkedRow { line: event, columns }: &ParkedRow) -> Vec<StatusLine> {
     let ParkedLine { schema, table, commit_lsn, committed_at, bytes, .. } = event;
     let mut lines = vec![StatusLine::new("event", name(event))];
@@ -35,16 +37,19 @@ pub(super) fn details(ParkedRow { line: event, columns }: &ParkedRow) -> Vec<Sta
     lines.extend(event.last_tried_at.map(|at| StatusLine::new("last tried", at.to_string())));
     lines.push(StatusLine::new("parked", event.parked_at.to_string()));
     lines.push(StatusLine::new("committed", format!("{committed_at}, at {commit_lsn}")));
+
+    // A logical message has an empty schema, and no row.
     if !schema.is_empty() {
         let size = show_bytes(*bytes as f64);
         lines.push(StatusLine::new("row", format!("in {schema}.{table}, {size}")));
     }
     lines.extend(columns.iter().map(column));
+
     lines.extend(event.fix.as_ref().map(|fix| StatusLine::new("fix", fix)));
-    for (what, command) in ways_out(event) {
-        // Long, so on a line of its own.
-        lines.push(StatusLine::whole(what));
-        // An id's trailing newline stays literal in the command, and within a line it would be shown as a space.
+    for (heading, command) in ways_out(event) {
+        // The commands are long, so each goes below its heading, without a label.
+        lines.push(StatusLine::whole(heading));
+        // An ID can end in a newline, which the command must keep. Within one line, it would be shown as a space.
         lines.extend(format!("  {command}").split('\n').map(StatusLine::whole));
     }
     lines
@@ -64,12 +69,12 @@ fn to(ParkedLine { sink, destination, .. }: &ParkedLine) -> String {
     }
 }
 
-/// Why it is where it is, and how often it was tried.
+/// Formats the event's last rejection, its number of attempts, and its state.
 fn state(event: &ParkedLine) -> Vec<StatusLine> {
     let ParkedLine { reason, code, attempts, first_tried_at, .. } = event;
     let mut lines = Vec::new();
     if let Some(reason) = reason {
-        // The code is what `--cause` takes.
+        // Append the error code unless the reason includes it, because the operator needs it for `--cause`.
         let code = code.as_ref().filter(|code| !reason.contains(code.as_str()));
         let code = code.map_or_else(String::new, |code| format!(" ({code})"));
         lines.push(StatusLine::new("reason", format!("{reason}{code}")).tone(Tone::Warning));
@@ -78,7 +83,9 @@ fn state(event: &ParkedLine) -> Vec<StatusLine> {
         let times = counted(u64::from(*attempts), "time");
         lines.push(StatusLine::new("tried", format!("{times} since {first}")));
     }
+
     let (label, text, tone) = match event.fate {
+        // The reason already explains why this event is parked.
         Fate::Parked if reason.is_some() => return lines,
         Fate::Parked => (
             "waiting",
@@ -106,6 +113,7 @@ fn skipped(ParkedLine { skipped_at, skipped_by, skip_reason, .. }: &ParkedLine) 
     format!("{at}, by {by}: {}", skip_reason.as_deref().unwrap_or("-"))
 }
 
+/// Formats a column as `name = value`. A value that was not copied to the parking table is shown by its size.
 fn column(ParkedColumn { name, value, omitted_bytes }: &ParkedColumn) -> StatusLine {
     let value = match (value, omitted_bytes) {
         (Some(value), _) => cut(value, BEGINNING),
@@ -117,7 +125,7 @@ fn column(ParkedColumn { name, value, omitted_bytes }: &ParkedColumn) -> StatusL
     StatusLine::new("", format!("{name} = {value}"))
 }
 
-/// Commands that make an end of it, each with what it does.
+/// Returns the commands with which an operator can resolve the event, each as a heading and the command.
 fn ways_out(event: &ParkedLine) -> Vec<(&'static str, String)> {
     let table = qualified_name(&event.schema, &event.table);
     let selection = ["--table", &table, "--id", &event.id];
@@ -137,6 +145,7 @@ mod tests {
     use crate::primitives::timestamp::Timestamp;
 
     fn event() -> ParkedLine {
+        // The times are relative to 2026-01-02T03:04:05Z.
         let at = |seconds: i64| Timestamp::from_micros((1_767_323_045 + seconds) * 1_000_000);
         ParkedLine {
             id: "5f0c2b7e-3a41-4a6e-9f0a-0d5b8f1c7e21".to_owned(),
@@ -166,12 +175,15 @@ mod tests {
     }
 
     fn text(lines: &[StatusLine]) -> String {
-        lines.iter().map(|line| line.show(false, usize::MAX) + "\n").collect()
+        let colour = false;
+        let max_columns = usize::MAX;
+        lines.iter().map(|line| line.show(colour, max_columns) + "\n").collect()
     }
 
     #[test]
     fn a_list_says_why_and_since_when() {
-        insta::assert_snapshot!(text(&block(&event(), false)), @r"
+        let with_table = false;
+        insta::assert_snapshot!(text(&block(&event(), with_table)), @r"
         event       OrderRefunded 5f0c2b7e-3a41-4a6e-9f0a-0d5b8f1c7e21, key ord-17
         to          events: refund
         reason      not authorized (TOPIC_AUTHORIZATION_FAILED)
@@ -181,18 +193,22 @@ mod tests {
 
     #[test]
     fn an_event_without_a_refusal_waits_behind_another_one() {
-        let none = ParkedLine { reason: None, code: None, first_tried_at: None, ..event() };
-        insta::assert_snapshot!(text(&block(&none, false)), @r"
+        let waiting = ParkedLine { reason: None, code: None, first_tried_at: None, ..event() };
+        let with_table = false;
+        insta::assert_snapshot!(text(&block(&waiting, with_table)), @r"
         event       OrderRefunded 5f0c2b7e-3a41-4a6e-9f0a-0d5b8f1c7e21, key ord-17
         to          events: refund
         waiting     behind an earlier event with the same ordering key
         ");
-        let by = Some("ann".to_owned());
-        let at = Some(event().parked_at);
-        let why = Some("test order".to_owned());
-        let gone = ParkedLine { skipped_by: by, skipped_at: at, skip_reason: why, ..none };
-        let gone = ParkedLine { fate: Fate::Skipped, ..gone };
-        insta::assert_snapshot!(text(&block(&gone, false)), @r"
+
+        let skipped = ParkedLine {
+            fate: Fate::Skipped,
+            skipped_by: Some("ann".to_owned()),
+            skipped_at: Some(event().parked_at),
+            skip_reason: Some("test order".to_owned()),
+            ..waiting
+        };
+        insta::assert_snapshot!(text(&block(&skipped, with_table)), @r"
         event       OrderRefunded 5f0c2b7e-3a41-4a6e-9f0a-0d5b8f1c7e21, key ord-17
         to          events: refund
         skipped     2026-01-02T03:04:16.000000Z, by ann: test order
@@ -234,8 +250,9 @@ mod tests {
 
     #[test]
     fn skipping_is_offered_only_for_an_invalid_event() {
-        let offers = |event| ways_out(&event).iter().any(|(_, it)| it.contains("parked skip"));
-        assert!(!offers(event()));
-        assert!(offers(ParkedLine { is_poison: true, ..event() }));
+        let offers_skip =
+            |event| ways_out(&event).iter().any(|(_, command)| command.contains("parked skip"));
+        assert!(!offers_skip(event()));
+        assert!(offers_skip(ParkedLine { is_poison: true, ..event() }));
     }
 }

@@ -1,4 +1,7 @@
-//! Requests to the running relay, at its HTTP endpoint.
+//! Sends control requests to the `/parked` endpoint of a running relay or its shards, for `parked`, `resend` and `trace`.
+//!
+//! Several relays on a host can be configured with the same port. So unless the operator has given `--url`, each request is
+//! preceded by a check that no other relay answers at the configured address.
 
 use serde_json::Value;
 
@@ -11,21 +14,23 @@ use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 use crate::relay::control::{ParkedAnswer, ParkedError, ParkedRequest};
 
-/// Where the relay or its shards answer, and what lets us in.
+/// An HTTP client for all selected shards of a relay.
 #[derive(Clone, Debug)]
 pub(in crate::cli) struct RelayLine {
+    /// The address and credentials of each shard.
     peers: Vec<RelayPeer>,
+    /// The identity that the configured relay should report in its status.
     expected: ExpectedRelay,
     /// Whether the addresses come from `--url`, which may name any relay.
     has_explicit_urls: bool,
 }
 
 impl RelayLine {
-    /// `given` is `--url`.
-    pub(in crate::cli) fn new(config: &Config, given: &[String]) -> Result<Self, Failure> {
-        let peers: Result<Vec<_>, _> = match given {
+    /// Creates a client for `urls`, the values of `--url`. If there are none, it uses each selected shard's `http.listen`.
+    pub(in crate::cli) fn new(config: &Config, urls: &[String]) -> Result<Self, Failure> {
+        let peers: Result<Vec<_>, _> = match urls {
             [] => config.selected_shards().iter().map(configured).collect(),
-            given => given.iter().map(|url| at(url, Some(config))).collect(),
+            urls => urls.iter().map(|url| at(url, Some(config))).collect(),
         };
         let with_token = |peer| RelayPeer {
             credentials: config.http_token.clone().map(Credentials::Token),
@@ -34,15 +39,16 @@ impl RelayLine {
         Ok(Self {
             peers: peers?.into_iter().map(with_token).collect(),
             expected: ExpectedRelay::of(config),
-            has_explicit_urls: !given.is_empty(),
+            has_explicit_urls: !urls.is_empty(),
         })
     }
 
-    /// Warns and counts down if a request would reach a relay that may not be the configured one.
+    /// Warns if a request would reach a relay that may not be the configured one. On a terminal, this then counts down so
+    /// that the operator can cancel, unless `skips_countdown` is set.
     pub(super) async fn warn_of_other_relay(&self, skips_countdown: bool) {
         let mut warnings = Vec::new();
         for peer in &self.peers {
-            // The request itself reports a relay that is unreachable, or that it refuses to use.
+            // An unreachable or certainly wrong relay needs no warning, because the request itself will fail.
             if let Ok(status) = self.checked_status(peer).await {
                 warnings.extend(self.expected.warning(&peer.url, &status));
             }
@@ -52,7 +58,7 @@ impl RelayLine {
         }
     }
 
-    /// The answer to `/status`, or null if it is not JSON. Fails if another relay listens on the configured address.
+    /// Fetches `/status`, as null if it is not JSON. Fails if another relay listens on the configured address.
     async fn checked_status(&self, peer: &RelayPeer) -> Result<Value, Failure> {
         let answer = peer.get("/status").await.map_err(|error| unanswered(&peer.url, error))?;
         let status = serde_json::from_slice(answer.body()).unwrap_or_default();
@@ -62,7 +68,7 @@ impl RelayLine {
         Ok(status)
     }
 
-    /// Asks every shard, also after one has failed, and sums the answers.
+    /// Sends the request to every shard and sums the answers. If a shard fails, this fails after it has tried the others.
     pub(in crate::cli) async fn ask(
         &self,
         request: &ParkedRequest,
@@ -71,22 +77,23 @@ impl RelayLine {
         let mut failures = Vec::new();
         for peer in &self.peers {
             match self.ask_one(peer, request).await {
-                Ok(it) => {
-                    sum.events += it.events;
-                    sum.keys += it.keys;
-                    sum.in_doubt += it.in_doubt;
-                    sum.waiting += it.waiting;
+                Ok(answer) => {
+                    sum.events += answer.events;
+                    sum.keys += answer.keys;
+                    sum.in_doubt += answer.in_doubt;
+                    sum.waiting += answer.waiting;
                 }
                 Err(failure) => failures.push(failure),
             }
         }
+
         let failed = failures.len();
-        let all = self.peers.len();
+        let shard_count = self.peers.len();
         match failures.into_iter().next() {
             None => Ok(sum),
-            Some(failure) if failed == all => Err(failure),
+            Some(failure) if failed == shard_count => Err(failure),
             Some(failure) => Err(failure.while_doing(&format!(
-                "{failed} of {all} shards failed; the others applied the request to {}",
+                "{failed} of {shard_count} shards failed; the others applied the request to {}",
                 counted(sum.events, "event")
             ))),
         }
@@ -100,19 +107,21 @@ impl RelayLine {
         if !self.has_explicit_urls {
             self.checked_status(peer).await?;
         }
+
         let url = &peer.url;
-        let unreadable = |error| {
+        let invalid_response = |error| {
             Failure::definite(format!("invalid response from `{url}/parked`"))
                 .cause(error)
                 .fix("check that the URL is the `http.listen` address of a relay of this version")
         };
-        let json = serde_json::to_vec(request).map_err(unreadable)?;
-        let answer = peer.post_json("/parked", json.into()).await;
-        let answer = answer.map_err(|error| unanswered(url, error))?;
-        if answer.status().is_success() {
-            return serde_json::from_slice(answer.body()).map_err(unreadable);
+        let json = serde_json::to_vec(request).map_err(invalid_response)?;
+        let response = peer.post_json("/parked", json.into()).await;
+        let response = response.map_err(|error| unanswered(url, error))?;
+        if response.status().is_success() {
+            return serde_json::from_slice(response.body()).map_err(invalid_response);
         }
-        let refused: ParkedError = serde_json::from_slice(answer.body()).map_err(unreadable)?;
-        Err(refused.into_failure())
+        let error: ParkedError =
+            serde_json::from_slice(response.body()).map_err(invalid_response)?;
+        Err(error.into_failure())
     }
 }

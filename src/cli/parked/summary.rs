@@ -1,8 +1,11 @@
-//! `parked list` on a terminal: the total, one row per blocked ordering key, then each cause with its fix.
+//! Formats the summary that `parked list` prints on a terminal: the total, a table with one row per blocked ordering key,
+//! and then each cause with its fix.
+//!
+//! A [`ParkedLine`] is one parked event, and its `fate` is its state. A key's *cause* is the error code of its first event.
 
 use std::collections::{HashMap, HashSet};
 
-use super::unit;
+use super::{QueueIdentity, unit};
 use crate::cli::screen::{StatusLine, Tone};
 use crate::primitives::advice::{PARKED_LIST, PARKED_SHOW};
 use crate::primitives::terminal::cut;
@@ -12,7 +15,7 @@ use crate::relay::parked::Fate;
 use crate::report::parked::ParkedLine;
 
 const HEADER: [&str; 5] = ["KEY", "CAUSE", "EVENTS", "AGE", "FIRST EVENT"];
-/// Longest key or id in the table, in characters.
+/// A key or ID in the table is truncated to this many characters.
 const WIDEST: usize = 60;
 /// At most this many causes are explained below the table.
 const EXPLAINED: usize = 5;
@@ -20,20 +23,22 @@ const EXPLAINED: usize = 5;
 /// Parked events grouped by ordering key and sink.
 #[derive(Debug, Default)]
 pub(super) struct BlockedKeys {
+    /// The error code from `--cause`, or `None` to show all keys.
     cause: Option<String>,
     /// The first event of each key and its number of events, oldest first.
     keys: Vec<(ParkedLine, u64)>,
-    /// Positions in `keys`. Dead letters block nothing, so they are grouped separately.
-    index: HashMap<([Option<String>; 5], bool), usize>,
+    /// The index in `keys` of each group. A group is identified by its sink, table and ordering key, and by whether its
+    /// events are dead letters. Those block nothing, so they are grouped separately.
+    index: HashMap<(QueueIdentity, bool), usize>,
 }
 
 impl BlockedKeys {
-    /// With a `cause`, only keys whose first event has that code are shown.
+    /// Creates an empty summary. With a `cause`, it shows only the keys whose first event has that error code.
     pub(super) fn with_cause(cause: Option<String>) -> Self {
         Self { cause, ..Self::default() }
     }
 
-    /// Events must be added oldest first.
+    /// Counts an event under its key. Events must be added oldest first.
     pub(super) fn add(&mut self, event: ParkedLine) {
         let group = (unit(&event), event.fate == Fate::Dead);
         let position = *self.index.entry(group).or_insert(self.keys.len());
@@ -43,12 +48,15 @@ impl BlockedKeys {
         }
     }
 
-    /// The summary with at most `limit` rows; `None` if there is no key to show.
+    /// Formats the summary with at most `limit` table rows. Returns `None` if there is no key to show.
     pub(super) fn lines(&self, limit: usize, now: Timestamp) -> Option<Vec<StatusLine>> {
         let is_selected =
             |first| self.cause.as_ref().is_none_or(|cause| cause.eq_ignore_ascii_case(code(first)));
         let mut keys: Vec<_> = self.keys.iter().filter(|(first, _)| is_selected(first)).collect();
-        keys.first()?;
+        if keys.is_empty() {
+            return None;
+        }
+
         let events = counted(keys.iter().map(|(_, events)| events).sum(), "parked event");
         let total = format!("{events}, {}", counted(keys.len() as u64, "ordering key"));
         let hidden = keys.len().saturating_sub(limit);
@@ -70,11 +78,13 @@ impl BlockedKeys {
     }
 }
 
-/// An event has no code if it was parked without a delivery attempt of its own.
+/// Returns the event's error code. The placeholders stand for a rejection without a code, and for an event that was parked
+/// without a delivery attempt of its own.
 fn code(event: &ParkedLine) -> &str {
     event.code.as_deref().unwrap_or(if event.reason.is_some() { "(rejected)" } else { "(waiting)" })
 }
 
+/// Returns the cells under [`HEADER`] for a key, given its first event and its number of events.
 fn row(first: &ParkedLine, events: u64, now: Timestamp) -> [String; 5] {
     let state = match first.fate {
         Fate::Halted => " (halted)",
@@ -90,19 +100,22 @@ fn row(first: &ParkedLine, events: u64, now: Timestamp) -> [String; 5] {
     ]
 }
 
+/// Formats the header and the rows. Each column except the last is padded to its widest cell.
 fn table(rows: impl Iterator<Item = [String; 5]>) -> Vec<StatusLine> {
     let rows: Vec<_> = [HEADER.map(str::to_owned)].into_iter().chain(rows).collect();
-    let [keys, causes, counts, ages] = [0, 1, 2, 3].map(|column| {
+    let [key_width, cause_width, count_width, age_width] = [0, 1, 2, 3].map(|column| {
         let cells = rows.iter().filter_map(|row| row.get(column));
         cells.map(|cell: &String| cell.chars().count()).max().unwrap_or(0)
     });
     let line = |[key, cause, count, age, id]: [String; 5]| {
-        format!("{key:keys$}  {cause:causes$}  {count:>counts$}  {age:>ages$}  {id}")
+        format!(
+            "{key:key_width$}  {cause:cause_width$}  {count:>count_width$}  {age:>age_width$}  {id}"
+        )
     };
     rows.into_iter().map(line).map(StatusLine::whole).collect()
 }
 
-/// The reason and fix of the oldest event for each code and destination.
+/// Formats the reason and the fix of the oldest event for each combination of error code, sink and destination.
 fn causes<'a>(events: impl Iterator<Item = &'a ParkedLine>) -> Vec<StatusLine> {
     let mut seen = HashSet::new();
     let mut lines = Vec::new();

@@ -1,4 +1,7 @@
-//! Which parked events a command is about.
+//! Defines the options that select events for the `parked` commands, and converts them to a [`ParkedFilter`].
+//!
+//! An event must match every given option. Without any, `list` shows all events. `retry` and `skip` change events, so they
+//! require at least one option, or an explicit `--all`.
 
 use clap::{ArgGroup, Args};
 
@@ -28,10 +31,12 @@ impl ParkedWanted {
     pub(super) fn filter(self) -> ParkedFilter {
         let Self { id: ids, table, key, to, cause } = self;
         let all = ids.is_empty() && [&table, &key, &to, &cause].iter().all(|it| it.is_none());
+        // The relay fills in `held` with the matching events that it holds in memory.
         ParkedFilter { ids, key, to, cause, table, all, held: Vec::new() }
     }
 }
 
+// The selection of `retry` and `skip`, which is either the options above or `--all`.
 /// The same for what changes something: there, everything has to be asked for.
 #[derive(Clone, Debug, Args)]
 #[command(group = ArgGroup::new("chosen")
