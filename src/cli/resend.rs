@@ -1,7 +1,7 @@
-//! `pgoutbox resend`: events that were delivered are sent again, while live ones flow.
+//! Implements `pgoutbox resend`, which has delivered events sent again while live delivery continues.
 //!
-//! The command counts them, and leaves the request in the relay's row in `pgoutbox.relay`. The running relay does it, or the next
-//! one that runs; the command only watches.
+//! The command counts the selected events, and stores the request in the relay's state (`pgoutbox.relay` in PostgreSQL). The
+//! running relay carries it out, or else the next one that starts. The command only notifies the relay and shows its progress.
 
 mod redirect;
 mod plan;
@@ -41,7 +41,7 @@ Examples:
   pgoutbox resend -c orders.yaml --incomplete                 # repair the keys that `status` names
   pgoutbox resend -c orders.yaml --cancel";
 
-/// The options that do not apply to incomplete keys.
+/// The IDs of the arguments that cannot be combined with `--incomplete` or `--dismiss`.
 const OTHER_SELECTIONS: [&str; 14] = [
     "id",
     "event_type",
@@ -59,6 +59,8 @@ const OTHER_SELECTIONS: [&str; 14] = [
     "no_wait",
 ];
 
+// The argument group `wanted` has the options that select events or keys. Without any, the command shows or cancels the
+// latest resend.
 #[derive(Debug, Default, Args)]
 #[command(after_help = EXAMPLES, group = ArgGroup::new("wanted")
     .args(["id", "key", "event_type", "aggregate_type", "since", "until", "all", "incomplete", "dismiss"])
@@ -90,6 +92,7 @@ pub(super) struct ResendArgs {
     /// Limit the selection to this table (PostgreSQL), because IDs and keys can repeat across tables
     #[arg(long, requires = "wanted")]
     table: Option<String>,
+    // The exact rows to resend, which only `audit --resend` sets.
     #[arg(skip)]
     rows: Option<Vec<SelectedRow>>,
     /// Resend only the selected events, not later events with the same key; not allowed for compacted topics
@@ -150,31 +153,32 @@ pub(super) fn run(arguments: ResendArgs) -> Result<ExitCode, Failure> {
 }
 
 impl ResendArgs {
-    /// The arguments of a resend that `audit` starts.
+    /// Creates the arguments of a resend that `audit` starts. The parameters are the values of `--id`, `--only` and `--url`.
     pub(super) fn new(id: Vec<String>, only: bool, url: Vec<String>) -> Self {
         Self { id, only, url, caller: Caller::Audit, ..Self::default() }
     }
 
+    /// Restricts the resend to these rows.
     pub(super) fn with_rows(self, rows: Vec<SelectedRow>) -> Self {
         Self { rows: Some(rows), ..self }
     }
 
+    /// Runs the form of the command that the arguments select.
     pub(super) async fn resend(&self, config: &Config) -> Result<(), Failure> {
         match &config.source {
             SourceConfig::Postgres(source) => {
-                let own = config.for_postgres(source);
-                let jobs = ResendJobs::open(&own).await?;
-                match self.reason.as_ref().filter(|_| self.dismiss) {
-                    Some(reason) => self.dismiss(&jobs, reason).await,
-                    None if self.incomplete => {
-                        self.repair(
-                            &jobs,
-                            config,
-                            own.selected_shards().len() == own.all_shards().len(),
-                        )
-                        .await
-                    }
-                    None => self.submit(&jobs, config).await,
+                let postgres_config = config.for_postgres(source);
+                let jobs = ResendJobs::open(&postgres_config).await?;
+                if self.dismiss
+                    && let Some(reason) = &self.reason
+                {
+                    self.dismiss(&jobs, reason).await
+                } else if self.incomplete {
+                    let has_all_shards = postgres_config.selected_shards().len()
+                        == postgres_config.all_shards().len();
+                    self.repair(&jobs, config, has_all_shards).await
+                } else {
+                    self.submit(&jobs, config).await
                 }
             }
             #[cfg(feature = "cassandra")]
@@ -193,30 +197,37 @@ impl ResendArgs {
         }
     }
 
+    /// Cancels the current resend, or starts one if the options select events. In any case, it then shows the latest resend.
     async fn submit(&self, jobs: &impl ResendStore, config: &Config) -> Result<(), Failure> {
         if self.cancel {
-            let rest = jobs.cancel(self.force).await?;
-            rest.iter().for_each(|text| note(text));
+            if let Some(remaining_work) = jobs.cancel(self.force).await? {
+                note(&remaining_work);
+            }
         } else if let Some(plan) = jobs.plan(&self.options()).await? {
             return self.execute(jobs, config, &plan).await;
         }
-        self.watch(jobs, config, &[]).await
+        let no_plan_lines = &[];
+        self.watch(jobs, config, no_plan_lines).await
     }
 
+    /// Prints the plan. Unless this is a dry run, it then stores the request and shows its progress.
     pub(super) async fn execute<S: ResendStore>(
         &self,
         jobs: &S,
         config: &Config,
         plan: &ResendPlan<S::Request>,
     ) -> Result<(), Failure> {
-        plan.notes.iter().for_each(|text| note(text));
+        for text in &plan.notes {
+            note(text);
+        }
         let lines = plan::lines(plan, config);
-        Screen::new(false).show(&lines).map_err(unwritable)?;
+        Screen::scrolling().show(&lines).map_err(unwritable)?;
 
         if let Some(warning) = self.redirect.warning(config, &plan.forecast) {
             warn_and_count_down(&warning, self.yes || self.dry_run);
         }
-        // A plan that omits only some events is carried out, and `--strict` then judges its result.
+        // Only a dry run and a plan that sends nothing are checked in advance. A plan that omits only some events is carried
+        // out, and `--strict` then fails on its result.
         if self.dry_run || plan.forecast.sendable == 0 {
             self.requirement().check_plan(&plan.forecast)?;
         }
@@ -227,24 +238,26 @@ impl ResendArgs {
         self.watch(jobs, config, &lines).await
     }
 
+    /// Notifies the relay, and shows the progress until the resend ends, unless `--no-wait` is given. On a terminal,
+    /// `plan_lines` stay visible below the progress.
     async fn watch(
         &self,
         jobs: &impl ResendStore,
         config: &Config,
-        plan: &[StatusLine],
+        plan_lines: &[StatusLine],
     ) -> Result<(), Failure> {
-        let heard = self.wake(config).await;
+        let notification = self.wake(config).await;
         if !self.no_wait {
-            return follow(jobs, plan, self.requirement(), || self.wake(config)).await;
+            return follow(jobs, plan_lines, self.requirement(), || self.wake(config)).await;
         }
-        if let Err(failure) = heard {
+        if let Err(failure) = notification {
             let fix = failure.known_fix().map_or_else(String::new, |fix| format!("; {fix}"));
-
             note(&format!("{failure}{fix}"));
         }
         Ok(())
     }
 
+    /// Returns how many of the selected events must be sent for the command to succeed.
     fn requirement(&self) -> Requirement {
         if self.strict {
             Requirement::EveryEvent
@@ -255,7 +268,8 @@ impl ResendArgs {
         }
     }
 
-    /// Other commands take a database as `--url`, but here the request is always stored in the configured one.
+    /// Warns if `--url` is not an HTTP address. Other commands take a database as `--url`, but this one always stores its
+    /// request in the configured database.
     fn warn_of_database_url(&self, config: &Config) {
         if !self.url.is_empty() && RelayLine::new(config, &self.url).is_err() {
             // The URL is not repeated, because a database URL can contain a password.
@@ -284,10 +298,11 @@ impl ResendArgs {
         }
     }
 
-    /// Has the running relay look at once. Where there is none, what is asked for waits for the next one.
+    /// Makes the running relay check for a stored request now. If this fails, the request waits for the next start or reload.
     async fn wake(&self, config: &Config) -> Result<(), Failure> {
-        let asked = async { RelayLine::new(config, &self.url)?.ask(&ParkedRequest::Resend).await };
-        let waits = "the request stays pending until a relay is started or reloaded";
-        asked.await.map(drop).map_err(|failure| failure.while_doing(waits))
+        let request =
+            async { RelayLine::new(config, &self.url)?.ask(&ParkedRequest::Resend).await };
+        let consequence = "the request stays pending until a relay is started or reloaded";
+        request.await.map(drop).map_err(|failure| failure.while_doing(consequence))
     }
 }

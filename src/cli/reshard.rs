@@ -1,4 +1,6 @@
-//! `pgoutbox reshard`: arguments and output.
+//! Implements `pgoutbox reshard`, which changes the number of shards while the application keeps writing.
+//!
+//! This module parses the options and prints the steps, which `admin::reshard` plans and applies.
 
 use std::io;
 use std::process::ExitCode;
@@ -66,6 +68,7 @@ impl ReshardArgs {
         let options = ReshardOptions { url, to, share_publication, timeout };
         let mut out = io::stdout();
         let mut console = Progress { console: Console(&mut out) };
+
         let plan = reshard::plan(config, &options).await?;
         let steps = plan.steps();
         if steps.is_empty() {
@@ -73,21 +76,22 @@ impl ReshardArgs {
             return console.report("exists", &format!("{shards}; nothing to do"));
         }
         if dry_run {
-            return steps.iter().try_for_each(|(verb, what)| console.report(verb, what));
+            return steps.iter().try_for_each(|(verb, details)| console.report(verb, details));
         }
+
         reshard::apply(plan, &mut console).await?;
-        let next = match to {
+        let next_step = match to {
             1 => "run one relay without `shard`, and stop the others".to_owned(),
             _ => format!(
                 "run the relays with `shard: {{of: {to}}}` and `--shard 0` to `--shard {}`, and stop any others",
                 to - 1
             ),
         };
-        console.report("next", &next)
+        console.report("next", &next_step)
     }
 }
 
-/// Adds the configuration file to the commands that a line names.
+/// Prints the steps of a reshard as `init` does, but approves any backfill without asking.
 struct Progress<'a> {
     console: Console<'a>,
 }

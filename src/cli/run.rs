@@ -1,4 +1,7 @@
-//! `pgoutbox run`.
+//! Implements `pgoutbox run`, which runs a relay until it is stopped.
+//!
+//! The configuration comes from a file. For a trial (`--url`), the module `direct` generates it from the options and the
+//! database instead. With `--init`, and for a trial that is not read-only, the database is set up first.
 
 use std::io;
 use std::pin::pin;
@@ -26,7 +29,7 @@ use crate::service::signals::{self, SignalAsk};
 /// How long a new slot may wait for open transactions.
 const INIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Between two tries of `--init`.
+/// How long `--init` waits before it retries after a transient failure.
 const INIT_PAUSE: Duration = Duration::from_secs(2);
 
 const EXAMPLES: &str = "\
@@ -43,6 +46,7 @@ Examples:
   pgoutbox run -c orders.yaml
   pgoutbox run -c orders.yaml --init --existing send";
 
+// The argument group `prepared` has the two options that set up the database before the relay starts.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES, group = ArgGroup::new("prepared").args(["init", "url"]).multiple(true))]
 pub(super) struct RunArgs {
@@ -51,6 +55,7 @@ pub(super) struct RunArgs {
     /// Run against this database without a configuration file; the password can be set in PGPASSWORD
     #[arg(long, value_name = "URL", group = "direct", conflicts_with = "config", value_parser = direct::secret)]
     url: Option<Secret>,
+    // The options that choose a trial's sink, table and slot.
     #[command(flatten)]
     direct: DirectArgs,
     /// Run `init` first, creating missing objects and adopting existing ones (useful in containers)
@@ -71,13 +76,13 @@ pub(super) struct RunArgs {
 }
 
 impl RunArgs {
-    /// Somebody looks on, who has no use for the logs of a service.
+    /// Returns whether this is a trial, which prints progress lines for a person instead of the logs of a service.
     pub(super) fn is_direct(&self) -> bool {
         self.url.is_some()
     }
 }
 
-/// A relay that `run --url` has set up, and about which it reports in plain lines.
+/// What a trial has discovered and planned, from which it composes its messages.
 #[derive(Clone, Copy)]
 struct Trial<'a> {
     direct: &'a Direct,
@@ -94,7 +99,7 @@ pub(super) fn run(mut arguments: RunArgs) -> Result<ExitCode, Failure> {
 }
 
 fn run_configured(arguments: &RunArgs, options: Options) -> Result<(), Failure> {
-    // Operators read a relay's fixes in other working directories.
+    // The commands in the relay's fixes get an absolute path, because operators run them from other working directories.
     let file = &arguments.config.config;
     advice::set_config_file(std::path::absolute(file).as_ref().unwrap_or(file));
     let config = arguments.config.load()?;
@@ -102,23 +107,28 @@ fn run_configured(arguments: &RunArgs, options: Options) -> Result<(), Failure> 
     if let Some(source) = config.source.postgres() {
         direct::require_slot_for_backfill(source, arguments.existing)?;
     }
+
     let setup = arguments.init.then(|| init_options(arguments.create_table, arguments.existing));
-    start(config, options, setup, None)
+    let trial = None;
+    start(config, options, setup, trial)
 }
 
+/// Discovers the outbox at `url`, runs a relay for it, and finally reports what that leaves behind.
 fn run_trial(arguments: RunArgs, url: &Secret, options: Options) -> Result<(), Failure> {
     let RunArgs { direct, create_table, existing, yes, .. } = arguments;
-    let planning = runtime()?;
-    let direct = planning.block_on(Direct::find(direct, url, create_table, Purpose::Trial))?;
-    let plan = planning.block_on(direct.plan(create_table, existing))?;
+    let planning_runtime = runtime()?;
+    let discovered =
+        planning_runtime.block_on(Direct::find(direct, url, create_table, Purpose::Trial))?;
+    let plan = planning_runtime.block_on(discovered.plan(create_table, existing))?;
     if !plan.warnings.is_empty() {
         prompt::warn_and_count_down(&plan.warnings.join("\nwarning: "), yes);
     }
 
-    let create_table = create_table || direct.lacks_table();
+    // If the table is missing, planning has obtained the user's consent to create it.
+    let create_table = create_table || discovered.lacks_table();
     let setup = if matches!(plan.effect, TrialEffect::ReadOnly(_)) {
         if create_table
-            && let Some(table) = planning.block_on(create_missing_table(&plan.config))?
+            && let Some(table) = planning_runtime.block_on(create_missing_table(&plan.config))?
         {
             direct::say("created", &format!("table {table}"));
         }
@@ -128,14 +138,14 @@ fn run_trial(arguments: RunArgs, url: &Secret, options: Options) -> Result<(), F
         let setup = init_options(create_table, existing);
         Some(InitOptions { share_publication: true, is_brief: true, ..setup })
     };
-    drop(planning);
+    drop(planning_runtime);
 
-    let trial = Trial { direct: &direct, plan: &plan };
+    let trial = Trial { direct: &discovered, plan: &plan };
     let outcome = start(plan.config.generic(), options, setup, Some(trial));
     if outcome.is_ok() {
-        direct::write(&direct.next_steps());
-        direct::write(&direct.leftovers(&plan));
-    } else if let Some(leftovers) = direct.leftovers_after_failure(&plan) {
+        direct::write(&discovered.next_steps());
+        direct::write(&discovered.leftovers(&plan));
+    } else if let Some(leftovers) = discovered.leftovers_after_failure(&plan) {
         direct::write(&leftovers);
     }
     outcome
@@ -146,7 +156,7 @@ fn init_options(create_table: bool, existing: Option<Existing>) -> InitOptions {
     InitOptions { create_table, backfill, timeout: INIT_TIMEOUT, ..InitOptions::default() }
 }
 
-/// Runs `init` if it has options, and then the relay until it ends.
+/// Sets up the database if `init` is given, and then runs the relay until it ends. `trial` is `None` with a configuration file.
 fn start(
     mut config: Config,
     options: Options,
@@ -155,11 +165,12 @@ fn start(
 ) -> Result<(), Failure> {
     let runtime = runtime()?;
     let outcome = runtime.block_on(run_relay(&mut config, options, init, trial));
-    // Nothing that is still running holds the exit up.
+    // Do not let a background task that is still running delay the exit.
     runtime.shutdown_background();
     outcome
 }
 
+/// Does the work of [`start`] inside the runtime. The HTTP endpoint already serves while the database is set up.
 async fn run_relay(
     config: &mut Config,
     options: Options,
@@ -167,34 +178,44 @@ async fn run_relay(
     trial: Option<Trial<'_>>,
 ) -> Result<(), Failure> {
     info!(relay = config.name, version = env!("CARGO_PKG_VERSION"), "starting");
-    let mut bound = None;
-    if let (Some(_), Some(first)) = (trial, config.http_listen) {
-        bound = http::bind_free(first).await;
-        config.http_listen = bound.as_ref().and_then(|listener| listener.local_addr().ok());
+
+    // A trial takes the first free port from the configured one on, because other relays may run on this host.
+    let mut trial_listener = None;
+    if trial.is_some()
+        && let Some(first_address) = config.http_listen
+    {
+        trial_listener = http::bind_free(first_address).await;
+        config.http_listen =
+            trial_listener.as_ref().and_then(|listener| listener.local_addr().ok());
     }
+
     let relay = Relay::new(config.clone(), AnyBackend::new(config)?, options)?;
-    let service = Service::start(&relay, bound).await?;
-    let mut asked = signals::listen(config.file.is_some())?;
+    let service = Service::start(&relay, trial_listener).await?;
+    let can_reload = config.file.is_some();
+    let mut control_requests = signals::listen(can_reload)?;
+
     if let Some(setup) = init {
         let log = InitLog { direct: trial.map(|trial| trial.direct) };
         let mut init = pin!(init_when_possible(config, &setup, log));
+        // A stop interrupts the setup. Other requests, such as a reload, are ignored until it is done.
         loop {
             tokio::select! {
-                ask = asked.recv() => if ask == Some(SignalAsk::Stop) {
+                request = control_requests.recv() => if request == Some(SignalAsk::Stop) {
                     return Ok(());
                 },
                 done = &mut init => break done?,
             }
         }
     }
-    if let Some(Trial { direct, plan }) = trial {
-        let reading = direct.startup_summary(plan, config.http_listen);
-        tokio::spawn(direct::tell(relay.status(), reading, direct.broker()));
+
+    if let Some(Trial { direct: discovered, plan }) = trial {
+        let summary = discovered.startup_summary(plan, config.http_listen);
+        tokio::spawn(direct::tell(relay.status(), summary, discovered.broker()));
     }
-    service.run(relay, asked).await
+    service.run(relay, control_requests).await
 }
 
-/// Does what `init` does, once the server is there.
+/// Runs `init`, and retries it after each transient failure, for example until the server is available.
 async fn init_when_possible(
     config: &Config,
     setup: &InitOptions,
@@ -213,6 +234,7 @@ async fn init_when_possible(
 
 /// Prints the steps of `--init`, and logs what needs attention as a warning.
 struct InitLog<'a> {
+    /// What a trial has discovered, or `None` for a relay with a configuration file.
     direct: Option<&'a Direct>,
 }
 
@@ -226,14 +248,16 @@ impl InitObserver for InitLog<'_> {
         Ok(())
     }
 
+    /// Logs that existing rows will not be sent. The fix needs a configuration file, which a trial must create first.
     fn skipped(&mut self, SkipNotice { message, fix }: &SkipNotice) -> Result<(), Failure> {
-        let file = self.direct.map(|it| {
-            format!("create a configuration file with `{}`; then, ", it.example_command())
+        let create_file_step = self.direct.map(|discovered| {
+            format!("create a configuration file with `{}`; then, ", discovered.example_command())
         });
-        warn!(fix = file.unwrap_or_default() + fix, "skipped {message}");
+        warn!(fix = create_file_step.unwrap_or_default() + fix, "skipped {message}");
         Ok(())
     }
 
+    /// Declines without asking, because `run` may be unattended. `--existing send` requests a backfill.
     fn confirm_backfill(&mut self, _rows: &str) -> Result<bool, Failure> {
         Ok(false)
     }

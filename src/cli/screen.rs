@@ -1,5 +1,7 @@
-//! Prints lines: one block below the other, or in place on a terminal, cut so that what comes first stays in
-//! sight.
+//! Prints the output of commands, with unprintable characters escaped.
+//!
+//! A [`Screen`] prints blocks of labeled lines. It either appends each block, or redraws a terminal with it. A redrawn block
+//! is truncated to the terminal's size, so that its first lines stay visible.
 
 use std::env;
 use std::io::{self, IsTerminal, Write};
@@ -9,47 +11,66 @@ use crate::primitives::failure::Failure;
 use crate::primitives::terminal::{cut, escape, escape_lines, terminal_size};
 pub(super) use crate::service::status::{StatusLine, Tone};
 
-/// To the upper left corner.
+/// Moves the cursor to the upper left corner.
 const HOME: &str = "\x1b[H";
-/// What is longer than its line is cut off, not wrapped: characters that are two columns wide can make it
-/// so. And back to what is usual.
+/// Turns line wrapping off. A line with double-width characters can be too wide even after it was truncated.
 const CUT: &str = "\x1b[?7l";
 const WRAP: &str = "\x1b[?7h";
-/// Clears the rest of a line, and of the screen.
+/// Clears from the cursor to the end of the line.
 const CLEAR_LINE: &str = "\x1b[K";
+/// Clears from the cursor to the end of the screen.
 const CLEAR_BELOW: &str = "\x1b[J";
 const CLEAR_ALL: &str = "\x1b[2J";
 
-/// Width of the labels.
-const INDENT: usize = 12;
+/// The width of the label column, in characters.
+const LABEL_WIDTH: usize = 12;
 
 impl StatusLine {
-    /// As text of `columns` characters at most, without a line's end.
+    /// Renders the label and the text, truncated to `columns` characters and without a newline. `colour` enables ANSI colors.
     pub(crate) fn show(&self, colour: bool, columns: usize) -> String {
-        let label = self.label.map_or_else(String::new, |label| format!("{label:INDENT$}"));
-        // What comes from elsewhere must not move the cursor.
+        let label = self.label.map_or_else(String::new, |label| format!("{label:LABEL_WIDTH$}"));
+        // The text can come from rows or servers, and must not be able to move the cursor.
         let text = self.text.replace(['\n', '\t'], " ");
         let text = cut(&escape(&text), columns.saturating_sub(label.len()));
-        let code = match self.tone {
+
+        // These are the ANSI codes for green, yellow and red.
+        let ansi_code = match self.tone {
             Tone::Good => 32,
             Tone::Warning => 33,
             Tone::Bad => 31,
             Tone::Plain => 0,
         };
-        if colour && code > 0 { format!("{label}\x1b[{code}m{text}\x1b[0m") } else { label + &text }
+        if colour && ansi_code > 0 {
+            format!("{label}\x1b[{ansi_code}m{text}\x1b[0m")
+        } else {
+            label + &text
+        }
     }
 }
 
-/// Standard output.
+/// Prints blocks of lines on standard output.
 #[derive(Debug)]
 pub(super) struct Screen {
+    /// Whether each block replaces the previous one, instead of following it.
     in_place: bool,
     colour: bool,
     is_first: bool,
 }
 
 impl Screen {
-    /// With `watch`, each status takes the place of the one before, if this is a terminal.
+    /// Creates a screen that prints each block below the previous one.
+    pub(super) fn scrolling() -> Self {
+        let watch = false;
+        Self::new(watch)
+    }
+
+    /// Creates a screen on which each block replaces the previous one, provided that standard output is a terminal.
+    pub(super) fn redrawing() -> Self {
+        let watch = true;
+        Self::new(watch)
+    }
+
+    /// Creates a [redrawing](Self::redrawing) screen if `watch` is set, and otherwise a scrolling one.
     pub(super) fn new(watch: bool) -> Self {
         let is_terminal = io::stdout().is_terminal();
         // https://no-color.org
@@ -57,33 +78,38 @@ impl Screen {
         Self { in_place: watch && is_terminal, colour, is_first: true }
     }
 
+    /// Prints one block.
     pub(super) fn show(&mut self, lines: &[StatusLine]) -> io::Result<()> {
         let is_first = std::mem::replace(&mut self.is_first, false);
-        // Of this moment: a terminal may be made larger. What is not in place scrolls.
-        let size = if self.in_place { terminal_size() } else { (usize::MAX, usize::MAX) };
-        let lines = lines.iter().map(|line| line.show(self.colour, size.0)).collect();
+        // The size is read each time, because the terminal can be resized. Scrolling output is never truncated.
+        let (columns, rows) =
+            if self.in_place { terminal_size() } else { (usize::MAX, usize::MAX) };
+        let lines = lines.iter().map(|line| line.show(self.colour, columns)).collect();
         if self.in_place {
-            return write(&in_place(&fit(lines, size), is_first));
+            let visible_lines = fit(lines, (columns, rows));
+            return write(&in_place(&visible_lines, is_first));
         }
-        let between = if is_first { "" } else { "\n" };
-        write(&format!("{between}{}\n", lines.join("\n")))
+        let separator = if is_first { "" } else { "\n" };
+        write(&format!("{separator}{}\n", lines.join("\n")))
     }
 }
 
-/// The first of `lines`, with one row left for the cursor; the last one says how many are left out.
+/// Keeps as many of the first lines as fit the terminal, with one row left for the cursor. If any are omitted, the last
+/// line says how many.
 fn fit(mut lines: Vec<String>, (columns, rows): (usize, usize)) -> Vec<String> {
     let rows = rows.saturating_sub(1).max(1);
     if lines.len() > rows {
-        let more = lines.len() - (rows - 1);
+        let omitted = lines.len() - (rows - 1);
         lines.truncate(rows - 1);
-        let more = format!("… {more} more lines; `pgoutbox status` without --watch shows all");
-        lines.push(cut(&more, columns));
+        let notice = format!("… {omitted} more lines; `pgoutbox status` without --watch shows all");
+        lines.push(cut(&notice, columns));
     }
     lines
 }
 
-/// Puts `lines` in the place of those that are there. Each line is cleared before it is written: behind
-/// one that fills the whole width its last character would be cleared.
+/// Returns the text and escape sequences that redraw the terminal with `lines`. The first block also clears the screen.
+///
+/// Each line is cleared before it is written. Clearing afterwards would erase the last character of a full-width line.
 fn in_place(lines: &[String], is_first: bool) -> String {
     let mut text = format!("{}{HOME}{CUT}", if is_first { CLEAR_ALL } else { "" });
     for line in lines {
@@ -92,7 +118,7 @@ fn in_place(lines: &[String], is_first: bool) -> String {
     text + WRAP + CLEAR_BELOW
 }
 
-/// Prints lines of text or JSON at once, with unprintable characters escaped.
+/// Writes lines of text or JSON to standard output and flushes it. Unprintable characters are escaped.
 pub(super) fn print(text: &str) -> io::Result<()> {
     write(&escape_lines(text))
 }
@@ -109,9 +135,9 @@ fn write(text: &str) -> io::Result<()> {
     out.flush()
 }
 
-/// What is not data goes to standard error.
+/// Prints a remark for the user. It goes to standard error, because standard output is only for data.
 pub(super) fn note(text: &str) {
-    // Where this is not read, nothing else can be said either.
+    // A failed write is ignored, because there is nowhere else to report it.
     io::stderr().write_all(format!("note: {}\n", escape_lines(text)).as_bytes()).ok();
 }
 
@@ -119,13 +145,17 @@ pub(super) fn note(text: &str) {
 mod tests {
     use super::*;
 
+    const COLOURED: bool = true;
+    const PLAIN: bool = false;
+
     #[test]
     fn a_block_takes_the_place_of_the_one_before() {
         let lines = ["one".to_owned(), "two".to_owned()];
-        let first = in_place(&lines, true);
-        let next = "\x1b[H\x1b[?7l\x1b[Kone\n\x1b[Ktwo\n\x1b[?7h\x1b[J";
-        assert_eq!(first, format!("{CLEAR_ALL}{next}"));
-        assert_eq!(in_place(&lines, false), next);
+        let [first, later] = [true, false].map(|is_first| in_place(&lines, is_first));
+        // A redraw moves home, disables wrapping, clears and writes each line, enables wrapping, and clears the rest.
+        let redraw = "\x1b[H\x1b[?7l\x1b[Kone\n\x1b[Ktwo\n\x1b[?7h\x1b[J";
+        assert_eq!(first, format!("{CLEAR_ALL}{redraw}"));
+        assert_eq!(later, redraw);
     }
 
     #[test]
@@ -143,15 +173,16 @@ mod tests {
     #[test]
     fn what_comes_from_elsewhere_cannot_move_the_cursor() {
         let line = StatusLine::new("reason", "a\x1b[2J\nb").tone(Tone::Bad);
-        assert_eq!(line.show(false, usize::MAX), "reason      a\\u001b[2J b");
-        assert_eq!(line.show(true, usize::MAX), "reason      \x1b[31ma\\u001b[2J b\x1b[0m");
+        assert_eq!(line.show(PLAIN, usize::MAX), "reason      a\\u001b[2J b");
+        assert_eq!(line.show(COLOURED, usize::MAX), "reason      \x1b[31ma\\u001b[2J b\x1b[0m");
     }
 
     #[test]
     fn a_line_fits_the_terminal_with_its_label_and_its_colour() {
         let line = StatusLine::new("reason", "no broker").tone(Tone::Bad);
-        assert_eq!(line.show(false, 21), "reason      no broker");
-        assert_eq!(line.show(false, 20), "reason      no brok…");
-        assert_eq!(line.show(true, 20), "reason      \x1b[31mno brok…\x1b[0m");
+        // The padded label has 12 characters, and the text has 9.
+        assert_eq!(line.show(PLAIN, 21), "reason      no broker");
+        assert_eq!(line.show(PLAIN, 20), "reason      no brok…");
+        assert_eq!(line.show(COLOURED, 20), "reason      \x1b[31mno brok…\x1b[0m");
     }
 }

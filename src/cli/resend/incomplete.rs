@@ -1,4 +1,7 @@
-//! `resend --incomplete` and `resend --dismiss`.
+//! Implements `resend --incomplete`, which repairs incomplete keys by resending them, and `resend --dismiss`, which removes
+//! them from the stored list without a resend.
+//!
+//! An *entry* of that list names one incomplete key. An entry without a key stands for a whole table.
 
 use super::ResendArgs;
 use crate::admin::resend::{ResendJobs, ResendOptions, ResendStore as _};
@@ -12,7 +15,9 @@ use crate::primitives::terminal::escape;
 use crate::primitives::unit::counted;
 
 impl ResendArgs {
-    /// `has_all_shards` unless `--shard` limits the resends.
+    /// Resends the selected entries, and fails if any stay incomplete. A failed resend does not stop the others.
+    ///
+    /// `has_all_shards` is `false` if `--shard` limits the resends to one shard of a set.
     pub(super) async fn repair(
         &self,
         jobs: &ResendJobs,
@@ -25,8 +30,9 @@ impl ResendArgs {
             return Ok(());
         }
         list("incomplete", &entries)?;
-        let mut error = None;
-        for (options, mut covered) in ResendOptions::repairs(&entries) {
+
+        let mut first_failure = None;
+        for (options, mut covered_entries) in ResendOptions::repairs(&entries) {
             let resend = async {
                 let Some(plan) = jobs.plan(&ResendOptions { rate: self.rate, ..options }).await?
                 else {
@@ -35,22 +41,24 @@ impl ResendArgs {
                 self.execute(jobs, config, &plan).await
             };
             if let Err(failure) = resend.await {
-                error.get_or_insert(failure);
+                first_failure.get_or_insert(failure);
             } else if !self.dry_run {
                 let job = jobs.latest().await?;
                 if job.is_canceled {
                     break;
                 }
-                // The shard that recorded a table may no longer exist.
-                covered.retain(|it| it.key.is_none() && has_all_shards);
-                jobs.dismiss(covered).await?;
+                // The relay removes the entries that it has repaired. But the shard that recorded a whole table may no longer
+                // exist, so such an entry is removed here, provided that all shards have resent the table.
+                covered_entries.retain(|entry| entry.key.is_none() && has_all_shards);
+                jobs.dismiss(covered_entries).await?;
             }
         }
+
         let remaining = self.select(jobs).await?.len();
         let fix = format!(
             "bring the consumers up to date, for example with a new event for each key, then `{RESEND} --dismiss --reason WHY`"
         );
-        match error {
+        match first_failure {
             Some(failure) if failure.known_fix().is_some() => Err(failure),
             Some(failure) => Err(failure.fix(fix)),
             None if remaining == 0 || self.dry_run => Ok(()),
@@ -62,12 +70,14 @@ impl ResendArgs {
         }
     }
 
+    /// Removes the selected entries from the list, and prints them with the operator's reason.
     pub(super) async fn dismiss(&self, jobs: &ResendJobs, reason: &str) -> Result<(), Failure> {
-        // The printed fix has `WHY` where the reason belongs.
+        // `WHY` is the placeholder in the printed fix, so it was pasted without filling in a reason.
         if matches!(reason.trim(), "" | "WHY") {
             return Err(Failure::configuration("a reason is required to dismiss incomplete keys")
                 .fix("give a reason, such as `--reason 'consumer rebuilt'`"));
         }
+
         let entries = self.select(jobs).await?;
         if entries.is_empty() {
             note("no incomplete keys match");
@@ -78,22 +88,28 @@ impl ResendArgs {
         print(&format!("reason      {}\n", escape(reason))).map_err(unwritable)
     }
 
-    /// The entries that `--table` and `--key` select.
+    /// Reads the entries that `--table` and `--key` select.
     async fn select(&self, jobs: &ResendJobs) -> Result<Vec<IncompleteEntry>, Failure> {
         let mut entries = jobs.incomplete().await?;
         entries.retain(|entry| {
-            let last_part = entry.key.as_ref().and_then(|it| it.parts.last()?.clone());
-            self.table
+            // `--table` may omit the schema.
+            let matches_table = self
+                .table
                 .as_ref()
-                .is_none_or(|it| *it == entry.table.table || *it == entry.table.to_string())
-                && (self.key.is_none() || self.key == entry.key_name() || self.key == last_part)
+                .is_none_or(|name| *name == entry.table.table || *name == entry.table.to_string());
+            // `--key` is the whole ordering key, or only its last part, which by default is the aggregate ID.
+            let last_part = entry.key.as_ref().and_then(|key| key.parts.last()?.clone());
+            let matches_key =
+                self.key.is_none() || self.key == entry.key_name() || self.key == last_part;
+            matches_table && matches_key
         });
         Ok(entries)
     }
 }
 
 fn list(label: &str, entries: &[IncompleteEntry]) -> Result<(), Failure> {
-    entries
-        .iter()
-        .try_for_each(|it| print(&format!("{label:<12}{}\n", it.describe())).map_err(unwritable))
+    for entry in entries {
+        print(&format!("{label:<12}{}\n", entry.describe())).map_err(unwritable)?;
+    }
+    Ok(())
 }

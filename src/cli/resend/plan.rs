@@ -1,4 +1,7 @@
 //! Formats the plan of a resend: how many events go to each destination, and how many are omitted.
+//!
+//! The numbers come from the plan's *forecast*, which routes the selected events without sending them. A *redirect*, such as
+//! `--to-topic`, diverts events from their routed destination to another one.
 
 use crate::admin::resend::{DestinationCount, ResendForecast, ResendPlan};
 use crate::cli::screen::{StatusLine, Tone};
@@ -9,6 +12,7 @@ use crate::routing::{Destination, ResendTarget};
 /// How many destinations get a line of their own.
 const MAX_LISTED_DESTINATIONS: usize = 50;
 
+/// Returns the lines that `pgoutbox resend` prints before it starts, or for a dry run.
 pub(super) fn lines<R>(plan: &ResendPlan<R>, config: &Config) -> Vec<StatusLine> {
     let forecast = &plan.forecast;
     let selected = format!("{} of {}", counted(plan.events, "event"), counted(plan.keys, "key"));
@@ -61,12 +65,14 @@ pub(super) fn omissions(forecast: &ResendForecast) -> Vec<String> {
         .collect()
 }
 
-/// Describes the events of which the plan cannot tell whether they will be sent.
+/// Describes the *uncertain* events, whose key has parked events for a webhook. The relay resends them if the whole webhook
+/// was unavailable, but not if it rejects that key, and the plan cannot distinguish the two.
 pub(super) fn possible_omission(forecast: &ResendForecast) -> String {
     let events = counted(forecast.uncertain, "event");
     format!("{events} whose key has parked events, if the webhook fails only for some keys")
 }
 
+/// Describes the events for one destination. The sink is named only if there are several.
 fn describe_destination(count: &DestinationCount<'_>, config: &Config) -> String {
     let quoted =
         |destination: &Destination| format!("`{}`", Destination::label(&destination.name()));

@@ -1,4 +1,4 @@
-//! How far it is, until it is done.
+//! Polls the stored progress of a resend and prints it until the resend ends, for `pgoutbox resend`.
 
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
@@ -16,40 +16,48 @@ use crate::primitives::timestamp::Timestamp;
 use crate::primitives::unit::{counted, show_duration};
 use crate::report::resend::{ResendProgress, ResendStatus};
 
-/// Between two looks, and between two lines where those stay.
 const LOOK: Duration = Duration::from_secs(1);
+/// Without a terminal, the output accumulates, so the progress is printed only once in this many polls.
 const LINE: u32 = 10;
 
-/// After so many looks at which nothing had moved, somebody has to answer.
+/// After this many polls without a change, the command checks that a relay is running.
 const STILL: u32 = 3;
 
-/// Shows how far the last request is until it is done. `wake` fails if no relay is there to do it.
+/// The limit on the estimated remaining time, which keeps its conversion to a `Duration` from overflowing.
+const MAX_ESTIMATE_SECONDS: f64 = 1e9;
+
+/// Shows the progress of the latest resend until it ends. Fails if it leaves keys incomplete, or sends fewer events than
+/// `requirement` demands. It also fails if the resend stalls and `notify_relay` cannot reach a relay.
 ///
 /// On a terminal the progress replaces what was on the screen, so `plan` is repeated below it.
 pub(super) async fn follow<F: Future<Output = Result<(), Failure>>>(
     jobs: &impl ResendStore,
     plan: &[StatusLine],
     requirement: Requirement,
-    wake: impl Fn() -> F,
+    notify_relay: impl Fn() -> F,
 ) -> Result<(), Failure> {
     let is_terminal = io::stdout().is_terminal();
-    let every = if is_terminal { 1 } else { LINE };
-    // What is done in a moment needs one line.
-    let mut screen = Screen::new(true);
-    let mut looks = u32::from(every > 1);
+    let polls_per_print = if is_terminal { 1 } else { LINE };
+    let mut screen = Screen::redrawing();
+    // Without a terminal, the first poll is not printed, so that a short resend prints only its result.
+    let mut polls: u32 = if is_terminal { 0 } else { 1 };
     let began = Timestamp::now();
-    let mut before = None;
-    let mut last = None;
-    let mut still = 0;
+    let mut sent_at_first_poll = None;
+    let mut previous_job = None;
+    let mut unchanged_polls = 0;
+
     loop {
         let job = jobs.latest().await?;
-        let before = *before.get_or_insert(job.progress.sent);
-        still = if last.as_ref() == Some(&job) { still + 1 } else { 0 };
+        let initially_sent = *sent_at_first_poll.get_or_insert(job.progress.sent);
+        unchanged_polls = if previous_job.as_ref() == Some(&job) { unchanged_polls + 1 } else { 0 };
         let is_over = job.progress.ended_at.is_some();
-        let unheard = if !is_over && still >= STILL { wake().await.err() } else { None };
-        if is_over || unheard.is_some() || looks.is_multiple_of(every) {
-            let seconds = Timestamp::now().seconds_since(began);
-            let mut lines = lines(&job, job.progress.sent.saturating_sub(before), seconds);
+        let is_stalled = !is_over && unchanged_polls >= STILL;
+        let relay_failure = if is_stalled { notify_relay().await.err() } else { None };
+
+        if is_over || relay_failure.is_some() || polls.is_multiple_of(polls_per_print) {
+            let elapsed_seconds = Timestamp::now().seconds_since(began);
+            let newly_sent = job.progress.sent.saturating_sub(initially_sent);
+            let mut lines = lines(&job, newly_sent, elapsed_seconds);
             if is_terminal && !is_over && !job.is_canceled {
                 let hint = format!("`{RESEND} --cancel`; Ctrl-C leaves the resend running");
                 lines.push(StatusLine::new("to stop", hint));
@@ -60,9 +68,12 @@ pub(super) async fn follow<F: Future<Output = Result<(), Failure>>>(
             }
             screen.show(&lines).map_err(unwritable)?;
         }
-        if is_over && job.progress.stopped > 0 {
-            let keys = counted(job.progress.stopped, "key");
+
+        let incomplete_keys = job.progress.stopped;
+        if is_over && incomplete_keys > 0 {
+            let keys = counted(incomplete_keys, "key");
             let incomplete = IncompleteStatus::of(&jobs.incomplete().await?);
+            // Only PostgreSQL stores which keys are incomplete. Without that list, only their number is reported.
             let advice = incomplete.problem().unwrap_or_else(|| Advice {
                 cause: format!("{keys} kept failing, and may end with an old event"),
                 fix: "fix the receiver or the schema, then resend the events that were not sent"
@@ -72,43 +83,59 @@ pub(super) async fn follow<F: Future<Output = Result<(), Failure>>>(
         } else if is_over {
             return requirement.check_result(&job);
         }
-        if let Some(failure) = unheard {
+        if let Some(failure) = relay_failure {
             return Err(failure);
         }
-        last = Some(job);
-        looks += 1;
+
+        previous_job = Some(job);
+        polls += 1;
         sleep(LOOK).await;
     }
 }
 
-/// `new` were sent in the last `seconds`.
-fn lines(job: &ResendStatus, new: u64, seconds: f64) -> Vec<StatusLine> {
-    let ResendProgress { sent, not_sent, refused, left_out, waits, ended_at, .. } = &job.progress;
-    // Live events of long keys come on top.
+/// Formats the progress. The rate comes from the `newly_sent` events that were sent in the last `elapsed_seconds`.
+fn lines(job: &ResendStatus, newly_sent: u64, elapsed_seconds: f64) -> Vec<StatusLine> {
+    let ResendProgress {
+        sent,
+        not_sent,
+        refused: rejection_reasons,
+        left_out: keys_with_parked_events,
+        waits: stall_reason,
+        ended_at,
+        ..
+    } = &job.progress;
+    // The planned total can be exceeded, because a resend also repeats the live events that a key gets meanwhile.
     let mut text = format!("{sent} of {}", counted(job.events.max(*sent), "event"));
-    if new > 0 && ended_at.is_none() {
+    if newly_sent > 0 && ended_at.is_none() {
         #[expect(clippy::cast_precision_loss, reason = "an estimate")]
-        let (rate, left) = (new as f64 / seconds, job.events.saturating_sub(*sent) as f64);
+        let rate = newly_sent as f64 / elapsed_seconds;
+        #[expect(clippy::cast_precision_loss, reason = "an estimate")]
+        let events_left = job.events.saturating_sub(*sent) as f64;
         text.push_str(&format!(", {rate:.0} events/s"));
-        if left > 0.0 {
-            let left = Duration::from_secs_f64((left / rate).min(1e9));
-            text.push_str(&format!(", about {} left", show_duration(left)));
+        if events_left > 0.0 {
+            let time_left = Duration::from_secs_f64((events_left / rate).min(MAX_ESTIMATE_SECONDS));
+            text.push_str(&format!(", about {} left", show_duration(time_left)));
         }
     }
     let mut lines = vec![StatusLine::new("sent", text)];
+
     if *not_sent > 0 {
         let text = counted(*not_sent, "event");
         lines.push(StatusLine::new("not sent", text).tone(Tone::Warning));
-        lines.extend(refused.iter().map(|why| StatusLine::whole(format!("  {why}"))));
-        if *not_sent > refused.len() as u64 {
+        lines.extend(rejection_reasons.iter().map(|why| StatusLine::whole(format!("  {why}"))));
+        if *not_sent > rejection_reasons.len() as u64 {
             lines.push(StatusLine::whole("  …; see the relay's log for the full list"));
         }
     }
-    if *left_out > 0 {
-        let text = format!("{} with parked events: `{PARKED_LIST}`", counted(*left_out, "key"));
+    if *keys_with_parked_events > 0 {
+        let text = format!(
+            "{} with parked events: `{PARKED_LIST}`",
+            counted(*keys_with_parked_events, "key")
+        );
         lines.push(StatusLine::new("skipped", text).tone(Tone::Warning));
     }
-    match (ended_at, waits) {
+
+    match (ended_at, stall_reason) {
         (Some(at), Some(why)) if job.is_canceled => {
             let text = format!("{at}; keys in progress may end with an old event: {why}");
             lines.push(StatusLine::new("canceled", text).tone(Tone::Warning));

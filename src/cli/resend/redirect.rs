@@ -1,7 +1,7 @@
-//! The options that send a resend to another destination.
+//! Defines the options, such as `--to-topic`, that *redirect* a resend from the routed destinations to another one.
 //!
-//! Their old names, such as `--topic`, look like filters. They still redirect, but they get a warning if
-//! that mixes events into a destination of the routes.
+//! Their old names, such as `--topic`, are easily mistaken for filters. They still redirect, but cause a warning if that
+//! would mix other events into a destination that the routes also use.
 
 use clap::{ArgGroup, Args};
 
@@ -10,11 +10,13 @@ use crate::config::Config;
 use crate::primitives::unit::counted;
 use crate::routing::Destination;
 
+/// The heading of these options in `--help`.
 const HEADING: &str = "Redirecting (these options do not select events)";
 
 /// How many of the diverted destinations the warning names.
 const MAX_NAMED_DESTINATIONS: usize = 3;
 
+// A redirect requires the argument group `wanted` of `resend`, which has the options that select events.
 #[derive(Debug, Default, Args)]
 #[command(
     group = ArgGroup::new("redirect")
@@ -32,6 +34,7 @@ pub(super) struct RedirectArgs {
     // `--exchange` satisfies the requirement too, because clap does not require a conflicting option.
     #[arg(long, value_name = "KEY", requires = "to_exchange", help_heading = HEADING)]
     pub(super) routing_key: Option<String>,
+    // The remaining options are the old names.
     #[arg(long, hide = true)]
     topic: Option<String>,
     #[arg(long, hide = true)]
@@ -43,7 +46,7 @@ pub(super) struct RedirectArgs {
 }
 
 impl RedirectArgs {
-    /// The topic, subject or path, under any of the option's names.
+    /// Returns the target topic, subject or path, under whichever name the option was given.
     pub(super) fn topic(&self) -> Option<String> {
         [&self.to_topic, &self.topic, &self.subject, &self.path].into_iter().find_map(Clone::clone)
     }
@@ -52,7 +55,8 @@ impl RedirectArgs {
         self.to_exchange.clone().or_else(|| self.exchange.clone())
     }
 
-    /// The warning for an old name that diverts events into a destination that a route can send to.
+    /// Returns a warning if an option was given by its old name, and diverts events into a destination of the routes.
+    /// `forecast` counts the selected events by destination.
     pub(super) fn warning(&self, config: &Config, forecast: &ResendForecast) -> Option<String> {
         let (option, target) = self.old_option()?;
         let redirect = forecast.redirect.as_ref()?;
@@ -70,7 +74,7 @@ impl RedirectArgs {
         ))
     }
 
-    /// The name and the value of the old option that was given.
+    /// Returns the name and the value of the old option that was given, if any.
     fn old_option(&self) -> Option<(&'static str, &str)> {
         let options = [
             ("topic", &self.topic),
@@ -82,7 +86,7 @@ impl RedirectArgs {
     }
 }
 
-/// Names the destinations that the most events are diverted from.
+/// Names the routed destinations from which the redirect takes the most events.
 fn diverted_destinations(forecast: &ResendForecast) -> String {
     let destinations = forecast.destinations();
     let diverted = destinations.iter().filter(|count| count.diverted_to.is_some());

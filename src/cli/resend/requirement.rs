@@ -1,4 +1,7 @@
-//! Decides whether a resend that omits events has failed, from its plan or from its result.
+//! Decides whether `pgoutbox resend` fails because it omits events, both from its forecast and from its result.
+//!
+//! The *forecast* counts the events that are expected to be sent (`sendable`), and those omitted for each cause. Some
+//! sendable events are `uncertain`: their key has parked events for a webhook, so the relay may still omit them.
 
 use super::plan::{omissions, possible_omission};
 use crate::admin::resend::ResendForecast;
@@ -11,10 +14,12 @@ use crate::routing::ResendTarget;
 /// How many of the selected events must be sent for the command to succeed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Requirement {
-    /// The caller judges the result. For `audit`, a row that the routes drop is resolved without being sent.
+    /// No event need be sent, because the caller checks the result itself. For `audit`, a row that the routes drop is
+    /// accounted for without being sent.
     Nothing,
+    /// At least one event must be sent, which is the default.
     AnyEvent,
-    /// `--strict`.
+    /// Every selected event must be sent, as `--strict` demands.
     EveryEvent,
 }
 
@@ -43,6 +48,7 @@ impl Requirement {
             fixes.push(parked_fix());
         }
         if forecast.not_redirectable > 0 {
+            // The redirect does not suit the sink of these events, so suggest the other kind.
             let option = match forecast.redirect {
                 Some(ResendTarget::Exchange(..)) => "--to-topic",
                 _ => "--to-exchange",
@@ -61,9 +67,11 @@ impl Requirement {
     /// Fails if a resend that has ended did not meet the requirement.
     pub(super) fn check_result(self, job: &ResendStatus) -> Result<(), Failure> {
         let progress = &job.progress;
-        // The count of sent events includes live events, so it alone cannot rule out an omission.
+        let keys_with_parked_events = progress.left_out;
+        // `sent` includes events that were written during the resend, so reaching the planned total does not rule out an
+        // omission.
         let has_omissions =
-            progress.sent < job.events || progress.not_sent > 0 || progress.left_out > 0;
+            progress.sent < job.events || progress.not_sent > 0 || keys_with_parked_events > 0;
         let summary = match self {
             Self::AnyEvent if job.is_canceled => return Ok(()),
             Self::AnyEvent | Self::EveryEvent if progress.sent == 0 => "no event was resent",
@@ -71,8 +79,8 @@ impl Requirement {
             _ => return Ok(()),
         };
 
-        let (cause, fix) = if progress.left_out > 0 {
-            (format!("{} had parked events", counted(progress.left_out, "key")), parked_fix())
+        let (cause, fix) = if keys_with_parked_events > 0 {
+            (format!("{} had parked events", counted(keys_with_parked_events, "key")), parked_fix())
         } else if progress.not_sent > 0 {
             let cause = format!("{} could not be delivered", counted(progress.not_sent, "event"));
             (cause, "fix the causes listed under `not sent`, and resend the events".to_owned())
