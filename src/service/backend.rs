@@ -1,4 +1,7 @@
-//! The backend that a configuration selects. Only control calls pass through here; events use channels.
+//! Selects the database backend that a configuration names, so that the service runs one type of relay for all of them.
+//!
+//! [`AnyBackend`] and [`AnySource`] forward each call of the relay to the PostgreSQL or the Cassandra implementation.
+//! Only control calls pass through them, because events travel on channels.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -35,7 +38,7 @@ pub enum AnySource {
     Cassandra(CassandraSource),
 }
 
-/// Evaluates one expression for either variant.
+/// Evaluates `$call` with `$inner` bound to the content of `$value`, whichever variant that is.
 macro_rules! either {
     ($value:expr, $inner:ident => $call:expr) => {
         match $value {
@@ -47,7 +50,7 @@ macro_rules! either {
 }
 
 impl AnyBackend {
-    /// Connects to nothing.
+    /// Creates the backend for the configured source, without connecting to the database.
     pub fn new(config: &Config) -> Result<Self, Failure> {
         match &config.source {
             SourceConfig::Postgres(source) => {
@@ -58,29 +61,27 @@ impl AnyBackend {
         }
     }
 
-    /// Runs retention, the audit and the schedule until the result is dropped.
+    /// Starts the background jobs: retention and, for PostgreSQL, the audit and the task that moves due rows from the
+    /// schedule tables to their outbox. They run until the returned guard is dropped.
     pub fn start_tasks(
         &self,
         config: &Config,
         metrics: Arc<Metrics>,
         status: Receiver<RelayStatus>,
     ) -> Box<dyn Any> {
-        let watched = status.clone();
-        let stands_by = move || matches!(watched.borrow().state, State::Standby { .. });
+        let relay_status = status.clone();
+        let is_standby = move || matches!(relay_status.borrow().state, State::Standby { .. });
         match self {
             Self::Postgres(postgres) => {
                 let config = &config.for_postgres(&postgres.source);
-                let auditor = Auditor::start(config, &postgres.settings, stands_by.clone());
+                let auditor = Auditor::start(config, &postgres.settings, is_standby.clone());
                 let mover = start_mover(config, &postgres.settings, Arc::clone(&metrics), status);
-                Box::new((
-                    Cleaner::start(config, &postgres.settings, metrics, stands_by),
-                    auditor,
-                    mover,
-                ))
+                let cleaner = Cleaner::start(config, &postgres.settings, metrics, is_standby);
+                Box::new((cleaner, auditor, mover))
             }
             #[cfg(feature = "cassandra")]
-            Self::Cassandra(it) => {
-                Box::new(crate::cassandra::retention::start(&it.config, metrics, stands_by))
+            Self::Cassandra(cassandra) => {
+                Box::new(crate::cassandra::retention::start(&cassandra.config, metrics, is_standby))
             }
         }
     }
@@ -90,24 +91,27 @@ impl Backend for AnyBackend {
     type Source = AnySource;
 
     fn cursor_name(&self) -> Option<String> {
-        either!(self, it => it.cursor_name())
+        either!(self, backend => backend.cursor_name())
     }
 
     async fn preflight(&self, config: &Config) -> Result<Vec<Notice>, Failure> {
-        either!(self, it => Box::pin(it.preflight(config)).await)
+        either!(self, backend => Box::pin(backend.preflight(config)).await)
     }
 
     async fn is_over_budget(&self, config: &Config) -> Result<bool, Failure> {
-        either!(self, it => Box::pin(it.is_over_budget(config)).await)
+        either!(self, backend => Box::pin(backend.is_over_budget(config)).await)
     }
 
     async fn open(&mut self, context: OpenContext<'_>) -> Result<Opened<AnySource>, Failure> {
         Ok(match self {
-            Self::Postgres(it) => {
-                Box::pin(it.open(context)).await?.map(|it| AnySource::Postgres(it.into()))
+            Self::Postgres(backend) => {
+                let opened = Box::pin(backend.open(context)).await?;
+                opened.map(|source| AnySource::Postgres(source.into()))
             }
             #[cfg(feature = "cassandra")]
-            Self::Cassandra(it) => Box::pin(it.open(context)).await?.map(AnySource::Cassandra),
+            Self::Cassandra(backend) => {
+                Box::pin(backend.open(context)).await?.map(AnySource::Cassandra)
+            }
         })
     }
 
@@ -119,13 +123,14 @@ impl Backend for AnyBackend {
         settled: Settled,
     ) -> (Failure, Option<Setback>) {
         match (self, source) {
-            (Self::Postgres(it), AnySource::Postgres(source)) => {
-                Box::pin(it.closed(config, *source, failure, settled)).await
+            (Self::Postgres(backend), AnySource::Postgres(source)) => {
+                Box::pin(backend.closed(config, *source, failure, settled)).await
             }
             #[cfg(feature = "cassandra")]
-            (Self::Cassandra(it), AnySource::Cassandra(source)) => {
-                it.closed(config, source, failure, settled).await
+            (Self::Cassandra(backend), AnySource::Cassandra(source)) => {
+                backend.closed(config, source, failure, settled).await
             }
+            // This cannot happen, because a backend only opens sources of its own kind.
             #[cfg(feature = "cassandra")]
             _ => (failure, None),
         }
@@ -134,34 +139,34 @@ impl Backend for AnyBackend {
 
 impl Source for AnySource {
     fn confirm(&self, position: Position) {
-        either!(self, it => it.confirm(position));
+        either!(self, source => source.confirm(position));
     }
 
     fn health(&self) -> Health {
-        either!(self, it => it.health())
+        either!(self, source => source.health())
     }
 
     fn owned_until(&self) -> Option<Now> {
-        either!(self, it => it.owned_until())
+        either!(self, source => source.owned_until())
     }
 
     async fn server_stops(&self, grace: Duration) -> Failure {
-        either!(self, it => it.server_stops(grace).await)
+        either!(self, source => source.server_stops(grace).await)
     }
 
     async fn ended(&mut self) -> Failure {
-        either!(self, it => it.ended().await)
+        either!(self, source => source.ended().await)
     }
 
     async fn close(&mut self) -> Option<Position> {
-        either!(self, it => it.close().await)
+        either!(self, source => source.close().await)
     }
 
     async fn finish(self) -> Result<(), Failure> {
-        either!(self, it => it.finish().await)
+        either!(self, source => source.finish().await)
     }
 
     async fn abort(self) {
-        either!(self, it => it.abort().await);
+        either!(self, source => source.abort().await);
     }
 }

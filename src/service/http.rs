@@ -1,20 +1,20 @@
-//! The HTTP endpoint: metrics, probes and status.
+//! Serves the relay's HTTP endpoint: metrics, health probes, status, operator requests and the web UI. The service starts
+//! one [`HttpServer`], and keeps it across reloads unless its address changes.
 //!
-//! | path | answer |
+//! | Path | Response |
 //! |---|---|
-//! | `/metrics` | Prometheus' text format |
-//! | `/livez` | 200 while the relay's loop turns, whatever PostgreSQL and the brokers do |
-//! | `/readyz` | 200 in `streaming` and `standby`, else 503, with state and reason as text |
-//! | `/status` | the status as JSON |
-//! | `/alerts` | the alert rules with their states, as JSON |
-//! | `/parked` | takes requests about parked events, by POST: see [`operator`] |
-//! | `/parked/event` | one parked event, as JSON: see [`parked_event`] |
-//! | `/trace` | what happened to an event, as JSON: see [`trace`] |
-//! | `/` | the [`page`], which asks `/page.json` for its data |
-//! | `/check` | begins what `pgoutbox check` does, by POST, for the page |
+//! | `/metrics` | The metrics in Prometheus' text format |
+//! | `/livez` | 200 unless the relay's main loop is stalled, regardless of PostgreSQL and the brokers |
+//! | `/readyz` | 200 in `streaming` and `standby`, otherwise 503, with the state and its reason as text |
+//! | `/status` | The status as JSON |
+//! | `/alerts` | The alert rules with their states, as JSON |
+//! | `/parked` | A POST acts on parked events: see [`operator`] |
+//! | `/parked/event` | One parked event, as JSON: see [`parked_event`] |
+//! | `/trace` | What happened to an event, as JSON: see [`trace`] |
+//! | `/` | The web UI, which polls `/page.json` for its data: see [`page`] |
+//! | `/check` | A POST starts the checks of `pgoutbox check` for the web UI |
 //!
-//! Every connection carries one request and ends within [`CONNECTION_TIMEOUT`], so neither a slow
-//! nor a greedy client can hold anything for long.
+//! Every connection carries one request and ends within [`CONNECTION_TIMEOUT`], so no client can occupy one for long.
 
 mod operator;
 mod checks;
@@ -52,22 +52,26 @@ use crate::primitives::failure::Failure;
 use crate::primitives::terminal::escape;
 use crate::relay::report::state::State;
 
-/// From accepting a connection to the last byte of the answer.
+/// The time limit from accepting a connection to the last byte of the response.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Connections served at once; more of them wait in the system's queue.
+/// How many connections are served concurrently. Further ones wait in the kernel's listen queue.
 const MAX_CONNECTIONS: usize = 64;
 
-/// Most bytes of a request's head.
+/// The size limit of the request line and the headers together.
 const MAX_HEAD: usize = 16 * 1024;
 
-/// Before the next attempt when the process has no file descriptor left.
+/// How long to wait after `accept` has failed, which usually means that the process has no file descriptor left.
 const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
+
+/// How many consecutive ports [`bind_free_port`] tries.
+const MAX_PORTS_TO_TRY: usize = 10;
 
 const TEXT: &str = "text/plain; charset=utf-8";
 const JSON: &str = "application/json";
 
-/// A browser takes nothing from elsewhere, shows nothing elsewhere, and keeps nothing.
+/// Every response has these headers. They forbid a browser to load resources from other origins, to embed a response
+/// in another site, and to cache it.
 const GUARDS: [(HeaderName, &str); 5] = [
     (
         CONTENT_SECURITY_POLICY,
@@ -80,28 +84,39 @@ const GUARDS: [(HeaderName, &str); 5] = [
     (HeaderName::from_static("cross-origin-resource-policy"), "same-origin"),
 ];
 
-/// What is asked for.
+/// The state that all request handlers share.
 #[derive(Debug)]
 struct Served {
+    /// The status of the current relay. A reload replaces it.
     status: watch::Receiver<Status>,
-    /// What it was one to two seconds ago, and after that: for rates.
-    before: Mutex<(Option<StatusAnswer>, Option<StatusAnswer>)>,
+    /// Earlier statuses, from which the web UI's rates are computed.
+    samples: Mutex<StatusSamples>,
+    /// Runs `pgoutbox check` for the web UI, and keeps its findings.
     checks: Checks,
+    /// Makes `/trace` and `/parked/event` run one at a time, because each request opens a database connection.
     tracing: tokio::sync::Mutex<()>,
 }
 
-/// A running endpoint; it ends when this is dropped.
+/// The last two statuses that [`sampler`] has recorded, once a second. Each is `None` until it has been recorded.
+#[derive(Debug, Default)]
+struct StatusSamples {
+    /// This sample is one to two seconds old.
+    previous: Option<StatusAnswer>,
+    latest: Option<StatusAnswer>,
+}
+
+/// A running endpoint, which stops when it is dropped.
 #[derive(Debug)]
 pub struct HttpServer {
     status: watch::Sender<Status>,
     task: JoinHandle<()>,
 }
 
-/// Takes the address `listen`. Clients that connect wait until an [`HttpServer`] serves them.
+/// Binds the address `listen`. Clients that connect wait until an [`HttpServer`] serves them.
 ///
 /// # Errors
 ///
-/// A failure that names `http.listen`.
+/// If the address cannot be bound, the failure names the setting `http.listen`.
 pub async fn bind(listen: SocketAddr) -> Result<TcpListener, Failure> {
     TcpListener::bind(listen).await.map_err(|error| {
         Failure::fixable(format!("cannot listen on `{listen}` (`http.listen`)"))
@@ -110,38 +125,38 @@ pub async fn bind(listen: SocketAddr) -> Result<TcpListener, Failure> {
     })
 }
 
-/// Binds the first free port from `first` on, since other relays may run on this host.
+/// Binds `first` or the next free port, since other relays may run on this host. Returns `None` if every attempt fails.
 pub async fn bind_free(first: SocketAddr) -> Option<TcpListener> {
-    let ports = (first.port()..=u16::MAX).take(10);
+    let ports = (first.port()..=u16::MAX).take(MAX_PORTS_TO_TRY);
     let addresses: Vec<_> = ports.map(|port| SocketAddr::new(first.ip(), port)).collect();
     TcpListener::bind(&*addresses).await.ok()
 }
 
 impl HttpServer {
-    /// Answers questions about `status` from now on.
+    /// Starts a task that serves `status` on `listener`.
     pub fn start(listener: TcpListener, status: Status) -> Self {
         if let Ok(address) = listener.local_addr() {
             tracing::info!(%address, "http endpoint listening");
         }
-        let (status, shown) = watch::channel(status);
-        let served = Arc::new(Served {
-            status: shown,
-            before: Mutex::default(),
+        let (status, status_receiver) = watch::channel(status);
+        let endpoint = Arc::new(Served {
+            status: status_receiver,
+            samples: Mutex::default(),
             checks: Checks::default(),
             tracing: tokio::sync::Mutex::default(),
         });
         let task = tokio::spawn(async move {
-            tokio::join!(accept(listener, &served), memory::remember(&served));
+            tokio::join!(accept(listener, &endpoint), memory::remember(&endpoint));
         });
         Self { status, task }
     }
 
-    /// Answers for another relay from now on: the one that took over at a reload.
+    /// Switches the endpoint to the status of the relay that has taken over at a reload.
     pub fn show(&self, status: Status) {
         self.status.send_replace(status);
     }
 
-    /// Ends it, so that its address is free.
+    /// Stops the endpoint, and waits until its address is free.
     pub async fn stop(mut self) {
         self.task.abort();
         drop((&mut self.task).await);
@@ -154,16 +169,17 @@ impl Drop for HttpServer {
     }
 }
 
-async fn accept(listener: TcpListener, served: &Arc<Served>) {
+async fn accept(listener: TcpListener, endpoint: &Arc<Served>) {
     let mut connections = JoinSet::new();
     loop {
+        // Remove the finished connections, so that only open ones count towards the limit.
         while connections.try_join_next().is_some() {}
         if connections.len() >= MAX_CONNECTIONS {
             connections.join_next().await;
         }
         match listener.accept().await {
             Ok((stream, peer)) => {
-                connections.spawn(serve(stream, peer, Arc::clone(served)));
+                connections.spawn(serve(stream, peer, Arc::clone(endpoint)));
             }
             Err(error) => {
                 tracing::warn!(%error, "http endpoint cannot accept a connection");
@@ -173,21 +189,27 @@ async fn accept(listener: TcpListener, served: &Arc<Served>) {
     }
 }
 
-async fn serve(stream: TcpStream, peer: SocketAddr, served: Arc<Served>) {
-    let ends = Ends { peer: peer.ip(), here: stream.local_addr().map_or(peer.ip(), |it| it.ip()) };
-    let certificate = served.status.borrow().certificate.clone();
+async fn serve(stream: TcpStream, peer: SocketAddr, endpoint: Arc<Served>) {
+    let local_ip = stream.local_addr().map_or(peer.ip(), |address| address.ip());
+    let addresses = Ends { peer: peer.ip(), here: local_ip };
+    let certificate = endpoint.status.borrow().certificate.clone();
+
     let connection = async {
         let stream = match certificate {
-            Some(it) => Either::Left(Box::new(it.acceptor().await.accept(stream).await?)),
+            Some(certificate) => {
+                let acceptor = certificate.acceptor().await;
+                Either::Left(Box::new(acceptor.accept(stream).await?))
+            }
             None => Either::Right(stream),
         };
-        let answer = service_fn(|request| Box::pin(respond(request, ends, &served)));
+        let service = service_fn(|request| Box::pin(respond(request, addresses, &endpoint)));
         let connection = http1::Builder::new()
             .keep_alive(false)
             .max_buf_size(MAX_HEAD)
-            .serve_connection(TokioIo::new(stream), answer);
+            .serve_connection(TokioIo::new(stream), service);
         connection.await.map_err(std::io::Error::other)
     };
+
     match tokio::time::timeout(CONNECTION_TIMEOUT, connection).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::debug!(%error, "http connection failed"),
@@ -195,56 +217,67 @@ async fn serve(stream: TcpStream, peer: SocketAddr, served: Arc<Served>) {
     }
 }
 
+/// Routes a request to its handler, and adds the security headers to the response.
 async fn respond(
     request: Request<Incoming>,
-    ends: Ends,
-    served: &Served,
+    addresses: Ends,
+    endpoint: &Served,
 ) -> Result<Response<Full<Bytes>>, Infallible> {
-    let mut response = match operator::is_asked(request.uri().path()) {
-        true => operator::respond(request, ends, served).await,
-        false if request.method() == Method::GET && request.uri().path() == trace::PATH => {
-            trace::respond(&request.into_parts().0, served).await
-        }
-        false if request.method() == Method::GET && request.uri().path() == parked_event::PATH => {
-            parked_event::respond(&request.into_parts().0, served).await
-        }
-        false => show(&request, served),
+    let is_get = request.method() == Method::GET;
+    let path = request.uri().path();
+    let mut response = if operator::is_asked(path) {
+        operator::respond(request, addresses, endpoint).await
+    } else if is_get && path == trace::PATH {
+        trace::respond(&request.into_parts().0, endpoint).await
+    } else if is_get && path == parked_event::PATH {
+        parked_event::respond(&request.into_parts().0, endpoint).await
+    } else {
+        show(&request, endpoint)
     };
-    let guards = GUARDS.map(|(name, value)| (name, HeaderValue::from_static(value)));
-    response.headers_mut().extend(guards);
+
+    let security_headers = GUARDS.map(|(name, value)| (name, HeaderValue::from_static(value)));
+    response.headers_mut().extend(security_headers);
     Ok(response)
 }
 
-fn show(request: &Request<Incoming>, served: &Served) -> Response<Full<Bytes>> {
+/// Serves the read-only paths that need no database query.
+fn show(request: &Request<Incoming>, endpoint: &Served) -> Response<Full<Bytes>> {
     if !matches!(*request.method(), Method::GET | Method::HEAD) {
-        let mut refusal = response(StatusCode::METHOD_NOT_ALLOWED, TEXT, "");
-        refusal.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
-        return refusal;
+        let mut not_allowed = response(StatusCode::METHOD_NOT_ALLOWED, TEXT, "");
+        not_allowed.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
+        return not_allowed;
     }
-    let status = served.status.borrow();
+
+    let status = endpoint.status.borrow();
     match request.uri().path() {
-        "/page.json" => page::data(request.uri(), request.headers(), served),
+        "/page.json" => page::data(request.uri(), request.headers(), endpoint),
         "/metrics" => document(prometheus::TEXT_FORMAT, status.metrics()),
         "/livez" if status.is_alive() => response(StatusCode::OK, TEXT, "alive\n"),
         "/livez" => {
             response(StatusCode::SERVICE_UNAVAILABLE, TEXT, "the relay's main loop is stalled\n")
         }
-        "/readyz" => readiness(&status.answer(), request.uri().query() == Some("verbose")),
+        "/readyz" => {
+            let is_verbose = request.uri().query() == Some("verbose");
+            readiness(&status.answer(), is_verbose)
+        }
         "/status" => document(JSON, status.json().map(|text| text + "\n")),
         "/alerts" => document(JSON, status.alerts().map(|text| text + "\n")),
         path => page::file(path).unwrap_or_else(|| response(StatusCode::NOT_FOUND, TEXT, "")),
     }
 }
 
-fn document(kind: &'static str, text: Result<String, impl Display>) -> Response<Full<Bytes>> {
+fn document(
+    content_type: &'static str,
+    text: Result<String, impl Display>,
+) -> Response<Full<Bytes>> {
     match text {
-        Ok(text) => response(StatusCode::OK, kind, text),
+        Ok(text) => response(StatusCode::OK, content_type, text),
         Err(error) => response(StatusCode::INTERNAL_SERVER_ERROR, TEXT, format!("{error}\n")),
     }
 }
 
-/// The state's name, its reason after a colon, and what to type on a line of its own.
-/// The problems follow; for a ready relay only on request, because probes may compare the whole body.
+/// Builds the response of `/readyz`: the state's name, its reason after a colon, and any fix on a line of its own.
+/// The current problems follow. A ready relay lists them only if `is_verbose`, because probes may compare the whole body.
 fn readiness(status: &StatusAnswer, is_verbose: bool) -> Response<Full<Bytes>> {
     let relay = &status.relay;
     let state = &relay.state;
@@ -257,21 +290,23 @@ fn readiness(status: &StatusAnswer, is_verbose: bool) -> Response<Full<Bytes>> {
         (State::Streaming, _) => format!("{name}\n"),
         (_, reason) => format!("{name}: {reason}\n"),
     };
+
     if is_verbose || !state.is_ready() {
-        text.extend(
-            status
-                .problems
-                .iter()
-                .map(|it| format!("{}: {}\n", it.severity.name(), escape(&it.cause))),
-        );
+        for problem in &status.problems {
+            text += &format!("{}: {}\n", problem.severity.name(), escape(&problem.cause));
+        }
     }
     response(code, TEXT, text)
 }
 
-fn response(code: StatusCode, kind: &'static str, body: impl Into<Bytes>) -> Response<Full<Bytes>> {
+fn response(
+    code: StatusCode,
+    content_type: &'static str,
+    body: impl Into<Bytes>,
+) -> Response<Full<Bytes>> {
     let mut response = Response::new(Full::new(body.into()));
     *response.status_mut() = code;
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     response
 }
 

@@ -1,4 +1,5 @@
-//! `POST /check`: what `pgoutbox check` finds, asked for on the page. One at a time, and all who look see the same.
+//! Runs the checks of `pgoutbox check` in the background when the web UI sends `POST /check`.
+//! Only one run is active at a time, and all visitors of the web UI see the same report.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,14 +14,14 @@ use crate::primitives::failure::Failure;
 use crate::primitives::timestamp::Timestamp;
 use crate::report::finding::Finding;
 
-/// It takes a few seconds; one that hangs must not keep others out.
+/// The time limit of a run. A run normally takes a few seconds, and one that hangs must not block later ones.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The last check.
+/// The result of the last finished run, and whether another run is in progress.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(super) struct CheckReport {
     is_running: bool,
-    /// When it ended; `None` before the first one.
+    /// When the last run ended. It is `None` until the first one has.
     at: Option<Timestamp>,
     findings: Vec<Finding>,
 }
@@ -33,18 +34,20 @@ impl Checks {
         self.0.lock().clone()
     }
 
-    /// Begins one with the configuration in force, and does not wait for its end.
+    /// Starts a run with the relay's current configuration, and returns immediately. Fails if a run is in progress.
     pub(super) fn begin(&self, config: Arc<Config>) -> Result<(), Failure> {
-        if std::mem::replace(&mut self.0.lock().is_running, true) {
+        let was_running = std::mem::replace(&mut self.0.lock().is_running, true);
+        if was_running {
             return Err(Failure::definite("a check is already running"));
         }
+
         let report = Arc::clone(&self.0);
         tokio::spawn(async move {
-            let found = timeout(PATIENCE, everything(&config)).await;
-            let late = |_| Err(Failure::transient("the check timed out after 60 s"));
-            let found = found.unwrap_or_else(late);
-            let failed = |failure: Failure| vec![Finding::from_failure("check", &failure)];
-            let findings = found.unwrap_or_else(failed);
+            let outcome = timeout(PATIENCE, everything(&config))
+                .await
+                .unwrap_or_else(|_| Err(Failure::transient("the check timed out after 60 s")));
+            let findings =
+                outcome.unwrap_or_else(|failure| vec![Finding::from_failure("check", &failure)]);
             let at = Some(Timestamp::now());
             *report.lock() = CheckReport { is_running: false, at, findings };
         });

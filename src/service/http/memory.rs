@@ -1,4 +1,7 @@
-//! Once a second, what the page's charts and rates are made of.
+//! Samples the relay's status once a second, for as long as the HTTP endpoint runs.
+//!
+//! Each sample adds an [`HourPoint`] to the *journal*, the relay's in-memory history, from which the web UI draws its
+//! charts of the last hour. The last two statuses are also kept, so that the web UI can show rates.
 
 use std::time::Duration;
 
@@ -13,53 +16,61 @@ use crate::service::status::{Status, StatusAnswer, confirmed_lag};
 
 const EVERY: Duration = Duration::from_secs(1);
 
-/// Counts at the last look.
+/// The relay's cumulative counters at the time of a sample.
 #[derive(Default)]
 struct Counts {
+    /// When the sample was taken. It has its default value before the first sample.
     at: Timestamp,
+    /// The number of events that all sinks have delivered.
     delivered: u64,
+    /// The histogram of the time from an event's commit to its acknowledgement.
     delays: Delays,
 }
 
-pub(super) async fn remember(served: &Served) {
+pub(super) async fn remember(endpoint: &Served) {
     let mut ticks = interval(EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut counts = Counts::default();
+    let mut totals = Counts::default();
     loop {
         ticks.tick().await;
-        let status = served.status.borrow().clone();
-        let answer = status.answer();
-        if let Some(point) = counts.step(&status, &answer) {
+        let status = endpoint.status.borrow().clone();
+        let snapshot = status.answer();
+        if let Some(point) = totals.step(&status, &snapshot) {
             status.journal.remember(point);
         }
-        let mut before = served.before.lock();
-        *before = (before.1.take(), Some(answer));
+
+        let mut samples = endpoint.samples.lock();
+        samples.previous = samples.latest.take();
+        samples.latest = Some(snapshot);
     }
 }
 
 impl Counts {
-    /// The figures since the last look; `None` at the first one.
-    fn step(&mut self, status: &Status, answer: &StatusAnswer) -> Option<HourPoint> {
-        let sum = |sinks: &[SinkStatus]| sinks.iter().map(|sink| sink.delivered).sum();
+    /// Updates the totals, and returns the statistics of the interval since the last sample, or `None` for the first.
+    fn step(&mut self, status: &Status, snapshot: &StatusAnswer) -> Option<HourPoint> {
+        let total_delivered = |sinks: &[SinkStatus]| sinks.iter().map(|sink| sink.delivered).sum();
         let at = Timestamp::now();
-        let delays = status.metrics.delays();
-        let now = Self { at, delivered: sum(&answer.relay.sinks), delays };
-        let before = std::mem::replace(self, now);
-        if before.at == Timestamp::default() {
+        let latencies = status.metrics.delays();
+        let current =
+            Self { at, delivered: total_delivered(&snapshot.relay.sinks), delays: latencies };
+        let previous = std::mem::replace(self, current);
+        if previous.at == Timestamp::default() {
             return None;
         }
-        let delays = self.delays.since(&before.delays);
-        let slot = answer.monitor.slot.as_ref();
+
+        let latencies = self.delays.since(&previous.delays);
+        let slot = snapshot.monitor.slot.as_ref();
         Some(HourPoint {
             at,
-            seconds: at.seconds_since(before.at),
-            // A reload begins anew.
-            delivered: self.delivered.checked_sub(before.delivered).unwrap_or(self.delivered),
+            seconds: at.seconds_since(previous.at),
+            // A counter that has decreased was reset by a reload, so its whole value is new.
+            delivered: self.delivered.checked_sub(previous.delivered).unwrap_or(self.delivered),
+            // The next three values are bytes of WAL.
             kept: slot.and_then(|slot| slot.retained_wal_bytes),
-            unconfirmed: confirmed_lag(&answer.relay, &answer.monitor),
-            unread: answer.monitor.unread_wal_bytes,
-            p50: delays.quantile(0.5),
-            p99: delays.quantile(0.99),
+            unconfirmed: confirmed_lag(&snapshot.relay, &snapshot.monitor),
+            unread: snapshot.monitor.unread_wal_bytes,
+            p50: latencies.quantile(0.5),
+            p99: latencies.quantile(0.99),
         })
     }
 }

@@ -1,9 +1,13 @@
-//! What an operator asks of the relay: `POST /parked`, as `pgoutbox parked` and the page send it, and `POST /check`.
+//! Handles the operator's requests: `POST /parked`, which `pgoutbox parked` and the web UI send, and `POST /check`.
+//! The other JSON handlers share this module's token check and response helpers.
 //!
-//! It can give events up, so not everybody who reaches the endpoint may do it. With a token in the configuration,
-//! the request must have it. Without one, it must come from the relay's own machine: by its address, and by its
-//! `Host`, since a name that somebody else's page has pointed at this machine is sent there by a browser too. A
-//! browser sends no JSON to another site unless that site agrees, and this one never does.
+//! A request can skip events, so it must be authorized:
+//!
+//! - If `http.token` is configured, the request must carry it as a bearer token.
+//! - Otherwise, both the peer address and the `Host` header must identify the relay's own machine. The address is not
+//!   enough, because another site can point its own name at this machine and use a local browser (DNS rebinding).
+//! - The content type must be JSON. A browser sends JSON to another site only if that site allows it through CORS,
+//!   which this endpoint never does.
 
 use std::net::IpAddr;
 
@@ -25,15 +29,14 @@ use crate::relay::report::state::State;
 const PARKED: &str = "/parked";
 const CHECK: &str = "/check";
 
-/// Whether requests to `path` are for here.
 pub(super) fn is_asked(path: &str) -> bool {
     [PARKED, CHECK].contains(&path)
 }
 
-/// Longest request, in bytes: more than a thousand ids.
+/// The size limit of a request body, which has room for more than a thousand event IDs.
 const MAX_BODY: usize = 64 * 1024;
 
-/// The addresses of a connection.
+/// The IP addresses of both ends of a connection.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Ends {
     pub(super) peer: IpAddr,
@@ -41,13 +44,13 @@ pub(super) struct Ends {
 }
 
 impl Ends {
-    /// Whether `ip` is this machine's own. Also for IPv4 addresses as an IPv6 socket gives them.
+    /// Whether `ip` is a loopback address or the connection's local address. IPv4-mapped addresses count as IPv4.
     fn is_own(self, ip: IpAddr) -> bool {
         let ip = ip.to_canonical();
         ip.is_loopback() || ip == self.here.to_canonical()
     }
 
-    /// Whether `host`, with or without a port, stands for this machine wherever it is looked up.
+    /// Whether a `Host` header, with or without a port, identifies this machine without relying on DNS.
     fn is_named(self, host: &str) -> bool {
         let Ok(authority) = host.parse::<Authority>() else { return false };
         let name = authority.host().trim_matches(['[', ']']);
@@ -55,50 +58,53 @@ impl Ends {
     }
 }
 
-/// A request that is not done, and why.
+/// The status code and the reason with which a request fails.
 pub(super) type RefusedRequest = (StatusCode, Failure);
 
 pub(super) async fn respond(
     request: Request<Incoming>,
-    ends: Ends,
-    served: &Served,
+    addresses: Ends,
+    endpoint: &Served,
 ) -> Response<Full<Bytes>> {
     let (head, body) = request.into_parts();
-    let status = served.status.borrow().clone();
+    let status = endpoint.status.borrow().clone();
     if head.method != Method::POST {
         let failure = Failure::definite(format!("`{}` accepts only POST", head.uri.path()));
-        let mut refusal = refusal(&(StatusCode::METHOD_NOT_ALLOWED, failure));
-        refusal.headers_mut().insert(ALLOW, HeaderValue::from_static("POST"));
-        return refusal;
+        let mut not_allowed = refusal(&(StatusCode::METHOD_NOT_ALLOWED, failure));
+        not_allowed.headers_mut().insert(ALLOW, HeaderValue::from_static("POST"));
+        return not_allowed;
     }
-    let answered = async {
-        authorize(&head.headers, ends, status.config.http_token.as_ref())?;
+
+    let handle_request = async {
+        authorize(&head.headers, addresses, status.config.http_token.as_ref())?;
         if head.uri.path() == CHECK {
-            let begun = served.checks.begin(status.config);
-            return begun.map(|()| ParkedAnswer::default()).map_err(|it| (code_of(&it), it));
+            endpoint.checks.begin(status.config).map_err(|failure| (code_of(&failure), failure))?;
+            // The response has no results, because the web UI polls for the findings.
+            return Ok(ParkedAnswer::default());
         }
-        let request = named(read(body).await?, ends.peer);
+
+        let request = named(read(body).await?, addresses.peer);
         if let State::Standby { holder } = status.relay().state {
             return Err((StatusCode::SERVICE_UNAVAILABLE, elsewhere(&holder)));
         }
         status.desk.ask(request).await.map_err(|failure| (code_of(&failure), failure))
     };
-    match answered.await {
+    match handle_request.await {
         Ok(answer) => json(StatusCode::OK, &answer),
-        Err(refused) => refusal(&refused),
+        Err(error) => refusal(&error),
     }
 }
 
-/// Whether a request with these `headers`, sent over a connection with these `ends`, may change something.
+/// Checks that a request may change something, by the rules at the top of this file. `token` is `http.token`.
 fn authorize(
     headers: &HeaderMap,
-    ends: Ends,
+    addresses: Ends,
     token: Option<&Secret>,
 ) -> Result<(), RefusedRequest> {
     if let Some(token) = token {
         show_token(headers, token)?;
-    } else if !ends.is_own(ends.peer)
-        || !host(headers).is_some_and(|host| ends.is_named(host))
+    } else if !addresses.is_own(addresses.peer)
+        || !host(headers).is_some_and(|host| addresses.is_named(host))
         || is_of_another_site(headers)
     {
         let failure =
@@ -107,8 +113,10 @@ fn authorize(
             .fix("run the command on that host, or set `http.token` in the relay's configuration");
         return Err((StatusCode::FORBIDDEN, failure));
     }
-    let kind = text(headers, CONTENT_TYPE).and_then(|kind| kind.split(';').next());
-    if !kind.is_some_and(|kind| kind.trim().eq_ignore_ascii_case(JSON)) {
+
+    // The media type is the content type without parameters such as `charset`.
+    let media_type = text(headers, CONTENT_TYPE).and_then(|value| value.split(';').next());
+    if !media_type.is_some_and(|media_type| media_type.trim().eq_ignore_ascii_case(JSON)) {
         let failure = Failure::definite(format!("the request's content type must be `{JSON}`"));
         return Err((StatusCode::UNSUPPORTED_MEDIA_TYPE, failure));
     }
@@ -123,13 +131,13 @@ pub(super) fn host(headers: &HeaderMap) -> Option<&str> {
     text(headers, HOST)
 }
 
-/// Refuses a request without the right `token`.
+/// Fails with 401 unless the request carries `token` as its bearer token.
 pub(super) fn show_token(headers: &HeaderMap, token: &Secret) -> Result<(), RefusedRequest> {
-    let shown = text(headers, AUTHORIZATION).and_then(|text| text.split_once(' '));
-    let is_let_in = shown.is_some_and(|(scheme, shown)| {
-        scheme.eq_ignore_ascii_case("bearer") && token.is(shown.trim())
+    let authorization = text(headers, AUTHORIZATION).and_then(|value| value.split_once(' '));
+    let is_authorized = authorization.is_some_and(|(scheme, presented_token)| {
+        scheme.eq_ignore_ascii_case("bearer") && token.is(presented_token.trim())
     });
-    if is_let_in {
+    if is_authorized {
         return Ok(());
     }
     let failure = Failure::definite("missing or invalid bearer token (`http.token`)")
@@ -137,11 +145,15 @@ pub(super) fn show_token(headers: &HeaderMap, token: &Secret) -> Result<(), Refu
     Err((StatusCode::UNAUTHORIZED, failure))
 }
 
-/// Whether a browser says that another site's page sends this.
+/// Whether the headers that a browser adds show that a page of another origin sent the request.
 fn is_of_another_site(headers: &HeaderMap) -> bool {
     let site = text(headers, "sec-fetch-site").unwrap_or("none");
-    let origin = text(headers, ORIGIN).map(|it| it.split_once("://").map(|(_, host)| host));
-    !["same-origin", "none"].contains(&site) || origin.is_some_and(|it| it != host(headers))
+    if !["same-origin", "none"].contains(&site) {
+        return true;
+    }
+    let Some(origin) = text(headers, ORIGIN) else { return false };
+    let origin_host = origin.split_once("://").map(|(_scheme, host)| host);
+    origin_host != host(headers)
 }
 
 async fn read(body: Incoming) -> Result<ParkedRequest, RefusedRequest> {
@@ -162,7 +174,7 @@ async fn read(body: Incoming) -> Result<ParkedRequest, RefusedRequest> {
     })
 }
 
-/// What is given up has a name beside it, if only an address.
+/// A skipped event records who skipped it. If a skip request names nobody, this fills in the peer's address.
 fn named(mut request: ParkedRequest, peer: IpAddr) -> ParkedRequest {
     if let ParkedRequest::Skip { by, .. } = &mut request
         && by.trim().is_empty()
@@ -172,7 +184,7 @@ fn named(mut request: ParkedRequest, peer: IpAddr) -> ParkedRequest {
     request
 }
 
-/// Why a relay in standby does nothing.
+/// Returns the failure with which a standby refuses a request. `holder` describes the active instance.
 fn elsewhere(holder: &str) -> Failure {
     Failure::transient(format!("this relay is in standby: the source is held by {holder}"))
         .fix("send the request to the active relay: `--url http://HOST:PORT`")
@@ -187,11 +199,11 @@ pub(super) fn code_of(failure: &Failure) -> StatusCode {
 }
 
 pub(super) fn refusal((code, failure): &RefusedRequest) -> Response<Full<Bytes>> {
-    let mut refusal = json(*code, &ParkedError::of(failure));
+    let mut response = json(*code, &ParkedError::of(failure));
     if *code == StatusCode::UNAUTHORIZED {
-        refusal.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+        response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
     }
-    refusal
+    response
 }
 
 pub(super) fn json(code: StatusCode, answer: &impl serde::Serialize) -> Response<Full<Bytes>> {
@@ -205,11 +217,12 @@ pub(super) fn json(code: StatusCode, answer: &impl serde::Serialize) -> Response
 mod tests {
     use super::*;
 
-    /// A connection to 10.0.0.5.
+    /// Returns the addresses of a connection from `peer` to a relay at 10.0.0.5.
     fn from(peer: &str) -> Ends {
         Ends { peer: peer.parse().unwrap(), here: "10.0.0.5".parse().unwrap() }
     }
 
+    /// Asserts the status code that `authorize` gives a request, with 200 for success. `token` is the relay's `http.token`.
     #[track_caller]
     fn check(headers: &[(&'static str, &'static str)], peer: &str, token: Option<&str>, code: u16) {
         let headers = headers
@@ -226,15 +239,16 @@ mod tests {
 
     #[test]
     fn without_a_token_only_the_own_machine_is_let_in() {
-        let ends = from("10.0.0.5");
-        for home in
+        let addresses = from("10.0.0.5");
+        for local_host in
             ["localhost", "LOCALHOST:1", "127.0.0.1:7432", "[::1]:7432", "127.1.2.3", "10.0.0.5:1"]
         {
-            assert!(ends.is_named(home), "{home}");
+            assert!(addresses.is_named(local_host), "{local_host}");
         }
         for other in ["", "example.com:7432", "localhost.example.com", "10.0.0.7", "0.0.0.0", "@"] {
-            assert!(!ends.is_named(other), "{other}");
+            assert!(!addresses.is_named(other), "{other}");
         }
+
         check(&[HOME, JSON_TYPE], "127.0.0.1", None, 200);
         check(&[HOME, JSON_TYPE], "::ffff:127.0.0.1", None, 200);
         check(&[HOME, JSON_TYPE], "10.0.0.7", None, 403);
@@ -246,13 +260,13 @@ mod tests {
 
     #[test]
     fn with_a_token_everybody_who_has_it_is_let_in() {
-        let here = "127.0.0.1";
-        let there = "10.0.0.7";
-        let right = ("authorization", "Bearer s3cret");
-        check(&[right, JSON_TYPE], there, Some("s3cret"), 200);
-        check(&[HOME, JSON_TYPE], here, Some("s3cret"), 401);
+        let local_peer = "127.0.0.1";
+        let remote_peer = "10.0.0.7";
+        let valid_token = ("authorization", "Bearer s3cret");
+        check(&[valid_token, JSON_TYPE], remote_peer, Some("s3cret"), 200);
+        check(&[HOME, JSON_TYPE], local_peer, Some("s3cret"), 401);
         for wrong in ["s3cret", "Bearer", "Bearer s3cre", "Bearer s3crets", "Basic s3cret"] {
-            check(&[("authorization", wrong), JSON_TYPE], there, Some("s3cret"), 401);
+            check(&[("authorization", wrong), JSON_TYPE], remote_peer, Some("s3cret"), 401);
         }
     }
 

@@ -1,8 +1,11 @@
-//! The page at `/`: a few files that are part of the program, and the data that they show.
+//! Serves the web UI: its static files, which are compiled into the binary, and the data that it polls from `/page.json`.
 //!
-//! The data names events and their keys, so it is not for everybody. With a token in the configuration, it needs the
-//! token. Without one, it must be asked for by an address, or by a name that nobody outside can give to this machine:
-//! else somebody else's page could read it in a visitor's browser (DNS rebinding).
+//! The data names events and their keys, so access is restricted. If `http.token` is configured, a request needs that
+//! token. Otherwise, its `Host` must be an IP address or an unqualified name, which public DNS cannot point at this
+//! machine. With any other name, another site could read the data through a visitor's browser (DNS rebinding).
+//!
+//! The *journal* is the relay's in-memory history. The *monitor* is the task that samples the database. An *obstacle* is
+//! a destination that rejects events for one reason.
 
 use std::net::IpAddr;
 
@@ -28,58 +31,68 @@ use crate::service::status::{
 
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
-/// What `/page.json` gives.
+/// The response body of `/page.json`.
 #[derive(Serialize)]
 struct PageAnswer {
+    /// The relay's name.
     name: String,
     version: String,
-    /// Set for a source without a WAL.
+    /// The consumer group of a Cassandra source. It is `None` for PostgreSQL.
     #[serde(skip_serializing_if = "Option::is_none")]
     group: Option<String>,
     now: Timestamp,
-    /// For the next `?after=`: everything that was written down up to here is in this answer.
+    /// The sequence number of the newest journal entry. The web UI sends it back as `?after=`, to get only newer ones.
     last: u64,
     headline: Headline,
     problems: Vec<Problem>,
-    /// Those that fire.
+    /// The alerts that are firing.
     alerts: Vec<AlertStatus>,
     backfill: Option<BackfillProgress>,
     /// This relay's index, if there are several shards.
     shard: Option<u32>,
-    /// `None` also while the monitor fails.
+    /// The status of the set of shards. It is `None` without shards, and while the monitor fails.
     shards: Option<SetStatus>,
-    /// What `pgoutbox status` says.
+    /// The lines that `pgoutbox status` prints.
     lines: Vec<StatusLine>,
     unsettled_events: u64,
+    /// The WAL that the slot retains, and its limit, if one is known.
     room: Option<WalRoom>,
     sinks: Vec<SinkStatus>,
+    /// The delivery statistics of each sink and destination.
     traffic: Vec<Traffic>,
     gaps: Vec<GapSummary>,
+    /// A sentence that counts the gaps that `gaps` omits, if there are any.
     more_gaps: Option<String>,
     parked: Vec<ParkedCause>,
+    /// The number of causes that `parked` omits.
     more_parked: u64,
+    /// The events that the journal has sampled since `?after=`.
     events: Vec<SeenEvent>,
+    /// The entries of the journal's activity log since `?after=`.
     happened: Vec<Happening>,
+    /// The findings of the last `POST /check`.
     check: CheckReport,
-    /// Only where `&hour` asks for it.
+    /// The statistics of the last hour, if the query has the parameter `hour`.
     hour: Option<Vec<HourPoint>>,
 }
 
-/// Why events wait, and what it takes to ask for them.
+/// Describes one obstacle, with the values by which the web UI selects its events in a request.
 #[derive(Serialize)]
 struct ParkedCause {
     text: String,
     fix: String,
-    /// The oldest one.
+    /// The ID of the oldest affected event.
     event: String,
+    /// The number of affected events.
     events: u64,
     destination: String,
+    /// The error code of the rejection.
     code: String,
 }
 
-/// The file with this path, and its type.
+/// Returns the response for a file of the web UI, or `None` if no file has this path.
 pub(super) fn file(path: &str) -> Option<Response<Full<Bytes>>> {
-    let (kind, text) = match path {
+    let (content_type, text) = match path {
         "/" => ("text/html; charset=utf-8", include_str!("page/index.html")),
         "/page.css" => ("text/css; charset=utf-8", include_str!("page/page.css")),
         "/page.js" => (SCRIPT, include_str!("page/page.js")),
@@ -88,19 +101,20 @@ pub(super) fn file(path: &str) -> Option<Response<Full<Bytes>>> {
         "/dom.js" => (SCRIPT, include_str!("page/dom.js")),
         _ => return None,
     };
-    Some(response(StatusCode::OK, kind, text))
+    Some(response(StatusCode::OK, content_type, text))
 }
 
-pub(super) fn data(uri: &Uri, headers: &HeaderMap, served: &Served) -> Response<Full<Bytes>> {
-    match authorize(headers, served) {
-        Ok(()) => json(StatusCode::OK, &answer(uri.query().unwrap_or_default(), served)),
-        Err(refused) => refusal(&refused),
+/// Handles `GET /page.json`.
+pub(super) fn data(uri: &Uri, headers: &HeaderMap, endpoint: &Served) -> Response<Full<Bytes>> {
+    match authorize(headers, endpoint) {
+        Ok(()) => json(StatusCode::OK, &answer(uri.query().unwrap_or_default(), endpoint)),
+        Err(error) => refusal(&error),
     }
 }
 
-/// Whether a request may see events and their keys.
-pub(super) fn authorize(headers: &HeaderMap, served: &Served) -> Result<(), RefusedRequest> {
-    match &served.status.borrow().config.http_token {
+/// Checks that a request may see events and their keys.
+pub(super) fn authorize(headers: &HeaderMap, endpoint: &Served) -> Result<(), RefusedRequest> {
+    match &endpoint.status.borrow().config.http_token {
         Some(token) => show_token(headers, token),
         None => check_host(headers),
     }
@@ -117,78 +131,89 @@ fn check_host(headers: &HeaderMap) -> Result<(), RefusedRequest> {
     Err((StatusCode::FORBIDDEN, failure))
 }
 
-/// Whether nobody outside can make `host` stand for this machine: an address, or a name without a dot.
+/// Whether `host` is an IP address or a name without a dot, neither of which an outsider can point at this machine.
 fn is_unmistakable(host: &str) -> bool {
     let Ok(authority) = host.parse::<Authority>() else { return false };
     let name = authority.host().trim_matches(['[', ']']);
-    !name.is_empty() && (!name.contains(['.', ':']) || name.parse::<IpAddr>().is_ok())
+    let is_unqualified_name = !name.is_empty() && !name.contains(['.', ':']);
+    is_unqualified_name || name.parse::<IpAddr>().is_ok()
 }
 
-fn answer(query: &str, served: &Served) -> PageAnswer {
-    let status = served.status.borrow().clone();
+fn answer(query: &str, endpoint: &Served) -> PageAnswer {
+    let status = endpoint.status.borrow().clone();
     let journal = &status.journal;
     let now = Timestamp::now();
-    let answer = status.answer();
+    let snapshot = status.answer();
     journal.look();
-    let asked = |name: &str| query.split('&').find_map(|part| part.strip_prefix(name));
-    let after = asked("after=").and_then(|number| number.parse().ok()).unwrap_or(0);
-    // Before the lists are read: what comes meanwhile is in the next answer too, and not in none.
+
+    let query_parameter = |name: &str| query.split('&').find_map(|part| part.strip_prefix(name));
+    let after = query_parameter("after=").and_then(|number| number.parse().ok()).unwrap_or(0);
+    // This is read before the journal's entries, so that an entry that arrives in between is sent twice, not lost.
     let last = journal.last();
 
-    let headline = Headline::of(&answer);
-    let parked = &answer.relay.parked;
-    let cause = |it: &ObstacleStatus| ParkedCause {
-        text: it.sentence(now),
-        fix: it.way_out(),
-        event: it.event.clone(),
-        events: it.events,
-        destination: it.destination.clone(),
-        code: it.code.clone(),
+    let headline = Headline::of(&snapshot);
+    let parked = &snapshot.relay.parked;
+    let to_parked_cause = |obstacle: &ObstacleStatus| ParkedCause {
+        text: obstacle.sentence(now),
+        fix: obstacle.way_out(),
+        event: obstacle.event.clone(),
+        events: obstacle.events,
+        destination: obstacle.destination.clone(),
+        code: obstacle.code.clone(),
     };
-    let gaps = RankedGaps::outside_backfill(&answer.monitor);
-    let own = status.config.source.sharding().own;
-    let before = served.before.lock().0.clone();
+    let gaps = RankedGaps::outside_backfill(&snapshot.monitor);
+    let shard = status.config.source.sharding().own;
+    let shard_count = shard.of;
+    let is_monitor_failing = snapshot.monitor.lag.failure.is_some();
+    let previous_snapshot = endpoint.samples.lock().previous.clone();
+
     PageAnswer {
         headline,
-        lines: lines(&answer, before.as_ref()),
-        unsettled_events: answer.relay.window_events,
-        room: WalRoom::of(&answer.monitor),
+        lines: lines(&snapshot, previous_snapshot.as_ref()),
+        unsettled_events: snapshot.relay.window_events,
+        room: WalRoom::of(&snapshot.monitor),
         traffic: with_parked(journal.traffic(), &parked.obstacles),
         gaps: gaps.top(GAPS).collect(),
         more_gaps: gaps.omitted(GAPS),
-        parked: parked.obstacles.iter().take(PARKED).map(cause).collect(),
+        parked: parked.obstacles.iter().take(PARKED).map(to_parked_cause).collect(),
         more_parked: parked.obstacles.len().saturating_sub(PARKED) as u64 + parked.more_obstacles,
         events: journal.events(after),
         happened: journal.happenings(after),
-        check: served.checks.report(),
-        hour: asked("hour").map(|_| journal.hour()),
-        backfill: answer.monitor.backfill,
-        shard: (own.of > 1).then_some(own.index),
-        shards: answer.monitor.shards.filter(|_| answer.monitor.lag.failure.is_none()),
-        problems: answer.problems,
-        alerts: answer.alerts,
-        sinks: answer.relay.sinks,
-        group: answer.relay.group,
-        name: answer.name,
-        version: answer.version,
+        check: endpoint.checks.report(),
+        hour: if query_parameter("hour").is_some() { Some(journal.hour()) } else { None },
+        backfill: snapshot.monitor.backfill,
+        shard: (shard_count > 1).then_some(shard.index),
+        shards: if is_monitor_failing { None } else { snapshot.monitor.shards },
+        problems: snapshot.problems,
+        alerts: snapshot.alerts,
+        sinks: snapshot.relay.sinks,
+        group: snapshot.relay.group,
+        name: snapshot.name,
+        version: snapshot.version,
         now,
         last,
     }
 }
 
-/// Further gaps are only counted.
+/// How many gaps the web UI lists. Further ones are only counted.
 const GAPS: usize = 10;
 
-/// More causes than these are counted.
+/// How many causes of parked events the web UI lists. Further ones are only counted.
 const PARKED: usize = 20;
 
-/// Adds the events that a sink has rejected, which it no longer counts.
+/// Adds the held and parked events to the waiting events of each row, because a sink stops counting an event once it is
+/// rejected. A row without a destination is the total of its sink.
 fn with_parked(mut rows: Vec<Traffic>, obstacles: &[ObstacleStatus]) -> Vec<Traffic> {
     for row in &mut rows {
         for obstacle in obstacles.iter().filter(|it| it.sink == row.sink) {
-            if row.destination.as_ref().is_none_or(|it| *it == obstacle.destination) {
+            if row
+                .destination
+                .as_ref()
+                .is_none_or(|destination| *destination == obstacle.destination)
+            {
                 row.waiting += obstacle.events;
-                row.oldest = row.oldest.into_iter().chain([obstacle.since]).min();
+                row.oldest =
+                    Some(row.oldest.map_or(obstacle.since, |oldest| oldest.min(obstacle.since)));
             }
         }
     }
@@ -201,13 +226,14 @@ mod tests {
 
     #[test]
     fn only_a_host_that_nobody_outside_can_name_is_trusted() {
-        for own in
+        for trusted in
             ["localhost:7432", "relay-1", "10.0.0.5:7432", "127.0.0.1", "[::1]:7432", "[fe80::1]"]
         {
-            assert!(is_unmistakable(own), "{own}");
+            assert!(is_unmistakable(trusted), "{trusted}");
         }
-        for other in ["", "evil.example", "evil.example:7432", "10.0.0.5.evil.example", "evil."] {
-            assert!(!is_unmistakable(other), "{other}");
+        for untrusted in ["", "evil.example", "evil.example:7432", "10.0.0.5.evil.example", "evil."]
+        {
+            assert!(!is_unmistakable(untrusted), "{untrusted}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Requests as they go over the wire.
+//! Tests the HTTP endpoint with raw requests over TCP. No relay runs: each test sets the status of a relay named `orders`.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -9,37 +9,39 @@ use crate::relay::report::state::RelayStatus;
 const ANY_PORT: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
 
-/// An endpoint, and where it listens.
+/// A running endpoint and its address.
 struct TriedServer {
     address: SocketAddr,
     _server: HttpServer,
 }
 
+/// Starts an endpoint for a relay in `state`. The returned sender changes the relay's status.
 async fn server(state: State) -> (watch::Sender<RelayStatus>, TriedServer) {
-    let (sender, served, _) = server_with_desk(state).await;
-    (sender, served)
+    let (sender, server, _) = server_with_desk(state).await;
+    (sender, server)
 }
 
+/// Starts an endpoint like [`start_server`], and also returns the receiver from which a relay takes operator requests.
 async fn server_with_desk(state: State) -> (watch::Sender<RelayStatus>, TriedServer, Asks) {
     let (sender, relay) = watch::channel(RelayStatus { state, ..RelayStatus::default() });
-    let (desk, asks) = Desk::new();
-    let status = Status { desk, ..Status::example(relay).unwrap() };
+    let (request_sender, requests) = Desk::new();
+    let status = Status { desk: request_sender, ..Status::example(relay).unwrap() };
     let listener = bind(ANY_PORT).await.unwrap();
     let address = listener.local_addr().unwrap();
-    (sender, TriedServer { address, _server: HttpServer::start(listener, status) }, asks)
+    (sender, TriedServer { address, _server: HttpServer::start(listener, status) }, requests)
 }
 
-/// Everything that comes back until the server closes the connection.
+/// Sends `request`, and returns everything that arrives until the server closes the connection.
 async fn exchange(server: &TriedServer, request: &[u8]) -> String {
     let mut stream = TcpStream::connect(server.address).await.unwrap();
     stream.write_all(request).await.unwrap();
     let mut answer = Vec::new();
-    // Closing with a request half read is a reset; what was answered before it is there.
+    // A server that closes before it has read the whole request resets the connection, but its response has arrived.
     drop(stream.read_to_end(&mut answer).await);
     String::from_utf8(answer).unwrap()
 }
 
-/// Status code, head and body of the answer to `GET path`.
+/// Returns the status code, the header section and the body of the response to `GET path`.
 async fn get_path(server: &TriedServer, path: &str) -> (u16, String, String) {
     let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n");
     let answer = exchange(server, request.as_bytes()).await;
@@ -50,20 +52,23 @@ async fn get_path(server: &TriedServer, path: &str) -> (u16, String, String) {
 
 #[track_caller]
 fn check(answer: &(u16, String, String), code: u16, body: &str) {
-    assert_eq!((answer.0, answer.2.as_str()), (code, body), "{answer:?}");
+    let (actual_code, _head, actual_body) = answer;
+    assert_eq!((*actual_code, actual_body.as_str()), (code, body), "{answer:?}");
 }
 
 #[tokio::test]
 async fn ready_is_streaming_or_standby() {
     let (state, server) = server(State::Streaming).await;
     check(&get_path(&server, "/readyz").await, 200, "streaming\n");
+
     let holder = "pid 7 (`pgoutbox:orders`)".to_owned();
     state.send_modify(|status| status.state = State::Standby { holder });
-    let words = "standby: the slot is held by pid 7 (`pgoutbox:orders`)\n";
-    check(&get_path(&server, "/readyz").await, 200, words);
+    let expected = "standby: the slot is held by pid 7 (`pgoutbox:orders`)\n";
+    check(&get_path(&server, "/readyz").await, 200, expected);
+
     state.send_modify(|status| status.slot = Some("a".to_owned()));
-    let words = "standby: slot `a` is held by pid 7 (`pgoutbox:orders`)\n";
-    check(&get_path(&server, "/readyz").await, 200, words);
+    let expected = "standby: slot `a` is held by pid 7 (`pgoutbox:orders`)\n";
+    check(&get_path(&server, "/readyz").await, 200, expected);
 }
 
 #[tokio::test]
@@ -74,11 +79,12 @@ async fn not_ready_says_why_and_the_known_fix() {
         503,
         "starting: connecting to the database and the brokers\nwarning: connecting to the database and the brokers\n",
     );
+
     let reason = "event `1` is too large".to_owned();
     let halted = State::Halted { reason, fix: Some("parked skip --id 1".to_owned()) };
     state.send_modify(|status| status.state = halted);
-    let words = "halted: event `1` is too large\nfix: parked skip --id 1\ncritical: event `1` is too large\n";
-    check(&get_path(&server, "/readyz").await, 503, words);
+    let expected = "halted: event `1` is too large\nfix: parked skip --id 1\ncritical: event `1` is too large\n";
+    check(&get_path(&server, "/readyz").await, 503, expected);
 }
 
 #[tokio::test]
@@ -105,28 +111,32 @@ async fn metrics_and_status_say_what_they_are() {
 #[tokio::test]
 async fn every_file_that_the_page_names_is_there() {
     let (_state, server) = server(State::Streaming).await;
-    let mut named = vec!["/".to_owned()];
-    let mut seen = 0;
-    while let Some(path) = named.pop() {
+    let mut pending_paths = vec!["/".to_owned()];
+    let mut fetched_files = 0;
+    while let Some(path) = pending_paths.pop() {
         let (code, head, text) = get_path(&server, &path).await;
         assert_eq!(code, 200, "{path}");
         assert!(
             head.contains("default-src 'none'") && !text.contains("http://localhost"),
             "{path}"
         );
+        // Follow every quoted name of a script or style sheet.
         let files = text.split('"').filter(|it| it.ends_with(".js") || it.ends_with(".css"));
-        named.extend(files.map(|name| format!("/{}", name.trim_start_matches("./"))));
-        seen += 1;
+        pending_paths.extend(files.map(|name| format!("/{}", name.trim_start_matches("./"))));
+        fetched_files += 1;
     }
-    assert!(seen >= 5, "only {seen}");
+    // The web UI has at least five files, so a lower count means that the references were not followed.
+    assert!(fetched_files >= 5, "only {fetched_files}");
 }
 
 #[tokio::test]
 async fn other_paths_methods_and_heads_are_refused() {
     let (_state, server) = server(State::Streaming).await;
     assert_eq!(get_path(&server, "/secrets").await.0, 404);
+
     let answer = exchange(&server, b"DELETE /status HTTP/1.1\r\nHost: x\r\n\r\n").await;
     assert!(answer.starts_with("HTTP/1.1 405"), "{answer}");
+
     let mut huge = b"GET /livez HTTP/1.1\r\nX: ".to_vec();
     huge.resize(MAX_HEAD, b'x');
     let answer = exchange(&server, &huge).await;
@@ -180,40 +190,50 @@ async fn dropping_the_server_frees_its_port() {
     TcpListener::bind(address).await.expect("the port is still in use");
 }
 
-/// Code and body of the answer to a request of `pgoutbox parked`.
+/// Sends `POST /parked` with this `Host` header, and returns the status code and the body of the response.
 async fn post(server: &TriedServer, host: &str, body: &str) -> (u16, String) {
     let head =
         format!("POST /parked HTTP/1.1\r\nHost: {host}\r\nContent-Type: application/json\r\n");
     let request = format!("{head}Content-Length: {}\r\n\r\n{body}", body.len());
     let answer = exchange(server, request.as_bytes()).await;
     let (head, body) = answer.split_once("\r\n\r\n").unwrap();
-    (head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned())
+    let code = head.split(' ').nth(1).unwrap().parse().unwrap();
+    (code, body.to_owned())
 }
 
 #[tokio::test]
 async fn an_operators_request_reaches_the_relay() {
-    let (_state, server, mut asks) = server_with_desk(State::Streaming).await;
+    let (_state, server, mut requests) = server_with_desk(State::Streaming).await;
+    // This task stands in for the relay, and answers one request.
     let relay = tokio::spawn(async move {
-        let ask = asks.recv().await.unwrap();
-        ask.answer
+        let pending = requests.recv().await.unwrap();
+        pending
+            .answer
             .send(Ok(ParkedAnswer { events: 3, keys: 1, ..ParkedAnswer::default() }))
             .unwrap();
-        (ask.request, asks.recv().await.is_none())
+        let is_last = requests.recv().await.is_none();
+        (pending.request, is_last)
     });
     let skip = r#"{"skip": {"filter": {"key": "ord-17"}, "reason": "a test", "by": ""}}"#;
     let answer = post(&server, "localhost:7432", skip).await;
     assert_eq!(answer, (200, "{\"events\":3,\"keys\":1}\n".to_owned()));
-    for (host, body, code, word) in [
+
+    // These have a foreign host, an unknown request, an empty filter, and a body above the limit of 64 KiB.
+    for (host, body, code, expected_text) in [
         ("example.com", skip, 403, "http.token"),
         ("localhost", "{}", 400, "not supported by this version"),
         ("localhost", r#"{"retry": {}}"#, 400, "--all"),
         ("localhost", &"x".repeat(70_000), 413, "body exceeds"),
     ] {
         let answer = post(&server, host, body).await;
-        assert!(answer.0 == code && answer.1.contains(word), "{answer:?}");
+        assert!(answer.0 == code && answer.1.contains(expected_text), "{answer:?}");
     }
+
     let get = get_path(&server, "/parked").await;
-    assert!(get.0 == 405 && get.1.to_lowercase().contains("allow: post"), "{get:?}");
+    let (code, head, _) = &get;
+    assert!(*code == 405 && head.to_lowercase().contains("allow: post"), "{get:?}");
+
+    // The relay has received only the valid request, whose empty author (`by`) became the client's address.
     drop(server);
     let (request, is_last) = relay.await.unwrap();
     let ParkedRequest::Skip { by, .. } = request else { panic!("{request:?}") };
