@@ -1,4 +1,5 @@
-//! Watches the source from outside the relay, so that it also reports on one that is in standby or halted.
+//! Starts the backend's monitor, a task that periodically samples the lag of the source for the status and the alerts.
+//! The service runs it beside the relay, so that it also reports while the relay is a standby or is halted.
 
 use tokio::sync::watch;
 
@@ -6,10 +7,11 @@ use super::backend::AnyBackend;
 use crate::postgres::monitor::{SlotMonitor, SlotReport};
 use crate::relay::Relay;
 
-/// Ends when it is dropped.
+/// A running monitor, which stops when it is dropped.
 #[derive(Debug)]
 pub enum Monitor {
     Slot(SlotMonitor),
+    /// Monitors a consumer group. There is no slot, so its reports have only the field `lag`.
     #[cfg(feature = "cassandra")]
     Group {
         reports: watch::Receiver<SlotReport>,
@@ -20,18 +22,18 @@ pub enum Monitor {
 impl Monitor {
     pub fn start(relay: &Relay<AnyBackend>) -> Self {
         match &relay.backend {
-            AnyBackend::Postgres(it) => Self::Slot(SlotMonitor::start(
-                &relay.config.for_postgres(&it.source),
-                &it.settings,
+            AnyBackend::Postgres(postgres) => Self::Slot(SlotMonitor::start(
+                &relay.config.for_postgres(&postgres.source),
+                &postgres.settings,
                 relay.status(),
             )),
             #[cfg(feature = "cassandra")]
-            AnyBackend::Cassandra(it) => {
+            AnyBackend::Cassandra(cassandra) => {
                 let (sender, reports) = watch::channel(SlotReport::default());
                 let mut task = tokio::task::JoinSet::new();
                 let publish = move |lag| sender.send_modify(|report| report.lag = lag);
                 task.spawn(crate::cassandra::monitor::run(
-                    it.config.clone(),
+                    cassandra.config.clone(),
                     relay.config.monitor.interval,
                     publish,
                 ));
@@ -40,13 +42,13 @@ impl Monitor {
         }
     }
 
-    /// Continues with the relay of a reloaded configuration.
+    /// Switches to the relay of a reloaded configuration. A PostgreSQL monitor keeps running, and any other is replaced.
     pub fn turn_to(&mut self, relay: &Relay<AnyBackend>) {
         match (&self, &relay.backend) {
-            (Self::Slot(monitor), AnyBackend::Postgres(it)) => {
+            (Self::Slot(monitor), AnyBackend::Postgres(postgres)) => {
                 monitor.turn_to(
-                    &relay.config.for_postgres(&it.source),
-                    &it.settings,
+                    &relay.config.for_postgres(&postgres.source),
+                    &postgres.settings,
                     relay.status(),
                 );
             }

@@ -1,8 +1,9 @@
-//! One process's life: a relay, and after each reload of the configuration the next one.
+//! Runs the relay for `pgoutbox run`, and replaces it with a new one whenever the configuration is reloaded.
 //!
-//! A reload is prepared while the relay runs: the file is read, and what a start needs is tried, on
-//! another thread than the relay's. Only then is the relay drained and the next one begun, so a
-//! configuration that is wrong changes nothing.
+//! A reload is triggered by SIGHUP, by a change of a file that the configuration references, or by a new schema version
+//! that a standby lacks. It is prepared on another thread while the current relay runs: the configuration is read, and
+//! the startup checks are run. Only then is the current relay drained and the next one started, so an invalid
+//! configuration changes nothing.
 
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -29,77 +30,94 @@ use crate::primitives::failure::Failure;
 use crate::relay::report::journal::Tone;
 use crate::relay::{Options, Relay, Stop};
 
-/// Between two looks at the files that the configuration names.
+/// How often to check the files that the configuration references, such as secrets, for changes.
 const LOOK: Duration = Duration::from_secs(5);
 
-/// The same after one has changed: what is new may not work yet (a password that is rotated in the file
-/// before it is in the database).
+/// How long to wait before the next check if a changed file has led to a failed reload. The new content may work later,
+/// as with a password that is rotated in the file before it is in the database.
 const LOOK_AGAIN: Duration = Duration::from_secs(30);
 
-/// What watches over a relay, and stays when the next one takes over.
+/// The parts of the process that report on the relay, and continue across reloads.
 pub struct Service {
     monitor: Monitor,
     alerts: Alerts,
     server: Option<HttpServer>,
 }
 
-/// A relay that takes over, and its HTTP endpoint's address where that was taken beforehand.
-type Next = (Relay<AnyBackend>, Option<TcpListener>, Option<Arc<ServerCertificate>>);
+/// The relay of a reloaded configuration, which has passed its checks and is ready to take over.
+struct PreparedRelay {
+    relay: Relay<AnyBackend>,
+    /// The listener for its HTTP endpoint. It is `None` without an endpoint, or if the current one occupies the address.
+    listener: Option<TcpListener>,
+    /// The certificate of its HTTP endpoint, or `None` for plain HTTP.
+    certificate: Option<Arc<ServerCertificate>>,
+}
 
 impl Service {
-    /// Watches over `relay` from before it runs: a halt at its start is seen too.
+    /// Starts the monitor, the alerts and the HTTP endpoint before `relay` runs, so that a halt at startup is reported too.
+    /// `listener` is the endpoint's socket, if the caller has already bound one.
     pub async fn start(
         relay: &Relay<AnyBackend>,
-        bound: Option<TcpListener>,
+        listener: Option<TcpListener>,
     ) -> Result<Self, Failure> {
         let config = &relay.config;
         let certificate = ServerCertificate::load(config.http_tls.as_ref())?;
         let monitor = Monitor::start(relay);
-        let (status, alerts) = observe(relay, &monitor, certificate, None);
-        let server = serve(bound, config.http_listen, status).await?;
+        let previous_alerts = None;
+        let (status, alerts) = observe(relay, &monitor, certificate, previous_alerts);
+        let server = serve(listener, config.http_listen, status).await?;
         Ok(Self { monitor, alerts, server })
     }
 
-    /// Runs `relay` and those that follow it until a stop is asked for. Each is watched over with what was seen of
-    /// those before.
+    /// Runs `relay`, and its successor after each reload, until a stop is requested or a relay ends by itself. The monitor
+    /// and the alerts keep their state from one relay to the next.
     pub async fn run(
         mut self,
         mut relay: Relay<AnyBackend>,
-        mut asked: Asked,
+        mut control_requests: Asked,
     ) -> Result<(), Failure> {
         loop {
-            let metrics = Arc::clone(&relay.metrics);
+            let previous_metrics = Arc::clone(&relay.metrics);
             let config = relay.config.clone();
-            let listen = self.server.as_ref().and(config.http_listen);
-            let previous = relay.status();
+            let current_address = if self.server.is_some() { config.http_listen } else { None };
+            let previous_status = relay.status();
             let export = export_spans(&mut relay);
-            let ended = Box::pin(run_one(relay, &config, listen, &mut asked)).await?;
-            let Some((next, bound, certificate)) = ended else {
-                // A reload does not wait: a hanging collector would delay the next relay.
+            let successor =
+                Box::pin(run_one(relay, &config, current_address, &mut control_requests)).await?;
+            let Some(PreparedRelay { relay: next, listener, certificate }) = successor else {
+                // Spans are flushed only at the exit. At a reload, a hanging collector would delay the next relay.
                 if let Some(export) = export {
                     export.flushed().await;
                 }
                 return Ok(());
             };
+
             relay = next;
-            relay.inherit_outage(previous.borrow().clone());
-            for (outcome, more) in [("applied", 1), ("refused", 0)] {
-                let before = metrics.reloads.with_label_values(&[outcome]).get();
-                relay.metrics.reloads.with_label_values(&[outcome]).inc_by(before + more);
+            relay.inherit_outage(previous_status.borrow().clone());
+            // The new relay has new metrics, so carry the reload counters over, and count this reload.
+            for (outcome, increment) in [("applied", 1), ("refused", 0)] {
+                let previous_count = previous_metrics.reloads.with_label_values(&[outcome]).get();
+                relay
+                    .metrics
+                    .reloads
+                    .with_label_values(&[outcome])
+                    .inc_by(previous_count + increment);
             }
+
             let config = &relay.config;
             self.monitor.turn_to(&relay);
             let (status, alerts) = observe(&relay, &self.monitor, certificate, Some(&self.alerts));
             self.alerts = alerts;
             info!("configuration reloaded");
+
             match &self.server {
-                Some(server) if config.http_listen == listen => server.show(status),
+                Some(server) if config.http_listen == current_address => server.show(status),
                 _ => {
                     if let Some(server) = self.server.take() {
                         server.stop().await;
                     }
-                    let served = serve(bound, config.http_listen, status).await;
-                    self.server = served.unwrap_or_else(|failure| {
+                    let started = serve(listener, config.http_listen, status).await;
+                    self.server = started.unwrap_or_else(|failure| {
                         error!(%failure, "continuing without the HTTP endpoint");
                         None
                     });
@@ -109,28 +127,35 @@ impl Service {
     }
 }
 
+/// Starts the export of the relay's OpenTelemetry spans, or returns `None` if it is not configured or cannot start.
 /// Platforms inject `OTEL_*` variables, so an unusable one must not stop the relay.
 fn export_spans(relay: &mut Relay<AnyBackend>) -> Option<SpanExport> {
-    let started = SpanExport::start(&relay.config, &relay.metrics.spans);
-    let started = started.inspect_err(
-        |failure| warn!(%failure, fix = failure.known_fix(), "spans are not exported"),
-    );
-    let (queue, export) = started.ok()??;
+    let (queue, export) = match SpanExport::start(&relay.config, &relay.metrics.spans) {
+        Ok(Some(started)) => started,
+        Ok(None) => return None,
+        Err(failure) => {
+            warn!(%failure, fix = failure.known_fix(), "spans are not exported");
+            return None;
+        }
+    };
     info!("exporting spans over OTLP/HTTP");
     relay.spans = Some(queue);
     Some(export)
 }
 
-/// The status of `relay`, and its alerts, which go on from those `before`.
+/// Logs the configuration's warnings, assembles the status of `relay`, and starts its alerts. After a reload, those
+/// continue from the state of `previous_alerts`.
 fn observe(
     relay: &Relay<AnyBackend>,
     monitor: &Monitor,
     certificate: Option<Arc<ServerCertificate>>,
-    before: Option<&Alerts>,
+    previous_alerts: Option<&Alerts>,
 ) -> (Status, Alerts) {
-    for finding in validate::warnings(&relay.config, &[]) {
+    let known_columns = [];
+    for finding in validate::warnings(&relay.config, &known_columns) {
         warn!(fix = finding.fix, "{}: {}", finding.subject, finding.message);
     }
+
     relay.journal.allow_payloads(relay.config.http_payloads);
     let status = Status {
         config: Arc::new(relay.config.clone()),
@@ -144,71 +169,76 @@ fn observe(
         problems: ProblemTracker::default(),
         certificate,
     };
-    let alerts = Alerts::start(&relay.config, status.clone(), before);
+    let alerts = Alerts::start(&relay.config, status.clone(), previous_alerts);
     (status, alerts)
 }
 
-/// Answers at `listen`, an address that may be `bound` already.
+/// Starts the HTTP endpoint on `listener`, or else binds the address `listen`. Returns `None` if there is neither.
 async fn serve(
-    bound: Option<TcpListener>,
+    listener: Option<TcpListener>,
     listen: Option<SocketAddr>,
     status: Status,
 ) -> Result<Option<HttpServer>, Failure> {
-    let bound = match (bound, listen) {
-        (Some(bound), _) => bound,
+    let listener = match (listener, listen) {
+        (Some(listener), _) => listener,
         (None, Some(listen)) => http::bind(listen).await?,
         (None, None) => return Ok(None),
     };
-    Ok(Some(HttpServer::start(bound, status)))
+    Ok(Some(HttpServer::start(listener, status)))
 }
 
-/// Runs one relay, made from `config`, until it ends: by itself, by a stop, or because the next is ready.
-/// `listen` is where its HTTP endpoint answers.
+/// Runs one relay, which was created from `config`, until it ends. Returns its successor if it was drained for a reload.
+/// `current_address` is where the HTTP endpoint listens, if there is one.
 async fn run_one(
     relay: Relay<AnyBackend>,
     config: &Config,
-    listen: Option<SocketAddr>,
-    asked: &mut Asked,
-) -> Result<Option<Next>, Failure> {
+    current_address: Option<SocketAddr>,
+    control_requests: &mut Asked,
+) -> Result<Option<PreparedRelay>, Failure> {
     let metrics = Arc::clone(&relay.metrics);
     let journal = relay.journal.clone();
     let options = Options { is_reload: true, journal: journal.clone(), skip: relay.skip.clone() };
     let _tasks = relay.backend.start_tasks(config, Arc::clone(&metrics), relay.status());
-    let prepare = || tokio::spawn(prepare(config.clone(), listen, options.clone()));
+    let start_reload = || tokio::spawn(prepare(config.clone(), current_address, options.clone()));
+
     let status = relay.status();
     let schemas = Arc::clone(&relay.schemas);
-    let (ask, stop) = Stop::new();
+    let (stop_requested, stop) = Stop::new();
     let mut relay = pin!(relay.run(stop));
-    let mut trial = None;
-    let mut next = None;
-    let mut pause = LOOK;
+    let mut pending_reload = None;
+    let mut successor = None;
+    let mut file_check_delay = LOOK;
+
     loop {
-        let is_steady = trial.is_none() && !*ask.borrow();
+        let may_reload = pending_reload.is_none() && !*stop_requested.borrow();
         tokio::select! {
             biased;
-            ended = &mut relay => return ended.map(|()| next),
-            Some(ask_for) = asked.recv() => match ask_for {
+            ended = &mut relay => return ended.map(|()| successor),
+            Some(request) = control_requests.recv() => match request {
                 SignalAsk::Stop => {
-                    (trial, next) = (None, None);
-                    ask.send_replace(true);
+                    pending_reload = None;
+                    successor = None;
+                    stop_requested.send_replace(true);
                 }
-                SignalAsk::Reload if *ask.borrow() => {}
-                SignalAsk::Reload => trial = Some(prepare()),
+                SignalAsk::Reload if *stop_requested.borrow() => {}
+                SignalAsk::Reload => pending_reload = Some(start_reload()),
             },
-            () = changed(&config.inputs, pause), if is_steady && !config.inputs.is_empty() => {
-                pause = LOOK_AGAIN;
-                trial = Some(prepare());
+            () = changed(&config.inputs, file_check_delay), if may_reload && !config.inputs.is_empty() => {
+                file_check_delay = LOOK_AGAIN;
+                pending_reload = Some(start_reload());
             }
-            () = standby_schemas::outdated(config, &status, &schemas), if is_steady => trial = Some(prepare()),
-            prepared = prepared(&mut trial) => {
-                trial = None;
-                match prepared {
+            () = standby_schemas::outdated(config, &status, &schemas), if may_reload => {
+                pending_reload = Some(start_reload());
+            }
+            outcome = prepared(&mut pending_reload) => {
+                pending_reload = None;
+                match outcome {
                     Ok(ready) => {
                         info!("new configuration validated; draining in-flight events before \
                              applying it");
                         journal.note(Tone::Plain, "new configuration validated");
-                        next = Some(ready);
-                        ask.send_replace(true);
+                        successor = Some(ready);
+                        stop_requested.send_replace(true);
                     }
                     Err(failure) => {
                         metrics.reloads.with_label_values(&["refused"]).inc();
@@ -223,12 +253,13 @@ async fn run_one(
     }
 }
 
-/// Reads the configuration's file again and tries what it says, and takes the address of its HTTP endpoint.
+/// Reads the configuration file again, creates its relay, and runs the startup checks. It also binds the new HTTP
+/// address, unless that overlaps `current_address`. `running` is the configuration of the current relay.
 async fn prepare(
     running: Config,
-    listen: Option<SocketAddr>,
+    current_address: Option<SocketAddr>,
     options: Options,
-) -> Result<Next, Failure> {
+) -> Result<PreparedRelay, Failure> {
     let name = &running.name;
     let file = running.file.clone().unwrap_or_default();
     info!(file = %file.display(), "reloading the configuration");
@@ -239,47 +270,53 @@ async fn prepare(
         let fix = "restart the relay; its name is used in metrics and database connections";
         return Err(Failure::configuration(message).fix(fix));
     }
+
     let certificate = ServerCertificate::load(config.http_tls.as_ref())?;
     let backend = AnyBackend::new(&config)?;
     let mut next = Relay::new(config, backend, options)?;
     next.try_start(&running).await?;
-    let bound = match next.config.http_listen {
-        Some(new) if listen.is_none_or(|listen| !overlap(new, listen)) => {
+
+    let listener = match next.config.http_listen {
+        Some(new) if current_address.is_none_or(|current| !overlap(new, current)) => {
             Some(http::bind(new).await?)
         }
         _ => None,
     };
+    // Start the sinks now if there are several, so that a healthy one will not wait for an unreachable one.
     next.connect_early().await?;
-    Ok((next, bound, certificate))
+    Ok(PreparedRelay { relay: next, listener, certificate })
 }
 
-/// Whether one address is part of the other, and so is free only once the other's endpoint has gone.
+/// Whether two addresses conflict, so that one can be bound only after the other is released.
 fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
-    let is_any = one.ip().is_unspecified() || other.ip().is_unspecified();
-    one.port() == other.port() && (one.ip() == other.ip() || is_any)
+    let has_wildcard = one.ip().is_unspecified() || other.ip().is_unspecified();
+    one.port() == other.port() && (one.ip() == other.ip() || has_wildcard)
 }
 
-async fn prepared(trial: &mut Option<JoinHandle<Result<Next, Failure>>>) -> Result<Next, Failure> {
-    match trial {
-        Some(trial) => trial.await.unwrap_or_else(|error| {
+/// Waits for the result of [`prepare_reload`], or forever if no reload is pending.
+async fn prepared(
+    pending_reload: &mut Option<JoinHandle<Result<PreparedRelay, Failure>>>,
+) -> Result<PreparedRelay, Failure> {
+    match pending_reload {
+        Some(task) => task.await.unwrap_or_else(|error| {
             Err(Failure::transient("cannot validate the new configuration").cause(error))
         }),
         None => std::future::pending().await,
     }
 }
 
-/// Waits for `pause`, and then until one of `files` is not what it was when the configuration was read.
-async fn changed(files: &[InputFile], mut pause: Duration) {
+/// Waits for `delay`, and then until one of `files` differs from what it was when the configuration was read.
+async fn changed(files: &[InputFile], mut delay: Duration) {
     loop {
-        sleep(pause).await;
+        sleep(delay).await;
         let files = files.to_vec();
-        // A file may be on a server that does not answer.
+        // The check runs on a blocking thread, because a file may be on a network file system that hangs.
         let find = move || files.into_iter().find(InputFile::has_changed);
         if let Ok(Some(file)) = spawn_blocking(find).await {
             let file = file.path().display();
             info!(%file, "a file referenced by the configuration has changed");
             return;
         }
-        pause = LOOK;
+        delay = LOOK;
     }
 }

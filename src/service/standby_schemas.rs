@@ -1,4 +1,5 @@
-//! Keeps a standby's schemas current. After a takeover, events must not be encoded with a version that the active relay had left behind.
+//! Polls the schema registry while the relay is a standby, so that the service can reload when there is a new version.
+//! After a takeover, events must not be encoded with an older version than the active relay was using.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -14,7 +15,12 @@ use crate::relay::report::state::{RelayStatus, State};
 
 const INTERVAL: Duration = Duration::from_secs(10);
 
-/// Returns when the registry has a version that this relay lacks. It polls in standby, and once more after a takeover.
+/// Each wait is extended by this multiple of the last poll's duration, so that many subjects or a slow registry make
+/// polls less frequent.
+const LOAD_TIME_MULTIPLIER: u32 = 4;
+
+/// Returns when the registry has a version that is missing from `loaded`, which the relay sets at its start. It polls
+/// while the relay is a standby, and once more after a takeover. If no route depends on new versions, it never returns.
 pub(super) async fn outdated(
     config: &Config,
     status: &Receiver<RelayStatus>,
@@ -23,27 +29,35 @@ pub(super) async fn outdated(
     if !config.routes.iter().any(RouteConfig::follows_registry) {
         return std::future::pending().await;
     }
+
     let is_standby = || matches!(status.borrow().state, State::Standby { .. });
     let mut was_standby = false;
     let mut load_time = Duration::ZERO;
     loop {
-        was_standby |= is_standby();
-        // Many subjects or a slow registry lengthen the interval.
-        sleep(INTERVAL.min(sabotage::max_wait()) + load_time * 4).await;
+        if is_standby() {
+            was_standby = true;
+        }
+        // Tests can shorten the interval through `sabotage::max_wait`.
+        sleep(INTERVAL.min(sabotage::max_wait()) + load_time * LOAD_TIME_MULTIPLIER).await;
+
         let began = Instant::now();
-        let stands_by = is_standby();
-        let Some(loaded) = loaded.get().filter(|_| was_standby || stands_by) else { continue };
-        match Box::pin(registry::load(&mut config.routes.clone(), registry::LoadPurpose::Standby))
-            .await
-        {
+        let is_standby_now = is_standby();
+        let Some(loaded) = loaded.get() else { continue };
+        if !was_standby && !is_standby_now {
+            continue;
+        }
+
+        let mut routes = config.routes.clone();
+        match Box::pin(registry::load(&mut routes, registry::LoadPurpose::Standby)).await {
             Ok(latest) => {
                 if let Some(version) = latest.versions.difference(&loaded.versions).next() {
-                    return info!(version, "the schema registry has changed");
+                    info!(version, "the schema registry has changed");
+                    return;
                 }
             }
             Err(failure) => debug!(%failure, "cannot poll the schema registry"),
         }
-        was_standby = stands_by;
+        was_standby = is_standby_now;
         load_time = began.elapsed();
     }
 }

@@ -1,7 +1,7 @@
-//! What a relay reports to those who ask: put together here, published by its parts.
+//! Assembles the status, metrics and alert states of a relay for the HTTP endpoint and the alerts. The inputs come from the
+//! relay itself and from the *monitor*, a separate task that periodically samples the slot and the database.
 //!
-//! Ages are computed when they are asked for. A relay that is stuck publishes nothing new, and its ages
-//! must grow all the same.
+//! Ages are computed for each request, because they must keep growing while a stuck relay reports nothing new.
 
 mod alert_status;
 mod gaps;
@@ -42,31 +42,36 @@ pub use problem::{Problem, ProblemKind, ProblemTracker};
 pub use readings::{History, Moment, Readings};
 pub use source::SourceIdentity;
 
-/// A consumer group's status omits these fields, and its `monitor` has only those.
+/// The fields of `/status` that a Cassandra relay omits.
 const POSTGRES_FIELDS: [&str; 5] =
     ["slot", "confirmed", "received", "confirmed_lag_bytes", "publication_gap"];
+
+/// The only fields that `monitor` has in the `/status` of a Cassandra relay.
 const GROUP_MONITOR_FIELDS: [&str; 4] = ["unread", "looked_at", "failure", "lag_seconds"];
 
-/// Everything that can be asked about one relay.
+/// The shared handles through which the current status of one relay is read.
 #[derive(Clone, Debug)]
 pub struct Status {
-    /// The one in force.
+    /// The configuration with which the relay runs.
     pub config: Arc<Config>,
     pub relay: watch::Receiver<RelayStatus>,
+    /// The monitor's latest report.
     pub slots: watch::Receiver<SlotReport>,
     pub metrics: Arc<Metrics>,
     pub liveness: Liveness,
+    /// The current state of every alert rule.
     pub alerts: Arc<watch::Sender<Vec<AlertStatus>>>,
-    /// Takes an operator's requests to the relay.
+    /// Sends an operator's requests to the relay.
     pub desk: Desk,
+    /// The relay's recent history, which the web UI shows.
     pub journal: Journal,
     pub problems: ProblemTracker,
-    /// `None` for plain HTTP.
+    /// The endpoint's TLS certificate, or `None` for plain HTTP.
     pub certificate: Option<Arc<ServerCertificate>>,
 }
 
 impl Status {
-    /// Whether the relay's loop turns.
+    /// Whether the relay's main loop has run recently.
     pub fn is_alive(&self) -> bool {
         self.liveness.is_alive()
     }
@@ -79,44 +84,48 @@ impl Status {
         self.slots.borrow().clone()
     }
 
-    /// Takes the current states of the alert rules.
+    /// Stores the current states of the alert rules.
     pub fn show_alerts(&self, alerts: Vec<AlertStatus>) {
         self.alerts.send_replace(alerts);
     }
 
-    /// The alert rules with their states, as a JSON object.
+    /// Returns the body of `/alerts`: the alert rules with their states.
     pub fn alerts(&self) -> serde_json::Result<String> {
         let alerts = self.alerts.borrow().clone();
         serde_json::to_string_pretty(&AlertsAnswer { relay: self.config.name.clone(), alerts })
     }
 
-    /// The metrics in Prometheus' text format.
+    /// Returns the metrics in Prometheus' text format.
     pub fn metrics(&self) -> Result<String, prometheus::Error> {
         self.metrics_at(Timestamp::now())
     }
 
     fn metrics_at(&self, now: Timestamp) -> Result<String, prometheus::Error> {
-        // No gauge needs the readings that come from a `History`.
+        // The remaining readings need a comparison with earlier samples. Only alerts use them, so they keep their defaults.
         let readings =
             Readings { relay: self.relay(), slot: self.slots(), time: now, ..Readings::default() };
         self.metrics.render(gauges::gauges(&readings)?)
     }
 
+    /// Returns the pgoutput protocol in use, if the relay reads a slot with `large_transactions: stream`.
     fn pgoutput(&self) -> Option<PgoutputStatus> {
+        // The gauge is 0 if no slot is being read.
         let protocol = self.metrics.pgoutput_protocol.get();
         let is_shown = protocol > 0 && self.config.source.postgres()?.streams_large_transactions;
         is_shown
             .then(|| PgoutputStatus { protocol, fallbacks: self.metrics.protocol_fallbacks.get() })
     }
 
-    /// The relay's status as a JSON object.
+    /// Returns the body of `/status`.
     pub fn json(&self) -> serde_json::Result<String> {
-        let answer = self.answer();
-        if answer.relay.group.is_none() {
+        let snapshot = self.answer();
+        let is_postgres = snapshot.relay.group.is_none();
+        if is_postgres {
             let source = SourceIdentity::of(&self.config);
-            return serde_json::to_string_pretty(&PostgresStatus { answer, source });
+            return serde_json::to_string_pretty(&PostgresStatus { answer: snapshot, source });
         }
-        let mut json = serde_json::to_value(answer)?;
+
+        let mut json = serde_json::to_value(snapshot)?;
         if let Some(fields) = json.as_object_mut() {
             fields.retain(|name, _| !POSTGRES_FIELDS.contains(&name.as_str()));
         }
@@ -126,18 +135,20 @@ impl Status {
         serde_json::to_string_pretty(&json)
     }
 
+    /// Returns the status at this moment, with its ranked problems.
     pub fn answer(&self) -> StatusAnswer {
         let relay = self.relay();
         let monitor = self.slots();
         let now = Timestamp::now();
+        let is_cassandra = relay.group.is_some();
         let alerts = self.alerts.borrow();
-        let answer = StatusAnswer {
+        let snapshot = StatusAnswer {
             problems: Vec::new(),
             name: self.config.name.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             uptime_seconds: now.seconds_since(relay.started_at),
             events_received: self.metrics.events_received.get(),
-            late_events: relay.group.as_ref().map(|_| self.metrics.late_events.get()),
+            late_events: is_cassandra.then(|| self.metrics.late_events.get()),
             pgoutput: self.pgoutput(),
             overdue_rows: self.metrics.cleaning.overdue_rows.get().unsigned_abs(),
             confirmed_lag_bytes: confirmed_lag(&relay, &monitor),
@@ -151,11 +162,12 @@ impl Status {
             relay,
             monitor,
         };
-        StatusAnswer { problems: self.problems.update(&answer), ..answer }
+        StatusAnswer { problems: self.problems.update(&snapshot), ..snapshot }
     }
 }
 
-/// The object that `/status` gives. What a relay of another version leaves out has its default.
+/// The status at one moment, as `/status` returns it. Commands also parse it from relays of other versions, so a missing
+/// field gets its default.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct StatusAnswer {
@@ -163,34 +175,34 @@ pub struct StatusAnswer {
     pub version: String,
     #[serde(flatten)]
     pub relay: RelayStatus,
-    /// Deprecated alias of `fix`.
+    /// A deprecated alias of the field `fix`, which `relay` has while it is halted.
     pub hint: Option<String>,
-    /// Since it began with the configuration in force.
+    /// The time since the start or the last reload.
     pub uptime_seconds: f64,
-    /// Events that it has read in that time.
+    /// The number of events read since the start or the last reload.
     pub events_received: u64,
-    /// Rows that sweeps have found in that time; only with Cassandra.
+    /// The number of rows that appeared after their time range was read, and that a later scan found. Only Cassandra has it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub late_events: Option<u64>,
-    /// Only while a slot is read with `large_transactions: stream`.
+    /// This is set only while a slot is read with `large_transactions: stream`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pgoutput: Option<PgoutputStatus>,
-    /// Expired rows that the last retention pass has kept.
+    /// The number of expired rows that the last retention pass has kept.
     pub overdue_rows: u64,
-    /// `None` if there is no slot, or the server has not reported anything yet.
+    /// The WAL past the confirmed position. It is `None` without a slot, and until the server has reported a position.
     pub confirmed_lag_bytes: Option<u64>,
-    /// `None` if nothing is unsettled.
+    /// The time since the commit of the oldest unsettled event, or `None` if all events are settled.
     pub oldest_unacknowledged_seconds: Option<f64>,
     pub monitor: SlotReport,
-    /// Since the monitor's last successful look; `None` before it.
+    /// The time since the monitor's last successful sample, or `None` before the first one.
     pub monitor_age_seconds: Option<f64>,
-    /// The worst first.
+    /// The current problems, the most severe first.
     pub problems: Vec<Problem>,
-    /// Those that fire.
+    /// The alerts that are firing.
     pub alerts: Vec<AlertStatus>,
 }
 
-/// The object that `/status` gives for a PostgreSQL source.
+/// The body of `/status` for a PostgreSQL source.
 #[derive(Serialize)]
 struct PostgresStatus {
     #[serde(flatten)]
@@ -200,12 +212,13 @@ struct PostgresStatus {
 
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub struct PgoutputStatus {
+    /// The version of the pgoutput protocol in use.
     pub protocol: i64,
-    /// From protocol 2 to 1, since the start or reload.
+    /// How often the relay has fallen back from protocol 2 to 1, since the start or the last reload.
     pub fallbacks: u64,
 }
 
-/// The object that `/alerts` gives.
+/// The body of `/alerts`.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct AlertsAnswer {
     /// The relay's name.
@@ -216,11 +229,13 @@ pub struct AlertsAnswer {
 
 #[cfg(any(test, feature = "internals"))]
 impl Status {
-    /// For tests: of a relay `orders` with the sink `events`, of which nothing but `relay` is known.
+    /// Creates a status for tests, of a relay named `orders` with the sink `events`. Everything but `relay` is empty.
     pub fn example(relay: watch::Receiver<RelayStatus>) -> Result<Self, prometheus::Error> {
         let config = "{name: orders, source: {postgres: {url: postgres://localhost/shop}}}";
+        // The configuration has neither a file nor environment variables.
         let config = Config::parse(config, None, &|_| None);
         let config = config.map_err(|error| prometheus::Error::Msg(error.to_string()))?;
+        let (request_sender, _) = Desk::new();
         Ok(Self {
             config: Arc::new(config),
             relay,
@@ -228,7 +243,7 @@ impl Status {
             metrics: Arc::new(Metrics::new("orders", ["events"])?),
             liveness: Liveness::new(),
             alerts: Arc::default(),
-            desk: Desk::new().0,
+            desk: request_sender,
             journal: Journal::default(),
             problems: ProblemTracker::default(),
             certificate: None,
@@ -236,7 +251,7 @@ impl Status {
     }
 }
 
-/// `/metrics` of a relay that has not begun, for the tests of what is documented.
+/// Returns `/metrics` of a relay that has not started, for the tests that compare it with the documentation.
 #[cfg(feature = "internals")]
 pub fn metrics_at_start() -> String {
     let relay = watch::Sender::new(RelayStatus::default()).subscribe();
@@ -244,23 +259,30 @@ pub fn metrics_at_start() -> String {
     text.unwrap_or_else(|error| error.to_string())
 }
 
-/// WAL bytes past the confirmed position, from the one that heard from the server last: the relay while it
-/// streams, the monitor otherwise. While neither can hear it, nobody knows.
-pub(crate) fn confirmed_lag(relay: &RelayStatus, slots: &SlotReport) -> Option<u64> {
-    let of_slot = slots.slot.as_ref().and_then(|slot| slot.confirmed_lag_bytes);
-    let is_gone = relay.slot.is_some() && slots.lag.looked_at.is_some() && slots.slot.is_none();
-    let is_away = slots.lag.failure.is_some() && matches!(relay.state, State::Starting { .. });
-    match of_slot {
-        _ if is_away => None,
-        Some(lag) if slots.wal_position > relay.received.lsn() => {
-            Some(lag.min(slots.wal_position.bytes_since(relay.confirmed.lsn())))
+/// Returns the bytes of WAL past the confirmed position. It uses the newer of two views of the server: usually the relay's
+/// while that streams, and otherwise the monitor's. Returns `None` without a slot, or while neither can reach the server.
+pub(crate) fn confirmed_lag(relay: &RelayStatus, monitor: &SlotReport) -> Option<u64> {
+    let is_server_unavailable =
+        monitor.lag.failure.is_some() && matches!(relay.state, State::Starting { .. });
+    if is_server_unavailable {
+        return None;
+    }
+
+    let sampled_lag = monitor.slot.as_ref().and_then(|slot| slot.confirmed_lag_bytes);
+    let has_sample = monitor.lag.looked_at.is_some();
+    let is_slot_missing = relay.slot.is_some() && has_sample && monitor.slot.is_none();
+    let is_sample_newer = monitor.wal_position > relay.received.lsn();
+    match sampled_lag {
+        Some(lag) if is_sample_newer => {
+            // The relay may have confirmed more since the sample.
+            Some(lag.min(monitor.wal_position.bytes_since(relay.confirmed.lsn())))
         }
-        None if is_gone || relay.received.lsn() == Lsn::ZERO => None,
+        None if is_slot_missing || relay.received.lsn() == Lsn::ZERO => None,
         _ => Some(relay.confirmed_lag_bytes()),
     }
 }
 
-/// Seconds since the commit of the oldest unsettled event; `None` where there is none.
+/// Returns the seconds since the commit of the oldest unsettled event, if there is one.
 fn oldest_age(relay: &RelayStatus, now: Timestamp) -> Option<f64> {
     relay.oldest_unacknowledged.map(|commit| now.seconds_since(commit))
 }
@@ -330,13 +352,16 @@ mod tests {
             slot: Some(SlotFigures { confirmed_lag_bytes: Some(lag), ..SlotFigures::default() }),
             ..SlotReport::default()
         };
-        // No session yet, a session that hears more, one that was lost while the WAL went on, and one
-        // that has confirmed since the monitor's look.
-        for (confirmed, received, slots, lag) in [
+        for (confirmed, received, report, expected_lag) in [
+            // The relay has had no session yet.
             (0, 0, monitor(9000, 700), 700),
+            // The relay has seen more WAL than the monitor.
             (1000, 1500, monitor(1400, 900), 500),
+            // The relay has lost its session, and the WAL has grown.
             (1000, 1500, monitor(9000, 8000), 8000),
+            // The relay has confirmed more since the monitor's sample.
             (8500, 8500, monitor(9000, 8000), 500),
+            // The monitor has no sample.
             (1000, 1500, SlotReport::default(), 500),
         ] {
             let confirmed = Lsn::new(confirmed);
@@ -346,7 +371,7 @@ mod tests {
                 received: received.into(),
                 ..RelayStatus::default()
             };
-            assert_eq!(confirmed_lag(&relay, &slots), Some(lag), "{relay:?}");
+            assert_eq!(confirmed_lag(&relay, &report), Some(expected_lag), "{relay:?}");
         }
     }
 
@@ -377,6 +402,7 @@ mod tests {
             json["monitor_age_seconds"].as_f64()
         };
         assert_eq!(age(&status), None);
+
         let a_minute_ago = Timestamp::from_micros(Timestamp::now().as_micros() - 60_000_000);
         let report = SlotReport {
             lag: LagReport { looked_at: Some(a_minute_ago), ..LagReport::default() },

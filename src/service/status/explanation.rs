@@ -1,4 +1,6 @@
-//! The text of a firing alert: the symptom from its [`Figure`], with the cause and the fix from the [`Diagnosis`].
+//! Composes the text of a firing alert from two parts. The *symptom* describes the metric's value, such as a growing lag,
+//! and comes from the [`MetricDefinition`]. The *cause*, such as an unreachable broker, and its fix come from the
+//! [`Diagnosis`] of the relay's current problems. Both use [`Readings`], a snapshot of the relay and its slot.
 
 use super::figures::Figure;
 use super::problem::{Diagnosis, ProblemKind};
@@ -9,7 +11,7 @@ use crate::primitives::advice::Advice;
 /// How many items of a list, such as topics or further causes, an alert's text shows.
 pub(super) const MAX_LISTED_ITEMS: usize = 5;
 
-/// What an alert says. It never contains a payload.
+/// The text of an alert. It never contains a payload.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Explanation {
     pub headline: String,
@@ -22,6 +24,7 @@ impl Explanation {
         Self { headline, ..Self::default() }
     }
 
+    /// Appends at most [`MAX_LISTED_ITEMS`] of `details`.
     pub(super) fn with_details(mut self, details: impl IntoIterator<Item = String>) -> Self {
         self.details.extend(details.into_iter().take(MAX_LISTED_ITEMS));
         self
@@ -31,23 +34,25 @@ impl Explanation {
         Self { fix: fix.into(), ..self }
     }
 
-    /// Takes the headline and the fix from the first advice, and lists the other causes as details.
-    pub(super) fn of_first(found: Vec<Advice>) -> Option<Self> {
-        let mut found = found.into_iter();
-        let first = found.next()?;
-        Some(Self::new(first.cause).with_fix(first.fix).with_details(found.map(|it| it.cause)))
+    /// Takes the headline and the fix from the first advice, which is a cause with its fix, and lists the other causes as
+    /// details. Returns `None` for an empty list.
+    pub(super) fn of_first(advice: Vec<Advice>) -> Option<Self> {
+        let mut advice = advice.into_iter();
+        let first = advice.next()?;
+        Some(Self::new(first.cause).with_fix(first.fix).with_details(advice.map(|it| it.cause)))
     }
 }
 
 impl Readings {
     /// Describes an alert on `metric`, beginning with its most likely cause.
     pub fn explain(&self, metric: M) -> Explanation {
-        let shown = metric.show(self.rule_value(metric).unwrap_or_default());
-        let symptom = (Figure::of(metric).symptom)(self, &shown);
+        let formatted_value = metric.show(self.rule_value(metric).unwrap_or_default());
+        let symptom = (Figure::of(metric).symptom)(self, &formatted_value);
         let mut problems = Diagnosis::of(&self.relay, &self.slot).causes_of(metric).into_iter();
         let Some(problem) = problems.next() else {
-            return symptom
-                .unwrap_or_else(|| Explanation::new(format!("`{}` is {shown}", metric.name())));
+            return symptom.unwrap_or_else(|| {
+                Explanation::new(format!("`{}` is {formatted_value}", metric.name()))
+            });
         };
 
         let mut details = Vec::from_iter(problem.detail);

@@ -1,5 +1,6 @@
-//! Defines the metrics that alert rules can check. Each has one [`Figure`], which supplies the value for its Prometheus gauge and
-//! for the rules, the text of its alerts, and their possible causes.
+//! Defines the metrics that alert rules can check. Each has one [`MetricDefinition`], which supplies the value for its
+//! Prometheus gauge and for the rules, the text of its alerts, and their possible causes. All of these are computed from
+//! [`Readings`], a snapshot of the relay's status and of the latest sample of its database.
 
 mod relation;
 mod relay;
@@ -94,10 +95,11 @@ impl Readings {
     /// reload.
     pub fn is_provisional(&self, metric: M, predates_reload: bool) -> bool {
         match metric {
+            // The list is empty until the relay has reported its sinks.
             M::SinksDisconnected => self.relay.sinks.is_empty(),
             M::Halted => {
-                matches!(self.relay.state, State::Stopping { .. })
-                    || self.relay.state == State::default()
+                let has_just_started = self.relay.state == State::default();
+                matches!(self.relay.state, State::Stopping { .. }) || has_just_started
             }
             M::WindowEvents
             | M::WindowBytes
@@ -113,10 +115,12 @@ impl Readings {
     }
 }
 
+/// Serves as `value_for_rules` for a metric whose rules check the measured value itself.
 fn unchanged(_: &Readings, value: Option<f64>) -> Option<f64> {
     value
 }
 
+/// Serves as `symptom` for a metric whose alerts are fully described by their cause.
 fn no_symptom(_: &Readings, _: &str) -> Option<Explanation> {
     None
 }
@@ -129,6 +133,7 @@ fn explain_delay(readings: &Readings, headline: String) -> Explanation {
 fn oldest_event(HoldsBack { event, sink, destination, .. }: &HoldsBack) -> String {
     let destination = Destination::label(destination);
     match sink.as_str() {
+        // An event without a route has no sink.
         "" => format!("event `{event}` holds back the confirmed position"),
         sink => format!(
             "event `{event}` to `{destination}` of sink `{sink}` holds back the confirmed position"
@@ -136,6 +141,7 @@ fn oldest_event(HoldsBack { event, sink, destination, .. }: &HoldsBack) -> Strin
     }
 }
 
+/// Returns 1 or 0 as the known value of a metric.
 pub(super) fn flag(is_set: bool) -> Option<f64> {
     Some(f64::from(u8::from(is_set)))
 }

@@ -1,7 +1,11 @@
-//! How an alert relates to the problems that can cause it. The diagnosis matches this against the current problems.
+//! Describes how an alert relates to the problems that can cause it. Each alert metric has one [`Relation`].
+//!
+//! A *problem* is an entry in the ranked list that `pgoutbox status` shows, such as an unreachable sink. The module
+//! `problem::diagnosis` matches a relation against the current problems, to name the cause of a firing alert.
 
 use crate::service::status::ProblemKind as Kind;
 
+/// The effect that most alerts have.
 pub(super) const DELAYED: &str = "events are delayed";
 
 /// The possible causes of an alert, and its effect.
@@ -26,12 +30,12 @@ pub enum LatentCauses {
     Transactions,
     /// Anything that holds the slot back, including the problems that delay events.
     SlotHolders,
-    /// Another slot or the archiver, or else the same as `SlotHolders`.
+    /// Another slot or the WAL archiver, if one of them fills the disk. Otherwise, the causes of `SlotHolders` apply.
     WalHolders,
 }
 
 impl Relation {
-    /// Events are delivered late.
+    /// The relation of alerts about late delivery.
     pub const DELAY: Self = Self {
         causes: &[
             Kind::SlotLost,
@@ -48,14 +52,14 @@ impl Relation {
         effect: DELAYED,
     };
 
-    /// Events are parked or waiting.
+    /// The relation of alerts about held or parked events.
     pub const REJECTION: Self = Self {
         causes: &[Kind::Parked, Kind::SinkDown, Kind::Blocked, Kind::Halted, Kind::CatchUp],
         latent: LatentCauses::Sinks,
         effect: DELAYED,
     };
 
-    /// Has the causes of `DELAY`, followed by those of `REJECTION`.
+    /// This relation has the causes of `DELAY`, followed by those of `REJECTION`.
     pub const DELAY_OR_REJECTION: Self = Self {
         causes: &[
             Kind::SlotLost,
@@ -74,14 +78,14 @@ impl Relation {
         effect: DELAYED,
     };
 
-    /// The slot is lost, or may be lost soon.
+    /// The relation of alerts about a slot that is lost, or may be lost soon.
     pub const SLOT_LOSS: Self = Self {
         causes: &[Kind::SlotLost],
         latent: LatentCauses::SlotHolders,
         effect: "delivery stops if the slot is lost",
     };
 
-    /// The server cannot recycle its WAL.
+    /// The relation of alerts about WAL that the server cannot recycle.
     pub const WAL_GROWTH: Self = Self {
         causes: &[],
         latent: LatentCauses::SlotHolders,

@@ -1,5 +1,9 @@
 //! Defines the alert metrics of the relay itself: its window, parked events, sinks and shards.
 //!
+//! In each definition, `value` measures the metric, and `value_for_rules` adjusts that value for the alert rules. `None`
+//! means unknown, and neither fires nor resolves an alert. `symptom` words the alert, and `relation` lists the problems
+//! that can cause it, and its effect on delivery.
+//!
 //! `readings.sample()` is the latest report of the task that monitors the database. It is `None` before the first report, and
 //! while that task fails. `parked.table()` is `None` while the totals of `pgoutbox.parked` are unknown.
 
@@ -18,8 +22,8 @@ const HANDOVER_SECONDS: f64 = 30.0;
 pub(super) const WINDOW_EVENTS: Figure = Figure {
     value: |readings| Some(readings.relay.window_events as f64),
     for_rules: unchanged,
-    symptom: |readings, shown| {
-        let headline = format!("{shown} events have been read but not settled");
+    symptom: |readings, formatted_value| {
+        let headline = format!("{formatted_value} events have been read but not settled");
         Some(explain_delay(readings, headline))
     },
     relation: Relation::DELAY,
@@ -28,8 +32,8 @@ pub(super) const WINDOW_EVENTS: Figure = Figure {
 pub(super) const WINDOW_BYTES: Figure = Figure {
     value: |readings| Some(readings.relay.window_bytes as f64),
     for_rules: unchanged,
-    symptom: |readings, shown| {
-        let headline = format!("{shown} of events have been read but not settled");
+    symptom: |readings, formatted_value| {
+        let headline = format!("{formatted_value} of events have been read but not settled");
         Some(explain_delay(readings, headline))
     },
     relation: Relation::DELAY,
@@ -65,6 +69,7 @@ pub(super) const PARKED_KEYS: Figure = Figure {
     relation: Relation::REJECTION,
 };
 
+/// Measures how full the parking table is, from 0 to 1.
 pub(super) const PARKED_SHARE: Figure = Figure {
     value: |readings| readings.relay.parked.share(),
     for_rules: zero_after_handover,
@@ -72,11 +77,12 @@ pub(super) const PARKED_SHARE: Figure = Figure {
     relation: Relation::REJECTION,
 };
 
+/// Counts the events that are held in memory, because they or an earlier event of their key were rejected.
 pub(super) const WAITING_EVENTS: Figure = Figure {
     value: |readings| Some(readings.relay.parked.waiting as f64),
     for_rules: unchanged,
-    symptom: |readings, shown| {
-        let headline = format!("{shown} events are waiting in memory");
+    symptom: |readings, formatted_value| {
+        let headline = format!("{formatted_value} events are waiting in memory");
         Some(explain_rejection(readings, headline))
     },
     relation: Relation::REJECTION,
@@ -85,8 +91,8 @@ pub(super) const WAITING_EVENTS: Figure = Figure {
 pub(super) const OLDEST_UNACKNOWLEDGED_SECONDS: Figure = Figure {
     value: |readings| Some(oldest_age(&readings.relay, readings.time).unwrap_or(0.0)),
     for_rules: unchanged,
-    symptom: |readings, shown| {
-        let headline = format!("the oldest unsettled event was committed {shown} ago");
+    symptom: |readings, formatted_value| {
+        let headline = format!("the oldest unsettled event was committed {formatted_value} ago");
         Some(explain_delay(readings, headline))
     },
     relation: Relation::DELAY,
@@ -95,10 +101,11 @@ pub(super) const OLDEST_UNACKNOWLEDGED_SECONDS: Figure = Figure {
 pub(super) const SECONDS_SINCE_DELIVERY: Figure = Figure {
     value: |readings| Some(readings.since_delivery),
     for_rules: unchanged,
-    symptom: |readings, shown| {
+    symptom: |readings, formatted_value| {
         let events = readings.relay.undelivered();
-        let headline =
-            format!("no event has been acknowledged for {shown} although {events} are waiting");
+        let headline = format!(
+            "no event has been acknowledged for {formatted_value} although {events} are waiting"
+        );
         Some(explain_delay(readings, headline))
     },
     relation: Relation::DELAY_OR_REJECTION,
@@ -107,11 +114,11 @@ pub(super) const SECONDS_SINCE_DELIVERY: Figure = Figure {
 pub(super) const SECONDS_SINCE_CONFIRM: Figure = Figure {
     value: |readings| Some(readings.since_confirm),
     for_rules: unchanged,
-    symptom: |readings, shown| {
+    symptom: |readings, formatted_value| {
         let slot = readings.relay.stream_name();
         let position = &readings.relay.confirmed;
         let headline = format!(
-            "the confirmed position of {slot} has been {position} for {shown} although the WAL grew"
+            "the confirmed position of {slot} has been {position} for {formatted_value} although the WAL grew"
         );
         Some(explain_delay(readings, headline))
     },
@@ -120,12 +127,12 @@ pub(super) const SECONDS_SINCE_CONFIRM: Figure = Figure {
 
 pub(super) const FAILURES_PER_MINUTE: Figure = Figure {
     value: |readings| {
-        // The sum of an empty iterator would be -0.
-        Some(readings.failures.iter().fold(0.0, |sum, it| sum + it.total))
+        // This uses `fold`, because `sum` returns -0 for an empty iterator of floats.
+        Some(readings.failures.iter().fold(0.0, |sum, failures| sum + failures.total))
     },
     for_rules: unchanged,
-    symptom: |readings, shown| {
-        let headline = format!("{shown} deliveries failed within a minute");
+    symptom: |readings, formatted_value| {
+        let headline = format!("{formatted_value} deliveries failed within a minute");
         Some(
             Explanation::new(headline)
                 .with_details(readings.failures.iter().map(describe_failures)),
@@ -219,7 +226,8 @@ pub(super) const RESHARDING: Figure = Figure {
     relation: Relation::new(&[Kind::Resharding], "unused slots may retain WAL"),
 };
 
-/// The active relay reports the parked events. An unknown value would keep their alerts firing after a relay becomes a standby.
+/// Substitutes 0 once this relay has been a standby for [`HANDOVER_SECONDS`]. Only the active relay knows the parked
+/// events, and an unknown value would keep their alerts firing on the standby.
 fn zero_after_handover(readings: &Readings, value: Option<f64>) -> Option<f64> {
     let is_standby = matches!(readings.relay.state, State::Standby { .. });
     let seconds_in_state = readings.time.seconds_since(readings.relay.state_since);
@@ -231,6 +239,7 @@ fn has_active_relay(readings: &Readings) -> bool {
     readings.is_active || matches!(readings.relay.state, State::Standby { .. })
 }
 
+/// Returns the topics whose partition count has changed recently.
 fn changed_topics(readings: &Readings) -> impl Iterator<Item = &String> {
     readings.relay.sinks.iter().flat_map(|sink| &sink.changed_topics)
 }
@@ -260,6 +269,7 @@ fn parking_limits(readings: &Readings) -> Explanation {
 /// Describes parked or waiting events, with what keeps them from being delivered or stored.
 fn explain_rejection(readings: &Readings, headline: String) -> Explanation {
     let parked = &readings.relay.parked;
+    // An obstacle is a destination that rejects events for one reason.
     let obstacles = parked.obstacles.iter().map(|obstacle| obstacle.sentence(readings.time));
     let write_failure = parked.failure.as_ref().map(|it| format!("cannot park events: {it}"));
     Explanation::new(headline).with_details(obstacles).with_details(write_failure)
