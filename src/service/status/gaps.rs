@@ -1,4 +1,7 @@
-//! Table gaps in words and figures, shared by `status`, the web UI, gauges and alerts.
+//! Ranks, counts and describes gaps for `pgoutbox status`, the web UI, the gauges and the alerts.
+//!
+//! The gaps come from the *monitor*, the task that samples the database. A gap has a `fix` only if it needs an operator,
+//! and one without a `table` concerns the slot as a whole.
 
 use std::cmp::Reverse;
 
@@ -13,7 +16,7 @@ use crate::primitives::unit::counted;
 /// The monitor stops counting a gap's rows at this number.
 const COUNT_LIMIT: u64 = 100_000;
 
-/// Gaps by urgency: those that need an operator first, then the slot's own, then the largest.
+/// A list of gaps in order of urgency: first those that need an operator, then those of the slot, then the largest.
 #[derive(Debug)]
 pub struct RankedGaps<'a>(Vec<&'a TableGap>);
 
@@ -21,19 +24,23 @@ impl<'a> RankedGaps<'a> {
     pub fn all(gaps: &'a [TableGap]) -> Self {
         let mut gaps = Vec::from_iter(gaps);
         gaps.sort_by_key(|gap| {
-            (gap.fix.is_none(), gap.table.is_some(), Reverse(gap.rows.unwrap_or(u64::MAX)))
+            let is_automatic = gap.fix.is_none();
+            let concerns_one_table = gap.table.is_some();
+            // A gap of unknown size ranks as the largest.
+            let rows = gap.rows.unwrap_or(u64::MAX);
+            (is_automatic, concerns_one_table, Reverse(rows))
         });
         Self(gaps)
     }
 
-    /// The gaps that the relay cannot repair automatically.
+    /// Ranks only the gaps that the relay cannot repair automatically.
     pub fn manual(gaps: &'a [TableGap]) -> Self {
         let mut ranked = Self::all(gaps);
         ranked.0.retain(|gap| gap.fix.is_some());
         ranked
     }
 
-    /// Omits the gaps that a running backfill closes.
+    /// Ranks the gaps, without those that a running backfill is closing.
     pub fn outside_backfill(monitor: &'a SlotReport) -> Self {
         if monitor.backfill.is_some() {
             Self::manual(&monitor.gaps)
@@ -46,24 +53,27 @@ impl<'a> RankedGaps<'a> {
         self.0.len() as u64
     }
 
-    /// A lower bound of the unpublished rows; `None` if there are gaps and none could be counted.
+    /// Returns a lower bound of the unprocessed rows, or `None` if there are gaps and none could be counted.
     pub fn rows(&self) -> Option<u64> {
-        let sum = self.0.iter().filter_map(|gap| gap.rows).reduce(u64::saturating_add);
-        sum.or(self.0.is_empty().then_some(0))
+        if self.0.is_empty() {
+            return Some(0);
+        }
+        self.0.iter().filter_map(|gap| gap.rows).reduce(u64::saturating_add)
     }
 
-    /// The `limit` most urgent gaps.
+    /// Describes the `limit` most urgent gaps.
     pub fn top(&self, limit: usize) -> impl Iterator<Item = GapSummary> {
         self.0.iter().take(limit).map(|gap| GapSummary::of(gap))
     }
 
-    /// What follows [`Self::headline`]: its gap's reason, then the rest of the `limit` most urgent gaps.
+    /// Returns one line for each of the `limit` most urgent gaps. The first has only the gap's reason, because
+    /// [`Self::headline`] already describes that gap.
     pub fn causes(&self, limit: usize) -> impl Iterator<Item = String> {
         let reason = self.0.first().map(|gap| gap.reason.clone());
         reason.into_iter().chain(self.top(limit).skip(1).map(|gap| gap.text))
     }
 
-    /// Counts the gaps that [`Self::top`] omits.
+    /// Returns a sentence that counts the gaps that [`Self::top`] omits, if there are any.
     pub fn omitted(&self, limit: usize) -> Option<String> {
         let rest = self.0.get(limit..).filter(|rest| !rest.is_empty())?;
         let manual = rest.iter().filter(|gap| gap.fix.is_some()).count();
@@ -73,7 +83,7 @@ impl<'a> RankedGaps<'a> {
         ))
     }
 
-    /// The most urgent gap and the number of others; `None` without gaps.
+    /// Describes the most urgent gap, with the number of others. Returns `None` without gaps.
     pub fn headline(&self) -> Option<GapSummary> {
         let (first, rest) = self.0.split_first()?;
         let text = match rest.len() as u64 {
@@ -84,10 +94,11 @@ impl<'a> RankedGaps<'a> {
     }
 }
 
-/// One gap as an operator reads it.
+/// The description of one gap for an operator.
 #[derive(Debug, Serialize)]
 pub struct GapSummary {
     pub text: String,
+    /// The severity, which determines the color of the text.
     pub tone: Tone,
     pub fix: Option<String>,
 }

@@ -1,8 +1,12 @@
-//! Defines the alert metrics of the replication slot, its server and its monitor.
+//! Defines the alert metrics of the replication slot, its server and the *monitor*, the task that samples both.
 //!
-//! `readings.slot` is the monitor's latest report, whose own field `slot` describes the replication slot. `readings.sample()` is
-//! the same report, but `None` before the first one and while the monitor fails. An alert neither fires nor resolves while
-//! `for_rules` returns `None`.
+//! In each definition, `value` measures the metric, and `value_for_rules` adjusts that value for the alert rules. `None`
+//! means unknown, and neither fires nor resolves an alert. `symptom` words the alert, and `relation` lists the problems
+//! that can cause it, and its effect. Its `latent` causes are normal conditions that are blamed if there is no problem.
+//!
+//! `readings.monitor` is the monitor's latest report. `readings.sample()` is the same report, but `None` before the first
+//! one and while the monitor fails. A *danger* is a warning of the monitor, and a *remedy* is a fix that is worded for the
+//! `managed` service that hosts the server, such as Amazon RDS.
 
 use super::relation::{LatentCauses, Relation};
 use super::{Figure, explain_delay, flag, no_symptom, unchanged};
@@ -18,9 +22,9 @@ use crate::service::status::{Explanation, ProblemKind as Kind, Readings, confirm
 pub(super) const SLOT_CONFIRMED_LAG_BYTES: Figure = Figure {
     value: |readings| Some(confirmed_lag(&readings.relay, &readings.slot)? as f64),
     for_rules: zero_without_slot,
-    symptom: |readings, shown| {
+    symptom: |readings, formatted_value| {
         let slot = readings.relay.stream_name();
-        let headline = format!("{slot} is {shown} of WAL behind the server");
+        let headline = format!("{slot} is {formatted_value} of WAL behind the server");
         Some(explain_delay(readings, headline))
     },
     relation: Relation::DELAY,
@@ -29,9 +33,9 @@ pub(super) const SLOT_CONFIRMED_LAG_BYTES: Figure = Figure {
 pub(super) const SLOT_UNREAD_WAL_BYTES: Figure = Figure {
     value: |readings| Some(readings.sample()?.unread_wal_bytes? as f64),
     for_rules: zero_without_slot,
-    symptom: |readings, shown| {
+    symptom: |readings, formatted_value| {
         let slot = readings.relay.stream_name();
-        let headline = format!("{shown} of WAL for {slot} has not been read");
+        let headline = format!("{formatted_value} of WAL for {slot} has not been read");
         Some(explain_delay(readings, headline))
     },
     relation: Relation::DELAY,
@@ -40,12 +44,12 @@ pub(super) const SLOT_UNREAD_WAL_BYTES: Figure = Figure {
 pub(super) const SLOT_LAG_SECONDS: Figure = Figure {
     value: |readings| readings.sample()?.lag.lag_seconds,
     for_rules: zero_without_slot,
-    symptom: |readings, shown| {
+    symptom: |readings, formatted_value| {
         let is_polling = readings.slot.unsent_events.is_some();
         let headline = if is_polling {
-            format!("the oldest unpublished row was written {shown} ago")
+            format!("the oldest unpublished row was written {formatted_value} ago")
         } else {
-            format!("{} is {shown} behind the server", readings.relay.stream_name())
+            format!("{} is {formatted_value} behind the server", readings.relay.stream_name())
         };
         Some(explain_delay(readings, headline))
     },
@@ -55,24 +59,26 @@ pub(super) const SLOT_LAG_SECONDS: Figure = Figure {
 pub(super) const SLOT_RETAINED_WAL_BYTES: Figure = Figure {
     value: |readings| Some(readings.sampled_slot()?.retained_wal_bytes? as f64),
     for_rules: zero_without_slot,
-    symptom: |readings, shown| {
+    symptom: |readings, formatted_value| {
         let slot = readings.relay.stream_name();
-        let headline = format!("the server retains {shown} of WAL for {slot}");
+        let headline = format!("the server retains {formatted_value} of WAL for {slot}");
         Some(explain_retention(readings, headline, None))
     },
     relation: Relation::WAL_GROWTH,
 };
 
+/// Measures the retained WAL if the server sets no limit on it, and is 0 otherwise.
 pub(super) const SLOT_UNLIMITED_WAL_BYTES: Figure = Figure {
     value: |readings| match readings.sample()?.max_slot_wal_keep_size {
         Some(_) => Some(0.0),
         None => (SLOT_RETAINED_WAL_BYTES.value)(readings),
     },
     for_rules: zero_without_slot,
-    symptom: |readings, shown| {
+    symptom: |readings, formatted_value| {
         let slot = readings.relay.stream_name();
-        let headline =
-            format!("the server retains {shown} of WAL for {slot}, with no retention limit");
+        let headline = format!(
+            "the server retains {formatted_value} of WAL for {slot}, with no retention limit"
+        );
         Some(explain_retention(readings, headline, Some(limit_wal())))
     },
     relation: Relation::WAL_GROWTH,
@@ -85,11 +91,12 @@ pub(super) const SLOT_SAFE_WAL_BYTES: Figure = Figure {
             return Some(f64::INFINITY);
         }
         // `safe_wal_size` is NULL if the server does not limit the WAL that a slot retains.
-        readings.sampled_slot().map(|_| value.unwrap_or(f64::INFINITY))
+        let has_slot = readings.sampled_slot().is_some();
+        has_slot.then_some(value.unwrap_or(f64::INFINITY))
     },
-    symptom: |readings, shown| {
+    symptom: |readings, formatted_value| {
         let slot = readings.relay.stream_name();
-        let headline = format!("{slot} may be lost after another {shown} of WAL");
+        let headline = format!("{slot} may be lost after another {formatted_value} of WAL");
         Some(explain_retention(readings, headline, Some(retain_more_wal())))
     },
     relation: Relation::SLOT_LOSS,
@@ -103,9 +110,10 @@ pub(super) const SLOT_SECONDS_TO_EXHAUSTION: Figure = Figure {
         }
         infinite_if_absent(readings, value)
     },
-    symptom: |readings, shown| {
+    symptom: |readings, formatted_value| {
         let slot = readings.relay.stream_name();
-        let headline = format!("{slot} may be lost in {shown}, when `safe_wal_size` reaches zero");
+        let headline =
+            format!("{slot} may be lost in {formatted_value}, when `safe_wal_size` reaches zero");
         Some(explain_retention(readings, headline, Some(retain_more_wal())))
     },
     relation: Relation::SLOT_LOSS,
@@ -114,9 +122,9 @@ pub(super) const SLOT_SECONDS_TO_EXHAUSTION: Figure = Figure {
 pub(super) const SLOT_SECONDS_TO_FULL_DISK: Figure = Figure {
     value: |readings| readings.sample()?.seconds_to_full_disk,
     for_rules: infinite_if_absent,
-    symptom: |readings, shown| {
+    symptom: |readings, formatted_value| {
         let remedy = Remedy::Text("to gain time, enlarge the volume");
-        let headline = format!("the server's WAL volume will be full in {shown}");
+        let headline = format!("the server's WAL volume will be full in {formatted_value}");
         Some(explain_retention(readings, headline, Some(remedy)))
     },
     relation: Relation { latent: LatentCauses::WalHolders, ..Relation::WAL_GROWTH },
@@ -125,10 +133,11 @@ pub(super) const SLOT_SECONDS_TO_FULL_DISK: Figure = Figure {
 pub(super) const SLOT_CATALOG_XMIN_AGE: Figure = Figure {
     value: |readings| readings.sampled_slot()?.catalog_xmin_age.map(f64::from),
     for_rules: zero_without_slot,
-    symptom: |readings, shown| {
+    symptom: |readings, formatted_value| {
         let slot = readings.relay.stream_name();
-        let headline =
-            format!("{slot} has held back vacuum of the system catalogs for {shown} transactions");
+        let headline = format!(
+            "{slot} has held back vacuum of the system catalogs for {formatted_value} transactions"
+        );
         Some(explain_retention(readings, headline, None))
     },
     relation: Relation { effect: "the system catalogs bloat", ..Relation::WAL_GROWTH },
@@ -138,7 +147,7 @@ pub(super) const SLOT_WAL_STATUS: Figure = Figure {
     value: |readings| {
         let status = readings.sampled_slot()?.wal_status.as_deref()?;
         // The metric is the index of the status, from `reserved` to `lost`.
-        WAL_STATUSES.iter().position(|word| *word == status).map(|index| index as f64)
+        WAL_STATUSES.iter().position(|name| *name == status).map(|index| index as f64)
     },
     for_rules: |readings, value| match readings.sampled_slot() {
         Some(_) => value,
@@ -175,6 +184,7 @@ pub(super) const SLOT_ACTIVE: Figure = Figure {
     relation: Relation::DELAY,
 };
 
+/// Is 1 if `synchronous_standby_names` matches the relay, so that commits could wait for it.
 pub(super) const WALSENDER_SYNCHRONOUS: Figure = Figure {
     value: |readings| flag(readings.sample()?.counts_as_synchronous()?),
     for_rules: |readings, value| match readings.sample()?.walsender {
@@ -190,9 +200,11 @@ pub(super) const WALSENDER_SYNCHRONOUS: Figure = Figure {
     relation: Relation::new(&[], "no events are delivered until the setting changes"),
 };
 
+/// Measures the age of the oldest open transaction that holds the slot back.
 pub(super) const HOLDING_TRANSACTION_SECONDS: Figure = Figure {
     value: |readings| {
         let sample = readings.sample()?;
+        // The age is unknown unless the relay's role may see the transactions of other roles.
         sample.sees_others.then(|| oldest_transaction_seconds(sample))
     },
     for_rules: |readings, _| {
@@ -241,14 +253,15 @@ pub(super) const MONITOR_UP: Figure = Figure {
     relation: Relation::new(&[Kind::SourceUnreachable], "lag and gaps are unknown"),
 };
 
-/// An unknown value would keep an alert firing for a slot that retains nothing.
+/// Substitutes 0 if the slot is missing or lost. An unknown value would keep an alert firing for a slot that retains nothing.
 fn zero_without_slot(readings: &Readings, value: Option<f64>) -> Option<f64> {
     if is_slot_missing_or_lost(readings) { Some(0.0) } else { value }
 }
 
-/// A sample without a forecast means that no limit is being approached.
+/// Substitutes infinity if the sample has no forecast, which means that no limit is being approached.
 fn infinite_if_absent(readings: &Readings, value: Option<f64>) -> Option<f64> {
-    readings.sample().map(|_| value.unwrap_or(f64::INFINITY))
+    let has_sample = readings.sample().is_some();
+    has_sample.then_some(value.unwrap_or(f64::INFINITY))
 }
 
 fn is_slot_missing_or_lost(readings: &Readings) -> bool {
@@ -256,13 +269,15 @@ fn is_slot_missing_or_lost(readings: &Readings) -> bool {
     readings.relay.slot.is_some() && sample.slot.as_ref().is_none_or(SlotFigures::is_lost)
 }
 
-/// A backfill leaves the slot inactive by design. Returns `None` without a sample, or if the relay uses no slot.
+/// Whether the slot is active, or a backfill leaves it inactive by design. Returns `None` without a sample, or if the relay
+/// uses no slot.
 fn is_active_or_backfilling(readings: &Readings) -> Option<bool> {
     let sample = readings.sample()?;
     let is_active = sample.slot.as_ref().is_some_and(|slot| slot.active);
     readings.relay.slot.is_some().then_some(is_active || sample.backfill.is_some())
 }
 
+/// Returns the age of the oldest transaction that holds the slot back, or 0 if there is none.
 fn oldest_transaction_seconds(sample: &SlotReport) -> f64 {
     sample.holding.first().map_or(0.0, |oldest| oldest.age_seconds)
 }

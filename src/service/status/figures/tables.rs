@@ -1,6 +1,10 @@
 //! Defines the alert metrics of the outbox and schedule tables: their backlog, gaps and audit. A table has a *gap* if the relay
 //! may have missed some of its rows.
 //!
+//! In each definition, `value` measures the metric, and `value_for_rules` adjusts that value for the alert rules. `None`
+//! means unknown, and neither fires nor resolves an alert. `symptom` words the alert, and `relation` lists the problems
+//! that can cause it, and its effect on delivery.
+//!
 //! `readings.sample()` is the latest report of the task that monitors the database. It is `None` before the first report, and
 //! while that task fails.
 
@@ -10,11 +14,12 @@ use crate::postgres::jobs::schedule::ScheduleStatus;
 use crate::primitives::advice::{AUDIT, CHECK};
 use crate::service::status::{Explanation, ProblemKind as Kind, RankedGaps, Readings};
 
+/// Counts the unprocessed rows of a polling relay.
 pub(super) const UNSENT_EVENTS: Figure = Figure {
     value: |readings| Some(readings.sample()?.unsent_events? as f64),
     for_rules: unchanged,
-    symptom: |readings, shown| {
-        let headline = format!("the polled tables have {shown} unpublished rows");
+    symptom: |readings, formatted_value| {
+        let headline = format!("the polled tables have {formatted_value} unpublished rows");
         Some(explain_delay(readings, headline))
     },
     relation: Relation::DELAY,
@@ -22,16 +27,20 @@ pub(super) const UNSENT_EVENTS: Figure = Figure {
 
 /// Applies only to Cassandra, whose relay has a consumer group instead of a slot, and reads rows after a configured delay.
 pub(super) const LAG_SECONDS: Figure = Figure {
-    value: |readings| readings.relay.group.as_ref().and(readings.sample()?.lag.lag_seconds),
+    value: |readings| {
+        let is_cassandra = readings.relay.group.is_some();
+        if is_cassandra { readings.sample()?.lag.lag_seconds } else { None }
+    },
     for_rules: unchanged,
-    symptom: |readings, shown| {
+    symptom: |readings, formatted_value| {
         let group = readings.relay.stream_name();
-        let headline = format!("{group} is {shown} behind, not counting its delay");
+        let headline = format!("{group} is {formatted_value} behind, not counting its delay");
         Some(explain_delay(readings, headline))
     },
     relation: Relation::DELAY,
 };
 
+/// Counts the time buckets of a Cassandra outbox that have rows which the relay does not read.
 pub(super) const UNREAD_BUCKETS: Figure = Figure {
     value: |readings| Some(readings.sample()?.lag.unread.as_ref()?.buckets as f64),
     for_rules: unchanged,
@@ -39,12 +48,13 @@ pub(super) const UNREAD_BUCKETS: Figure = Figure {
     relation: Relation::new(&[Kind::UnreadRows], DELAYED),
 };
 
+/// Counts the outbox tables with daily partitions that have none for tomorrow.
 pub(super) const MISSING_PARTITIONS: Figure = Figure {
     value: |readings| Some(readings.missing_partitions as f64),
     for_rules: unchanged,
-    symptom: |_, shown| {
+    symptom: |_, formatted_value| {
         let detail = "their rows go to the default partition and must be deleted individually";
-        let headline = format!("outbox tables without a partition for tomorrow: {shown}");
+        let headline = format!("outbox tables without a partition for tomorrow: {formatted_value}");
         Some(
             Explanation::new(headline)
                 .with_details([detail.to_owned()])
@@ -54,6 +64,7 @@ pub(super) const MISSING_PARTITIONS: Figure = Figure {
     relation: Relation::new(&[], "delivery is unaffected, but retention becomes slower"),
 };
 
+/// Is 1 while the publication omits changes that the relay needs.
 pub(super) const PUBLICATION_GAP: Figure = Figure {
     value: |readings| flag(readings.relay.publication_gap.is_some()),
     for_rules: unchanged,
@@ -98,10 +109,10 @@ pub(super) const UNACCOUNTED_ROWS: Figure = Figure {
 pub(super) const AUDIT_LAG_SECONDS: Figure = Figure {
     value: |readings| Some(readings.sample()?.receipts.as_ref()?.audit_lag_seconds as f64),
     for_rules: zero_if_absent,
-    symptom: |_, shown| {
+    symptom: |_, formatted_value| {
         let fix =
             format!("`{AUDIT}` names a table that cannot be read; otherwise raise `audit_budget`");
-        let headline = format!("the audit is {shown} behind the published rows");
+        let headline = format!("the audit is {formatted_value} behind the published rows");
         Some(Explanation::new(headline).with_fix(fix))
     },
     relation: Relation::new(&[], "delivery is unaffected, but receipts accumulate"),
@@ -110,13 +121,14 @@ pub(super) const AUDIT_LAG_SECONDS: Figure = Figure {
 pub(super) const SCHEDULE_OVERDUE_SECONDS: Figure = Figure {
     value: |readings| Some(ScheduleStatus::totals(schedules(readings)?).overdue_seconds),
     for_rules: zero_if_absent,
-    symptom: |_, shown| {
-        let headline = format!("scheduled events are {shown} overdue");
+    symptom: |_, formatted_value| {
+        let headline = format!("scheduled events are {formatted_value} overdue");
         Some(Explanation::new(headline))
     },
     relation: Relation::new(&[Kind::ScheduleOverdue], DELAYED),
 };
 
+/// Counts the schedule tables that have failed rows or cannot be used.
 pub(super) const SCHEDULE_ERRORS: Figure = Figure {
     value: |readings| Some(ScheduleStatus::totals(schedules(readings)?).errors),
     for_rules: zero_if_absent,
@@ -124,12 +136,13 @@ pub(super) const SCHEDULE_ERRORS: Figure = Figure {
     relation: Relation::new(&[Kind::ScheduleFailed], DELAYED),
 };
 
-/// An unused feature has no gauge, but an unknown value would keep its alerts firing.
+/// Substitutes 0 if there is a sample but the feature is unused. An unknown value would keep its alerts firing.
 fn zero_if_absent(readings: &Readings, value: Option<f64>) -> Option<f64> {
-    readings.sample().map(|_| value.unwrap_or(0.0))
+    let has_sample = readings.sample().is_some();
+    has_sample.then_some(value.unwrap_or(0.0))
 }
 
-/// Returns `None` without a sample, or if there are no schedule tables.
+/// Returns the status of each schedule table, or `None` without a sample or without such tables.
 fn schedules(readings: &Readings) -> Option<&[ScheduleStatus]> {
     let schedules = readings.sample()?.schedules.as_slice();
     (!schedules.is_empty()).then_some(schedules)

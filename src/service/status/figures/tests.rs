@@ -1,4 +1,7 @@
-//! What is read from a relay's status, and what is said of it.
+//! Tests the values of the alert metrics and the texts of their alerts.
+//!
+//! Each test builds `Readings` from a relay's status and a report of the *monitor*, the task that samples the slot. `M` is
+//! `AlertMetric`. An *obstacle* is a destination that rejects events for one reason.
 
 use super::super::readings::{History, Moment};
 use super::*;
@@ -17,10 +20,17 @@ use crate::relay::report::state::{
 use crate::report::lag::{LagReport, UnreadStatus};
 use crate::service::status::{ProblemTracker, StatusAnswer};
 
+/// Tells `History` that the relay holds the slot.
+const IS_ACTIVE: bool = true;
+
+const GIB: f64 = 1_073_741_824.0;
+
+/// Returns a connected sink named `events` that has delivered this many events.
 fn sink(delivered: u64) -> SinkStatus {
     SinkStatus { name: "events".to_owned(), connected: true, delivered, ..SinkStatus::default() }
 }
 
+/// Returns a healthy relay that has confirmed everything up to LSN 1000.
 fn relay() -> RelayStatus {
     RelayStatus {
         state: State::Streaming,
@@ -32,6 +42,7 @@ fn relay() -> RelayStatus {
     }
 }
 
+/// Returns the monitor's report of an active slot that retains 5 GiB of WAL and lags by 3 GiB.
 fn report() -> SlotReport {
     let slot = SlotFigures {
         name: "orders".to_owned(),
@@ -52,8 +63,9 @@ fn report() -> SlotReport {
     }
 }
 
+/// Returns the readings of an active relay without earlier samples or delivery failures.
 fn read(relay: RelayStatus, slot: SlotReport) -> Readings {
-    History::default().read(relay, slot, true, Vec::new(), Moment::now())
+    History::default().read(relay, slot, IS_ACTIVE, Vec::new(), Moment::now())
 }
 
 fn after(begin: Moment, seconds: f64) -> Moment {
@@ -88,31 +100,35 @@ fn a_healthy_relay_gives_no_rule_a_reason() {
 fn nothing_delivered_is_measured_only_while_events_wait() {
     let mut history = History::default();
     let begin = Moment::now();
-    let mut at = |second, delivered, window_events| {
+    let mut read_at = |second, delivered, window_events| {
         let relay = RelayStatus { window_events, sinks: vec![sink(delivered)], ..relay() };
-        history.read(relay, report(), true, Vec::new(), after(begin, second))
+        history.read(relay, report(), IS_ACTIVE, Vec::new(), after(begin, second))
     };
-    check(&at(0.0, 7, 0), M::SecondsSinceDelivery, 0.0);
-    check(&at(100.0, 7, 3), M::SecondsSinceDelivery, 0.0);
-    let readings = at(160.0, 7, 3);
+
+    // Three events start to wait at second 100.
+    check(&read_at(0.0, 7, 0), M::SecondsSinceDelivery, 0.0);
+    check(&read_at(100.0, 7, 3), M::SecondsSinceDelivery, 0.0);
+    let readings = read_at(160.0, 7, 3);
     check(&readings, M::SecondsSinceDelivery, 60.0);
     let (_, explanation) = known(&readings, M::SecondsSinceDelivery);
     let headline = "no event has been acknowledged for 1m although 3 are waiting";
     assert_eq!(explanation.headline, headline);
-    check(&at(170.0, 8, 3), M::SecondsSinceDelivery, 0.0);
-    check(&at(500.0, 8, 0), M::SecondsSinceDelivery, 0.0);
+
+    // A delivery resets the time, and an empty window keeps it at 0.
+    check(&read_at(170.0, 8, 3), M::SecondsSinceDelivery, 0.0);
+    check(&read_at(500.0, 8, 0), M::SecondsSinceDelivery, 0.0);
 }
 
 #[test]
 fn parked_events_count_as_undelivered() {
     let mut history = History::default();
     let begin = Moment::now();
-    let mut at = |second| {
+    let mut read_at = |second| {
         let relay = RelayStatus { parked: parked(43), sinks: vec![sink(7)], ..relay() };
-        history.read(relay, report(), true, Vec::new(), after(begin, second))
+        history.read(relay, report(), IS_ACTIVE, Vec::new(), after(begin, second))
     };
-    at(0.0);
-    let readings = at(60.0);
+    read_at(0.0);
+    let readings = read_at(60.0);
     check(&readings, M::SecondsSinceDelivery, 60.0);
     let (_, explanation) = known(&readings, M::SecondsSinceDelivery);
     assert_eq!(explanation.fix.as_deref(), Some("kafka-acls.sh --add"));
@@ -122,14 +138,15 @@ fn parked_events_count_as_undelivered() {
 fn a_position_is_stuck_only_while_there_is_wal_past_it() {
     let mut history = History::default();
     let begin = Moment::now();
-    let mut at = |second, received| {
+    let mut read_at = |second, received| {
         let relay = RelayStatus { received: Lsn::new(received).into(), ..relay() };
-        history.read(relay, report(), true, Vec::new(), after(begin, second))
+        history.read(relay, report(), IS_ACTIVE, Vec::new(), after(begin, second))
     };
-    check(&at(0.0, 1000), M::SecondsSinceConfirm, 0.0);
-    check(&at(900.0, 1000), M::SecondsSinceConfirm, 0.0);
-    check(&at(901.0, 1500), M::SecondsSinceConfirm, 0.0);
-    check(&at(1501.0, 1500), M::SecondsSinceConfirm, 600.0);
+    // The confirmed position stays at 1000, and the WAL passes it at second 901.
+    check(&read_at(0.0, 1000), M::SecondsSinceConfirm, 0.0);
+    check(&read_at(900.0, 1000), M::SecondsSinceConfirm, 0.0);
+    check(&read_at(901.0, 1500), M::SecondsSinceConfirm, 0.0);
+    check(&read_at(1501.0, 1500), M::SecondsSinceConfirm, 600.0);
 }
 
 #[test]
@@ -147,23 +164,27 @@ fn topics_with_new_partitions_are_named() {
 fn failures_are_those_of_the_last_minute_by_reason() {
     let mut history = History::default();
     let begin = Moment::now();
-    let mut at = |second, total| {
+    let mut read_at = |second, total| {
         let reason = "NOT_ENOUGH_REPLICAS".to_owned();
         let failures = vec![FailureCount { sink: "events".to_owned(), reason, total }];
-        history.read(relay(), report(), true, failures, after(begin, second))
+        history.read(relay(), report(), IS_ACTIVE, failures, after(begin, second))
     };
+
+    // One delivery fails per second, for 90 seconds.
     for second in 0..=50 {
         let second = f64::from(second);
-        check(&at(second, second), M::FailuresPerMinute, second);
+        check(&read_at(second, second), M::FailuresPerMinute, second);
     }
-    let (value, explanation) = known(&at(90.0, 90.0), M::FailuresPerMinute);
+    let (value, explanation) = known(&read_at(90.0, 90.0), M::FailuresPerMinute);
     assert!((55.0..=65.0).contains(&value), "{value}");
     let cause = "in sink `events`: NOT_ENOUGH_REPLICAS";
     assert!(explanation.details[0].ends_with(cause), "{explanation:?}");
+
+    // The failures stop, and drop out of the last minute.
     for second in [120.0, 180.0, 200.0] {
-        at(second, 90.0);
+        read_at(second, 90.0);
     }
-    let readings = at(201.0, 90.0);
+    let readings = read_at(201.0, 90.0);
     check(&readings, M::FailuresPerMinute, 0.0);
     let (_, explanation) = known(&readings, M::FailuresPerMinute);
     assert_eq!(explanation.headline, "0 deliveries failed within a minute");
@@ -176,7 +197,7 @@ fn a_sink_without_its_broker_is_not_one_that_is_blocked() {
         destination: destination.map(str::to_owned),
         reason: reason.to_owned(),
     };
-    let away = SinkStatus {
+    let disconnected = SinkStatus {
         connected: false,
         blocked: vec![blocked(None, "connection refused")],
         ..sink(0)
@@ -186,11 +207,13 @@ fn a_sink_without_its_broker_is_not_one_that_is_blocked() {
         blocked: vec![blocked(Some("payments"), "low on memory")],
         ..sink(0)
     };
-    let readings = read(RelayStatus { sinks: vec![away, stuck], ..relay() }, report());
+    let readings = read(RelayStatus { sinks: vec![disconnected, stuck], ..relay() }, report());
+
     let (count, explanation) = known(&readings, M::SinksDisconnected);
     assert!((count - 1.0).abs() < f64::EPSILON);
     assert_eq!(explanation.headline, "sink `events` cannot connect to its broker");
     assert_eq!(explanation.details, ["connection refused"]);
+
     let (count, explanation) = known(&readings, M::SinksBlocked);
     assert!((count - 1.0).abs() < f64::EPSILON);
     assert_eq!(explanation.headline, "`payments` of sink `tasks` is blocked: low on memory");
@@ -198,6 +221,7 @@ fn a_sink_without_its_broker_is_not_one_that_is_blocked() {
 
 #[test]
 fn a_sink_is_blocked_too_by_an_event_that_must_not_be_parked() {
+    // `halts` means that the route has `refused: halt`, so that its rejected events stay in memory.
     let halts = ObstacleStatus { halts: true, parked: 0, ..refund() };
     let parked = ParkedStatus { obstacles: vec![halts], ..parked(0) };
     let state = State::Blocked { reason: "event `7`".to_owned() };
@@ -208,7 +232,8 @@ fn a_sink_is_blocked_too_by_an_event_that_must_not_be_parked() {
         (&*explanation.headline, explanation.fix.as_deref()),
         ("event `7`", Some("kafka-acls.sh --add"))
     );
-    // An operator is told of it by the halt.
+
+    // Once the relay is halted, the alert on the halt reports the event instead.
     let state = State::Halted { reason: "event `7`".to_owned(), fix: None };
     check(&read(RelayStatus { state, parked, ..relay() }, report()), M::SinksBlocked, 0.0);
 }
@@ -236,7 +261,7 @@ fn a_halt_names_its_events_and_what_to_type() {
     assert_eq!(explanation.fix.as_deref(), Some("pgoutbox parked skip --id 0"));
 }
 
-/// 43 events with two keys, which a topic has refused since the first minute.
+/// Returns an obstacle with 43 parked events of two keys, which the topic `refund` has rejected since 2026-01-02 03:04 UTC.
 fn refund() -> ObstacleStatus {
     ObstacleStatus {
         sink: "events".to_owned(),
@@ -252,6 +277,7 @@ fn refund() -> ObstacleStatus {
     }
 }
 
+/// Returns the status of a parking table that holds `events` of at most 200 events.
 fn parked(events: u64) -> ParkedStatus {
     ParkedStatus {
         events,
@@ -273,6 +299,7 @@ fn a_relay_that_stays_a_standby_has_no_parked_events() {
         relay.clear_session();
         read(relay, report())
     };
+    // The values are unknown at first, and become 0 after 30 s as a standby.
     for metric in [M::ParkedEvents, M::ParkedBytes, M::ParkedKeys, M::ParkedShare] {
         assert_eq!(standby_for(0).rule_value(metric), None, "{metric:?}");
         assert_eq!(standby_for(60).rule_value(metric), Some(0.0), "{metric:?}");
@@ -283,7 +310,7 @@ fn a_relay_that_stays_a_standby_has_no_parked_events() {
 fn parked_events_are_told_with_what_refuses_them() {
     let readings = read(RelayStatus { parked: parked(43), ..relay() }, report());
     check(&readings, M::ParkedEvents, 43.0);
-    check(&readings, M::ParkedShare, 0.215);
+    check(&readings, M::ParkedShare, 0.215); // The table holds 43 of 200 events.
     let (_, explanation) = known(&readings, M::ParkedEvents);
     assert_eq!(
         explanation.headline,
@@ -292,7 +319,7 @@ fn parked_events_are_told_with_what_refuses_them() {
     insta::assert_snapshot!(explanation.details[0], @"43 events with 2 keys have been parked since 2026-01-02 03:04 UTC, starting with event `7`: writing to topic `refund` is not allowed");
     assert_eq!(explanation.fix.as_deref(), Some("kafka-acls.sh --add"));
 
-    // The table has not been read, or there is none.
+    // A limit of 0 means that the parking table has not been read, or does not exist.
     let unknown = ParkedStatus { max_events: 0, ..parked(0) };
     let readings = read(RelayStatus { parked: unknown, ..relay() }, report());
     assert_eq!(
@@ -327,6 +354,7 @@ fn every_alert_of_an_outage_has_the_cause_and_fix_of_its_problem() {
     };
     let status = StatusAnswer { relay: relay.clone(), ..StatusAnswer::default() };
     let problem = ProblemTracker::default().update(&status).remove(0);
+
     let mut readings = read(relay, report());
     for metric in [
         M::SinksDisconnected,
@@ -342,6 +370,8 @@ fn every_alert_of_an_outage_has_the_cause_and_fix_of_its_problem() {
             "{headline}"
         );
     }
+
+    // If the archiver fills the disk, it is the cause instead of the outage.
     readings.slot.disk_filled_by = Some(WalHolder::Archiver);
     assert!(readings.explain(M::SlotSecondsToFullDisk).headline.starts_with("the WAL archiver"));
 }
@@ -368,12 +398,15 @@ fn a_slot_that_another_client_reads_has_no_relay() {
     let (value, explanation) = known(&other, M::RelayActive);
     assert!(value.abs() < f64::EPSILON);
     assert!(explanation.headline.contains("pid 7 (`psql`)"), "{explanation:?}");
+
+    // A standby knows that the holder is another relay.
     let standby = State::Standby { holder: "pid 8 (`pgoutbox:orders`)".to_owned() };
     let standby = RelayStatus { state: standby, ..relay() };
     let standby = Readings { is_active: false, ..read(standby, report()) };
     check(&standby, M::RelayActive, 1.0);
 }
 
+/// Returns a report in which a 12-minute-old transaction of pid 4711 makes the slot retain 3 GiB of WAL.
 fn open_transaction() -> SlotReport {
     let holder = HoldingTransaction {
         pid: Some(4711),
@@ -381,21 +414,21 @@ fn open_transaction() -> SlotReport {
         age_seconds: 720.0,
         ..HoldingTransaction::default()
     };
-    let figures = SlotFigures {
+    let statistics = SlotFigures {
         name: "orders".to_owned(),
         retained_wal_bytes: Some(3 << 30),
         catalog_xmin_age: Some(120_000_000),
         ..SlotFigures::default()
     };
     let wal_position = Lsn::new(1000 + (3 << 30));
-    SlotReport { holding: vec![holder], slot: Some(figures), wal_position, ..report() }
+    SlotReport { holding: vec![holder], slot: Some(statistics), wal_position, ..report() }
 }
 
 #[test]
 fn an_open_transaction_is_why_wal_is_kept() {
     let readings = read(relay(), open_transaction());
     let (value, explanation) = known(&readings, M::SlotRetainedWalBytes);
-    assert!((value - 3.0 * 1_073_741_824.0).abs() < 1.0);
+    assert!((value - 3.0 * GIB).abs() < 1.0);
     assert!(explanation.headline.ends_with(": the server retains 3GiB of WAL for slot `orders`"));
     assert!(
         explanation.headline.contains("pid 4711 in database `shop`, 12m old"),
@@ -423,7 +456,8 @@ fn an_open_transaction_is_not_to_be_ended_for_what_it_does_not_hold() {
         assert!(explanation.headline.contains("no broker of `b:1`"), "{metric:?}: {explanation:?}");
         assert!(!explanation.fix.unwrap().contains("4711"), "{metric:?}");
     }
-    // Even where it holds something, what weighs more comes first.
+
+    // The transaction does retain WAL, but it is only a detail, because the outage is the more likely cause.
     let (_, explanation) = known(&readings, M::SlotRetainedWalBytes);
     assert!(explanation.details[0].contains("4711") && !explanation.fix.unwrap().contains("4711"));
 }
@@ -440,7 +474,8 @@ fn a_monitor_that_fails_makes_its_figures_unknown() {
     for metric in [M::SlotWalStatus, M::SlotActive, M::SlotSecondsToExhaustion] {
         assert_eq!(readings.rule_value(metric), None);
     }
-    // Before the first look there is nothing to say of it either.
+
+    // Before the first sample, it is also unknown whether the monitor works.
     let readings = read(relay(), SlotReport::default());
     assert_eq!(readings.rule_value(M::MonitorUp), None);
 }
@@ -477,24 +512,27 @@ fn no_time_to_exhaustion_is_good_news() {
 #[test]
 fn what_the_slot_shows_is_named() {
     let mut slot = report();
-    let figures = slot.slot.as_mut().unwrap();
-    figures.wal_status = Some("unreserved".to_owned());
-    figures.active = false;
+    let statistics = slot.slot.as_mut().unwrap();
+    statistics.wal_status = Some("unreserved".to_owned());
+    statistics.active = false;
     slot.walsender =
         Some(Walsender { pid: 9, sync_state: Some("sync".to_owned()), ..Walsender::default() });
     let gap = PublicationGap::new("no table".to_owned(), Some("ALTER …".to_owned()));
     let readings = read(RelayStatus { publication_gap: Some(gap), ..relay() }, slot);
+
+    // The value 2 stands for `unreserved`, after `reserved` and `extended`.
     check(&readings, M::SlotWalStatus, 2.0);
     check(&readings, M::SlotActive, 0.0);
     check(&readings, M::WalsenderSynchronous, 1.0);
     check(&readings, M::PublicationGap, 1.0);
-    check(&readings, M::SlotUnlimitedWalBytes, 5.0 * 1_073_741_824.0);
+    check(&readings, M::SlotUnlimitedWalBytes, 5.0 * GIB);
     assert!(known(&readings, M::WalsenderSynchronous).1.headline.contains("matches the relay"));
     assert_eq!(known(&readings, M::PublicationGap).1.fix.as_deref(), Some("ALTER …"));
 }
 
 #[test]
 fn the_gap_alert_names_only_gaps_that_need_an_operator() {
+    // A gap has a fix only if it needs an operator.
     let gap = |table: &str, fix: Option<&str>| TableGap {
         table: Some(table.to_owned()),
         rows: Some(20),
@@ -519,6 +557,7 @@ fn the_gap_alert_names_only_gaps_that_need_an_operator() {
 
 #[test]
 fn whatever_is_wrong_has_words() {
+    // Build a status in which as much as possible is wrong at once.
     let mut slot = open_transaction();
     let shards = crate::postgres::store::members::SetStatus {
         of: 2,
@@ -532,8 +571,8 @@ fn whatever_is_wrong_has_words() {
     slot.incomplete_keys =
         serde_json::from_str(r#"[{"table": "a", "cause": "failed", "description": "a"}]"#).unwrap();
     slot.gaps.push(TableGap { fix: Some(CHECK.to_string()), ..TableGap::default() });
-    let figures = slot.slot.as_mut().unwrap();
-    figures.wal_status = Some("extended".to_owned());
+    let statistics = slot.slot.as_mut().unwrap();
+    statistics.wal_status = Some("extended".to_owned());
     slot.walsender =
         Some(Walsender { pid: 9, sync_state: Some("sync".to_owned()), ..Walsender::default() });
     let relay = RelayStatus {
@@ -553,7 +592,9 @@ fn whatever_is_wrong_has_words() {
     )
     .unwrap();
     let readings = Readings { is_active: false, ..read(relay, slot) };
-    // A monitor that is up has nothing to explain; one that is down has no slot to show.
+
+    // No headline may be the generic "`metric` is value". The monitor must be up for the other metrics to have values,
+    // and this status has no schedule table, so those two metrics have nothing to explain.
     for metric in M::all().filter(|metric| ![M::MonitorUp, M::ScheduleErrors].contains(metric)) {
         let headline = readings.explain(metric).headline;
         assert!(!headline.starts_with(&format!("`{}` is ", metric.name())), "{headline}");

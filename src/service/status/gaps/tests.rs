@@ -1,4 +1,5 @@
-//! Gaps in the status lines, the headline and the gauges, and their effect on "caught up".
+//! Tests how gaps appear in the status lines, the web UI's headline and the gauges, and that a relay with a gap is not
+//! reported as "caught up".
 
 use tokio::sync::watch;
 
@@ -12,12 +13,14 @@ use crate::service::status::{Headline, ProblemTracker, Status, StatusAnswer, lin
 
 const RECOVER: &str = "`pgoutbox recover`";
 
+/// Creates a gap. `rows` is `None` if its size is unknown, and `fix` is `None` if the relay repairs it automatically.
 fn gap(table: &str, rows: Option<u64>, fix: Option<&str>) -> TableGap {
     let table = Some(table.to_owned());
     let fix = fix.map(str::to_owned);
     TableGap { table, rows, reason: "added late".to_owned(), fix }
 }
 
+/// Returns the status of a streaming relay whose latest sample of the database has these gaps.
 fn streaming(gaps: Vec<TableGap>) -> StatusAnswer {
     StatusAnswer {
         relay: RelayStatus { state: State::Streaming, ..RelayStatus::default() },
@@ -39,8 +42,10 @@ fn a_thousand_gaps_take_a_few_lines_with_the_most_urgent_first() {
         gap("a.denied", None, Some("`GRANT SELECT`")),
         TableGap { table: None, ..gap("", Some(0), Some(RECOVER)) },
     ]);
-    let lines = lines(&streaming(gaps), None);
+    let previous_status = None;
+    let lines = lines(&streaming(gaps), previous_status);
 
+    // Render the lines between `relay` and `events`, without color or a width limit.
     let shown = lines[1..].iter().take_while(|line| line.label != Some("events"));
     let shown = Vec::from_iter(shown.map(|line| line.show(false, usize::MAX)));
     insta::assert_snapshot!(shown.join("\n"), @r"
@@ -81,38 +86,43 @@ fn neither_mode_is_drained_while_events_may_remain() {
     wal.monitor.wal_position = Lsn::new(8);
     wal.relay.confirmed = Lsn::new(8).into();
     polling.monitor.unsent_events = Some(0);
-    let is_drained = |status: &StatusAnswer, change: fn(&mut StatusAnswer)| {
+
+    let is_caught_up_after = |status: &StatusAnswer, change: fn(&mut StatusAnswer)| {
         let mut status = status.clone();
         change(&mut status);
         lines(&status, None).iter().any(|line| line.text.contains("caught up"))
     };
+
     for status in [&wal, &polling] {
-        assert!(is_drained(status, |_| ()));
-        assert!(!is_drained(status, |it| it.monitor.gaps.push(gap("a.b", Some(0), None))));
-        assert!(!is_drained(status, |it| it.relay.parked.events = 1));
-        assert!(!is_drained(status, |it| {
+        assert!(is_caught_up_after(status, |_| ()));
+        assert!(!is_caught_up_after(status, |it| it.monitor.gaps.push(gap("a.b", Some(0), None))));
+        assert!(!is_caught_up_after(status, |it| it.relay.parked.events = 1));
+        assert!(!is_caught_up_after(status, |it| {
             it.relay.publication_gap = Some(PublicationGap::new(String::new(), None));
         }));
     }
-    assert!(!is_drained(&polling, |it| it.monitor.unsent_events = Some(1)));
-    assert!(!is_drained(&polling, |it| it.relay.state = State::Standby { holder: String::new() }));
+    assert!(!is_caught_up_after(&polling, |it| it.monitor.unsent_events = Some(1)));
+    assert!(!is_caught_up_after(&polling, |it| it.relay.state =
+        State::Standby { holder: String::new() }));
 }
 
 #[tokio::test]
 async fn gauges_count_gaps_and_omit_what_is_unknown() {
-    let samples = |monitor: SlotReport| {
+    // This returns the values of the three gap gauges, with `None` for one that `/metrics` omits.
+    let gap_gauges = |monitor: SlotReport| {
         let relay = watch::Sender::new(RelayStatus::default()).subscribe();
-        let slots = watch::Sender::new(monitor).subscribe();
-        let text = Status { slots, ..Status::example(relay).unwrap() }.metrics().unwrap();
+        let reports = watch::Sender::new(monitor).subscribe();
+        let text = Status { slots: reports, ..Status::example(relay).unwrap() }.metrics().unwrap();
         ["table_gaps", "manual_table_gaps", "table_gap_rows"].map(|name| {
             let prefix = format!("pgoutbox_{name}{{relay=\"orders\"}} ");
             text.lines().find_map(|line| line.strip_prefix(&prefix)?.parse::<u64>().ok())
         })
     };
+
     let gaps =
         vec![gap("a", None, None), gap("b", Some(3), Some(RECOVER)), gap("c", Some(4), None)];
-    assert_eq!(samples(streaming(gaps[..1].to_vec()).monitor), [Some(1), Some(0), None]);
-    assert_eq!(samples(streaming(gaps).monitor), [3, 1, 7].map(Some));
-    assert_eq!(samples(streaming(Vec::new()).monitor), [Some(0); 3]);
-    assert_eq!(samples(SlotReport::default()), [None; 3]);
+    assert_eq!(gap_gauges(streaming(gaps[..1].to_vec()).monitor), [Some(1), Some(0), None]);
+    assert_eq!(gap_gauges(streaming(gaps).monitor), [3, 1, 7].map(Some));
+    assert_eq!(gap_gauges(streaming(Vec::new()).monitor), [Some(0); 3]);
+    assert_eq!(gap_gauges(SlotReport::default()), [None; 3]);
 }
