@@ -1,5 +1,6 @@
-//! The gauges that follow from what the relay and the slot's monitor publish. They are made when they are
-//! asked for, so ages are of that moment, and a figure that is not known has no sample.
+//! Builds the gauges of `/metrics` from the relay's status and from the report of the *monitor*, the task that samples
+//! the database. The gauges are created for each scrape, so ages are current. A value of `None` means unknown, and its
+//! gauge then has no sample.
 
 use prometheus::{Error, GaugeVec, Opts};
 
@@ -58,11 +59,12 @@ const POSTGRES_FIGURES: &[(M, &str)] = &[
     (M::OtherPrimaries, "Other hosts of the URL that are primaries of the same cluster"),
 ];
 
-/// All gauges, at the time of the readings.
+/// Builds all gauges from `readings`, a snapshot of the relay's status and the monitor's report.
 pub(super) fn gauges(readings: &Readings) -> Result<Vec<GaugeVec>, Error> {
     let mut gauges = vec![of_figures(COMMON_FIGURES, readings), of_relay(&readings.relay)];
     let is_postgres = readings.relay.group.is_none();
     if is_postgres {
+        // Without a current sample, an empty report makes all of the monitor's values unknown.
         let unknown = SlotReport::default();
         let monitor = readings.sample().unwrap_or(&unknown);
         gauges.extend([
@@ -77,9 +79,9 @@ pub(super) fn gauges(readings: &Readings) -> Result<Vec<GaugeVec>, Error> {
     gauges.into_iter().flatten().collect()
 }
 
-fn of_figures(figures: &[(M, &str)], readings: &Readings) -> Gauges {
+fn of_figures(metrics: &[(M, &str)], readings: &Readings) -> Gauges {
     let mut gauges = Vec::new();
-    for &(metric, help) in figures {
+    for &(metric, help) in metrics {
         let value = (Figure::of(metric).value)(readings);
         gauges.push(one(metric.name(), help, value));
     }
@@ -89,7 +91,8 @@ fn of_figures(figures: &[(M, &str)], readings: &Readings) -> Gauges {
 fn of_relay(relay: &RelayStatus) -> Gauges {
     let state = |name| (name, flag(name == relay.state.name()));
     let by_sink = |name, help, is_set: &dyn Fn(&SinkStatus) -> bool| {
-        each(name, help, "sink", relay.sinks.iter().map(|it| (&*it.name, flag(is_set(it)))))
+        let values = relay.sinks.iter().map(|sink| (&*sink.name, flag(is_set(sink))));
+        each(name, help, "sink", values)
     };
     vec![
         each(
@@ -102,7 +105,7 @@ fn of_relay(relay: &RelayStatus) -> Gauges {
         one(
             "wal_pressure",
             "1 while an outage has exceeded the WAL budget",
-            relay.wal_budget.and_then(|it| flag(it.state.is_pressure())),
+            relay.wal_budget.and_then(|budget| flag(budget.state.is_pressure())),
         ),
         by_sink("sink_connected", "1 while the broker is connected", &|sink: &SinkStatus| {
             sink.connected
@@ -136,29 +139,40 @@ fn of_relay(relay: &RelayStatus) -> Gauges {
 }
 
 fn of_slot(monitor: &SlotReport) -> Gauges {
-    let none = SlotFigures::default();
-    let slot = monitor.slot.as_ref().unwrap_or(&none);
+    let missing_slot = SlotFigures::default();
+    let slot = monitor.slot.as_ref().unwrap_or(&missing_slot);
     let inactive = monitor.slot.as_ref().map(|slot| slot.inactive_seconds);
     let wal_status = |name| (name, flag(slot.wal_status.as_deref() == Some(name)));
-    let statuses = monitor.lag.looked_at.iter().flat_map(|_| WAL_STATUSES.map(wal_status));
+    let has_sample = monitor.lag.looked_at.is_some();
+    let statuses = if has_sample { WAL_STATUSES.map(wal_status).to_vec() } else { Vec::new() };
     let decoding = slot.decoding.iter().flatten();
     let decoding = decoding.map(|(counter, value)| (counter.as_str(), number(Some(*value))));
-    let seen = |is_set: bool| monitor.lag.looked_at.and(flag(is_set));
-    let known = |is_set: Option<bool>| seen(is_set == Some(true));
+    let sampled_flag = |is_set: bool| if has_sample { flag(is_set) } else { None };
+    // A column that is NULL, or that this server version lacks, counts as false.
+    let nullable_flag = |is_set: Option<bool>| sampled_flag(is_set == Some(true));
+
     vec![
         one("slot_inactive_seconds", "Seconds since the slot became inactive", inactive),
         one(
             "slot_invalidated",
             "1 if the slot is invalidated",
-            seen(slot.invalidation_reason.is_some()),
+            sampled_flag(slot.invalidation_reason.is_some()),
         ),
-        one("slot_conflicting", "1 if the slot conflicts with recovery", known(slot.conflicting)),
+        one(
+            "slot_conflicting",
+            "1 if the slot conflicts with recovery",
+            nullable_flag(slot.conflicting),
+        ),
         one(
             "slot_failover",
             "1 if the slot is enabled for synchronization to standbys",
-            known(slot.failover),
+            nullable_flag(slot.failover),
         ),
-        one("slot_synced", "1 if the slot was synchronized from a primary", known(slot.synced)),
+        one(
+            "slot_synced",
+            "1 if the slot was synchronized from a primary",
+            nullable_flag(slot.synced),
+        ),
         each("slot_wal_status", "1 for the slot's wal_status", "status", statuses),
         each("slot_decoding", "Counters of pg_stat_replication_slots", "counter", decoding),
     ]
@@ -171,8 +185,9 @@ fn of_server(monitor: &SlotReport) -> Gauges {
         ("write", number(walsender.write_lag_bytes)),
         ("flush", number(walsender.flush_lag_bytes)),
     ];
-    let by_slot = |name, help, figure: fn(&SlotFigures) -> Option<f64>| {
-        each(name, help, "slot", monitor.other_slots.iter().map(|it| (&*it.name, figure(it))))
+    let by_slot = |name, help, value_of: fn(&SlotFigures) -> Option<f64>| {
+        let values = monitor.other_slots.iter().map(|slot| (&*slot.name, value_of(slot)));
+        each(name, help, "slot", values)
     };
     vec![
         one(
@@ -205,29 +220,35 @@ fn of_server(monitor: &SlotReport) -> Gauges {
     ]
 }
 
-/// Without a label per table, since there may be thousands.
+/// Builds the gauges of gaps and backfills. They have no label per table, since there may be thousands of tables.
 fn of_gaps(monitor: &SlotReport) -> Gauges {
-    let all = RankedGaps::all(&monitor.gaps);
-    let seen = |figure: Option<u64>| monitor.lag.looked_at.and(number(figure));
+    let gaps = RankedGaps::all(&monitor.gaps);
+    let has_sample = monitor.lag.looked_at.is_some();
+    let if_sampled = |value: Option<u64>| if has_sample { number(value) } else { None };
+    let is_backfilling = monitor.backfill.is_some();
     vec![
         one(
             "backfilling",
             "1 while a backfill is running",
-            seen(Some(monitor.backfill.is_some().into())),
+            if_sampled(Some(u64::from(is_backfilling))),
         ),
         one(
             "backfill_remaining_rows",
             "Rows that the running backfill has yet to send",
-            seen(monitor.backfill.and_then(|it| it.rows_left())),
+            if_sampled(monitor.backfill.and_then(|it| it.rows_left())),
         ),
-        one("table_gap_rows", "Lower bound of the unpublished rows in gaps", seen(all.rows())),
+        one(
+            "table_gap_rows",
+            "Lower bound of the unpublished rows in gaps",
+            if_sampled(gaps.rows()),
+        ),
     ]
 }
 
-fn of_schedules(all: &[ScheduleStatus]) -> Gauges {
-    let totals = ScheduleStatus::totals(all);
-    let overdue = (!all.is_empty()).then_some(totals.overdue_rows);
-    let failed = (!all.is_empty()).then_some(totals.failed_rows);
+fn of_schedules(schedules: &[ScheduleStatus]) -> Gauges {
+    let totals = ScheduleStatus::totals(schedules);
+    let overdue = (!schedules.is_empty()).then_some(totals.overdue_rows);
+    let failed = (!schedules.is_empty()).then_some(totals.failed_rows);
     vec![
         one("schedule_overdue_rows", "Scheduled events that have been due for over 10 s", overdue),
         one("schedule_failed_rows", "Scheduled events that the outbox has rejected", failed),
@@ -236,7 +257,8 @@ fn of_schedules(all: &[ScheduleStatus]) -> Gauges {
 
 fn of_receipts(monitor: &SlotReport, now: Timestamp) -> Gauges {
     let receipts = monitor.receipts.as_ref();
-    let until = receipts.and_then(|it| it.accounted_until.max(it.horizon));
+    // Rows before the receipt horizon need no audit, so the later of the two times counts, or the only one that is known.
+    let accounted_until = receipts.and_then(|status| status.accounted_until.max(status.horizon));
     let exemptions = |cause: LossCause| {
         Some(receipts?.exemptions.iter().filter(|it| it.cause == cause).count() as f64)
     };
@@ -253,36 +275,36 @@ fn of_receipts(monitor: &SlotReport, now: Timestamp) -> Gauges {
         one(
             "accounted_age_seconds",
             "Age of the newest commit that the audit has accounted for",
-            until.map(|it| now.seconds_since(it)),
+            accounted_until.map(|it| now.seconds_since(it)),
         ),
     ]
 }
 
-/// A gauge without a label of its own.
-fn one(name: &str, help: &str, figure: Option<f64>) -> Result<GaugeVec, Error> {
+/// Creates a gauge without labels, which has a sample only if `value` is known.
+fn one(name: &str, help: &str, value: Option<f64>) -> Result<GaugeVec, Error> {
     let gauge = GaugeVec::new(Opts::new(name, help), &[])?;
-    if let Some(figure) = figure {
-        gauge.with_label_values::<&str>(&[]).set(figure);
+    if let Some(value) = value {
+        gauge.with_label_values::<&str>(&[]).set(value);
     }
     Ok(gauge)
 }
 
-/// A gauge with a sample for each known figure, by the value of `label`.
+/// Creates a gauge with one label. `values` pairs each value of that label with the gauge's value, if that is known.
 fn each<'a>(
     name: &str,
     help: &str,
     label: &str,
-    figures: impl IntoIterator<Item = (&'a str, Option<f64>)>,
+    values: impl IntoIterator<Item = (&'a str, Option<f64>)>,
 ) -> Result<GaugeVec, Error> {
     let gauge = GaugeVec::new(Opts::new(name, help), &[label])?;
-    for (value, figure) in figures {
-        if let Some(figure) = figure {
-            gauge.with_label_values(&[value]).set(figure);
+    for (label_value, value) in values {
+        if let Some(value) = value {
+            gauge.with_label_values(&[label_value]).set(value);
         }
     }
     Ok(gauge)
 }
 
-fn number(figure: Option<impl Into<i128>>) -> Option<f64> {
-    figure.map(|figure| figure.into() as f64)
+fn number(integer: Option<impl Into<i128>>) -> Option<f64> {
+    integer.map(|integer| integer.into() as f64)
 }

@@ -1,4 +1,5 @@
-//! A relay in one sentence, and how much of its room the WAL has taken.
+//! Computes two summaries for the web UI: the relay's condition in one sentence, and how close the WAL that its slot
+//! retains is to a limit.
 
 use serde::Serialize;
 
@@ -8,20 +9,21 @@ use crate::primitives::timestamp::Timestamp;
 use crate::relay::report::journal::Tone;
 use crate::relay::report::state::{RelayStatus, State};
 
-/// What to know first.
+/// The most important statement about a relay, which the web UI shows at the top.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Headline {
     pub state: &'static str,
+    /// The severity, which determines the color of the text.
     pub tone: Tone,
     pub text: String,
-    /// What to type.
+    /// The instruction that resolves the problem, or `None` if there is no problem.
     pub fix: Option<String>,
-    /// Since when it is in this state.
+    /// When the relay entered `state`.
     pub since: Timestamp,
 }
 
 impl Headline {
-    /// The worst problem, if there is one.
+    /// Describes the most severe problem or, if there is none, what the relay is doing.
     pub fn of(status: &StatusAnswer) -> Self {
         let relay = &status.relay;
         let (tone, text, fix) = match (status.problems.first(), &relay.state) {
@@ -48,25 +50,31 @@ fn flow(relay: &RelayStatus) -> String {
     }
 }
 
-/// The WAL that is kept, and how much may be.
+/// How much WAL the slot retains, and how much it can retain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct WalRoom {
+    /// The retained WAL in bytes.
     pub kept: u64,
+    /// The retained bytes at which the slot may be lost or the volume is full.
     pub limit: u64,
-    /// What sets the limit.
+    /// Names the source of the limit: `max_slot_wal_keep_size` or the WAL's volume.
     pub by: &'static str,
 }
 
 impl WalRoom {
-    /// By the limit that is nearer; `None` if none is known.
+    /// Returns the usage relative to the limit that will be reached first, or `None` if the usage or both limits are unknown.
     pub fn of(monitor: &SlotReport) -> Option<Self> {
         let slot = monitor.slot.as_ref()?;
-        let kept = slot.retained_wal_bytes?;
-        let safe = slot.safe_wal_size.map(|safe| u64::try_from(safe).unwrap_or(0));
-        let ends = [(safe, "max_slot_wal_keep_size"), (monitor.free_bytes, "the WAL's volume")];
-        let known = ends.into_iter().filter_map(|(left, by)| Some((left?, by)));
-        let (left, by) = known.min_by_key(|(left, _)| *left)?;
-        Some(Self { kept, limit: kept.saturating_add(left), by })
+        let retained = slot.retained_wal_bytes?;
+
+        // `safe_wal_size` is negative once the slot has exceeded its limit.
+        let safe_bytes = slot.safe_wal_size.map(|safe| u64::try_from(safe).unwrap_or(0));
+        let headrooms =
+            [(safe_bytes, "max_slot_wal_keep_size"), (monitor.free_bytes, "the WAL's volume")];
+        let known =
+            headrooms.into_iter().filter_map(|(bytes, limit_name)| Some((bytes?, limit_name)));
+        let (headroom, limit_name) = known.min_by_key(|(bytes, _)| *bytes)?;
+        Some(Self { kept: retained, limit: retained.saturating_add(headroom), by: limit_name })
     }
 }
 
@@ -82,13 +90,13 @@ mod tests {
             safe_wal_size: safe,
             ..SlotFigures::default()
         };
-        let room = |slot, free_bytes| {
+        let usage = |slot, free_bytes| {
             let report = SlotReport { slot: Some(slot), free_bytes, ..SlotReport::default() };
             WalRoom::of(&report).map(|it| (it.kept, it.limit, it.by))
         };
-        assert_eq!(room(slot(10, None), None), None);
-        assert_eq!(room(slot(10, Some(90)), None), Some((10, 100, "max_slot_wal_keep_size")));
-        assert_eq!(room(slot(10, Some(-5)), Some(7)), Some((10, 10, "max_slot_wal_keep_size")));
-        assert_eq!(room(slot(10, Some(90)), Some(7)), Some((10, 17, "the WAL's volume")));
+        assert_eq!(usage(slot(10, None), None), None);
+        assert_eq!(usage(slot(10, Some(90)), None), Some((10, 100, "max_slot_wal_keep_size")));
+        assert_eq!(usage(slot(10, Some(-5)), Some(7)), Some((10, 10, "max_slot_wal_keep_size")));
+        assert_eq!(usage(slot(10, Some(90)), Some(7)), Some((10, 17, "the WAL's volume")));
     }
 }

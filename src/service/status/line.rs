@@ -1,15 +1,16 @@
-//! One thing that is said about a relay or an event, for a terminal as for the page.
+//! Defines one line of a report about a relay or an event. Commands print such lines, and the web UI displays them.
 
 use serde::Serialize;
 
 use crate::relay::report::journal::Tone;
 
-/// One line with a label.
+/// A line with two columns: a short label, such as `lag`, and its text.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct StatusLine {
-    /// What it is about; `None` if the text begins where labels do.
+    /// The subject of the line. An empty label leaves its column blank, whereas with `None` the text starts at the margin.
     pub label: Option<&'static str>,
     pub text: String,
+    /// The severity, which determines the color of the text.
     pub tone: Tone,
 }
 
@@ -18,7 +19,7 @@ impl StatusLine {
         Self { label: Some(label), ..Self::whole(text) }
     }
 
-    /// A line without a label.
+    /// Creates a line whose text starts at the left margin.
     pub fn whole(text: impl Into<String>) -> Self {
         Self { label: None, text: text.into(), tone: Tone::Plain }
     }

@@ -1,4 +1,7 @@
-//! What `pgoutbox status` and the page say: a function of what `/status` gives, and nothing else.
+//! Turns a response of `/status` into the lines that `pgoutbox status` and the web UI show, without any I/O.
+//!
+//! Each line has a label, a text and a *tone*, which is the severity that determines its color. `status.monitor` is the
+//! latest report of the task that samples the database.
 
 mod parked;
 mod slot;
@@ -15,12 +18,11 @@ use crate::routing::Destination;
 
 pub use slot::slot_summary;
 
-/// Further gaps are only counted.
+/// How many gaps are listed. Further ones are only counted.
 const LISTED_GAPS: usize = 5;
 
-/// Everything about one relay, what a reader wants to know first at the top; `before` is an earlier answer,
-/// for rates.
-pub fn lines(status: &StatusAnswer, before: Option<&StatusAnswer>) -> Vec<StatusLine> {
+/// Returns all lines about one relay, the most important first. Rates need `previous`, an earlier status.
+pub fn lines(status: &StatusAnswer, previous: Option<&StatusAnswer>) -> Vec<StatusLine> {
     let mut lines = vec![relay(status)];
     let ranked = RankedGaps::outside_backfill(&status.monitor);
     lines.push(state(status, &ranked));
@@ -32,21 +34,23 @@ pub fn lines(status: &StatusAnswer, before: Option<&StatusAnswer>) -> Vec<Status
     if ranked.count() > 1 {
         lines.extend(gaps(&ranked));
     }
-    lines.extend([events(status, before), unsettled(status), held_by(&status.relay)]);
+
+    lines.extend([events(status, previous), unsettled(status), held_by(&status.relay)]);
     lines.extend(parked::lines(status));
     lines.extend(status.monitor.receipts.iter().flat_map(receipts));
     lines.extend(slot::lines(status));
     lines.extend(status.relay.sinks.iter().flat_map(sink));
     lines.push(alerts(&status.alerts));
     lines.extend(last_error(&status.relay));
-    // Lines about one thing have their label once.
-    let mut last = None;
+
+    // Of consecutive lines with the same label, only the first shows it.
+    let mut previous_label = None;
     for line in &mut lines {
         let label = line.label;
-        if label == last {
+        if label == previous_label {
             line.label = Some("");
         }
-        last = label;
+        previous_label = label;
     }
     lines
 }
@@ -70,7 +74,8 @@ fn state(status: &StatusAnswer, gaps: &RankedGaps<'_>) -> StatusLine {
         0 => state.name().to_owned(),
         count => format!("{}, with {}", state.name(), counted(count, "gap")),
     };
-    StatusLine::new("state", text).tone(status.problems.first().map_or(state.tone(), Problem::tone))
+    let worst_problem = status.problems.first();
+    StatusLine::new("state", text).tone(worst_problem.map_or(state.tone(), Problem::tone))
 }
 
 fn problem(problem: &Problem) -> impl Iterator<Item = StatusLine> {
@@ -84,22 +89,21 @@ fn problem(problem: &Problem) -> impl Iterator<Item = StatusLine> {
     ];
     let parts = parts.into_iter().filter(|(_, text)| !text.is_empty());
     let first = StatusLine::new(severity.name(), cause).tone(problem.tone());
-    [first]
-        .into_iter()
-        .chain(parts.map(|(name, text)| StatusLine::new("", format!("  {name}: {text}"))))
+    let details = parts.map(|(name, text)| StatusLine::new("", format!("  {name}: {text}")));
+    [first].into_iter().chain(details)
 }
 
-/// What is wrong with a set of shards.
+/// Describes the problems of a set of shards: shards that are not running, and an unfinished reshard.
 pub fn set_lines(set: &SetStatus) -> Vec<StatusLine> {
     let problems = [(set.inactivity(), Tone::Bad), (set.unfinished_reshard(), Tone::Warning)];
-    let lines = |(problem, tone): (Option<Advice>, Tone)| {
-        let Advice { cause, fix } = problem?;
-        Some([
-            StatusLine::new("shards", cause).tone(tone),
-            StatusLine::new("", format!("  fix: {fix}")),
-        ])
-    };
-    problems.into_iter().filter_map(lines).flatten().collect()
+    let mut lines = Vec::new();
+    for (problem, tone) in problems {
+        if let Some(Advice { cause, fix }) = problem {
+            lines.push(StatusLine::new("shards", cause).tone(tone));
+            lines.push(StatusLine::new("", format!("  fix: {fix}")));
+        }
+    }
+    lines
 }
 
 fn gaps(gaps: &RankedGaps<'_>) -> Vec<StatusLine> {
@@ -113,24 +117,26 @@ fn gaps(gaps: &RankedGaps<'_>) -> Vec<StatusLine> {
 }
 
 fn receipts(status: &ReceiptStatus) -> impl Iterator<Item = StatusLine> {
-    let summary = status.summary().filter(|_| status.problem().is_none());
+    // Missing receipts are already listed as a problem.
+    let summary = if status.problem().is_none() { status.summary() } else { None };
     summary
         .into_iter()
         .chain(status.exemption_summary())
         .map(|text| StatusLine::new("receipts", text))
 }
 
-fn events(status: &StatusAnswer, before: Option<&StatusAnswer>) -> StatusLine {
-    // Counters begin again with the process, and at a reload.
-    let before = before.filter(|before| before.relay.started_at == status.relay.started_at);
+fn events(status: &StatusAnswer, previous: Option<&StatusAnswer>) -> StatusLine {
+    // A restart or a reload resets the counters, so a status from before it is not comparable.
+    let previous = previous.filter(|previous| previous.relay.started_at == status.relay.started_at);
     let rate = |count: fn(&StatusAnswer) -> u64| {
-        let seconds = status.uptime_seconds - before?.uptime_seconds;
-        let grown = count(status).checked_sub(count(before?))?;
-        (seconds > 0.0).then(|| grown as f64 / seconds)
+        let seconds = status.uptime_seconds - previous?.uptime_seconds;
+        let increase = count(status).checked_sub(count(previous?))?;
+        (seconds > 0.0).then(|| increase as f64 / seconds)
     };
     let received = figure(rate(|status| status.events_received), show_rate);
-    let delivered = |status: &StatusAnswer| status.relay.sinks.iter().map(|it| it.delivered).sum();
-    let delivered = figure(rate(delivered), show_rate);
+    let total_delivered =
+        |status: &StatusAnswer| status.relay.sinks.iter().map(|sink| sink.delivered).sum();
+    let delivered = figure(rate(total_delivered), show_rate);
     StatusLine::new("events", format!("received {received}, delivered {delivered}"))
 }
 
@@ -142,18 +148,18 @@ fn unsettled(status: &StatusAnswer) -> StatusLine {
     }
     let events = counted(window_events, "event");
     let bytes = show_bytes(window_bytes as f64);
-    // The retry of a parked event has no age.
+    // The age is unknown if the window holds only retries of parked events.
     let age = status
         .oldest_unacknowledged_seconds
-        .map(|it| format!(", the oldest committed {} ago", show_seconds(it)));
+        .map(|seconds| format!(", the oldest committed {} ago", show_seconds(seconds)));
     StatusLine::new(
         "unsettled",
         format!("{events} (in {bytes} of read buffers){}", age.unwrap_or_default()),
     )
 }
 
-/// Reports that everything up to the monitor's last sample is delivered. Operators wait for this after stopping the
-/// application.
+/// Returns a note that everything up to the monitor's last sample is delivered, or `None` if events may remain.
+/// Operators wait for this note after they have stopped the application.
 fn drained(status: &StatusAnswer) -> Option<String> {
     let StatusAnswer { relay, monitor, .. } = status;
     let parked = &relay.parked;
@@ -161,36 +167,39 @@ fn drained(status: &StatusAnswer) -> Option<String> {
     if has_parked || !monitor.gaps.is_empty() || relay.publication_gap.is_some() {
         return None;
     }
-    let end = monitor.wal_position;
+
+    let wal_end = monitor.wal_position;
     let position = match monitor.unsent_events {
-        // Only the active relay knows what is parked.
+        // A polling relay must have no unprocessed rows. It must also be active, or it would not know what is parked.
         Some(0) if matches!(relay.state, State::Streaming) => String::new(),
-        None if Lsn::ZERO < end && end <= relay.confirmed.lsn() => format!(" ({end})"),
+        // A relay that reads the WAL has no row count, and must have confirmed the sampled end of the WAL.
+        None if Lsn::ZERO < wal_end && wal_end <= relay.confirmed.lsn() => format!(" ({wal_end})"),
         _ => return None,
     };
-    Some(format!("caught up with all commits until {}{position}", monitor.lag.looked_at?.second()))
+    let sample_time = monitor.lag.looked_at?.second();
+    Some(format!("caught up with all commits until {sample_time}{position}"))
 }
 
-/// The event that holds the confirmed position.
+/// Describes the oldest unsettled event, which holds back the confirmed position.
 fn held_by(relay: &RelayStatus) -> StatusLine {
     let label = "held by";
     let Some(HoldsBack { event, sink, destination, reason, .. }) = &relay.blocked_by else {
         return StatusLine::new(label, "nothing");
     };
-    let place = match (sink.as_str(), Destination::label(destination)) {
+    let target = match (sink.as_str(), Destination::label(destination)) {
         ("", "") => String::new(),
         (sink, "") => format!(" for sink `{sink}`"),
         (sink, destination) => format!(" for sink `{sink}`, `{destination}`"),
     };
     match reason {
         Some(_) if relay.outage_of(sink).is_some() => {
-            StatusLine::new(label, format!("event `{event}`{place}: the sink is down"))
+            StatusLine::new(label, format!("event `{event}`{target}: the sink is down"))
                 .tone(Tone::Warning)
         }
         Some(reason) => {
-            StatusLine::new(label, format!("event `{event}`{place}: {reason}")).tone(Tone::Warning)
+            StatusLine::new(label, format!("event `{event}`{target}: {reason}")).tone(Tone::Warning)
         }
-        None => StatusLine::new(label, format!("event `{event}`{place}, in flight")),
+        None => StatusLine::new(label, format!("event `{event}`{target}, in flight")),
     }
 }
 
@@ -202,40 +211,36 @@ fn sink(sink: &SinkStatus) -> Vec<StatusLine> {
         (false, true) => ("not connected", Tone::Bad),
         (false, false) => ("not connected, blocked", Tone::Bad),
     };
-    let breaker = |place: Option<&str>| {
+
+    // A destination of `None` stands for the whole sink.
+    let breaker_note = |destination: Option<&str>| {
         let is_open = sink.outage().is_none()
-            && open_breakers.iter().any(|it| it.destination.as_deref() == place);
+            && open_breakers.iter().any(|breaker| breaker.destination.as_deref() == destination);
         if is_open { "; circuit breaker open" } else { "" }
     };
-    let text = format!("{name}: {connection}, delivered {delivered}{}", breaker(None));
-    // The outage of a whole sink is listed as a problem.
-    let blocked = blocked.iter().filter_map(|blocked| {
-        let place = blocked.destination.as_deref()?;
-        Some(
-            StatusLine::new(
-                "sinks",
-                format!(
-                    "  `{}`: {}{}",
-                    Destination::label(place),
-                    blocked.reason,
-                    breaker(Some(place))
-                ),
-            )
-            .tone(Tone::Warning),
-        )
-    });
-    [StatusLine::new("sinks", text).tone(tone)].into_iter().chain(blocked).collect()
+    let text = format!("{name}: {connection}, delivered {delivered}{}", breaker_note(None));
+
+    let mut lines = vec![StatusLine::new("sinks", text).tone(tone)];
+    for entry in blocked {
+        // The outage of a whole sink is already listed as a problem.
+        let Some(destination) = entry.destination.as_deref() else { continue };
+        let label = Destination::label(destination);
+        let text = format!("  `{}`: {}{}", label, entry.reason, breaker_note(Some(destination)));
+        lines.push(StatusLine::new("sinks", text).tone(Tone::Warning));
+    }
+    lines
 }
 
 fn alerts(alerts: &[AlertStatus]) -> StatusLine {
-    let names = Vec::from_iter(alerts.iter().map(|it| format!("{} {}", it.severity, it.name)));
+    let names =
+        Vec::from_iter(alerts.iter().map(|alert| format!("{} {}", alert.severity, alert.name)));
     StatusLine::new(
         "alerts",
         if names.is_empty() { "none firing".to_owned() } else { names.join(", ") },
     )
 }
 
-/// Left out if the state's reason says it already.
+/// Describes the last error. Returns `None` if it is the reason for the current state, which is already shown.
 fn last_error(relay: &RelayStatus) -> Option<StatusLine> {
     let text = match &relay.last_error {
         None => "none".to_owned(),
@@ -245,13 +250,13 @@ fn last_error(relay: &RelayStatus) -> Option<StatusLine> {
     Some(StatusLine::new("last error", text))
 }
 
-/// `0.4/s`, `1234/s`.
+/// Formats a rate with one decimal, as in `0.4/s`, or with none if it rounds to 100 or more, as in `1234/s`.
 fn show_rate(per_second: f64) -> String {
-    let digits = usize::from(per_second < 99.95);
+    let digits = if per_second < 99.95 { 1 } else { 0 };
     format!("{per_second:.digits$}/s")
 }
 
-/// A figure as `show` gives it, or `unknown`.
+/// Formats `value` with `show`, or returns `unknown` for `None`.
 fn figure<T>(value: Option<T>, show: impl FnOnce(T) -> String) -> String {
     value.map_or_else(|| "unknown".to_owned(), show)
 }

@@ -1,4 +1,7 @@
-//! The events that wait because their destination refuses them, or an earlier one of their key.
+//! Builds the `parked` lines of `pgoutbox status` and the web UI, which describe the held and parked events.
+//!
+//! The events are grouped by *obstacle*: a destination that rejects events for one reason. An obstacle is *catching up*
+//! once the destination accepts events again and its backlog is being delivered. A line's *tone* determines its color.
 
 use std::time::Duration;
 
@@ -8,13 +11,13 @@ use crate::primitives::unit::show_bytes;
 use crate::relay::report::state::{ObstacleStatus, ParkedStatus, RelayStatus};
 use crate::service::status::{StatusAnswer, StatusLine, Tone};
 
-/// More causes than these are counted.
+/// How many obstacles are listed. Further ones are only counted.
 const NAMED: usize = 5;
 
-/// From this share of a limit on, the limits are shown.
+/// The parking limits are shown once this fraction of either is used.
 const NEARLY_FULL: f64 = 0.5;
 
-/// Each cause with what to type; nothing if no event waits.
+/// Describes each obstacle with its fix, and any trouble with the parking table. A healthy relay has no such lines.
 pub(super) fn lines(status: &StatusAnswer) -> Vec<StatusLine> {
     let StatusAnswer { relay, uptime_seconds, .. } = status;
     let ParkedStatus { obstacles, more_obstacles, failure, retry_failure, .. } = &relay.parked;
@@ -22,11 +25,11 @@ pub(super) fn lines(status: &StatusAnswer) -> Vec<StatusLine> {
     let mut lines: Vec<StatusLine> = full(relay).into_iter().collect();
 
     for obstacle in obstacles.iter().take(NAMED) {
+        // The outage of a sink is reported separately, with its reason and its fix.
         if relay.outage_of(&obstacle.sink).is_some() {
             let reason = format!("sink `{}` is down", obstacle.sink);
-            lines.push(line(
-                ObstacleStatus { reason, catching_up: false, ..obstacle.clone() }.sentence(now),
-            ));
+            let outage = ObstacleStatus { reason, catching_up: false, ..obstacle.clone() };
+            lines.push(line(outage.sentence(now)));
             continue;
         }
         if obstacle.catching_up {
@@ -40,20 +43,22 @@ pub(super) fn lines(status: &StatusAnswer) -> Vec<StatusLine> {
     if more > 0 {
         lines.push(line(format!("and {more} more causes: `{PARKED_LIST}`")));
     }
+
     if let Some(failure) = retry_failure {
         lines.push(line(format!("cannot deliver parked events: {failure}")).tone(Tone::Bad));
     }
     lines.extend(limits(&relay.parked));
-    let unwritable = |failure| line(format!("cannot park events: {failure}"));
-    lines.extend(failure.as_ref().map(unwritable).map(|line| line.tone(Tone::Bad)));
+    if let Some(failure) = failure {
+        lines.push(line(format!("cannot park events: {failure}")).tone(Tone::Bad));
+    }
     lines
 }
 
-/// By the relay's clock.
+/// Returns the time of the status on the relay's clock, which may differ from that of this machine.
 fn now(relay: &RelayStatus, uptime_seconds: f64) -> Timestamp {
-    let uptime = Duration::try_from_secs_f64(uptime_seconds).unwrap_or_default().as_micros();
-    let uptime = i64::try_from(uptime).unwrap_or_default();
-    Timestamp::from_micros(relay.started_at.as_micros().saturating_add(uptime))
+    let uptime_micros = Duration::try_from_secs_f64(uptime_seconds).unwrap_or_default().as_micros();
+    let uptime_micros = i64::try_from(uptime_micros).unwrap_or_default();
+    Timestamp::from_micros(relay.started_at.as_micros().saturating_add(uptime_micros))
 }
 
 fn line(text: String) -> StatusLine {
@@ -68,8 +73,8 @@ fn full(relay: &RelayStatus) -> Option<StatusLine> {
 
 fn limits(parked: &ParkedStatus) -> Option<StatusLine> {
     let ParkedStatus { max_events, bytes, max_bytes, .. } = parked;
-    let share = parked.share().filter(|share| *share >= NEARLY_FULL)?;
-    let tone = if share >= 1.0 { Tone::Bad } else { Tone::Warning };
+    let fill_ratio = parked.share().filter(|fill_ratio| *fill_ratio >= NEARLY_FULL)?;
+    let tone = if fill_ratio >= 1.0 { Tone::Bad } else { Tone::Warning };
     let bytes = show_bytes(*bytes as f64);
     let max_bytes = show_bytes(*max_bytes as f64);
     let text = format!(

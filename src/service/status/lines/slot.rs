@@ -1,4 +1,7 @@
-//! The slot, as the relay's monitor sees it.
+//! Builds the lines of `pgoutbox status` and the web UI about the source: its lag, slot, WAL and walsender.
+//!
+//! Most values come from the *monitor*, the task that periodically samples the database. A line's *tone* is the severity
+//! that determines its color.
 
 use super::figure;
 use crate::postgres::monitor::{HoldingTransaction, SlotFigures, SlotReport, Walsender};
@@ -9,19 +12,23 @@ use crate::primitives::unit::{counted, show_bytes, show_seconds};
 use crate::relay::report::state::BudgetState;
 use crate::service::status::{PgoutputStatus, StatusAnswer, StatusLine, Tone};
 
-/// With less time left than this, an operator must act at once, or today.
+/// If a limit will be reached within this time, an operator must act immediately.
 const HOUR: f64 = 3600.0;
-const HOURS: f64 = 6.0 * HOUR;
 
-/// What the monitor saw within these seconds is as good as what the relay reports now.
+/// If a limit will be reached within this time, an operator must act today.
+const HOURS: f64 = 6.0 * 3600.0;
+
+/// A sample up to this age counts as current. An older one is shown with its age.
 const FRESH: f64 = 2.0;
 
-/// More transactions that hold the slot back than these are counted.
+/// How many of the transactions that hold the slot back are listed. Further ones are only counted.
 const NAMED: usize = 3;
 
-/// Everything about the slot.
+/// Returns all lines about the slot or, for a relay without one, about its backlog.
 pub(super) fn lines(status: &StatusAnswer) -> Vec<StatusLine> {
     let monitor = &status.monitor;
+
+    // A Cassandra relay has a consumer group, and reads rows after a configured delay. Late rows arrived after that.
     if let Some(group) = &status.relay.group {
         let lag = figure(monitor.lag.lag_seconds, |lag| {
             format!("{}, not counting the delay", show_seconds(lag))
@@ -31,14 +38,17 @@ pub(super) fn lines(status: &StatusAnswer) -> Vec<StatusLine> {
             [StatusLine::new("group", format!("{group}, {late}")), StatusLine::new("lag", lag)];
         return lines.into_iter().chain(monitor_itself(monitor)).collect();
     }
+
     if monitor.is_preview {
         return vec![StatusLine::new("tables", "read-only preview, without a slot or a position")];
     }
-    if let Some(unsent) = monitor.unsent_events {
+
+    // Only a polling relay counts its unprocessed rows.
+    if let Some(unprocessed) = monitor.unsent_events {
         let oldest = figure(monitor.lag.lag_seconds, show_seconds);
         let text =
-            format!("{} unpublished, the oldest written {oldest} ago", counted(unsent, "row"));
-        let text = match unsent {
+            format!("{} unpublished, the oldest written {oldest} ago", counted(unprocessed, "row"));
+        let text = match unprocessed {
             0 if monitor.gaps.is_empty() => "no unpublished rows".to_owned(),
             0 => "no backlog apart from the gaps".to_owned(),
             _ => text,
@@ -47,13 +57,17 @@ pub(super) fn lines(status: &StatusAnswer) -> Vec<StatusLine> {
             .chain(monitor_itself(monitor))
             .collect();
     }
+
     if monitor.backfill.is_some() && monitor.slot.is_none() {
         let slot = StatusLine::new("slot", "created after the backfill, so no WAL is retained");
         return std::iter::once(slot).chain(monitor_itself(monitor)).collect();
     }
+
     let mut lines = vec![lag(status), time_left(monitor), slot(status), wal(status)];
-    let budget = status.relay.wal_budget.filter(|it| it.state != BudgetState::Idle);
-    lines.extend(budget.map(|it| StatusLine::new("WAL", it.to_string()).tone(Tone::Warning)));
+    let budget = status.relay.wal_budget.filter(|budget| budget.state != BudgetState::Idle);
+    lines.extend(
+        budget.map(|budget| StatusLine::new("WAL", budget.to_string()).tone(Tone::Warning)),
+    );
     lines.extend(monitor.walsender.iter().map(|sender| walsender(sender, monitor)));
     lines.extend(status.pgoutput.map(pgoutput));
     lines.extend(decoding(monitor).into_iter().chain(spill(monitor)));
@@ -62,15 +76,16 @@ pub(super) fn lines(status: &StatusAnswer) -> Vec<StatusLine> {
     lines
 }
 
-/// A slot in one line, for when no relay reports on it.
+/// Describes a slot in one line, for commands that cannot get the status from a running relay.
 pub fn slot_summary(slot: &SlotFigures) -> String {
     let lag = lag_size(slot.confirmed_lag_bytes);
-    let kept = size(slot.retained_wal_bytes);
-    let headroom = slot.safe_wal_size.map(|it| format!(", {} headroom", show_bytes(it as f64)));
+    let retained = size(slot.retained_wal_bytes);
+    let headroom =
+        slot.safe_wal_size.map(|bytes| format!(", {} headroom", show_bytes(bytes as f64)));
     match slot.is_lost() {
         true => format!("lost; fix: `{RECOVER}`"),
         false => format!(
-            "{}, lag {lag}, {kept} of WAL retained{}",
+            "{}, lag {lag}, {retained} of WAL retained{}",
             reader(slot),
             headroom.unwrap_or_default()
         ),
@@ -81,42 +96,47 @@ fn size(bytes: Option<u64>) -> String {
     figure(bytes, |bytes| show_bytes(bytes as f64))
 }
 
-/// The relay confirms a tagged position, up to 2 bytes before the real one.
+/// Formats a lag, and shows up to 2 bytes as 0. The relay may confirm a position 1 or 2 bytes short, to leave a flag in
+/// the slot for its next session, and that is no real lag.
 fn lag_size(bytes: Option<u64>) -> String {
-    size(bytes.map(|it| if it <= 2 { 0 } else { it }))
+    size(bytes.map(|lag| if lag <= 2 { 0 } else { lag }))
 }
 
 fn lag(status: &StatusAnswer) -> StatusLine {
     let monitor = &status.monitor;
-    let seen = monitor.slot.as_ref().and_then(|slot| slot.confirmed_lag_bytes);
-    let bytes = lag_size(seen.or(status.confirmed_lag_bytes));
+    let sampled_bytes = monitor.slot.as_ref().and_then(|slot| slot.confirmed_lag_bytes);
+    let bytes = lag_size(sampled_bytes.or(status.confirmed_lag_bytes));
     let seconds = figure(monitor.lag.lag_seconds, show_seconds);
-    let is_seen = seen.is_some() || monitor.lag.lag_seconds.is_some();
-    let age = status.monitor_age_seconds.filter(|age| is_seen && *age > FRESH);
+    let is_from_sample = sampled_bytes.is_some() || monitor.lag.lag_seconds.is_some();
+    let age = status.monitor_age_seconds.filter(|age| is_from_sample && *age > FRESH);
     let age = age.map_or_else(String::new, |age| format!(" ({} ago)", show_seconds(age)));
     StatusLine::new("lag", format!("{bytes}, {seconds}{age}"))
 }
 
+/// Lists the forecasts of when a limit will be reached. The earliest one determines the tone.
 fn time_left(monitor: &SlotReport) -> StatusLine {
     let is_lost = monitor.slot.as_ref().is_some_and(SlotFigures::is_lost);
-    let ends = [
-        (monitor.seconds_to_exhaustion.filter(|_| !is_lost), "until the slot may be lost"),
+    let seconds_to_slot_loss = if is_lost { None } else { monitor.seconds_to_exhaustion };
+    let forecasts = [
+        (seconds_to_slot_loss, "until the slot may be lost"),
         (monitor.seconds_to_full_disk, "until the WAL volume is full"),
         (monitor.seconds_to_full_parking, "until parking is full"),
     ];
-    let known = ends.into_iter().filter_map(|(seconds, what)| Some((seconds?, what)));
-    let words = known.clone().map(|(seconds, what)| format!("{} {what}", show_seconds(seconds)));
-    let words = words.collect::<Vec<_>>().join(", ");
+    let known = forecasts.into_iter().filter_map(|(seconds, what)| Some((seconds?, what)));
+    let descriptions =
+        known.clone().map(|(seconds, what)| format!("{} {what}", show_seconds(seconds)));
+    let descriptions = descriptions.collect::<Vec<_>>().join(", ");
+
     let (text, tone) = match known.map(|(seconds, _)| seconds).reduce(f64::min) {
         None => no_end_in_sight(monitor),
-        Some(least) if least < HOUR => (&*words, Tone::Bad),
-        Some(least) if least < HOURS => (&*words, Tone::Warning),
-        Some(_) => (&*words, Tone::Plain),
+        Some(earliest) if earliest < HOUR => (&*descriptions, Tone::Bad),
+        Some(earliest) if earliest < HOURS => (&*descriptions, Tone::Warning),
+        Some(_) => (&*descriptions, Tone::Plain),
     };
     StatusLine::new("time left", text).tone(tone)
 }
 
-/// Why there is no figure.
+/// Returns the text and the tone of the `time left` line if there is no forecast.
 fn no_end_in_sight(monitor: &SlotReport) -> (&'static str, Tone) {
     match &monitor.slot {
         Some(slot) if slot.is_lost() => ("none: the slot is lost", Tone::Bad),
@@ -139,19 +159,22 @@ fn slot(status: &StatusAnswer) -> StatusLine {
         return StatusLine::new("slot", format!("{name}: unknown"));
     };
     let wal_status = slot.wal_status.as_deref().unwrap_or("unknown");
-    let mut words = vec![reader(slot), format!("wal_status {wal_status}")];
-    words.extend(slot.invalidation_reason.as_ref().map(|why| format!("invalidated: {why}")));
+    let mut attributes = vec![reader(slot), format!("wal_status {wal_status}")];
+    attributes.extend(slot.invalidation_reason.as_ref().map(|why| format!("invalidated: {why}")));
     for (is_set, flag) in
         [(slot.conflicting, "conflicting"), (slot.failover, "failover"), (slot.synced, "synced")]
     {
-        words.extend((is_set == Some(true)).then(|| flag.to_owned()));
+        if is_set == Some(true) {
+            attributes.push(flag.to_owned());
+        }
     }
+
     let tone = match wal_status {
         "unreserved" | "lost" => Tone::Bad,
         "extended" => Tone::Warning,
         _ => Tone::Plain,
     };
-    StatusLine::new("slot", format!("{}: {}", slot.name, words.join(", "))).tone(tone)
+    StatusLine::new("slot", format!("{}: {}", slot.name, attributes.join(", "))).tone(tone)
 }
 
 fn reader(slot: &SlotFigures) -> String {
@@ -166,31 +189,36 @@ fn reader(slot: &SlotFigures) -> String {
 fn wal(status: &StatusAnswer) -> StatusLine {
     let monitor = &status.monitor;
     let slot = monitor.slot.as_ref();
-    let kept = match slot.and_then(|slot| slot.retained_wal_bytes) {
+    let retained = match slot.and_then(|slot| slot.retained_wal_bytes) {
         None if slot.is_some_and(SlotFigures::is_lost) => "none retained".to_owned(),
         None => "retained size unknown".to_owned(),
         bytes => format!("{} retained", size(bytes)),
     };
-    let safe = slot.and_then(|slot| slot.safe_wal_size);
-    let safe = match slot {
+
+    let safe_wal_size = slot.and_then(|slot| slot.safe_wal_size);
+    let headroom = match slot {
         Some(_) if monitor.max_slot_wal_keep_size.is_none() => "no limit".to_owned(),
-        _ => safe.map_or("headroom unknown".to_owned(), |it| {
-            format!("{} headroom", show_bytes(it as f64))
+        _ => safe_wal_size.map_or("headroom unknown".to_owned(), |bytes| {
+            format!("{} headroom", show_bytes(bytes as f64))
         }),
     };
-    let growth = figure(monitor.wal_bytes_per_second, |it| format!("{}/s", show_bytes(it)));
+
+    let growth = figure(monitor.wal_bytes_per_second, |rate| format!("{}/s", show_bytes(rate)));
     let confirmed = figure(confirmed(status), |lsn| lsn.to_string());
-    let text = format!("{kept}, {safe}, growth {growth}; confirmed up to {confirmed}");
+    let text = format!("{retained}, {headroom}, growth {growth}; confirmed up to {confirmed}");
     StatusLine::new("WAL", text)
 }
 
-/// The confirmed position. A relay that does not stream yet knows none, and another one may move the slot
-/// while it stands by: then the monitor's look shows it.
+/// Returns the later of the relay's and the monitor's confirmed position, or `None` if neither knows one. The relay's is
+/// zero before it streams, and is outdated on a standby, whose slot another instance advances.
 fn confirmed(status: &StatusAnswer) -> Option<Lsn> {
     let StatusAnswer { relay, monitor, .. } = status;
-    let behind = monitor.slot.as_ref().and_then(|slot| slot.confirmed_lag_bytes);
-    let seen = behind.and_then(|behind| monitor.wal_position.as_u64().checked_sub(behind));
-    Some(relay.confirmed.lsn()).max(seen.map(Lsn::new)).filter(|lsn| *lsn != Lsn::ZERO)
+    let sampled_lag = monitor.slot.as_ref().and_then(|slot| slot.confirmed_lag_bytes);
+    let sampled_position =
+        sampled_lag.and_then(|lag| monitor.wal_position.as_u64().checked_sub(lag));
+    let sampled_position = sampled_position.map_or(Lsn::ZERO, Lsn::new);
+    let position = relay.confirmed.lsn().max(sampled_position);
+    (position != Lsn::ZERO).then_some(position)
 }
 
 fn walsender(walsender: &Walsender, monitor: &SlotReport) -> StatusLine {
@@ -223,10 +251,12 @@ fn decoding(monitor: &SlotReport) -> Option<StatusLine> {
     Some(StatusLine::new("decoding", text).tone(Tone::Warning))
 }
 
+/// Describes how much logical decoding has spilled to the server's disk, if anything.
 fn spill(monitor: &SlotReport) -> Option<StatusLine> {
     let total = *monitor.slot.as_ref()?.decoding.as_ref()?.get("spilled_bytes")?;
-    let files =
-        monitor.spill_file_bytes.map(|it| format!("{} on the server's disk, ", size(Some(it))));
+    let files = monitor
+        .spill_file_bytes
+        .map(|bytes| format!("{} on the server's disk, ", size(Some(bytes))));
     let advice =
         (!monitor.streams_large_transactions).then(|| format!("; {STREAM_LARGE_TRANSACTIONS}"));
     let text = format!(
@@ -235,14 +265,15 @@ fn spill(monitor: &SlotReport) -> Option<StatusLine> {
         size(Some(total)),
         advice.unwrap_or_default()
     );
-    (total > 0 || monitor.spill_file_bytes > Some(0)).then(|| StatusLine::new("spill", text))
+    let has_spill_files = monitor.spill_file_bytes.is_some_and(|bytes| bytes > 0);
+    (total > 0 || has_spill_files).then(|| StatusLine::new("spill", text))
 }
 
-/// Transactions that hold the slot back.
-fn holding(all: &[HoldingTransaction]) -> Vec<StatusLine> {
-    let mut texts: Vec<String> = all.iter().take(NAMED).map(in_words).collect();
-    if all.len() > NAMED {
-        texts.push(format!("and by {} more", all.len() - NAMED));
+/// Lists the open transactions that hold the slot back.
+fn holding(transactions: &[HoldingTransaction]) -> Vec<StatusLine> {
+    let mut texts: Vec<String> = transactions.iter().take(NAMED).map(in_words).collect();
+    if transactions.len() > NAMED {
+        texts.push(format!("and by {} more", transactions.len() - NAMED));
     }
     texts.into_iter().map(|text| StatusLine::new("WAL held", text)).collect()
 }
@@ -259,11 +290,12 @@ fn in_words(transaction: &HoldingTransaction) -> String {
     format!("by {who}{database}, for {}", show_seconds(*age_seconds))
 }
 
-/// What the monitor warns of, and what it could not see.
+/// Lists the monitor's own failure, its warnings, and its notes on the values that it cannot measure.
 fn monitor_itself(monitor: &SlotReport) -> impl Iterator<Item = StatusLine> {
     let failure = monitor.lag.failure.as_ref().map(|failure| {
-        let of = monitor.lag.looked_at.map_or_else(|| "never".to_owned(), |at| at.to_string());
-        format!("the last check failed: {failure}; last successful check: {of}")
+        let last_success =
+            monitor.lag.looked_at.map_or_else(|| "never".to_owned(), |at| at.to_string());
+        format!("the last check failed: {failure}; last successful check: {last_success}")
     });
     let warnings = failure.into_iter().chain(monitor.warnings.iter().cloned());
     let warnings = warnings.map(|text| (text, Tone::Warning));

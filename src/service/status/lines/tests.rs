@@ -1,4 +1,5 @@
-//! What an operator sees, word for word. The documents are made of the types that `/status` gives.
+//! Tests the exact text of `pgoutbox status`. Each test builds a response of `/status` from a relay's status and a report
+//! of the *monitor*, the task that samples the slot.
 
 use std::collections::BTreeMap;
 
@@ -18,6 +19,11 @@ use crate::service::status::{AlertStatus, ProblemTracker};
 
 const MIB: f64 = 1_048_576.0;
 
+/// The time 2026-01-02 03:04:05 UTC.
+const EXAMPLE_TIME_MICROS: i64 = 1_767_323_045_000_000;
+
+/// Returns the status of a relay that has been up for 3h12m. Its oldest unsettled event, if any, is 12.5 s old, and the
+/// monitor's sample, if any, is 0.5 s old.
 fn answer(relay: &RelayStatus, monitor: &SlotReport) -> StatusAnswer {
     StatusAnswer {
         overdue_rows: 0,
@@ -38,9 +44,13 @@ fn answer(relay: &RelayStatus, monitor: &SlotReport) -> StatusAnswer {
     }
 }
 
+/// Returns the text of `status`, with its problems, without color or a width limit. Rates need `before`, an earlier status.
 fn shown(status: &StatusAnswer, before: Option<&StatusAnswer>) -> String {
     let mut problems = ProblemTracker::default().update(status);
-    problems.iter_mut().for_each(|it| it.since = Timestamp::default());
+    // A fixed time keeps the snapshots stable.
+    for problem in &mut problems {
+        problem.since = Timestamp::default();
+    }
     let status = &StatusAnswer { problems, ..status.clone() };
     let lines: Vec<String> =
         lines(status, before).iter().map(|line| line.show(false, usize::MAX)).collect();
@@ -63,7 +73,7 @@ fn healthy() -> (RelayStatus, SlotReport) {
     };
     let monitor = SlotReport {
         lag: LagReport {
-            looked_at: Some(Timestamp::from_micros(1_767_323_045_000_000)),
+            looked_at: Some(Timestamp::from_micros(EXAMPLE_TIME_MICROS)),
             lag_seconds: Some(0.25),
             ..LagReport::default()
         },
@@ -99,6 +109,7 @@ fn healthy() -> (RelayStatus, SlotReport) {
 fn a_relay_in_order() {
     let (relay, monitor) = healthy();
     let status = answer(&relay, &monitor);
+    // The earlier status is 2 s older, so both rates round to 120/s.
     let mut before = StatusAnswer { uptime_seconds: 11_518.0, ..status.clone() };
     before.events_received -= 240;
     before.relay.sinks[0].delivered -= 239;
@@ -131,6 +142,8 @@ fn a_relay_is_drained_once_it_has_confirmed_the_end_that_the_monitor_saw() {
         unsettled(&relay, &monitor),
         @"unsettled   none; caught up with all commits until 03:04:05 UTC (16/B374D848)"
     );
+
+    // It is not caught up while an event is held, or once the WAL has grown.
     relay.parked.waiting = 1;
     assert_eq!(unsettled(&relay, &monitor), "unsettled   none");
     relay.parked.waiting = 0;
@@ -154,9 +167,10 @@ fn a_relay_that_is_halted_with_a_slot_in_danger() {
         committed_at: Timestamp::default(),
         reason: Some("too large (10)".to_owned()),
     });
-    relay.last_error =
-        Some(LastError { at: Timestamp::from_micros(1_767_323_045_000_000), reason });
+    relay.last_error = Some(LastError { at: Timestamp::from_micros(EXAMPLE_TIME_MICROS), reason });
     relay.reconnects = 2;
+
+    // The slot is about to be lost, and the monitor's last sample has failed.
     let slot = monitor.slot.as_mut().unwrap();
     slot.wal_status = Some("unreserved".to_owned());
     slot.safe_wal_size = Some(-1024);
@@ -166,6 +180,8 @@ fn a_relay_that_is_halted_with_a_slot_in_danger() {
     monitor.lag.failure = Some("cannot connect".to_owned());
     monitor.missing = vec!["`safe_wal_size`: cannot be read".to_owned()];
     monitor.warnings = vec!["the slot is about to be lost: raise it".to_owned()];
+
+    // Two alerts fire because of the halt.
     let mut status = answer(&relay, &monitor);
     let halted = AlertStatus {
         name: "PgoutboxHalted".to_owned(),
@@ -190,6 +206,7 @@ fn a_relay_that_is_halted_with_a_slot_in_danger() {
         ..halted.clone()
     };
     status.alerts = vec![halted, backlog];
+
     insta::assert_snapshot!(shown(&status, None), @r"
     relay       orders, version 0.1.0, up for 3h12m, 2 reconnects to PostgreSQL
     state       halted
@@ -232,13 +249,15 @@ fn a_relay_whose_broker_and_database_both_trouble_it() {
         delivered: 3,
         ..SinkStatus::default()
     });
+
+    // The slot has no WAL limit, and five transactions hold it back, of which three are listed.
     monitor.max_slot_wal_keep_size = None;
     let slot = monitor.slot.as_mut().unwrap();
     slot.safe_wal_size = None;
     slot.active = false;
-    slot.inactive_since = Some(Timestamp::from_micros(1_767_323_045_000_000));
+    slot.inactive_since = Some(Timestamp::from_micros(EXAMPLE_TIME_MICROS));
     monitor.walsender.as_mut().unwrap().sync_state = Some("quorum".to_owned());
-    let open = |pid: i32| HoldingTransaction {
+    let open_transaction = |pid: i32| HoldingTransaction {
         pid: Some(pid),
         database: Some("shop".to_owned()),
         application_name: (pid == 7).then(|| "billing".to_owned()),
@@ -250,7 +269,14 @@ fn a_relay_whose_broker_and_database_both_trouble_it() {
         age_seconds: 90_000.0,
         ..HoldingTransaction::default()
     };
-    monitor.holding = vec![prepared, open(7), open(8), open(9), open(10)];
+    monitor.holding = vec![
+        prepared,
+        open_transaction(7),
+        open_transaction(8),
+        open_transaction(9),
+        open_transaction(10),
+    ];
+
     insta::assert_snapshot!(shown(&answer(&relay, &monitor), None), @r"
     relay       orders, version 0.1.0, up for 3h12m
     state       streaming
@@ -282,14 +308,15 @@ fn a_relay_whose_broker_and_database_both_trouble_it() {
 #[test]
 fn a_relay_with_events_that_wait() {
     let (mut relay, monitor) = healthy();
-    relay.started_at = Timestamp::from_micros(1_767_323_045_000_000);
-    let at =
+    relay.started_at = Timestamp::from_micros(EXAMPLE_TIME_MICROS);
+    let minutes_after_start =
         |minutes: i64| Timestamp::from_micros(relay.started_at.as_micros() + minutes * 60_000_000);
+    // An obstacle is a destination that rejects events for one reason.
     let refund = ObstacleStatus {
         reason: "writing to topic `refund` is not allowed (TOPIC_AUTHORIZATION_FAILED)".to_owned(),
         code: "TOPIC_AUTHORIZATION_FAILED".to_owned(),
         fix: Some("kafka-acls.sh --bootstrap-server b:9092 --add --topic refund".to_owned()),
-        since: at(7),
+        since: minutes_after_start(7),
         events: 43,
         parked: 43,
         keys: 2,
@@ -298,7 +325,7 @@ fn a_relay_with_events_that_wait() {
     let order = ObstacleStatus {
         code: "INVALID_RECORD".to_owned(),
         reason: "topic `order` refuses the event: invalid record (INVALID_RECORD)".to_owned(),
-        since: at(-60 * 24),
+        since: minutes_after_start(-60 * 24),
         event: "7".to_owned(),
         events: 1,
         keys: 1,
@@ -317,12 +344,13 @@ fn a_relay_with_events_that_wait() {
         more_obstacles: 3,
         ..ParkedStatus::default()
     };
-    let parked = |relay: &RelayStatus| {
+
+    let parked_section = |relay: &RelayStatus| {
         let shown = shown(&answer(relay, &monitor), None);
         let begin = shown.find("\nparked ").unwrap() + 1;
         shown[begin..shown.find("lag  ").unwrap()].to_owned()
     };
-    insta::assert_snapshot!(parked(&relay), @r"
+    insta::assert_snapshot!(parked_section(&relay), @r"
     parked      1 event has been waiting in memory since 2026-01-01 03:04 UTC (event `7`): topic `order` refuses the event: invalid record (INVALID_RECORD)
                   `pgoutbox parked show 7`; to skip the event: `pgoutbox parked skip --id 7 --reason 'WHY'`
                 43 events with 2 keys have been parked since 03:11 UTC: writing to topic `refund` is not allowed (TOPIC_AUTHORIZATION_FAILED)
@@ -330,20 +358,21 @@ fn a_relay_with_events_that_wait() {
                 and 3 more causes: `pgoutbox parked list`
     ");
 
+    // Now the parking table is full and cannot be written, so the window has filled up.
     relay.parked.events = 200_000;
     relay.parked.obstacles = Vec::new();
     relay.parked.more_obstacles = 0;
     relay.parked.failure = Some("cannot execute INSERT in a read-only transaction".to_owned());
     relay.window_full = true;
     relay.blocked_by = Some(HoldsBack { event: "7".to_owned(), ..HoldsBack::default() });
-    insta::assert_snapshot!(parked(&relay), @r"
+    insta::assert_snapshot!(parked_section(&relay), @r"
     parked      the window is full: delivery is blocked by event `7`
                 capacity used: 200000 of 200000 events, 12KiB of 1GiB
                 cannot park events: cannot execute INSERT in a read-only transaction
     ");
 }
 
-/// One of another version leaves figures out, and gives others.
+/// A relay of another version may send unknown fields, and omit known ones.
 #[test]
 fn an_answer_is_read_as_far_as_it_is_known() {
     let (relay, monitor) = healthy();
@@ -365,18 +394,18 @@ fn an_answer_is_read_as_far_as_it_is_known() {
 #[test]
 fn the_last_error_is_shown_where_the_reason_does_not_say_it() {
     let (mut relay, monitor) = healthy();
-    let at = Timestamp::from_micros(1_767_323_045_000_000);
+    let at = Timestamp::from_micros(EXAMPLE_TIME_MICROS);
     relay.last_error = Some(LastError { at, reason: "no broker".to_owned() });
     let last = "\nlast error  2026-01-02T03:04:05.000000Z: no broker";
-    for (state, shows) in [
+    for (state, is_shown) in [
         (State::Streaming, true),
         (State::Blocked { reason: "nack".to_owned() }, true),
         (State::Blocked { reason: "no broker".to_owned() }, false),
     ] {
         relay.state = state;
         let lines = shown(&answer(&relay, &monitor), None);
-        assert_eq!(lines.ends_with(last), shows, "{lines}");
-        assert_eq!(lines.contains("last error"), shows, "{lines}");
+        assert_eq!(lines.ends_with(last), is_shown, "{lines}");
+        assert_eq!(lines.contains("last error"), is_shown, "{lines}");
     }
 }
 
@@ -384,12 +413,13 @@ fn the_last_error_is_shown_where_the_reason_does_not_say_it() {
 fn a_look_that_is_not_of_this_moment_has_its_age_beside_the_lag() {
     let (relay, monitor) = healthy();
     let mut status = answer(&relay, &monitor);
-    for (age, shows) in [(2.0, "2KiB, 250ms\n"), (4.0, "2KiB, 250ms (4s ago)\n")] {
+    for (age, expected) in [(2.0, "2KiB, 250ms\n"), (4.0, "2KiB, 250ms (4s ago)\n")] {
         status.monitor_age_seconds = Some(age);
         let lines = shown(&status, None);
-        assert!(lines.contains(&format!("\nlag         {shows}")), "{lines}");
+        assert!(lines.contains(&format!("\nlag         {expected}")), "{lines}");
     }
-    // The relay's own figure is of this moment.
+
+    // Without a sample, the lag comes from the relay, and is always current.
     status.monitor = SlotReport::default();
     let lines = shown(&status, None);
     assert!(lines.contains("\nlag         0B, unknown\n"), "{lines}");
@@ -410,20 +440,24 @@ fn one_event_and_one_reconnect_are_singular() {
 #[test]
 fn before_anything_was_confirmed_the_slots_own_position_is_shown() {
     let (mut relay, mut monitor) = healthy();
-    (relay.confirmed, relay.received) = Default::default();
+    relay.confirmed = Default::default();
+    relay.received = Default::default();
     relay.state = State::Standby { holder: "pid 7 (`pgoutbox:orders`)".to_owned() };
-    let confirmed_up_to = |relay: &RelayStatus, monitor: &SlotReport, shows: &str| {
+    let assert_confirmed = |relay: &RelayStatus, monitor: &SlotReport, expected: &str| {
         let lines = shown(&answer(relay, monitor), None);
-        assert!(lines.contains(&format!("; confirmed up to {shows}\n")), "{shows}: {lines}");
+        assert!(lines.contains(&format!("; confirmed up to {expected}\n")), "{expected}: {lines}");
     };
+
+    // The slot's position is the end of the WAL minus its lag of 2048 (0x800) bytes.
     monitor.wal_position = Lsn::new(0x16_B374_E048);
-    confirmed_up_to(&relay, &monitor, "16/B374D848");
-    confirmed_up_to(&relay, &SlotReport::default(), "unknown");
-    // The relay knows of a confirmation before the monitor's next look, and of none while it stands by.
+    assert_confirmed(&relay, &monitor, "16/B374D848");
+    assert_confirmed(&relay, &SlotReport::default(), "unknown");
+
+    // The relay's position is ahead after a recent confirmation, and behind if it has been a standby for a while.
     relay.confirmed = Lsn::new(0x16_B374_D900).into();
-    confirmed_up_to(&relay, &monitor, "16/B374D900");
+    assert_confirmed(&relay, &monitor, "16/B374D900");
     relay.confirmed = Lsn::new(0x16_0000_0000).into();
-    confirmed_up_to(&relay, &monitor, "16/B374D848");
+    assert_confirmed(&relay, &monitor, "16/B374D848");
 }
 
 #[test]
@@ -434,10 +468,15 @@ fn before_the_monitors_first_look_the_slot_is_unknown() {
     assert!(lines.contains("slot        orders: unknown\n"), "{lines}");
 }
 
-/// An answer after this many seconds of the start `started`, with so many events.
-fn counted_at(uptime_seconds: f64, started: i64, received: u64, delivered: u64) -> StatusAnswer {
+/// Returns a status with these event counters. A different `started_micros` means that the relay has restarted.
+fn counted_at(
+    uptime_seconds: f64,
+    started_micros: i64,
+    received: u64,
+    delivered: u64,
+) -> StatusAnswer {
     let (mut relay, monitor) = healthy();
-    relay.started_at = Timestamp::from_micros(started);
+    relay.started_at = Timestamp::from_micros(started_micros);
     relay.sinks[0].delivered = delivered;
     relay.sinks.push(SinkStatus::default());
     StatusAnswer { uptime_seconds, events_received: received, ..answer(&relay, &monitor) }
@@ -448,8 +487,11 @@ fn rates_come_from_two_answers_of_one_start() {
     let before = counted_at(7.0, 1, 10, 5);
     for (now, rates) in [
         (counted_at(9.0, 1, 30, 6), "received 10.0/s, delivered 0.5/s"),
+        // The relay has restarted.
         (counted_at(9.0, 2, 30, 6), "received unknown, delivered unknown"),
+        // The count of delivered events has decreased.
         (counted_at(9.0, 1, 20, 1), "received 5.0/s, delivered unknown"),
+        // No time has passed.
         (before.clone(), "received unknown, delivered unknown"),
     ] {
         let lines = shown(&now, Some(&before));
@@ -471,7 +513,7 @@ fn idle_and_unknown_values_read_plainly() {
     status.relay.blocked_by = Some(HoldsBack { destination, ..HoldsBack::default() });
     status.monitor.walsender = Some(Walsender { flush_lag_bytes: Some(1), ..Walsender::default() });
     let text: String = lines(&status, None).into_iter().map(|it| it.text).collect();
-    for words in ["`exchange orders`", "flush 0B", "retained size unknown, headroom unknown"] {
-        assert!(text.contains(words), "{text}");
+    for expected in ["`exchange orders`", "flush 0B", "retained size unknown, headroom unknown"] {
+        assert!(text.contains(expected), "{text}");
     }
 }
