@@ -1,4 +1,4 @@
-//! The binary under test with its configuration file, and its status.
+//! Builds the command lines with which tests and benchmarks run the `pgoutbox` binary, and fetches a relay's status.
 
 use std::fs;
 use std::path::PathBuf;
@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use super::http;
 
+/// The paths of the binary under test and of its configuration file.
 #[derive(Debug)]
 pub(crate) struct Binary {
     pub(crate) program: PathBuf,
@@ -15,28 +16,30 @@ pub(crate) struct Binary {
 }
 
 impl Binary {
+    /// Writes `text` to the configuration file.
     pub(crate) fn configure(&self, text: &str) {
         fs::write(&self.config, text).unwrap();
     }
 
-    /// `pgoutbox WORDS… -c FILE`.
-    pub(crate) fn command(&self, words: &[&str]) -> Command {
-        self.with_arguments(Command::new(&self.program), words)
+    /// Returns the command `pgoutbox ARGUMENTS… -c FILE`.
+    pub(crate) fn command(&self, arguments: &[&str]) -> Command {
+        self.with_arguments(Command::new(&self.program), arguments)
     }
 
-    /// The same as the arguments of a launcher, such as `timeout 90`.
-    pub(crate) fn command_in(&self, mut launcher: Command, words: &[&str]) -> Command {
+    /// Appends `pgoutbox ARGUMENTS… -c FILE` to `launcher`, a wrapper command such as `timeout 90`.
+    pub(crate) fn command_in(&self, mut launcher: Command, arguments: &[&str]) -> Command {
         launcher.arg(&self.program);
-        self.with_arguments(launcher, words)
+        self.with_arguments(launcher, arguments)
     }
 
-    fn with_arguments(&self, mut command: Command, words: &[&str]) -> Command {
-        command.args(words).arg("-c").arg(&self.config);
+    fn with_arguments(&self, mut command: Command, arguments: &[&str]) -> Command {
+        command.args(arguments).arg("-c").arg(&self.config);
         command
     }
 }
 
-/// `/status` of the relay at `port`, if it answers.
+/// Returns `/status` of the relay at `port`, or `None` if it does not answer with JSON.
 pub(crate) async fn status(port: u16) -> Option<Value> {
-    serde_json::from_str(&http::get(port, "/status").await?.1).ok()
+    let (_code, body) = http::get(port, "/status").await?;
+    serde_json::from_str(&body).ok()
 }

@@ -1,4 +1,4 @@
-//! A runtime for tests whose threads block on asynchronous clients.
+//! Provides a shared Tokio runtime, on which synchronous tests call asynchronous clients.
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -9,14 +9,18 @@ use super::Result;
 
 pub(crate) static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| Runtime::new().unwrap());
 
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Blocks the current thread for this long.
 pub(crate) fn pause(milliseconds: u64) {
     RUNTIME.block_on(async { tokio::time::sleep(Duration::from_millis(milliseconds)).await });
 }
 
-/// Runs a request, failing instead of hanging if the server never answers.
+/// Blocks until `request` completes. It fails instead of hanging if the server never answers.
 pub(crate) fn wait<T, E: std::fmt::Debug>(
     request: impl Future<Output = std::result::Result<T, E>>,
 ) -> Result<T> {
-    let limited = async { tokio::time::timeout(Duration::from_secs(120), request).await };
-    Ok(RUNTIME.block_on(limited)?.map_err(|error| format!("{error:?}"))?)
+    let with_timeout = async { tokio::time::timeout(REQUEST_TIMEOUT, request).await };
+    let response = RUNTIME.block_on(with_timeout)?;
+    Ok(response.map_err(|error| format!("{error:?}"))?)
 }

@@ -1,4 +1,4 @@
-//! An OTLP/HTTP endpoint that accepts and keeps every request.
+//! Provides a mock OpenTelemetry collector for tests of the span export. It accepts and records every OTLP/HTTP request.
 
 use std::sync::Arc;
 
@@ -20,28 +20,34 @@ pub(crate) struct MockCollector {
 }
 
 impl MockCollector {
+    /// Starts a collector that answers with 200 and an empty body.
     pub(crate) async fn start() -> Self {
         Self::answering("").await
     }
 
+    /// Starts a collector that answers with 200 and `response` as the body.
     pub(crate) async fn answering(response: &'static str) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let requests = Arc::new(Mutex::new(Vec::new()));
-        let kept = Arc::clone(&requests);
+
+        let recorded = Arc::clone(&requests);
         let task = tokio::spawn(async move {
             let mut connections = JoinSet::new();
             while let Ok((socket, _)) = listener.accept().await {
-                let kept = Arc::clone(&kept);
+                let recorded = Arc::clone(&recorded);
                 connections.spawn(async move {
-                    let keep = |request: Request<Incoming>| async {
+                    let record_request = |request: Request<Incoming>| async {
                         let (head, body) = request.into_parts();
                         let body = body.collect().await?.to_bytes();
-                        kept.lock().push(Request::from_parts(head, body));
+                        recorded.lock().push(Request::from_parts(head, body));
                         hyper::Result::Ok(Response::new(response.to_owned()))
                     };
                     let socket = TokioIo::new(socket);
-                    http1::Builder::new().serve_connection(socket, service_fn(keep)).await.ok();
+                    http1::Builder::new()
+                        .serve_connection(socket, service_fn(record_request))
+                        .await
+                        .ok();
                 });
             }
         });

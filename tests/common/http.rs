@@ -1,4 +1,5 @@
-//! As much of HTTP as it takes to ask a relay how it is, and to tell a registry its schemas.
+//! Provides a minimal HTTP client for local servers, such as a relay's endpoint, a schema registry or Kafka Connect.
+//! Each function returns the status code and the body of the response, or `None` if the server does not answer.
 
 use std::time::Duration;
 
@@ -8,17 +9,17 @@ use tokio::time::timeout;
 
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Status code and body of `GET path`; `None` where nobody answers.
+/// Sends `GET path`, with a timeout.
 pub(crate) async fn get(port: u16, path: &str) -> Option<(u16, String)> {
     timeout(PATIENCE, exchange(port, "GET", path, "")).await.ok()?
 }
 
-/// The same of `POST path` with a JSON document.
+/// Sends `POST path` with a JSON body, with a timeout.
 pub(crate) async fn post(port: u16, path: &str, json: &str) -> Option<(u16, String)> {
     timeout(PATIENCE, exchange(port, "POST", path, json)).await.ok()?
 }
 
-/// Any request, without a timeout.
+/// Sends a request with any method, without a timeout. `json` is its body, and may be empty.
 pub(crate) async fn exchange(
     port: u16,
     method: &str,
@@ -26,13 +27,14 @@ pub(crate) async fn exchange(
     json: &str,
 ) -> Option<(u16, String)> {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).await.ok()?;
-    // Version 1.0: the body ends with the connection, and is not sent in chunks.
+    // With HTTP/1.0, the response is not chunked, and its body ends when the connection closes.
     let request = format!(
         "{method} {path} HTTP/1.0\r\nHost: localhost\r\nContent-Type: application/json\r\n\
          Content-Length: {}\r\n\r\n{json}",
         json.len()
     );
     stream.write_all(request.as_bytes()).await.ok()?;
+
     let mut response = String::new();
     stream.read_to_string(&mut response).await.ok()?;
     let (head, body) = response.split_once("\r\n\r\n")?;

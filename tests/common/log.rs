@@ -1,4 +1,4 @@
-//! Logs of failed tests: saved in full, and summarized in the test's output.
+//! Saves the logs of a failed test's processes in full, and shortens them for the test's output.
 
 use std::path::{Path, PathBuf};
 use std::{env, fs, thread};
@@ -7,17 +7,21 @@ use std::{env, fs, thread};
 const ERROR_WORDS: [&str; 7] =
     ["ERROR", "FATAL", "PANIC", "[error]", "BOOT FAILED", "Exception", "Error"];
 
-/// The last 10 error lines and the last 10 lines, in log order. Java stack frames are left out,
+const EXCERPT_TAIL_LINES: usize = 10;
+const EXCERPT_ERROR_LINES: usize = 10;
+
+/// Returns the last lines of `log`, preceded by the last error lines before them. Java stack frames are left out,
 /// because they would displace the exception.
 pub(crate) fn excerpt(log: &str) -> String {
     let lines: Vec<_> = log.lines().filter(|line| !line.starts_with("\tat ")).collect();
-    let (head, tail) = lines.split_at(lines.len().saturating_sub(10));
+    let (head, tail) = lines.split_at(lines.len().saturating_sub(EXCERPT_TAIL_LINES));
     let is_error = |line: &&str| ERROR_WORDS.iter().any(|word| line.contains(word));
     let errors: Vec<_> = head.iter().copied().filter(is_error).collect();
-    [&errors[errors.len().saturating_sub(10)..], tail].concat().join("\n")
+    let last_errors = &errors[errors.len().saturating_sub(EXCERPT_ERROR_LINES)..];
+    [last_errors, tail].concat().join("\n")
 }
 
-/// The directory for the logs of the test on this thread.
+/// Returns the log directory of the current test, whose name the test harness gives to its thread.
 pub(crate) fn directory() -> PathBuf {
     let default = || Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("test-logs");
     let root = env::var_os("PGOUTBOX_TEST_LOGS").map_or_else(default, PathBuf::from);
@@ -33,7 +37,7 @@ pub(crate) fn save(name: &str, log: &str) {
     }
 }
 
-/// The text of a log file; empty if the file is missing.
+/// Returns the text of a log file, which is empty if the file is missing.
 pub(super) fn read(path: &Path) -> String {
     String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned()
 }

@@ -1,4 +1,5 @@
-//! The ranked list of current problems, which `status`, the web UI, `/readyz`, `check` and the alerts all show (docs/diagnostics.md).
+//! Builds the ranked list of a relay's current problems, each with its cause, effect and fix. `pgoutbox status`, the web
+//! UI, `/readyz`, `pgoutbox check` and the alerts all use this list, so that they agree (docs/diagnostics.md).
 
 mod causes;
 mod latent;
@@ -18,7 +19,7 @@ use crate::primitives::advice::{Advice, CHECK};
 use crate::primitives::timestamp::Timestamp;
 use crate::report::finding::Finding;
 
-/// Among problems of one severity, an earlier kind ranks higher.
+/// The category of a problem. Among problems of one severity, an earlier variant ranks higher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ProblemKind {
@@ -26,29 +27,39 @@ pub enum ProblemKind {
     Halted,
     SourceUnreachable,
     SinkDown,
+    /// The relay cannot read or write its stored state.
     StateUnavailable,
     Blocked,
+    /// The relay is starting or stopping.
     NotStreaming,
     ShardStopped,
     Gap,
+    /// The audit has found processed rows without a receipt.
     UnaccountedRows,
+    /// A Cassandra outbox has rows that the relay does not read.
     UnreadRows,
     Parked,
     IncompleteKeys,
     TopicRecreated,
+    /// Subjects cannot be refreshed from the schema registry.
     StaleSchemas,
+    /// A schedule table cannot be used, or the outbox has rejected some of its rows.
     ScheduleFailed,
+    /// Scheduled events are due, but have not been moved to the outbox.
     ScheduleOverdue,
     Resharding,
+    /// Receipts could not be written, so the audit cannot check their rows.
     ReceiptsDiscarded,
+    /// Retention keeps rows that have expired.
     Retention,
     /// A firing alert that no other problem explains.
     Alert,
     Backfill,
     /// Parked events are being delivered, because their destination has recovered.
     CatchUp,
+    /// A sink works, but limits the rate of delivery.
     Throttled,
-    /// Reported by a newer relay.
+    /// A relay of a newer version has reported a kind that this version does not know.
     #[serde(other)]
     Unknown,
 }
@@ -56,21 +67,22 @@ pub enum ProblemKind {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Problem {
     pub kind: ProblemKind,
-    /// The sink or the alert metric, for a kind that can occur more than once.
+    /// The name of the sink, schedule table or alert metric, for a kind that can occur more than once.
     pub subject: Option<String>,
     pub severity: Severity,
     pub cause: String,
-    /// What it means for delivery.
+    /// What the problem means for delivery.
     pub effect: String,
-    /// When it began, or else when this relay first saw it.
+    /// When the problem began or, if that is unknown, when this relay first saw it.
     pub since: Timestamp,
     pub fix: String,
-    /// Usually the text of a client library or a server.
+    /// Further information, usually the error message of a client library or a server.
     pub detail: Option<String>,
-    /// The firing alerts that follow from it.
+    /// The names of the firing alerts that this problem causes.
     pub alerts: Vec<String>,
 }
 
+/// Identifies a problem from one update to the next, by its kind and its subject.
 type ProblemKey = (ProblemKind, Option<String>);
 
 /// Remembers when each current problem began.
@@ -78,18 +90,21 @@ type ProblemKey = (ProblemKind, Option<String>);
 pub struct ProblemTracker(Arc<Mutex<HashMap<ProblemKey, Timestamp>>>);
 
 impl ProblemTracker {
-    /// The problems that `status` shows, the worst first.
+    /// Returns the problems in `status`, the most severe first. A problem that persists keeps its earliest start time.
     pub fn update(&self, status: &StatusAnswer) -> Vec<Problem> {
         let diagnosis = Diagnosis::of(&status.relay, &status.monitor);
         let mut problems = diagnosis.group_alerts(&status.alerts);
         problems.extend(causes::retention(status));
-        problems.sort_by_key(|it| (Reverse(it.severity), it.kind));
-        let mut onsets = self.0.lock();
-        let earlier = std::mem::take(&mut *onsets);
+        problems.sort_by_key(|problem| (Reverse(problem.severity), problem.kind));
+
+        let mut start_times = self.0.lock();
+        let previous_start_times = std::mem::take(&mut *start_times);
         for problem in &mut problems {
             let key = (problem.kind, problem.subject.clone());
-            problem.since = earlier.get(&key).map_or(problem.since, |it| problem.since.min(*it));
-            onsets.insert(key, problem.since);
+            if let Some(previous_start) = previous_start_times.get(&key) {
+                problem.since = problem.since.min(*previous_start);
+            }
+            start_times.insert(key, problem.since);
         }
         problems
     }
@@ -114,11 +129,12 @@ impl Problem {
         Self::new(kind, severity, advice.cause, effect).with_fix(advice.fix)
     }
 
-    /// Keeps the general fix for `None`.
+    /// Replaces the fix. `None` keeps the default, which refers to `pgoutbox check`.
     fn with_fix(self, fix: impl Into<Option<String>>) -> Self {
         Self { fix: fix.into().unwrap_or(self.fix), ..self }
     }
 
+    /// Returns the tone, which determines the color in which the problem is shown.
     pub fn tone(&self) -> Tone {
         match self.severity {
             Severity::Critical => Tone::Bad,
@@ -127,7 +143,8 @@ impl Problem {
         }
     }
 
-    /// Never an error: the exit code of `check` says whether a relay can start.
+    /// Converts the problem into a finding of `pgoutbox check`. That is at most a warning, because the command's exit code
+    /// only says whether a relay can start.
     pub fn finding(&self) -> Finding {
         let subject = "running relay";
         let Self { cause, effect, .. } = self;

@@ -1,5 +1,7 @@
-//! What the relay's parts show at one moment, together with what only a comparison with earlier moments
-//! can show.
+//! Defines [`Readings`], the snapshot from which alert metrics and gauges are computed.
+//!
+//! It combines the relay's status with the report of the *monitor*, the task that samples the database. The task that
+//! evaluates the alerts also keeps a [`History`], for the values that need a comparison with earlier snapshots.
 
 use std::collections::VecDeque;
 
@@ -11,11 +13,10 @@ use crate::primitives::metrics::FailureCount;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::report::state::{RelayStatus, State};
 
-/// A sink reports a fault within this many seconds of its first events.
+/// How long a relay counts as warming up after it first becomes active. A faulty sink reports its fault within this time.
 const WARM_UP: f64 = 30.0;
 
-/// One moment on both clocks: durations are measured on the one that never jumps, and the other is
-/// shown.
+/// A point in time on two clocks: the monotonic `instant` measures durations, and the wall-clock `time` is for display.
 #[derive(Clone, Copy, Debug)]
 pub struct Moment {
     pub instant: Instant,
@@ -25,29 +26,34 @@ pub struct Moment {
 #[derive(Clone, Debug, Default)]
 pub struct Readings {
     pub relay: RelayStatus,
+    /// The monitor's latest report, even if it is outdated.
     pub slot: SlotReport,
     /// Whether this relay holds the slot.
     pub is_active: bool,
-    /// This relay has not run for long enough to tell that its sinks work.
+    /// Whether the relay has run too briefly to tell that its sinks work.
     pub is_warming_up: bool,
+    /// When the readings were taken.
     pub time: Timestamp,
-    /// Outbox tables in daily partitions that have none for tomorrow.
+    /// The number of outbox tables with daily partitions that have none for tomorrow.
     pub missing_partitions: i64,
-    /// Seconds for which events have been waiting, in memory or parked, and none has been acknowledged.
+    /// How long events have been waiting, in memory or parked, without any being acknowledged.
     pub since_delivery: f64,
-    /// Seconds for which the WAL has been past the confirmed position, and that has not moved.
+    /// How long the confirmed position has stood still although there is WAL past it.
     pub since_confirm: f64,
-    /// Of the last minute, the most frequent first.
+    /// The delivery failures of the last minute by sink and reason, the most frequent first.
     pub failures: Vec<FailureCount>,
 }
 
-/// What must be remembered for the next readings.
+/// The earlier values with which the next readings are compared.
 #[derive(Debug, Default)]
 pub struct History {
+    /// When the relay first became active.
     first_session: Option<Moment>,
+    /// The number of delivered events, and since when it has been unchanged. It is `None` while no event waits.
     delivered: Option<(u64, Moment)>,
+    /// The confirmed position, and since when it has been unchanged. It is `None` while it is not expected to advance.
     confirmed: Option<(Lsn, Moment)>,
-    /// All failures so far, as they were counted within about the last minute.
+    /// The cumulative failure counts at each reading of about the last minute, oldest first.
     failures: VecDeque<(Moment, Vec<FailureCount>)>,
 }
 
@@ -76,72 +82,83 @@ impl Moment {
 }
 
 impl History {
-    /// `failures` are counted since the relay began.
+    /// Returns the readings at `now`, and remembers what the next call needs. `is_active` says whether the relay holds
+    /// the slot, and `failures` has the cumulative counts since the relay started.
     pub fn read(
         &mut self,
         relay: RelayStatus,
-        slot: SlotReport,
+        monitor: SlotReport,
         is_active: bool,
         failures: Vec<FailureCount>,
         now: Moment,
     ) -> Readings {
         let delivered = relay.sinks.iter().map(|sink| sink.delivered).sum();
         let delivered = (relay.undelivered() > 0).then_some(delivered);
+
         // A relay on standby has no position of its own.
         let has_position =
             relay.confirmed.lsn() != Lsn::ZERO && !matches!(relay.state, State::Standby { .. });
-        let is_behind = relay.received.lsn().max(slot.wal_position) > relay.confirmed.lsn();
-        // A backfill holds the position by design.
-        let confirmed =
-            (has_position && is_behind && slot.backfill.is_none()).then_some(relay.confirmed.lsn());
-        self.first_session = self.first_session.or(is_active.then_some(now));
+        let is_behind = relay.received.lsn().max(monitor.wal_position) > relay.confirmed.lsn();
+        // A backfill holds the position back by design.
+        let should_advance = has_position && is_behind && monitor.backfill.is_none();
+        let confirmed = should_advance.then_some(relay.confirmed.lsn());
+
+        if is_active && self.first_session.is_none() {
+            self.first_session = Some(now);
+        }
+        let has_just_started = self.first_session.is_none_or(|at| now.seconds_since(at) < WARM_UP);
         let is_idle = relay.state.is_ready() && relay.undelivered() == 0;
+
         Readings {
-            is_warming_up: !is_idle
-                && self.first_session.is_none_or(|at| now.seconds_since(at) < WARM_UP),
+            is_warming_up: !is_idle && has_just_started,
             time: now.time,
             since_delivery: unchanged_for(&mut self.delivered, delivered, now),
             since_confirm: unchanged_for(&mut self.confirmed, confirmed, now),
             failures: self.failures_of_last_minute(failures, now),
             relay,
-            slot,
+            slot: monitor,
             is_active,
             ..Readings::default()
         }
     }
 
+    /// Records the cumulative `counts`, and returns their increases over the last minute, the largest first.
     fn failures_of_last_minute(
         &mut self,
         counts: Vec<FailureCount>,
         now: Moment,
     ) -> Vec<FailureCount> {
-        let is_old = |(taken, _): &(Moment, _)| now.seconds_since(*taken) >= 60.0;
-        // The counts are compared with the latest ones that are old enough.
-        while self.failures.get(1).is_some_and(is_old) {
+        let is_a_minute_old = |(taken, _): &(Moment, _)| now.seconds_since(*taken) >= 60.0;
+        // Keep the newest entry that is at least a minute old at the front, as the baseline.
+        while self.failures.get(1).is_some_and(is_a_minute_old) {
             self.failures.pop_front();
         }
-        let before = self.failures.front().map_or(&[][..], |(_, counts)| counts);
-        let grown = counts.iter().map(|now| {
-            let is_same = |it: &&FailureCount| it.sink == now.sink && it.reason == now.reason;
-            let known = before.iter().find(is_same).map_or(0.0, |before| before.total);
-            FailureCount { total: now.total - known, ..now.clone() }
+
+        let baseline = self.failures.front().map_or(&[][..], |(_, counts)| counts);
+        let increases = counts.iter().map(|current| {
+            let earlier = baseline
+                .iter()
+                .find(|count| count.sink == current.sink && count.reason == current.reason);
+            let earlier_total = earlier.map_or(0.0, |count| count.total);
+            FailureCount { total: current.total - earlier_total, ..current.clone() }
         });
-        let mut failed: Vec<FailureCount> = grown.filter(|count| count.total > 0.0).collect();
+        let mut failed: Vec<FailureCount> = increases.filter(|count| count.total > 0.0).collect();
         failed.sort_by(|one, other| other.total.total_cmp(&one.total));
         self.failures.push_back((now, counts));
         failed
     }
 }
 
-/// For how many seconds `value` has been the same; 0 if there is none.
+/// Returns for how many seconds `value` has been the same, or 0 if it is `None`. It also updates `last_change`, which
+/// holds the previous value and the moment at which that first appeared.
 fn unchanged_for<T: PartialEq>(
-    known: &mut Option<(T, Moment)>,
+    last_change: &mut Option<(T, Moment)>,
     value: Option<T>,
     now: Moment,
 ) -> f64 {
-    *known = match (known.take(), value) {
+    *last_change = match (last_change.take(), value) {
         (Some((old, since)), Some(value)) if old == value => Some((value, since)),
         (_, value) => value.map(|value| (value, now)),
     };
-    known.as_ref().map_or(0.0, |(_, since)| now.seconds_since(*since))
+    last_change.as_ref().map_or(0.0, |(_, since)| now.seconds_since(*since))
 }

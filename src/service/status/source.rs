@@ -1,4 +1,5 @@
-//! The part of `/status` by which a command recognizes the relay of its configuration file.
+//! Identifies a relay's source in `/status`. A command compares this with its own configuration file, to check that it has
+//! reached the right relay.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,17 +9,18 @@ use crate::postgres::client::Settings;
 /// What a PostgreSQL relay is configured to read. A relay's `name` is not enough, because many keep the default.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct SourceIdentity {
-    /// `host:port/dbname`, without credentials.
+    /// The database as `host:port/dbname`, without credentials. It is `None` if the URL cannot be parsed.
     pub database: Option<String>,
     /// The value of `source.postgres.slot`, which also names a polling relay and a set of shards.
     pub slot: Option<String>,
 }
 
 impl SourceIdentity {
-    /// `None` for another kind of source.
+    /// Returns the identity of the configured source, or `None` if that is not PostgreSQL.
     pub fn of(config: &Config) -> Option<Self> {
         let source = config.source.postgres()?;
-        let settings = Settings::parse(source.url.expose(), None).ok();
+        let password = None;
+        let settings = Settings::parse(source.url.expose(), password).ok();
         Some(Self {
             database: settings.map(|settings| settings.to_string()),
             slot: source.sharding.set.clone(),

@@ -1,4 +1,9 @@
-//! The problems that the relay and its monitor observe directly, without a threshold.
+//! Finds the problems that follow directly from the relay's status and from the report of the *monitor*, the task that
+//! samples the database. Unlike alerts, they need no threshold. The parent module ranks them for `pgoutbox status`.
+//!
+//! Each function that returns an `Option<Problem>` returns `None` if its problem is absent. An *obstacle* is a destination
+//! that rejects events for one reason. It is *catching up* once it accepts events again and its backlog is being
+//! delivered. A gap has a `fix` only if it needs an operator.
 
 use super::{Problem, ProblemKind as Kind};
 use crate::config::Severity::{Critical, Info, Warning};
@@ -19,40 +24,49 @@ const NO_ACTION: &str = "no action is needed";
 /// The SQLSTATE of "permission denied".
 const INSUFFICIENT_PRIVILEGE: &str = "42501";
 
+/// Returns the current problems, unranked, except for that of [`retention_problem`], which needs the whole status.
 pub(super) fn find(relay: &RelayStatus, monitor: &SlotReport) -> Vec<Problem> {
-    // A failing monitor keeps its last sample.
+    // The report of a failing monitor still has its last sample, which may be outdated and is therefore ignored.
     let unknown = SlotReport::default();
-    let current = if monitor.lag.failure.is_none() { monitor } else { &unknown };
-    let state = of_state(relay, monitor).map(|it| Problem { since: relay.state_since, ..it });
+    let sample = if monitor.lag.failure.is_none() { monitor } else { &unknown };
+
+    let state =
+        of_state(relay, monitor).map(|problem| Problem { since: relay.state_since, ..problem });
     let sinks = relay.sinks.iter().map(|sink| of_sink(relay, sink).or_else(|| throttled(sink)));
-    let own = [
-        lost_slot(relay, current).or(state),
+    let relay_problems = [
+        // A lost slot explains the relay's state, so it replaces that problem.
+        lost_slot(relay, sample).or(state),
         unavailable_state(relay),
-        gap(current),
-        backfill(relay, current),
+        gap(sample),
+        backfill(relay, sample),
         unreadable_parked_events(relay).or_else(|| parked(relay)),
         catch_up(relay),
         recreated_topic(relay),
         stale_schemas(relay),
     ];
-    let mut problems: Vec<Problem> = own.into_iter().chain(sinks).flatten().collect();
-    problems.extend(of_database(current));
-    problems.extend(current.schedules.iter().flat_map(of_schedule).flatten());
+
+    let mut problems: Vec<Problem> = relay_problems.into_iter().chain(sinks).flatten().collect();
+    problems.extend(of_database(sample));
+    problems.extend(sample.schedules.iter().flat_map(of_schedule).flatten());
     problems
 }
 
 fn lost_slot(relay: &RelayStatus, monitor: &SlotReport) -> Option<Problem> {
-    let danger = monitor
-        .of_wal_status()
-        .filter(|_| monitor.slot.as_ref().is_some_and(SlotFigures::is_lost))?;
+    let danger = monitor.of_wal_status()?;
+    if !monitor.slot.as_ref().is_some_and(SlotFigures::is_lost) {
+        return None;
+    }
+
+    let sample_predates_state =
+        monitor.lag.looked_at.is_none_or(|sampled_at| sampled_at < relay.state_since);
     let (detail, fix) = match &relay.state {
         State::Halted { reason, fix: Some(fix) } => (reason.clone(), fix.clone()),
-        // After `recover`, or in a sample that is older than the session.
-        _ if monitor.backfill.is_some() || monitor.lag.looked_at < Some(relay.state_since) => {
-            return None;
-        }
+        // The loss is already being repaired after `pgoutbox recover`, or the slot may have been replaced since the sample.
+        _ if monitor.backfill.is_some() || sample_predates_state => return None,
+        // The fix is worded for the managed service that hosts the server, if any.
         _ => (danger.to_string(), danger.remedy.render(monitor.managed.as_ref())),
     };
+
     let cause = format!("{} is lost: the server has invalidated it", relay.stream_name());
     let effect = "no events are delivered; rows that are still in the tables can be backfilled";
     Some(Problem {
@@ -62,6 +76,7 @@ fn lost_slot(relay: &RelayStatus, monitor: &SlotReport) -> Option<Problem> {
     })
 }
 
+/// Explains why the relay is neither streaming nor a standby.
 fn of_state(relay: &RelayStatus, monitor: &SlotReport) -> Option<Problem> {
     Some(match &relay.state {
         State::Streaming | State::Standby { .. } => return None,
@@ -83,13 +98,19 @@ fn of_state(relay: &RelayStatus, monitor: &SlotReport) -> Option<Problem> {
             );
             Problem { detail: Some(reason.clone()), fix, ..problem }
         }
-        // The sinks have their own problems.
+        // `sink_outage` reports this for each sink.
         State::Starting { .. } | State::Blocked { .. } if is_total_outage(relay) => return None,
         State::Blocked { reason } => {
             let severity = if relay.window_events > 0 { Critical } else { Warning };
-            let of_sink =
-                || relay.sinks.iter().flat_map(|it| &it.blocked).find_map(|it| it.fix.clone());
-            let fix = relay.parked.obstacles.first().map(ObstacleStatus::way_out).or_else(of_sink);
+            let first_sink_fix = || {
+                relay
+                    .sinks
+                    .iter()
+                    .flat_map(|sink| &sink.blocked)
+                    .find_map(|blocked| blocked.fix.clone())
+            };
+            let fix =
+                relay.parked.obstacles.first().map(ObstacleStatus::way_out).or_else(first_sink_fix);
             Problem::new(Kind::Blocked, severity, reason, "new events wait in the database")
                 .with_fix(fix)
         }
@@ -112,8 +133,10 @@ fn unavailable_state(relay: &RelayStatus) -> Option<Problem> {
     Some(Problem { detail: Some(error.reason.clone()), ..problem.with_fix(error.fix.clone()) })
 }
 
-/// A poller that cannot connect is blocked, and stays in its session at first. A blocked stream still has its replication
-/// connection, so the server is at most out of ordinary ones.
+/// Whether an unavailable database is the reason that the relay is starting or blocked. The sign of that is a failing monitor.
+///
+/// A polling relay that cannot connect keeps its session at first, and reports `Blocked`. A blocked relay with a slot,
+/// however, still has its replication connection, so the server is up and at worst has no ordinary connections left.
 fn lacks_database(relay: &RelayStatus, monitor: &SlotReport) -> bool {
     let has_other_cause = matches!(relay.state, State::Blocked { .. })
         && (relay.slot.is_some() || is_total_outage(relay) || !relay.parked.obstacles.is_empty());
@@ -136,15 +159,15 @@ fn of_sink(relay: &RelayStatus, sink: &SinkStatus) -> Option<Problem> {
         _ if is_total_outage(relay) => STOPPED,
         _ => "events for this sink wait or are parked",
     };
-    let then = outage.fix.as_deref().unwrap_or("delivery then resumes automatically");
+    let next_step = outage.fix.as_deref().unwrap_or("delivery then resumes automatically");
+    let fix = match &outage.fix {
+        Some(fix) if sink.connected => fix.clone(),
+        _ => format!("restore access to the broker; {next_step}"),
+    };
     Some(Problem {
         subject: Some(name.clone()),
         detail: Some(outage.reason.clone()),
-        fix: outage
-            .fix
-            .clone()
-            .filter(|_| sink.connected)
-            .unwrap_or_else(|| format!("restore access to the broker; {then}")),
+        fix,
         ..Problem::new(Kind::SinkDown, Critical, cause, effect)
     })
 }
@@ -160,7 +183,8 @@ fn throttled(sink: &SinkStatus) -> Option<Problem> {
     })
 }
 
-/// While the relay cannot read or remove parked events, it cannot know whether their own causes still apply.
+/// Reports that the relay cannot read or remove parked events. This replaces [`parked_events`], because the relay then
+/// cannot know whether their destinations still reject them.
 fn unreadable_parked_events(relay: &RelayStatus) -> Option<Problem> {
     let failure = relay.parked.retry_failure.as_ref()?;
     let events = counted(relay.parked.events, "parked event");
@@ -170,14 +194,17 @@ fn unreadable_parked_events(relay: &RelayStatus) -> Option<Problem> {
     Some(problem.with_fix(stored.map(ObstacleStatus::way_out)))
 }
 
+/// Reports the progress of the obstacles that are catching up.
 fn catch_up(relay: &RelayStatus) -> Option<Problem> {
     let obstacles = relay.parked.obstacles.iter();
-    let recovered = obstacles.filter(|it| it.catching_up && relay.outage_of(&it.sink).is_none());
+    let recovered = obstacles
+        .filter(|obstacle| obstacle.catching_up && relay.outage_of(&obstacle.sink).is_none());
     let events: u64 = recovered.map(|obstacle| obstacle.events).sum();
     // A relay that has stopped delivering reports the reason as a problem of its own.
     if events == 0 || !relay.can_deliver {
         return None;
     }
+
     let progress = format!("parked events are being delivered: {} left", counted(events, "event"));
     let (cause, fix) = match relay.parked.catch_up_seconds_left {
         Some(seconds) => {
@@ -192,13 +219,16 @@ fn catch_up(relay: &RelayStatus) -> Option<Problem> {
     Some(Problem::new(Kind::CatchUp, Info, cause, KEYS_WAIT).with_fix(fix.to_owned()))
 }
 
-/// Omits the events of a sink that is down, those of a catch-up, and those that already determine the relay's state.
+/// Reports the held and parked events that no other problem covers. It omits those of a sink that is down, those of a
+/// catch-up, and those that already block or halt the relay.
 fn parked(relay: &RelayStatus) -> Option<Problem> {
     let mut parked = relay.parked.clone();
     parked.obstacles.retain(|obstacle| !obstacle.catching_up);
-    parked
-        .obstacles
-        .retain(|it| relay.outage_of(&it.sink).is_none() && (!it.halts || relay.state.is_ready()));
+    parked.obstacles.retain(|obstacle| {
+        let stops_relay = obstacle.halts && !relay.state.is_ready();
+        relay.outage_of(&obstacle.sink).is_none() && !stops_relay
+    });
+    // If any obstacle was omitted, the totals must count only the remaining ones.
     if parked.obstacles.len() < relay.parked.obstacles.len() {
         parked = ParkedStatus {
             events: parked.obstacles.iter().map(|it| it.parked).sum(),
@@ -206,10 +236,12 @@ fn parked(relay: &RelayStatus) -> Option<Problem> {
             ..parked
         };
     }
-    let more = (parked.obstacles.len() > 1).then(|| format!("; `{PARKED_LIST}` shows every cause"));
+
+    let list_hint =
+        (parked.obstacles.len() > 1).then(|| format!("; `{PARKED_LIST}` shows every cause"));
     Some(Problem {
         since: parked.obstacles.first()?.since,
-        fix: parked.main_obstacle()?.way_out() + &more.unwrap_or_default(),
+        fix: parked.main_obstacle()?.way_out() + &list_hint.unwrap_or_default(),
         ..Problem::new(Kind::Parked, Warning, parked.summary()?, KEYS_WAIT)
     })
 }
@@ -217,13 +249,17 @@ fn parked(relay: &RelayStatus) -> Option<Problem> {
 fn gap(monitor: &SlotReport) -> Option<Problem> {
     let gaps = RankedGaps::outside_backfill(monitor);
     let gap = gaps.headline()?;
+    // A gap without a table concerns the slot as a whole.
+    let tables_need_no_operator =
+        monitor.gaps.iter().all(|gap| gap.table.is_none() || gap.fix.is_none());
     let (severity, effect) = match gap.fix {
-        Some(_) if monitor.gaps.iter().all(|it| it.table.is_none() || it.fix.is_none()) => {
+        Some(_) if tables_need_no_operator => {
             (Critical, "its rows are backfilled, but those that were deleted are lost")
         }
         Some(_) => (Critical, "these rows are not delivered until an operator acts"),
         None => (Warning, "these rows are delayed; the relay repairs this automatically"),
     };
+    // The detail is the reason for the most urgent gap.
     let detail = gaps.causes(1).next();
     let fix = gap.fix.unwrap_or(NO_ACTION.to_owned());
     Some(Problem { detail, fix, ..Problem::new(Kind::Gap, severity, gap.text, effect) })
@@ -260,13 +296,14 @@ fn stale_schemas(relay: &RelayStatus) -> Option<Problem> {
     let stale = relay.stale_schemas.clone()?;
     let cause = match stale.subjects {
         1 => format!("subject `{}` cannot be refreshed", stale.subject),
-        all => format!("{all} subjects cannot be refreshed, such as `{}`", stale.subject),
+        count => format!("{count} subjects cannot be refreshed, such as `{}`", stale.subject),
     };
     let effect = "events of a newer schema version are rejected";
     let problem = Problem::new(Kind::StaleSchemas, Warning, cause, effect).with_fix(stale.fix);
     Some(Problem { detail: Some(stale.reason), ..problem })
 }
 
+/// Reports the expired rows that retention has not deleted.
 pub(super) fn retention(status: &StatusAnswer) -> Option<Problem> {
     let cause = format!("{} kept by retention", counted(status.overdue_rows, "expired row"));
     let problem = Problem::new(
@@ -279,8 +316,10 @@ pub(super) fn retention(status: &StatusAnswer) -> Option<Problem> {
         .then(|| problem.with_fix(format!("`{CLEAN}` names the cause and the fix")))
 }
 
+/// Returns the two possible problems of a schedule table: a failure, and overdue events.
 fn of_schedule(status: &ScheduleStatus) -> [Option<Problem>; 2] {
-    let fix = match &status.retry_error {
+    let overdue_fix = match &status.retry_error {
+        // If logical replication writes the table, the publisher's relay moves its rows.
         _ if status.subscription.is_some() => {
             "check the publisher's relay and the subscription; after a database move, drop the subscription"
         }
@@ -294,18 +333,20 @@ fn of_schedule(status: &ScheduleStatus) -> [Option<Problem>; 2] {
             "resolve any other problem first; a burst drains automatically, and a locked row waits for its transaction"
         }
     };
-    let overdue = status.delay().map(|cause| (cause, Some(fix.to_owned())));
-    [(Kind::ScheduleFailed, status.error()), (Kind::ScheduleOverdue, overdue)].map(
-        |(kind, found)| {
-            let (cause, fix) = found?;
-            let problem =
-                Problem::new(kind, Warning, cause, "these events wait in the schedule table")
-                    .with_fix(fix);
-            Some(Problem { subject: Some(status.table.clone()), ..problem })
-        },
-    )
+
+    let problem = |kind: Kind, cause: String, fix: Option<String>| Problem {
+        subject: Some(status.table.clone()),
+        ..Problem::new(kind, Warning, cause, "these events wait in the schedule table")
+            .with_fix(fix)
+    };
+    let failed = status.error().map(|(cause, fix)| problem(Kind::ScheduleFailed, cause, fix));
+    let overdue = status
+        .delay()
+        .map(|cause| problem(Kind::ScheduleOverdue, cause, Some(overdue_fix.to_owned())));
+    [failed, overdue]
 }
 
+/// Returns the problems with shards, receipts, incomplete keys and, for Cassandra, rows that the relay does not read.
 fn of_database(monitor: &SlotReport) -> Vec<Problem> {
     let shards = monitor.shards.as_ref();
     let receipts = monitor.receipts.as_ref();

@@ -2,6 +2,9 @@
 //!
 //! If no current problem explains an alert, its text names a *latent* cause: a condition, such as an open transaction, that is
 //! too common on a healthy system for `status` to list it.
+//!
+//! Each alert metric has a [`Relation`], which lists the kinds of problem that can cause it, and its latent causes. The
+//! *monitor* is the task that samples the database. Its `holding` lists the open transactions that hold the slot back.
 
 use super::{Problem, ProblemKind as Kind, causes, latent};
 use crate::config::{AlertMetric as M, Severity};
@@ -22,7 +25,7 @@ impl<'a> Diagnosis<'a> {
         Self { relay, monitor, problems: causes::find(relay, monitor) }
     }
 
-    /// The problems that explain an alert on `metric`, the most likely first.
+    /// Returns the problems that explain an alert on `metric`, the most likely first.
     pub fn causes_of(&self, metric: M) -> Vec<Problem> {
         let relation = Figure::of(metric).relation;
         let problems = self.related_problems(metric, relation.causes);
@@ -56,20 +59,24 @@ impl<'a> Diagnosis<'a> {
     }
 
     fn add_alert(&mut self, alert: &AlertStatus) {
-        // An alert without a condition is about to resolve.
+        // `condition` describes how the threshold is exceeded. A firing alert that lacks it is about to resolve.
         let Some(condition) = &alert.condition else { return };
         let Some(metric) = M::named(&alert.metric) else { return };
         let relation = Figure::of(metric).relation;
         let subject = Some(metric.name().to_owned());
+        // The alert has its severity as text.
         let severity = [Severity::Critical, Severity::Info]
             .into_iter()
             .find(|severity| severity.name() == alert.severity)
             .unwrap_or(Severity::Warning);
 
-        let cause = self.related_indexes(metric, relation.causes).first().copied();
-        let same_metric =
-            self.problems.iter().position(|it| it.kind == Kind::Alert && it.subject == subject);
-        if let Some(index) = cause.or(same_metric)
+        // List the alert under its cause or, failing that, under an earlier alert on the same metric.
+        let cause_index = self.related_indexes(metric, relation.causes).first().copied();
+        let same_metric_index = self
+            .problems
+            .iter()
+            .position(|problem| problem.kind == Kind::Alert && problem.subject == subject);
+        if let Some(index) = cause_index.or(same_metric_index)
             && let Some(problem) = self.problems.get_mut(index)
         {
             problem.severity = problem.severity.max(severity);
@@ -89,7 +96,7 @@ impl<'a> Diagnosis<'a> {
         });
     }
 
-    /// Everything that keeps the slot from advancing, the most likely first.
+    /// Returns everything that keeps the slot from advancing, the most likely first.
     fn slot_holders(&self, metric: M) -> Vec<Problem> {
         let delays = self.related_problems(metric, Relation::DELAY.causes);
         let mut on_server = Vec::from_iter(latent::awaited_standby(self.monitor));
@@ -103,7 +110,8 @@ impl<'a> Diagnosis<'a> {
 
         // Once the WAL budget makes the relay park events, the slot advances despite a sink's outage. A cause on the server is
         // then the more likely one.
-        let is_parking = self.relay.wal_budget.is_some_and(|it| it.state == BudgetState::Parking);
+        let is_parking =
+            self.relay.wal_budget.is_some_and(|budget| budget.state == BudgetState::Parking);
         if is_parking {
             [on_server, delays, sinks].concat()
         } else {
@@ -121,7 +129,7 @@ impl<'a> Diagnosis<'a> {
         indexes.into_iter().filter_map(|index| self.problems.get(index).cloned()).collect()
     }
 
-    /// The indexes of the problems of these kinds that concern `metric`, in the order of `kinds`.
+    /// Returns the indexes of the problems of these kinds that concern `metric`, in the order of `kinds`.
     fn related_indexes(&self, metric: M, kinds: &[Kind]) -> Vec<usize> {
         let mut indexes = Vec::new();
         for kind in kinds {
@@ -134,6 +142,7 @@ impl<'a> Diagnosis<'a> {
         indexes
     }
 
+    /// Whether `problem` can explain `metric`. Only the outage of a sink can be ruled out, by [`concerns_sink`].
     fn concerns_problem(&self, metric: M, problem: &Problem) -> bool {
         if problem.kind != Kind::SinkDown {
             return true;
@@ -143,7 +152,7 @@ impl<'a> Diagnosis<'a> {
     }
 }
 
-/// A sink counts as disconnected or as blocked, but never as both.
+/// Whether `sink` can contribute to `metric`. A sink counts as disconnected or as blocked, but never as both.
 fn concerns_sink(metric: M, sink: &SinkStatus) -> bool {
     match metric {
         M::SinksDisconnected => !sink.connected,

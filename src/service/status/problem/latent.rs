@@ -1,4 +1,5 @@
-//! Conditions that are common on a healthy system. They count as problems only when they explain an alert.
+//! Describes *latent* causes: conditions, such as an open transaction, that are common on a healthy system.
+//! The diagnosis of an alert reports them as problems only if they explain that alert.
 
 use super::{Problem, ProblemKind as Kind};
 use crate::config::Severity::Warning;
@@ -12,19 +13,22 @@ use crate::routing::Destination;
 /// The wait event of a walsender that waits for a standby in `synchronized_standby_slots`.
 const STANDBY_WAIT: &str = "WaitForStandbyConfirmation";
 
-/// The alert determines the severity and the effect.
+/// Creates a problem of which only the cause and the fix matter, because the alert has its own severity and effect.
+/// With a `fix` of `None`, the problem refers to `pgoutbox check`.
 fn latent(cause: String, fix: impl Into<Option<String>>) -> Problem {
     Problem::new(Kind::Alert, Warning, cause, "").with_fix(fix)
 }
 
+/// Describes an open or prepared transaction that holds the slot back, and how to end it.
 pub(super) fn open_transaction(transaction: &HoldingTransaction) -> Problem {
     let HoldingTransaction { pid, gid, database, application_name, age_seconds } = transaction;
     let age = show_seconds(*age_seconds);
-    let place = database.as_ref().map_or_else(String::new, |it| format!(" in database `{it}`"));
+    let in_database =
+        database.as_ref().map_or_else(String::new, |name| format!(" in database `{name}`"));
     let (name, fix) = match (gid, pid) {
         (Some(gid), _) => {
             let quoted = literal(gid);
-            let fix = format!("`ROLLBACK PREPARED {quoted}` (or `COMMIT PREPARED`){place}");
+            let fix = format!("`ROLLBACK PREPARED {quoted}` (or `COMMIT PREPARED`){in_database}");
             (format!("the prepared transaction `{gid}`"), Some(fix))
         }
         (None, Some(pid)) => {
@@ -34,19 +38,27 @@ pub(super) fn open_transaction(transaction: &HoldingTransaction) -> Problem {
         }
         (None, None) => ("a transaction".to_owned(), None),
     };
-    latent(format!("{name}{place}, {age} old, holds the slot back"), fix)
+    latent(format!("{name}{in_database}, {age} old, holds the slot back"), fix)
 }
 
+/// Returns a problem if the relay's walsender is waiting for a standby of the database.
 pub(super) fn awaited_standby(monitor: &SlotReport) -> Option<Problem> {
-    let pid =
-        monitor.walsender.as_ref().filter(|it| it.wait_event.as_deref() == Some(STANDBY_WAIT))?.pid;
+    let walsender = monitor.walsender.as_ref()?;
+    if walsender.wait_event.as_deref() != Some(STANDBY_WAIT) {
+        return None;
+    }
+
+    let pid = walsender.pid;
     let cause = format!(
         "walsender {pid} is waiting ({STANDBY_WAIT}) for a standby in `synchronized_standby_slots`"
     );
-    Some(latent(cause, release_standby("").render(monitor.managed.as_ref())))
+    // The fix empties the setting, and is worded for the managed service that hosts the server, if any.
+    let remaining_slots = "";
+    let fix = release_standby(remaining_slots).render(monitor.managed.as_ref());
+    Some(latent(cause, fix))
 }
 
-/// What fills the WAL volume, unless it is the relay's slot.
+/// Returns a problem if something other than the relay's slot is filling the WAL volume.
 pub(super) fn other_wal_holder(monitor: &SlotReport) -> Option<Problem> {
     Some(match monitor.disk_filled_by.as_ref()? {
         WalHolder::Slot => return None,
@@ -61,7 +73,8 @@ pub(super) fn other_wal_holder(monitor: &SlotReport) -> Option<Problem> {
     })
 }
 
-/// A failure for which no event has left the sink yet.
+/// Describes a sink that is disconnected or has a blocked destination, which can precede any rejected event.
+/// Returns `None` for a healthy sink, and for the outage of a whole sink, which is a regular problem.
 pub(super) fn failing_sink(sink: &SinkStatus) -> Option<Problem> {
     if sink.outage().is_some() {
         return None;

@@ -1,8 +1,12 @@
+//! Tests which problems are derived from a status, how they are ranked, and which alerts are listed under them.
+//! In a status, `monitor` is the report of the task that samples the database.
+
 use serde_json::{Value, json};
 
 use super::*;
 use crate::service::status::AlertStatus;
 
+/// Parses `document` as a response of `/status`, and adds a firing alert for each pair of a metric and a severity.
 fn status(document: Value, alerts: &[(&str, &str)]) -> StatusAnswer {
     let alert = |(metric, severity): &(&str, &str)| {
         let alert = json!({"name": metric, "metric": metric, "severity": severity, "state": "firing", "rule": "", "labels": {}});
@@ -17,11 +21,14 @@ fn status(document: Value, alerts: &[(&str, &str)]) -> StatusAnswer {
     }
 }
 
+/// Returns the problems in the order of their rank, each as its severity, its kind and the names of its alerts.
 fn ranked(status: &StatusAnswer) -> Vec<String> {
     let problems = ProblemTracker::default().update(status);
     problems
         .iter()
-        .map(|it| format!("{:?} {:?} {}", it.severity, it.kind, it.alerts.join(" ")))
+        .map(|problem| {
+            format!("{:?} {:?} {}", problem.severity, problem.kind, problem.alerts.join(" "))
+        })
         .collect()
 }
 
@@ -37,7 +44,11 @@ fn a_backfill_explains_lag_but_not_a_full_disk() {
         ranked(&status),
         ["Critical Alert slot_seconds_to_full_disk", "Warning Backfill slot_lag_seconds"]
     );
-    status.alerts.iter_mut().for_each(|it| it.condition = None);
+
+    // An alert without a condition is no longer past its threshold, and is not listed.
+    for alert in &mut status.alerts {
+        alert.condition = None;
+    }
     assert_eq!(ranked(&status), ["Info Backfill "]);
 }
 
@@ -54,19 +65,26 @@ fn the_sample_of_a_failing_monitor_is_ignored() {
 #[test]
 fn a_problem_keeps_its_start_until_it_is_resolved() {
     let tracker = ProblemTracker::default();
-    let since = |state: &str, micros| {
+    // This reports a state that began at `micros`, and returns the start time of the resulting problem, if any.
+    let problem_start = |state: &str, micros| {
         let document =
             json!({"state": state, "reason": "", "state_since": Timestamp::from_micros(micros)});
         tracker.update(&status(document, &[])).first().map(|it| it.since.as_micros())
     };
     assert_eq!(
-        [since("halted", 1), since("halted", 2), since("streaming", 3), since("halted", 4)],
+        [
+            problem_start("halted", 1),
+            problem_start("halted", 2),
+            problem_start("streaming", 3),
+            problem_start("halted", 4)
+        ],
         [Some(1), Some(1), None, Some(4)]
     );
 }
 
 #[test]
 fn a_stream_that_briefly_waits_for_a_connection_is_not_critical() {
+    // The relay still has its replication connection, so the server is only out of ordinary connections.
     let document =
         json!({"state": "blocked", "reason": "", "slot": "a", "monitor": {"failure": "full"}});
     assert_eq!(ranked(&status(document, &[])), ["Warning Blocked "]);
