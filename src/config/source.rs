@@ -1,10 +1,13 @@
-//! `source`: the choice of a backend, and the settings that all backends have.
+//! Parses the `source` section of the configuration, which selects the backend.
+//!
+//! [`SourceConfig`] also exposes the settings that all backends have, for code that works with any of them.
 
 #[cfg(feature = "cassandra")]
 use super::CassandraConfig;
 use super::field::{Field, Fields};
 use super::{ConfigError, PostgresConfig, Sharding, TableConfig, postgres};
 
+/// The selected backend and its settings.
 #[derive(Clone, Debug)]
 pub enum SourceConfig {
     Postgres(Box<PostgresConfig>),
@@ -12,13 +15,14 @@ pub enum SourceConfig {
     Cassandra(Box<CassandraConfig>),
 }
 
+/// The limits on the window and on a single event.
 #[derive(Clone, Copy, Debug)]
 pub struct SizeLimits {
-    /// The most bytes of unsettled events.
+    /// The maximum total size of the unsettled events.
     pub window_bytes: usize,
-    /// The most unsettled events.
+    /// The maximum number of unsettled events.
     pub window_events: usize,
-    /// A larger event is a poison event.
+    /// The maximum size of one event, in bytes. A larger event is a poison event.
     pub max_event_size: usize,
 }
 
@@ -47,7 +51,7 @@ impl SourceConfig {
         }
     }
 
-    /// The consumer group, if the source has groups rather than a slot.
+    /// Returns the consumer group under which a Cassandra relay stores its position. PostgreSQL has none.
     pub fn group(&self) -> Option<&str> {
         match self {
             Self::Postgres(_) => None,
@@ -56,7 +60,10 @@ impl SourceConfig {
         }
     }
 
-    /// The column roles and ordering of this table, or of this message prefix if there is no schema.
+    /// Returns the column roles and ordering of a table, or `None` if the table is not configured.
+    ///
+    /// For logical messages, `schema` is empty and `table` is the message prefix. Cassandra has one set of settings
+    /// for all events, so it ignores both arguments.
     pub fn kind(&self, schema: &str, table: &str) -> Option<&TableConfig> {
         match self {
             Self::Postgres(it) => it.kind(schema, table),
@@ -65,7 +72,7 @@ impl SourceConfig {
         }
     }
 
-    /// The same for all tables and prefixes.
+    /// Returns the column roles and ordering of all configured tables and logical message prefixes.
     pub fn kinds(&self) -> Vec<&TableConfig> {
         match self {
             Self::Postgres(it) => it.kinds().collect(),
@@ -87,15 +94,17 @@ impl From<PostgresConfig> for SourceConfig {
 }
 
 impl SizeLimits {
+    /// Reads the limits from a backend's section. The second argument of `read_or` is the default, as YAML.
     pub(super) fn read(source: &Fields<'_>) -> Result<Self, ConfigError> {
         let (window_bytes, window_events) = source.read_or("window", "{}", window)?;
-        // PostgreSQL itself holds no value above 1GiB.
+        // The allowed range is 1 KiB to 1 GiB. PostgreSQL itself holds no larger value.
         let max_event_size =
             source.read_or("max_event_size", "16MiB", |f| f.size(1 << 10, 1 << 30))?;
         Ok(Self { window_bytes, window_events, max_event_size })
     }
 }
 
+/// Parses `source`, which must configure exactly one backend.
 pub(super) fn source(field: &Field<'_>) -> Result<SourceConfig, ConfigError> {
     let source = field.fields(&["postgres", "cassandra"])?;
     match (source.get("cassandra"), source.get("postgres")) {
@@ -112,9 +121,11 @@ pub(super) fn source(field: &Field<'_>) -> Result<SourceConfig, ConfigError> {
     }
 }
 
-/// Bytes and events.
+/// Parses `window`, and returns its limit in bytes and its limit in events.
 fn window(field: &Field<'_>) -> Result<(usize, usize), ConfigError> {
     let fields = field.fields(&["bytes", "events"])?;
+    // The allowed range is 1 MiB to 1 TiB.
     let bytes = fields.read_or("bytes", "16MiB", |f| f.size(1 << 20, 1 << 40))?;
-    Ok((bytes, fields.read_or("events", "15000", Field::count)?))
+    let events = fields.read_or("events", "15000", Field::count)?;
+    Ok((bytes, events))
 }

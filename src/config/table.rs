@@ -1,4 +1,7 @@
-//! `source.postgres.tables`.
+//! Parses `source.postgres.tables`, which lists the outbox tables and their settings.
+//!
+//! Names are written as in SQL. A `*` outside of double quotes is a wildcard, which turns the entry into a
+//! [`TablePattern`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,6 +14,7 @@ use crate::primitives::unit::parse_duration;
 /// The roles of columns, as `outbox::Role::name` gives them.
 const ROLES: [&str; 5] = ["id", "aggregate_type", "aggregate_id", "event_type", "payload"];
 
+/// The keys that one entry of `tables` may have.
 const KEYS: [&str; 9] = [
     "table",
     "columns",
@@ -23,10 +27,10 @@ const KEYS: [&str; 9] = [
     "on_truncate",
 ];
 
-/// The shortest `keep`: with less, rows could as well be deleted at once.
+/// The shortest `retention.keep`. With a shorter one, rows might as well be deleted immediately.
 const LEAST_KEPT: Duration = Duration::from_secs(60);
 
-/// One outbox table; names are exact.
+/// The settings of one outbox table. Names are unquoted and case-sensitive, as in PostgreSQL's catalog.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TableConfig {
     pub schema: String,
@@ -35,24 +39,25 @@ pub struct TableConfig {
     pub columns: BTreeMap<String, ColumnConfig>,
     /// Columns that make the ordering key instead of (aggregate type, aggregate id).
     pub order_by: Vec<String>,
-    /// How the rows say that they are delivered, if the file says it.
+    /// The status column, if one is configured.
     pub mark: Option<MarkConfig>,
-    /// When its rows go; `None` leaves that to others.
+    /// When the relay deletes processed rows. With `None`, it never does.
     pub retention: Option<RetentionConfig>,
+    /// The schedule table, from which the relay moves rows into this table when they are due.
     pub schedule: Option<ScheduleConfig>,
-    /// What each [`Operation`] does.
+    /// The settings `on_update`, `on_delete` and `on_truncate`, in that order.
     pub on: [OnOperation; 3],
 }
 
-/// A column that the relay sets once an event is delivered.
+/// The status column, which the relay sets once a row's event is delivered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MarkConfig {
     pub column: String,
-    /// Its values before and after; `None`: NULL, and the time.
+    /// The column's values before and after marking. With `None`, it changes from NULL to the current time.
     pub values: Option<[String; 2]>,
 }
 
-/// How long published rows stay.
+/// How long processed rows are kept.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RetentionConfig {
     pub keep: Duration,
@@ -60,7 +65,7 @@ pub struct RetentionConfig {
     pub column: Option<String>,
 }
 
-/// A change that is no event: only inserts are.
+/// A change to an outbox table that produces no event. Only inserts produce events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
     Update,
@@ -69,10 +74,10 @@ pub enum Operation {
 }
 
 impl Operation {
-    /// All of them, in the order of their declaration; `operation as usize` is the index here.
+    /// All operations, in the order of their declaration, so `operation as usize` is an index into this array.
     pub const ALL: [Self; 3] = [Self::Update, Self::Delete, Self::Truncate];
 
-    /// Its name in publications and metrics.
+    /// Returns the operation's name in publications and metrics.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Update => "update",
@@ -82,10 +87,10 @@ impl Operation {
     }
 }
 
-/// What the relay does at such a change.
+/// What the relay does when it reads an [`Operation`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OnOperation {
-    /// Count it.
+    /// The relay only counts the operation in its metrics.
     #[default]
     Ignore,
     Warn,
@@ -101,6 +106,7 @@ impl TableConfig {
         }
     }
 
+    /// Returns what the relay does when it reads `operation` for this table.
     pub fn on(&self, operation: Operation) -> OnOperation {
         let [update, delete, truncate] = self.on;
         match operation {
@@ -137,7 +143,9 @@ impl Default for TableConfig {
     }
 }
 
-/// All tables, none twice, and patterns for others. Without any there must be other events.
+/// Parses the list into the tables with exact names and the patterns. No table may be listed twice.
+///
+/// The list may be empty only if `has_messages` is set, which means that the relay reads logical messages.
 pub(super) fn tables(
     field: &Field<'_>,
     has_messages: bool,
@@ -145,9 +153,12 @@ pub(super) fn tables(
     let mut tables = Vec::<TableConfig>::new();
     let mut patterns = Vec::new();
     for item in field.list()? {
-        let Some((table, is_open)) = item.recover(table)? else { continue };
-        if is_open.contains(&true) {
-            patterns.push(TablePattern::new(table, is_open, |must| item.invalid(must))?);
+        // When a command collects all errors of a file, an invalid entry is recorded and skipped.
+        let Some((table, has_wildcards)) = item.recover(table)? else { continue };
+        if has_wildcards.contains(&true) {
+            patterns.push(TablePattern::new(table, has_wildcards, |requirement| {
+                item.invalid(requirement)
+            })?);
             continue;
         }
         if tables.iter().any(|other| (&other.schema, &other.table) == (&table.schema, &table.table))
@@ -156,31 +167,38 @@ pub(super) fn tables(
         }
         tables.push(table);
     }
+
     if tables.is_empty() && patterns.is_empty() && !has_messages {
         return Err(field.invalid("must list at least one table unless `messages` is set"));
     }
     Ok((tables, patterns))
 }
 
-/// A name alone, or a map; and whether `*` in schema and table stands for any characters.
+/// Parses one entry, which is a table name or a map of settings. The two flags tell whether the schema name and
+/// the table name contain a wildcard.
 fn table(item: &Field<'_>) -> Result<(TableConfig, [bool; 2]), ConfigError> {
     if !item.is_map() {
-        let ([schema, table], is_open) = qualified(item)?;
-        return Ok((TableConfig { schema, table, ..TableConfig::default() }, is_open));
+        let ([schema, table], has_wildcards) = qualified(item)?;
+        return Ok((TableConfig { schema, table, ..TableConfig::default() }, has_wildcards));
     }
+
     let fields = item.fields(&KEYS)?;
-    let ([schema, table], is_open) = qualified(fields.need("table")?)?;
+    let ([schema, table], has_wildcards) = qualified(fields.need("table")?)?;
     let columns = fields.read("columns", columns)?.unwrap_or_default();
     let order_by = fields.read("order_by", Field::texts)?.unwrap_or_default();
+
     let mark = fields.read("mark", mark)?;
     let on = on(&fields)?;
-    if let (Some(_), [update, ..], Some(field)) = (&mark, on, fields.get("on_update"))
-        && update != OnOperation::Ignore
+    let [on_update, _, _] = on;
+    if let Some(field) = fields.get("on_update")
+        && mark.is_some()
+        && on_update != OnOperation::Ignore
     {
         return Err(field.invalid(
             "must be `ignore` when `mark` is set, because the relay updates the status column",
         ));
     }
+
     let retention = fields.read("retention", retention)?;
     let schedule = fields.read("schedule", |it| schedule(it, &schema, &table))?.flatten();
     let table = TableConfig { schema, table, columns, order_by, mark, retention, schedule, on };
@@ -190,7 +208,7 @@ fn table(item: &Field<'_>) -> Result<(TableConfig, [bool; 2]), ConfigError> {
         let message = "`retention` deletes rows, so `on_delete` must be `ignore`";
         return Err(ConfigError::invalid(field.key_location, message));
     }
-    Ok((table, is_open))
+    Ok((table, has_wildcards))
 }
 
 fn retention(field: &Field<'_>) -> Result<RetentionConfig, ConfigError> {
@@ -201,22 +219,24 @@ fn retention(field: &Field<'_>) -> Result<RetentionConfig, ConfigError> {
     })
 }
 
-/// The keys of `retention`. The errors for a bare duration, and for weeks or months, show what to write instead.
+/// Checks that `retention` is a map with only `allowed_keys` and a valid `keep`, and returns its entries.
+///
+/// The errors for a bare duration, and for weeks or months, show what to write instead.
 pub(super) fn retention_fields<'a>(
     field: &'a Field<'a>,
-    known: &[&str],
+    allowed_keys: &[&str],
 ) -> Result<Fields<'a>, ConfigError> {
     if let Ok(written) = field.scalar() {
         let keep = if parse_duration(written).is_some() { written } else { "7d" };
         return Err(field.invalid(&format!("must be a map, as in `{{keep: {keep}}}`")));
     }
-    let fields = field.fields(known)?;
-    let must = "must be a duration in days or smaller units, as in `7d` or `12h`";
-    fields.need("keep")?.parsed(must, parse_duration)?;
+    let fields = field.fields(allowed_keys)?;
+    let requirement = "must be a duration in days or smaller units, as in `7d` or `12h`";
+    fields.need("keep")?.parsed(requirement, parse_duration)?;
     Ok(fields)
 }
 
-/// A column alone, or with its two values.
+/// Parses `mark`, which is a column name, or a map of the column and its values before and after marking.
 fn mark(field: &Field<'_>) -> Result<MarkConfig, ConfigError> {
     if !field.is_map() {
         return Ok(MarkConfig { column: field.filled_text()?, values: None });
@@ -230,15 +250,18 @@ fn mark(field: &Field<'_>) -> Result<MarkConfig, ConfigError> {
     Ok(MarkConfig { column: fields.need("column")?.filled_text()?, values: Some(values) })
 }
 
+/// Parses `on_update`, `on_delete` and `on_truncate`, in that order.
 fn on(fields: &Fields<'_>) -> Result<[OnOperation; 3], ConfigError> {
-    let known =
+    let choices =
         [("ignore", OnOperation::Ignore), ("warn", OnOperation::Warn), ("halt", OnOperation::Halt)];
-    let on = |key| fields.read_or(key, "ignore", |field| field.choice(&known));
-    Ok([on("on_update")?, on("on_delete")?, on("on_truncate")?])
+    let read_policy = |key| fields.read_or(key, "ignore", |field| field.choice(&choices));
+    Ok([read_policy("on_update")?, read_policy("on_delete")?, read_policy("on_truncate")?])
 }
 
+/// Parses `columns` into a map from a role's name to the source of its value.
 pub(super) fn columns(field: &Field<'_>) -> Result<BTreeMap<String, ColumnConfig>, ConfigError> {
     let mut columns = BTreeMap::new();
+    // This call only rejects keys that are not roles.
     field.fields(&ROLES)?;
     for (role, column) in field.named()? {
         let source = if column.is_map() {
@@ -256,12 +279,13 @@ pub(super) fn columns(field: &Field<'_>) -> Result<BTreeMap<String, ColumnConfig
     Ok(columns)
 }
 
-/// `schema.table`, each as SQL writes a name, and whether it has a `*` outside of quotes.
+/// Parses `schema.table`. Returns the two names, and for each of them whether it contains a wildcard.
 fn qualified(field: &Field<'_>) -> Result<([String; 2], [bool; 2]), ConfigError> {
     let text = field.text()?;
-    match parse_names(&text).map_err(|must| field.invalid(&must))?.as_slice() {
-        [(schema, is_open), (table, is_table_open)] => {
-            Ok(([schema.clone(), table.clone()], [*is_open, *is_table_open]))
+    let names = parse_names(&text).map_err(|requirement| field.invalid(&requirement))?;
+    match names.as_slice() {
+        [(schema, schema_has_wildcard), (table, table_has_wildcard)] => {
+            Ok(([schema.clone(), table.clone()], [*schema_has_wildcard, *table_has_wildcard]))
         }
         [(table, _)] => {
             Err(field.invalid(&format!("must be schema-qualified, as in `public.{table}`")))
@@ -270,37 +294,43 @@ fn qualified(field: &Field<'_>) -> Result<([String; 2], [bool; 2]), ConfigError>
     }
 }
 
-/// Names joined by dots.
+/// Splits `text` at the dots outside of double quotes. Returns each name, and whether it contains a wildcard.
 fn parse_names(text: &str) -> Result<Vec<(String, bool)>, String> {
     let mut is_quoted = false;
     let names = text.split(|c| {
-        is_quoted ^= c == '"';
+        if c == '"' {
+            is_quoted = !is_quoted;
+        }
         c == '.' && !is_quoted
     });
     names.map(parse_name).collect()
 }
 
-/// A name that is not in double quotes must be one that SQL would not change, so that nobody has to
-/// guess whether `Outbox` means `outbox`. Between quotes, `""` is a quote, and `*` only itself.
+/// Parses one SQL identifier. Returns it without quotes, and whether it contains a wildcard.
+///
+/// An unquoted name must be one that SQL would not change, so that nobody has to guess whether `Outbox` means
+/// `outbox`. Between double quotes, `""` stands for one quote, and `*` is an ordinary character.
 fn parse_name(text: &str) -> Result<(String, bool), String> {
     let name = match text.strip_prefix('"') {
         Some(rest) => {
-            let name =
-                rest.strip_suffix('"').filter(|name| !name.replace("\"\"", "").contains('"'));
+            let has_lone_quote = |name: &str| name.replace("\"\"", "").contains('"');
+            let name = rest.strip_suffix('"').filter(|name| !has_lone_quote(name));
             name.ok_or("has an unmatched `\"`")?.replace("\"\"", "\"")
         }
         None => text.to_owned(),
     };
-    let keeps = |c: char| (c.is_alphanumeric() && !c.is_uppercase()) || "_$*".contains(c);
+
+    let is_allowed_unquoted =
+        |c: char| (c.is_alphanumeric() && !c.is_uppercase()) || "_$*".contains(c);
     let is_quoted = text.starts_with('"');
-    if !is_quoted && !name.chars().all(keeps) {
+    if !is_quoted && !name.chars().all(is_allowed_unquoted) {
         return Err(format!("must have double quotes around `{name}`, as in SQL: `\"{name}\"`"));
     }
     if name.is_empty() || name.len() > 63 {
         return Err("must have schema and table names of 1 to 63 bytes".to_owned());
     }
-    let is_open = !is_quoted && name.contains('*');
-    Ok((name, is_open))
+    let has_wildcard = !is_quoted && name.contains('*');
+    Ok((name, has_wildcard))
 }
 
 #[cfg(test)]

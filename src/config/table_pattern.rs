@@ -1,55 +1,63 @@
-//! A table's name with `*` in it: one outbox for each tenant, say, whose schemas come and go.
+//! Matches tables against a configured name with `*` wildcards, such as `tenant_*.outbox`.
+//!
+//! A pattern lets one entry of `source.postgres.tables` cover tables that are created and dropped while the relay
+//! runs, such as one outbox per tenant.
 
 use regex::Regex;
 
 use super::{ConfigError, TableConfig};
 
-/// Tables that are alike and have names alike.
+/// A name pattern, and the settings that all matching tables share.
 #[derive(Clone, Debug)]
 pub struct TablePattern {
-    /// What each of them is like; its names are the pattern's.
+    /// The settings of every matching table. Its `schema` and `table` hold the pattern's text.
     pub(super) like: TableConfig,
     schema: Regex,
     table: Regex,
 }
 
 impl TablePattern {
-    /// `like` has names in which every `*` that `is_open` stands for any characters.
+    /// Compiles the schema name and the table name in `settings`.
+    ///
+    /// `has_wildcards` tells for each of the two whether its `*` is a wildcard, which it is unless the name was
+    /// quoted. `make_error` turns a message into an error at the pattern's location in the file.
     pub(super) fn new(
-        like: TableConfig,
-        is_open: [bool; 2],
-        invalid: impl Fn(&str) -> ConfigError,
+        settings: TableConfig,
+        has_wildcards: [bool; 2],
+        make_error: impl Fn(&str) -> ConfigError,
     ) -> Result<Self, ConfigError> {
-        let [schema, table] = is_open;
-        let regex = |name: &str, is_open| {
-            expression(name, is_open).map_err(|_| invalid("is not a valid table name pattern"))
+        let [schema_has_wildcard, table_has_wildcard] = has_wildcards;
+        let compile = |name: &str, has_wildcard| {
+            expression(name, has_wildcard)
+                .map_err(|_| make_error("is not a valid table name pattern"))
         };
-        let schema = regex(&like.schema, schema)?;
-        let table = regex(&like.table, table)?;
-        Ok(Self { like, schema, table })
+        let schema = compile(&settings.schema, schema_has_wildcard)?;
+        let table = compile(&settings.table, table_has_wildcard)?;
+        Ok(Self { like: settings, schema, table })
     }
 
-    /// Whether a table with these names is one of them.
     pub fn fits(&self, schema: &str, table: &str) -> bool {
         self.schema.is_match(schema) && self.table.is_match(table)
     }
 
-    /// Regular expressions for schema and table, which mean the same to PostgreSQL.
+    /// Returns the regular expressions for the schema name and the table name. PostgreSQL can evaluate them too.
     pub fn expressions(&self) -> (&str, &str) {
         (self.schema.as_str(), self.table.as_str())
     }
 
-    /// As the file has it, for messages.
+    /// Returns the pattern as `schema.table`, for messages.
     pub fn name(&self) -> String {
         format!("{}.{}", self.like.schema, self.like.table)
     }
 }
 
-/// Both engines take a backslash before what is no letter or digit for the character itself, and `(?s)` for a dot
-/// that matches everything.
-fn expression(name: &str, is_open: bool) -> Result<Regex, regex::Error> {
+/// Builds a regular expression that matches the whole of `name`, with `*` as a wildcard if `has_wildcard` is set.
+///
+/// It uses only syntax that the `regex` crate and PostgreSQL interpret alike: a backslash escapes punctuation,
+/// and `(?s)` lets `.` match a newline.
+fn expression(name: &str, has_wildcard: bool) -> Result<Regex, regex::Error> {
     let mut expression = regex::escape(name);
-    if is_open {
+    if has_wildcard {
         expression = expression.replace(r"\*", ".*");
     }
     Regex::new(&format!("(?s)^{expression}$"))
@@ -63,7 +71,7 @@ mod tests {
     fn a_star_outside_quotes_stands_for_any_characters() {
         let text = r#"source: {postgres: {url: x, tables: [public.outbox, 'tenant_*.outbox', '"a*".b$*']}}"#;
         let source = Config::parse(text, None, &|_| None).unwrap().postgres().unwrap().source;
-        for (schema, table, fits) in [
+        for (schema, table, should_match) in [
             ("public", "outbox", true),
             ("tenant_", "outbox", true),
             ("tenant_7\n", "outbox", true),
@@ -73,7 +81,7 @@ mod tests {
             ("aa", "b$1", false),
         ] {
             let table = source.table(schema, table);
-            assert_eq!(table.is_some(), fits, "{schema:?}");
+            assert_eq!(table.is_some(), should_match, "{schema:?}");
             assert!(table.is_none_or(|table| table.schema == schema));
         }
         assert_eq!(source.patterns[1].expressions(), (r"(?s)^a\*$", r"(?s)^b\$.*$"));

@@ -1,4 +1,7 @@
-//! Where a route leads within its sink, and where events go that their destination has refused for good.
+//! Parses the target of a route and of its `dead_letter` setting.
+//!
+//! A *target* is the set of templates from which the router computes an event's destination and message key.
+//! Its settings depend on the kind of sink, and a setting for another kind is an error.
 
 use std::sync::Arc;
 
@@ -7,18 +10,20 @@ use super::field::{Field, Fields};
 use super::sink::DESTINATION_KEYS;
 use super::{ConfigError, NameRules, Rename, SinkConfig, TemplateText};
 
+/// Where a route sends events within its sink.
 #[derive(Clone, Debug)]
 pub enum TargetConfig {
-    /// A destination with one name: a topic, subject or path.
+    /// A destination with one name: a Kafka topic, a NATS subject or an HTTP path. `key` is the template of the
+    /// message key, if messages have one, and `rules` says which destination names the sink accepts.
     Topic { topic: TemplateText, key: Option<TemplateText>, rules: &'static NameRules },
-    /// RabbitMQ; the empty exchange is the default exchange.
+    /// A RabbitMQ exchange and routing key. The empty exchange name selects the default exchange.
     Exchange { exchange: TemplateText, routing_key: TemplateText },
-    /// `drop: true`: nobody wants these events.
+    /// The route has `drop: true`, and discards its events.
     Nowhere,
 }
 
 impl TargetConfig {
-    /// Whether events of the route may go to different places.
+    /// Returns whether the destination can differ from one event to the next.
     pub fn depends_on_events(&self) -> bool {
         match self {
             Self::Topic { topic, .. } => topic.literal().is_none(),
@@ -29,36 +34,47 @@ impl TargetConfig {
         }
     }
 
-    /// The template of the topic, path or exchange without its query, if it has a placeholder for a key or an ID.
+    /// Returns the text of the destination's template, without any URL query, if one of its placeholders looks like
+    /// a key or an ID. Such a template yields unboundedly many destinations, so tracing spans are named after the
+    /// template instead.
     pub fn template_with_id(&self) -> Option<String> {
         let (template, key) = match self {
             Self::Topic { topic, key, .. } => (topic, key.as_ref()),
             Self::Exchange { exchange, .. } => (exchange, None),
             Self::Nowhere => return None,
         };
+
         let is_id = |name: &str| {
             let last_word = name.rsplit(['_', '.']).next().unwrap_or_default().to_lowercase();
-            ["id", "uuid", "key", "aggregateid", "@lsn", "@xid"].contains(&&*last_word)
-                || name.ends_with("Id")
-                || key.is_some_and(|it| it.names().eq([name]))
+            let has_id_suffix = ["id", "uuid", "key", "aggregateid", "@lsn", "@xid"]
+                .contains(&&*last_word)
+                || name.ends_with("Id");
+            // The only column in the message key counts as an ID, whatever its name.
+            has_id_suffix || key.is_some_and(|key| key.names().eq([name]))
         };
+
         let mut text = String::new();
         let mut has_id = false;
         for part in &template.parts {
             match part {
                 TemplatePart::Literal(literal) => text += literal,
                 TemplatePart::Placeholder(name, _) if !text.contains('?') => {
-                    has_id |= is_id(name);
+                    if is_id(name) {
+                        has_id = true;
+                    }
                     text.extend(["${", name, "}"]);
                 }
+                // This placeholder is part of the URL query.
                 TemplatePart::Placeholder(..) => {}
             }
         }
-        text.truncate(text.find('?').unwrap_or(text.len()));
+        let query_start = text.find('?').unwrap_or(text.len());
+        text.truncate(query_start);
         has_id.then_some(text)
     }
 
-    /// Every template in it, and whether that decides where an event goes.
+    /// Returns every template of the target, with `true` if it determines the destination, and `false` if it is
+    /// the message key.
     pub fn templates(&self) -> Vec<(&TemplateText, bool)> {
         match self {
             Self::Topic { topic, key, .. } => {
@@ -70,56 +86,72 @@ impl TargetConfig {
     }
 }
 
-/// `default` is the topic or the exchange. The other defaults are EventRouter's and Debezium Server's.
+/// Parses the target from the `fields` of a route to `sink`.
+///
+/// `default_destination` is the template of the topic or exchange if neither the route nor the kind of sink has
+/// one. The other defaults match those of Debezium's EventRouter and of Debezium Server.
 pub(super) fn target(
     fields: &Fields<'_>,
-    of: &str,
+    sink_name: &str,
     sink: &SinkConfig,
-    default: &'static str,
+    default_destination: &'static str,
 ) -> Result<TargetConfig, ConfigError> {
     match sink.name_rules() {
         Some(rules) => {
-            match rules.has_key {
-                true => refuse_others(fields, of, &[rules.word, "key"], &["partition"])?,
-                false => refuse_others(fields, of, &[rules.word], &[])?,
+            // This is `topic`, `subject` or `path`.
+            let destination_setting = rules.word;
+            if rules.has_key {
+                refuse_others(fields, sink_name, &[destination_setting, "key"], &["partition"])?;
+            } else {
+                refuse_others(fields, sink_name, &[destination_setting], &[])?;
             }
-            let topic = fields.read_or(rules.word, rules.default.unwrap_or(default), rules.read)?;
+            let default_topic = rules.default.unwrap_or(default_destination);
+            let topic = fields.read_or(destination_setting, default_topic, rules.read)?;
             let key =
                 if rules.has_key { fields.read_or("key", "${aggregate_id}", key)? } else { None };
             Ok(TargetConfig::Topic { topic, key, rules })
         }
+        // Only RabbitMQ has no name rules, because its destinations have two names.
         None => {
-            refuse_others(fields, of, &["exchange", "routing_key"], &["unroutable"])?;
-            let exchange = fields.read_or("exchange", default, name)?;
+            refuse_others(fields, sink_name, &["exchange", "routing_key"], &["unroutable"])?;
+            let exchange = fields.read_or("exchange", default_destination, name)?;
             let routing_key = fields.read("routing_key", name)?.unwrap_or_default();
             exchange_target(fields, exchange, routing_key)
         }
     }
 }
 
-/// Where dead letters of a route to `target` go: with the same key, and by default with the same routing key.
+/// Parses the `dead_letter` setting of a route whose own target is `target`. Dead letters keep the route's
+/// message key, and by default its routing key.
 pub(super) fn dead_letter(
     field: &Field<'_>,
-    of: &str,
+    sink_name: &str,
     target: &TargetConfig,
 ) -> Result<TargetConfig, ConfigError> {
     let fields = field.fields(&DESTINATION_KEYS)?;
     match target {
         TargetConfig::Topic { key, rules, .. } => {
-            refuse_others(&fields, of, &[rules.word], &[])?;
-            let topic = (rules.read)(fields.need(rules.word)?)?;
+            let destination_setting = rules.word;
+            let parse_destination = rules.read;
+            refuse_others(&fields, sink_name, &[destination_setting], &[])?;
+            let topic = parse_destination(fields.need(destination_setting)?)?;
             Ok(TargetConfig::Topic { topic, key: key.clone(), rules })
         }
         TargetConfig::Exchange { routing_key, .. } => {
-            refuse_others(&fields, of, &["exchange", "routing_key"], &[])?;
+            refuse_others(&fields, sink_name, &["exchange", "routing_key"], &[])?;
             let exchange = name(fields.need("exchange")?)?;
-            let own = fields.read("routing_key", name)?;
-            exchange_target(&fields, exchange, own.unwrap_or_else(|| routing_key.clone()))
+            let routing_key_override = fields.read("routing_key", name)?;
+            exchange_target(
+                &fields,
+                exchange,
+                routing_key_override.unwrap_or_else(|| routing_key.clone()),
+            )
         }
         TargetConfig::Nowhere => Ok(TargetConfig::Nowhere),
     }
 }
 
+/// Validates a RabbitMQ exchange and routing key, and combines them into a target.
 fn exchange_target(
     fields: &Fields<'_>,
     exchange: TemplateText,
@@ -128,18 +160,19 @@ fn exchange_target(
     exchange.check_amqp("exchange")?;
     routing_key.check_amqp("routing key")?;
     if exchange.parts.is_empty() && routing_key.parts.is_empty() {
-        let must = "is the default exchange, which requires a queue name as `routing_key`";
-        return Err(fields.need("exchange")?.invalid(must));
+        let message = "is the default exchange, which requires a queue name as `routing_key`";
+        return Err(fields.need("exchange")?.invalid(message));
     }
     Ok(TargetConfig::Exchange { exchange, routing_key })
 }
 
-/// `null` sends events without a key.
+/// Parses the template of the message key. Returns `None` for `null`, which sends events without a key.
 fn key(field: &Field<'_>) -> Result<Option<TemplateText>, ConfigError> {
-    (!field.is_null()).then(|| field.template()).transpose()
+    if field.is_null() { Ok(None) } else { field.template().map(Some) }
 }
 
-/// A template, or what a regular expression makes of one.
+/// Parses a destination name. It is either a template, or a map that rewrites the result of the template `from`
+/// with `regex` and `replace`.
 pub(super) fn name(field: &Field<'_>) -> Result<TemplateText, ConfigError> {
     if !field.is_map() {
         return field.template();
@@ -150,18 +183,19 @@ pub(super) fn name(field: &Field<'_>) -> Result<TemplateText, ConfigError> {
     Ok(TemplateText { rename, location: field.location, ..from })
 }
 
-/// Fails at the first key that belongs to another kind of sink.
+/// Fails if `fields` has a setting that belongs to another kind of sink. This sink accepts `main_keys`, which the
+/// error lists, and `optional_keys`.
 fn refuse_others(
     fields: &Fields<'_>,
     sink: &str,
-    own: &[&str],
-    options: &[&str],
+    main_keys: &[&str],
+    optional_keys: &[&str],
 ) -> Result<(), ConfigError> {
     let keys = DESTINATION_KEYS.into_iter().chain(["key", "partition", "unroutable"]);
-    let mut others = keys.filter(|key| !own.contains(key) && !options.contains(key));
+    let mut others = keys.filter(|key| !main_keys.contains(key) && !optional_keys.contains(key));
     match others.find_map(|key| Some((key, fields.get(key)?))) {
         Some((key, field)) => {
-            let takes = own.join("` and `");
+            let takes = main_keys.join("` and `");
             let message = format!("`{key}` does not apply to sink `{sink}`, which takes `{takes}`");
             Err(ConfigError::invalid(field.key_location, message))
         }

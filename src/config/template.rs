@@ -1,4 +1,7 @@
-//! Templates as they stand in the file, and the names that they may make.
+//! Represents the templates in a configuration, such as `outbox.event.${aggregate_type|lower}`.
+//!
+//! A template consists of literal text and placeholders, which `routing` fills in for each event. This module
+//! parses placeholders, and rejects templates that could never produce a legal Kafka or AMQP name.
 
 use std::sync::Arc;
 
@@ -6,42 +9,43 @@ use regex::Regex;
 
 use super::{ConfigError, Location, Rename, did_you_mean, nearest};
 
-/// The transaction's values, as a template names them.
+/// The placeholders whose value describes the event's origin rather than one of its columns.
 const TRANSACTION: [&str; 4] = ["@lsn", "@commit_time", "@xid", "@table"];
 
 /// The longest short string of AMQP 0-9-1, in bytes.
 pub(crate) const MAX_AMQP_NAME: usize = 255;
 
-/// A template, after `${env:…}` and `${file:…}` have gone in as literals.
+/// A parsed template. Any `${env:…}` and `${file:…}` has already been replaced with literal text.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TemplateText {
     pub parts: Vec<TemplatePart>,
-    /// What becomes of the text, if it is a name.
+    /// A regex replacement that is applied to the rendered text. Only destination names can have one.
     pub rename: Option<Arc<Rename>>,
-    /// Zeros for a default, which is not in the file.
+    /// The template's line and column in the file. Both are zero for a default template.
     pub location: Location,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TemplatePart {
     Literal(String),
-    /// `${name}` or `${@name}`, and what `${name|filter}` does to its value.
+    /// `${name}`, `${@name}` or `${name|filter}`: the name, and the filters to apply to its value in order.
     Placeholder(String, Vec<Filter>),
 }
 
+/// A conversion of a placeholder's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Filter {
     Lower,
     Upper,
-    /// A time as its number of milliseconds since 1970.
+    /// Converts a timestamp to milliseconds since 1970.
     EpochMs,
-    /// The same in microseconds.
+    /// Converts a timestamp to microseconds since 1970.
     EpochUs,
-    /// Any value as the text that it is: in `value`, a string.
+    /// Treats the value as text, so that it becomes a string in the JSON that a route's `value` setting builds.
     Text,
-    /// Text that is JSON: in `value`, the JSON itself.
+    /// Treats the text as JSON, so that a route's `value` setting embeds it without quotes.
     Json,
-    /// The W3C trace context, from itself or out of Java's properties.
+    /// Extracts a W3C `traceparent`, which the value holds either directly or as serialized Java properties.
     Traceparent,
 }
 
@@ -83,14 +87,14 @@ impl Filter {
 
     fn parse(name: &str) -> Result<Self, String> {
         Self::ALL.into_iter().find(|filter| filter.name() == name).ok_or_else(|| {
-            let meant = did_you_mean(nearest(name, Self::ALL.map(Self::name)));
-            format!("unknown filter `{name}`{meant}")
+            let suggestion = did_you_mean(nearest(name, Self::ALL.map(Self::name)));
+            format!("unknown filter `{name}`{suggestion}")
         })
     }
 }
 
 impl TemplateText {
-    /// `${name}`.
+    /// Creates the template `${name}`.
     pub fn placeholder(name: &str) -> Self {
         Self {
             parts: vec![TemplatePart::Placeholder(name.to_owned(), Vec::new())],
@@ -117,7 +121,7 @@ impl TemplateText {
         }
     }
 
-    /// The text, if it is the same for every event.
+    /// Returns the rendered text if the template has no placeholder, and so gives the same text for every event.
     pub fn literal(&self) -> Option<String> {
         let parts = self.parts.iter().map(|part| match part {
             TemplatePart::Literal(text) => Some(text.as_str()),
@@ -130,7 +134,8 @@ impl TemplateText {
         })
     }
 
-    /// Whether some row could make `name` of this template. Any name may result from renaming a row's value.
+    /// Returns whether the template could render as `name` for some row. A template with both a placeholder and a
+    /// regex replacement is assumed to be able to produce any name.
     pub fn can_produce(&self, name: &str) -> bool {
         if let Some(literal) = self.literal() {
             return literal == name;
@@ -148,7 +153,7 @@ impl TemplateText {
         Regex::new(&format!("^{pattern}$")).is_ok_and(|regex| regex.is_match(name))
     }
 
-    /// The text with `value` for every placeholder, before any renaming.
+    /// Renders the template with `value` for every placeholder, and without the regex replacement.
     pub fn filled_with(&self, value: &str) -> String {
         let parts = self.parts.iter().map(|part| match part {
             TemplatePart::Literal(text) => text.as_str(),
@@ -157,7 +162,7 @@ impl TemplateText {
         parts.collect()
     }
 
-    /// The roles and columns in it.
+    /// Returns the names of the roles and columns that the placeholders refer to.
     pub(super) fn names(&self) -> impl Iterator<Item = &str> {
         self.parts.iter().filter_map(|part| match part {
             TemplatePart::Placeholder(name, _) if !name.starts_with('@') => Some(name.as_str()),
@@ -165,11 +170,12 @@ impl TemplateText {
         })
     }
 
-    /// Fails if no row could make a legal topic of it.
+    /// Fails if the template cannot produce a legal Kafka topic name for any row.
     pub(super) fn check_topic(&self) -> Result<(), ConfigError> {
         let illegal_char =
             |text: &str| text.chars().find(|c| !is_topic_char(*c)).map(|c| format!("{c:?}"));
-        // A regular expression may replace all that it is given.
+
+        // A regex replacement may remove illegal characters, so only its own literal text is checked, below.
         let parts = if self.rename.is_some() { &[][..] } else { &*self.parts };
         let illegal = parts.iter().find_map(|part| match part {
             TemplatePart::Literal(text) => illegal_char(text),
@@ -183,6 +189,7 @@ impl TemplateText {
         });
         let mut replacement = self.rename.iter().flat_map(|rename| rename.literals());
         let illegal = illegal.or_else(|| replacement.find_map(illegal_char));
+
         let message = match (illegal, self.literal()) {
             (Some(illegal), _) => format!("a topic name cannot contain {illegal}"),
             (None, Some(name)) if !is_topic(name.as_bytes()) => {
@@ -193,7 +200,7 @@ impl TemplateText {
         Err(ConfigError::invalid(self.location, message))
     }
 
-    /// Fails if AMQP cannot carry it; `what` is `exchange` or `routing key`.
+    /// Fails if the template is a constant that is too long for AMQP. `what` is `exchange` or `routing key`.
     pub(super) fn check_amqp(&self, what: &str) -> Result<(), ConfigError> {
         match self.literal().map(|name| name.len()) {
             Some(length) if length > MAX_AMQP_NAME => {
@@ -207,7 +214,8 @@ impl TemplateText {
     }
 }
 
-/// What stands between the braces: `name` or `name|filter`. Only the table tells whether a column is there.
+/// Parses the text between `${` and `}`, which is a name followed by any number of `|filter`. Column names are
+/// not checked here, because that needs the table.
 pub(super) fn placeholder(text: &str) -> Result<TemplatePart, String> {
     let mut words = text.split('|').map(str::trim);
     let name = words.next().unwrap_or_default();
@@ -215,15 +223,15 @@ pub(super) fn placeholder(text: &str) -> Result<TemplatePart, String> {
         return Err(format!("`${{{text}}}` has no column name"));
     }
     if name.starts_with('@') && !TRANSACTION.contains(&name) {
-        let meant = did_you_mean(nearest(name, TRANSACTION));
-        return Err(format!("unknown placeholder `{name}`{meant}"));
+        let suggestion = did_you_mean(nearest(name, TRANSACTION));
+        return Err(format!("unknown placeholder `{name}`{suggestion}"));
     }
     let filters = words.map(Filter::parse).collect::<Result<_, _>>()?;
     Ok(TemplatePart::Placeholder(name.to_owned(), filters))
 }
 
-/// Kafka's own rule (`org.apache.kafka.common.internals.Topic`). librdkafka does not check it, and a
-/// broker would refuse the name for ever.
+/// Checks a name against Kafka's own rule (`org.apache.kafka.common.internals.Topic`). librdkafka does not check
+/// it, and a broker would reject an illegal name on every retry.
 pub(crate) fn is_topic(name: &[u8]) -> bool {
     let legal = name.iter().all(|byte| is_topic_char(char::from(*byte)));
     (1..=249).contains(&name.len()) && legal && name != b"." && name != b".."

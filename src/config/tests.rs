@@ -1,7 +1,9 @@
-//! Whole files: what is read from right ones, and the one error that each wrong one gets.
+//! Tests the parsing of whole configuration files: the values that valid files yield, and the exact error, with
+//! its line and column, that each invalid file gets.
 
 use super::*;
 
+/// Parses `text` as `pgoutbox.yaml`, in an environment that sets only `PASSWORD` and `BROKERS`.
 pub(super) fn parse(text: &str) -> Result<Config, String> {
     let env = |name: &str| match name {
         "PASSWORD" => Some("s3cret".to_owned()),
@@ -12,9 +14,12 @@ pub(super) fn parse(text: &str) -> Result<Config, String> {
     Config::parse(text, file, &env).map_err(|error| error.to_string())
 }
 
-/// A source with `lines` below `postgres:` (indented by four), then `rest`.
-pub(super) fn with(lines: &str, rest: &str) -> String {
-    format!("source:\n  postgres:\n    url: postgres://localhost/shop\n{lines}{rest}")
+/// Builds a file from a minimal three-line source, followed by `postgres_lines`, which must be indented by four
+/// spaces, and by `top_level_lines`.
+pub(super) fn with(postgres_lines: &str, top_level_lines: &str) -> String {
+    format!(
+        "source:\n  postgres:\n    url: postgres://localhost/shop\n{postgres_lines}{top_level_lines}"
+    )
 }
 
 pub(super) const SLOT: &str = "    slot: orders\n";
@@ -32,6 +37,7 @@ fn an_url_alone_is_a_whole_configuration() {
     assert_eq!(config.source.limits().window_events, 15_000);
     assert_eq!(config.source.limits().max_event_size, 16 << 20);
     assert_eq!(config.monitor.interval, Duration::from_secs(5));
+
     assert!(matches!(&*config.sinks, [(name, SinkConfig::Stdout)] if name == "stdout"));
     let [route] = &*config.routes else { panic!("one route") };
     assert!(route.matches.is_empty());
@@ -39,7 +45,9 @@ fn an_url_alone_is_a_whole_configuration() {
     assert_eq!(headers, ["id", "eventType"]);
     let TargetConfig::Topic { topic, key, .. } = &route.target else { panic!("a topic") };
     let key = key.as_ref().unwrap();
+    // The default topic is `outbox.event.${aggregate_type}`, and the default key is `${aggregate_id}`.
     assert_eq!((topic.parts.len(), key.parts.len()), (2, 1));
+
     assert_eq!(config.on_unmatched, OnUnmatched::Park);
     assert!(matches!(route.refused, Refused::Park));
     assert_eq!(
@@ -140,6 +148,7 @@ fn sinks_keep_the_files_order() {
 fn routes_refer_to_sinks_and_keep_their_templates() {
     let config = parse(WHOLE).unwrap();
     let [first, second] = &*config.routes else { panic!("two routes") };
+    // A route refers to its sink by index: `console` is 1, and `events` is 0.
     assert_eq!((first.sink, second.sink), (1, 0));
     let [exact, list, pattern] = &*first.matches else { panic!("three conditions") };
     assert!(matches!(&exact.accepts, MatchConfig::Texts(texts) if *texts == ["payment"]));
@@ -152,6 +161,7 @@ fn routes_refer_to_sinks_and_keep_their_templates() {
     let TargetConfig::Topic { topic, .. } = &second.target else { panic!("a topic") };
     assert_eq!(topic.parts, [literal("shop."), placeholder("event_type")]);
     assert_eq!(topic.location, Location { line: 28, column: 12 });
+    // The configured headers follow the two default ones.
     let (name, source) = &second.headers[2];
     assert_eq!((name.as_str(), &*source.parts), ("source", &[literal("shop$")][..]));
     assert_eq!(second.headers[3].1.parts, [placeholder("@lsn")]);
@@ -184,9 +194,10 @@ fn anchors_and_comments_are_yaml_as_usual() {
 
 #[test]
 fn aliases_of_aliases_end_before_memory_does() {
+    // Each list holds ten aliases of the previous one, so the last would have 10^8 values.
     let mut text = "a: &a [x, x, x, x, x, x, x, x, x, x]\n".to_owned();
-    for (name, of) in ["b", "c", "d", "e", "f", "g", "h"].into_iter().zip("abcdefg".chars()) {
-        let aliases = vec![format!("*{of}"); 10].join(", ");
+    for (name, previous) in ["b", "c", "d", "e", "f", "g", "h"].into_iter().zip("abcdefg".chars()) {
+        let aliases = vec![format!("*{previous}"); 10].join(", ");
         text.push_str(&format!("{name}: &{name} [{aliases}]\n"));
     }
     let error = parse(&text).unwrap_err();
@@ -195,6 +206,7 @@ fn aliases_of_aliases_end_before_memory_does() {
 
 #[test]
 fn anchors_within_anchors_end_before_memory_does() {
+    // Each of the 200 nested anchors would keep its own copy of the 1,000 values and their paths.
     let anchors: String = (0..200).map(|depth| format!("&a{depth} [")).collect();
     let text = format!("{anchors}{}{}", "x, ".repeat(1000), "]".repeat(200));
     let error = parse(&text).unwrap_err();
@@ -209,7 +221,7 @@ fn http_can_be_off_in_two_ways() {
     assert_eq!(listen("http: {listen: '[::]:80'}"), Some("[::]:80".parse().unwrap()));
 }
 
-/// The mistakes that people make, each in a file of its own.
+/// Each file in `tests/wrong` contains one common mistake.
 #[test]
 fn a_usual_mistake_is_told_with_its_place_and_what_to_write() {
     let files = std::fs::read_dir("tests/wrong").unwrap().map(|entry| entry.unwrap().path());
@@ -264,7 +276,7 @@ fn a_wrong_file_gets_one_error_with_its_place() {
     };
     let routes = |routes: &str| with(SLOT, &format!("{KAFKA}routes:\n{routes}\n"));
     let cases: Vec<(String, &str)> = vec![
-        // Shape of the file.
+        // The structure of the file.
         (String::new(), "1:1: `source` is missing"),
         ("- a\n".into(), "1:1: `the file` must be a map, not a list"),
         ("source: [\n".into(), "1:9: not valid YAML: unclosed bracket '['"),
@@ -293,7 +305,7 @@ fn a_wrong_file_gets_one_error_with_its_place() {
             ),
             "6:19: unknown key `agregate_type`, did you mean `aggregate_type`?",
         ),
-        // Releases to come.
+        // Unsupported features.
         (with("", "delivery: {}\n"), "4:1: `delivery` is not supported yet"),
         (
             routes("  - sink: [events, tasks]"),
@@ -374,7 +386,7 @@ fn a_wrong_file_gets_one_error_with_its_place() {
         (with("    publication: a${b\n", ""), "4:19: `${` has no closing `}`"),
         (routes("  - topic: a.${}"), "8:14: `${}` has no column name"),
         (routes("  - topic: a.${b"), "8:14: `${` has no closing `}`"),
-        // What must agree.
+        // Routes and their conditions.
         (
             with(SLOT, "sinks: {a: {stdout: }, b: {stdout: }}\nroutes:\n  - topic: x\n"),
             "7:5: `routes[0].sink` is missing",
@@ -472,6 +484,7 @@ fn every_connector_is_a_configuration_in_an_environment_that_sets_nothing() {
         let text = std::fs::read_to_string(&path).unwrap();
         Config::parse(&text, Some(path), &|_| None).unwrap()
     };
+    // The count proves that all example files were found.
     assert_eq!(yaml.map(read).count(), 17);
 }
 
@@ -504,15 +517,17 @@ routes:
 #[test]
 fn every_key_of_a_rabbitmq_sink_is_read() {
     let file = Some(PathBuf::from("/etc/pgoutbox.yaml"));
+    // Every environment variable is set, except the relay's own, which would override settings.
     let config = Config::parse(RABBITMQ, file, &|name| {
         (!name.starts_with("PGOUTBOX_")).then(|| "s3cret".to_owned())
     })
     .unwrap();
     let SinkConfig::RabbitMq(rabbitmq) = &config.sinks[1].1 else { panic!("rabbitmq") };
     let [one, two] = &*rabbitmq.servers else { panic!("two servers") };
-    let of = |server: &AmqpUrl| (server.host.clone(), server.port, server.vhost.clone());
-    assert_eq!(of(one), ("one".to_owned(), 5671, "/".to_owned()));
-    assert_eq!(of(two), ("two".to_owned(), 5672, "shop".to_owned()));
+    let host_port_and_vhost =
+        |server: &AmqpUrl| (server.host.clone(), server.port, server.vhost.clone());
+    assert_eq!(host_port_and_vhost(one), ("one".to_owned(), 5671, "/".to_owned()));
+    assert_eq!(host_port_and_vhost(two), ("two".to_owned(), 5672, "shop".to_owned()));
     for server in [one, two] {
         assert!(server.is_tls);
         assert_eq!((&*server.username, server.password.expose()), ("us@er", "s3cret"));
@@ -661,12 +676,13 @@ fn a_wrong_rabbitmq_sink_or_route_is_refused_at_its_place() {
         ),
     ] {
         let error = parse(&text).unwrap_err();
-        let place = error.strip_prefix("pgoutbox.yaml:").unwrap_or(&error);
-        assert_eq!(place, expected, "{text}");
+        let without_file_name = error.strip_prefix("pgoutbox.yaml:").unwrap_or(&error);
+        assert_eq!(without_file_name, expected, "{text}");
         assert!(!error.contains("s3cret"), "{error}");
     }
 }
 
+/// The setting `gather` is how long the WAL reader pauses to collect events into a batch.
 #[test]
 fn polling_or_an_explicit_gather_or_linger_disables_adaptive_batching() {
     let adapts = |source: &str, properties: &str| {
@@ -685,7 +701,8 @@ fn polling_or_an_explicit_gather_or_linger_disables_adaptive_batching() {
 
 #[test]
 fn the_reader_the_batcher_and_the_client_share_max_delay() {
-    let micros = |max_delay: &str, gather: &str| {
+    // Returns the WAL reader's pause, the sink's batching delay and the Kafka client's linger.
+    let delays_in_micros = |max_delay: &str, gather: &str| {
         let text = format!(
             "source: {{postgres: {{url: x, slot: s, gather: {gather}}}}}\n\
              sinks: {{k: {{kafka: {{brokers: 'b:1'}}}}}}\nmax_delay: {max_delay}"
@@ -694,10 +711,12 @@ fn the_reader_the_batcher_and_the_client_share_max_delay() {
         let gather = config.source.postgres().unwrap().gather;
         [gather, config.max_sink_delay(), config.client_linger()].map(|it| it.as_micros())
     };
-    assert_eq!(micros("40ms", "auto"), [8000, 31_500, 500]);
-    assert_eq!(micros("3ms", "auto"), [3000, 0, 0]);
-    assert_eq!(micros("0ms", "auto"), [0, 0, 0]);
-    assert_eq!(micros("40ms", "0ms")[2], 0);
+    // The reader takes up to 8 ms, the client up to 0.5 ms, and the sink gets the rest.
+    assert_eq!(delays_in_micros("40ms", "auto"), [8000, 31_500, 500]);
+    assert_eq!(delays_in_micros("3ms", "auto"), [3000, 0, 0]);
+    assert_eq!(delays_in_micros("0ms", "auto"), [0, 0, 0]);
+    // An explicit `gather` disables the client's linger.
+    assert_eq!(delays_in_micros("40ms", "0ms")[2], 0);
 }
 
 #[test]
