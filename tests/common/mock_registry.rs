@@ -1,4 +1,4 @@
-//! The reading part of Confluent's API, for tests that need many subjects or an outage.
+//! Provides a mock schema registry with the read endpoints of Confluent's API, for tests that need many subjects or an outage.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -13,6 +13,9 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
+/// The registry's error code for an unknown subject.
+const SUBJECT_NOT_FOUND: u32 = 40401;
+
 pub(crate) struct MockRegistry {
     pub url: String,
     state: Arc<Mutex<RegistryState>>,
@@ -21,6 +24,7 @@ pub(crate) struct MockRegistry {
 
 #[derive(Default)]
 struct RegistryState {
+    /// The versions of each subject, oldest first, as the API returns them.
     subjects: BTreeMap<String, Vec<Value>>,
     last_id: u32,
     is_down: bool,
@@ -31,27 +35,27 @@ impl MockRegistry {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let state = Arc::new(Mutex::new(RegistryState::default()));
-        let served = Arc::clone(&state);
+        let shared_state = Arc::clone(&state);
         let task = tokio::spawn(async move {
             while let Ok((socket, _)) = listener.accept().await {
-                let state = Arc::clone(&served);
-                let answer = service_fn(move |request: Request<_>| {
+                let state = Arc::clone(&shared_state);
+                let service = service_fn(move |request: Request<_>| {
                     let (status, body) = state.lock().answer(request.uri().path());
                     let response = Response::builder().status(status).body(body.to_string());
                     async { Ok::<_, Infallible>(response.unwrap()) }
                 });
-                tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(socket), answer));
+                tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(socket), service));
             }
         });
         Self { url, state, task }
     }
 
-    /// Adds a version, and returns its ID. IDs count from 1.
-    pub(crate) fn register(&self, subject: &str, kind: &str, schema: &Value) -> u32 {
+    /// Adds a version to `subject`, and returns its schema ID. IDs count from 1. `schema_type` is `AVRO` or `JSON`.
+    pub(crate) fn register(&self, subject: &str, schema_type: &str, schema: &Value) -> u32 {
         let RegistryState { subjects, last_id, .. } = &mut *self.state.lock();
         let versions = subjects.entry(subject.to_owned()).or_default();
         *last_id += 1;
-        versions.push(json!({"id": last_id, "version": versions.len() + 1, "schemaType": kind, "schema": schema.to_string()}));
+        versions.push(json!({"id": last_id, "version": versions.len() + 1, "schemaType": schema_type, "schema": schema.to_string()}));
         *last_id
     }
 
@@ -59,23 +63,33 @@ impl MockRegistry {
         self.state.lock().subjects.get_mut(subject).unwrap().pop();
     }
 
+    /// Starts or ends an outage, during which every request gets 503.
     pub(crate) fn set_down(&self, is_down: bool) {
         self.state.lock().is_down = is_down;
     }
 }
 
 impl RegistryState {
+    /// Returns the status code and the body for `GET path`.
     fn answer(&self, path: &str) -> (u16, Value) {
+        if self.is_down {
+            return (503, Value::Null);
+        }
         let found = match Vec::from_iter(path.split('/'))[..] {
-            _ if self.is_down => return (503, Value::Null),
             ["", "subjects"] => Some(json!(Vec::from_iter(self.subjects.keys()))),
-            ["", "subjects", name, "versions", number] => self
-                .subjects
-                .get(name)
-                .and_then(|all| all.get(number.parse().unwrap_or(all.len()) - 1).cloned()),
+            ["", "subjects", name, "versions", version] => {
+                self.subjects.get(name).and_then(|versions| {
+                    // A version is a number that counts from 1, or `latest`.
+                    let number = version.parse().unwrap_or(versions.len());
+                    versions.get(number - 1).cloned()
+                })
+            }
             _ => None,
         };
-        found.map_or((404, json!({"error_code": 40401})), |it| (200, it))
+        match found {
+            Some(body) => (200, body),
+            None => (404, json!({"error_code": SUBJECT_NOT_FOUND})),
+        }
     }
 }
 

@@ -1,4 +1,5 @@
-//! Helpers of the integration, chaos and cluster tests and the benchmarks. None of them judges a result.
+//! Provides the servers, proxies, mocks and process handling that the integration, chaos and cluster tests and the
+//! benchmarks share. The assertions about the relay's behavior belong to each suite, not here.
 
 #![allow(
     dead_code,

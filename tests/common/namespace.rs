@@ -1,4 +1,5 @@
-//! A network namespace behind a veth pair, so that a server's packets cross a link with an Ethernet MTU.
+//! Creates a network namespace behind a veth pair. The benchmarks run PostgreSQL in it, so that its packets cross a link
+//! with an Ethernet MTU instead of loopback. Dropping the namespace deletes it.
 
 use std::process::{self, Command};
 
@@ -7,21 +8,25 @@ use super::process::try_run;
 
 #[derive(Debug)]
 pub(crate) struct Namespace {
+    /// The name of the namespace, and of the veth device outside it.
     pub(crate) name: String,
-    /// The addresses of both ends, from the range for benchmarks (RFC 2544).
+    /// The IP address inside the namespace. Both addresses are from the range for benchmarks (RFC 2544).
     pub(crate) inner: String,
+    /// The IP address of the host's end of the link.
     pub(crate) outer: String,
 }
 
 impl Namespace {
-    /// Requires root.
+    /// Creates the namespace and its link, which requires root.
     pub(crate) fn create() -> Result<Self> {
+        // The process ID selects the subnet, so that concurrent runs are unlikely to collide.
         let address = |host| format!("198.18.{}.{host}", process::id() % 256);
         let this = Self {
             name: format!("pgoutbox{}", process::id()),
             outer: address(1),
             inner: address(2),
         };
+
         let Self { name, inner, outer } = &this;
         for arguments in [
             format!("netns add {name}"),
@@ -29,6 +34,7 @@ impl Namespace {
             format!("address add {outer}/30 dev {name}"),
             format!("-n {name} address add {inner}/30 dev eth0"),
             format!("-n {name} link set eth0 up"),
+            // The server uses CUBIC congestion control, whatever the host's default is.
             format!("-n {name} route add {outer}/32 dev eth0 congctl cubic"),
         ] {
             try_run(Command::new("ip").args(arguments.split(' ')))?;

@@ -1,4 +1,4 @@
-//! A private NATS server, and a reader of its streams.
+//! Starts a NATS server for one test or benchmark, and creates and reads its JetStream streams.
 
 use std::time::Duration;
 use std::{env, fs};
@@ -13,6 +13,9 @@ use super::port::free_port;
 use super::process::{Process, command, server_directory};
 use super::received::Received;
 
+const MAX_API_ATTEMPTS: usize = 200;
+const API_RETRY_DELAY: Duration = Duration::from_millis(200);
+
 pub(crate) struct NatsServer {
     pub port: u16,
     pub process: Process,
@@ -20,8 +23,8 @@ pub(crate) struct NatsServer {
 }
 
 impl NatsServer {
-    /// `more` is appended to its configuration.
-    pub(crate) fn start(more: &str) -> Self {
+    /// Starts a server with JetStream, and waits until it listens. `extra_config` is appended to its configuration file.
+    pub(crate) fn start(extra_config: &str) -> Self {
         let dir = server_directory();
         let port = free_port();
         let store = format!("store_dir: {:?}, max_file: 8G", dir.path());
@@ -29,10 +32,11 @@ impl NatsServer {
         fs::write(
             &file,
             format!(
-                "listen: 127.0.0.1:{port}\nserver_name: n{port}\njetstream {{ {store} }}\n{more}\n"
+                "listen: 127.0.0.1:{port}\nserver_name: n{port}\njetstream {{ {store} }}\n{extra_config}\n"
             ),
         )
         .unwrap();
+
         let mut nats = command(env::var("NATS_SERVER").expect("run `dev/services install nats`"));
         nats.arg("-c").arg(file);
         let mut process = Process::start(nats, &dir.path().join("log"));
@@ -44,61 +48,61 @@ impl NatsServer {
         format!("nats://127.0.0.1:{}", self.port)
     }
 
+    /// Connects a client for the server's streams.
     pub(crate) async fn streams(&self) -> Streams {
-        Streams(
-            Box::pin(
-                ConnectOptions::new()
-                    .request_timeout(Some(Duration::from_secs(2)))
-                    .connect(self.url()),
-            )
-            .await
-            .unwrap(),
-        )
+        let options = ConnectOptions::new().request_timeout(Some(Duration::from_secs(2)));
+        let client = Box::pin(options.connect(self.url())).await.unwrap();
+        Streams(client)
     }
 }
 
+/// A client of JetStream's stream API.
 pub(crate) struct Streams(pub Client);
 
 impl Streams {
-    /// Retries, because a cluster may be electing a leader.
+    /// Sends a request to `$JS.API.STREAM.{method}`, and returns the response. It retries after an error, because a
+    /// cluster may be electing a leader, and panics if no attempt succeeds.
     pub(crate) async fn api(&self, method: &str, body: Value) -> Value {
         let mut answer = Value::Null;
-        for _ in 0..200 {
+        for _ in 0..MAX_API_ATTEMPTS {
             let response =
                 self.0.request(format!("$JS.API.STREAM.{method}"), body.to_string().into()).await;
-            answer =
-                response.map_or(Value::Null, |it| serde_json::from_slice(&it.payload).unwrap());
+            answer = response
+                .map_or(Value::Null, |message| serde_json::from_slice(&message.payload).unwrap());
             if answer.is_object() && answer["error"].is_null() {
                 return answer;
             }
-            tokio::time::sleep(Duration::from_millis(200)).await;
+            tokio::time::sleep(API_RETRY_DELAY).await;
         }
         panic!("{method}: {answer}");
     }
 
+    /// Creates a stream with this name and these JetStream settings.
     pub(crate) async fn create(&self, name: &str, mut settings: Value) {
         settings["name"] = name.into();
         self.api(&format!("CREATE.{name}"), settings).await;
     }
 
-    /// The messages after the first `skipped`.
+    /// Returns the messages of `stream`, except for the first `skipped` ones.
     pub(crate) async fn read(&self, stream: &str, skipped: usize) -> Vec<Received> {
-        let last = self.api(&format!("INFO.{stream}"), json!({})).await["state"]["last_seq"]
-            .as_u64()
-            .unwrap();
+        let info = self.api(&format!("INFO.{stream}"), json!({})).await;
+        let last_seq = info["state"]["last_seq"].as_u64().unwrap();
+        let first_seq = skipped as u64 + 1;
+
         let mut messages = Vec::new();
-        for seq in skipped as u64 + 1..=last {
+        for seq in first_seq..=last_seq {
             let answer = self.api(&format!("MSG.GET.{stream}"), json!({"seq": seq})).await;
-            let text = |name: &str| answer["message"][name].as_str().unwrap_or_default();
-            let headers = String::from_utf8(STANDARD.decode(text("hdrs")).unwrap()).unwrap();
+            let field = |name: &str| answer["message"][name].as_str().unwrap_or_default();
+            // The API encodes the headers and the body in base64.
+            let headers = String::from_utf8(STANDARD.decode(field("hdrs")).unwrap()).unwrap();
             let headers = headers
                 .lines()
                 .filter_map(|it| it.split_once(": "))
                 .map(|(name, value)| (name.to_lowercase(), value.to_owned()));
             messages.push(Received {
-                destination: text("subject").to_owned(),
+                destination: field("subject").to_owned(),
                 headers: headers.collect(),
-                body: STANDARD.decode(text("data")).unwrap(),
+                body: STANDARD.decode(field("data")).unwrap(),
             });
         }
         messages

@@ -1,4 +1,6 @@
-//! The files of a private PostgreSQL server, and the programs that work on them.
+//! Manages the files of a PostgreSQL server that a test starts for itself, and runs PostgreSQL's programs on them.
+//!
+//! The files belong to the *server account*: the current user, or an unprivileged one if the tests run as root.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -13,42 +15,43 @@ use super::process::{
     Process, give_away, server_command, server_command_in, server_directory, try_run,
 };
 
-/// Of the administrator `postgres`.
+/// The password of the superuser `postgres`.
 pub(crate) const PASSWORD: &str = "postgres";
 
-/// To run in each database before an upgrade. PostgreSQL 15.20 gives each column the option `pg_attver`, which 19rc1
-/// refuses to restore. Tests set no other.
+/// This statement must run in each database before an upgrade. PostgreSQL 15.20 gives each column the option `pg_attver`,
+/// which 19rc1 refuses to restore. Clearing all column options is safe, because the tests set none.
 pub(crate) const CLEAR_COLUMN_OPTIONS: &str =
     "UPDATE pg_attribute SET attoptions = NULL WHERE attoptions IS NOT NULL";
 
-/// A temporary directory of the server account, with a cluster in `data`.
+/// A temporary directory whose subdirectory `data` is the data directory of a cluster.
 #[derive(Debug)]
 pub(crate) struct PostgresFiles {
     directory: TempDir,
+    /// The `bin` directory of the server's PostgreSQL version.
     programs: PathBuf,
-    /// Where the server runs, if not on loopback.
+    /// The network namespace in which the server runs, or `None` if it listens on loopback.
     pub(crate) namespace: Option<Namespace>,
 }
 
 impl PostgresFiles {
-    /// Without `data`. `programs` is the `bin` directory of a PostgreSQL version.
-    pub(crate) fn empty(programs: PathBuf) -> Self {
-        Self { directory: server_directory(), programs, namespace: None }
+    /// Creates the temporary directory, without a data directory.
+    pub(crate) fn empty(bin_directory: PathBuf) -> Self {
+        Self { directory: server_directory(), programs: bin_directory, namespace: None }
     }
 
-    /// A cluster with a new system identifier.
-    pub(crate) fn initdb(programs: PathBuf, options: &[&str]) -> Result<Self> {
-        let this = Self::empty(programs);
+    /// Creates a cluster with a new system identifier. `options` are further arguments of `initdb`.
+    pub(crate) fn initdb(bin_directory: PathBuf, options: &[&str]) -> Result<Self> {
+        let this = Self::empty(bin_directory);
         this.write("password", PASSWORD);
         let flags = "-D data -U postgres --pwfile=password -E UTF8 --no-locale --no-sync";
         try_run(this.tool("initdb").args(flags.split(' ')).args(options))?;
         Ok(this)
     }
 
-    /// A copy of a data directory, which is much cheaper than `initdb`.
-    pub(crate) fn copy(programs: PathBuf, data: &Path) -> Result<Self> {
-        let this = Self::empty(programs);
-        // Root keeps the owner; any other account is the owner.
+    /// Creates a cluster by copying the data directory `data`, which is much cheaper than `initdb`.
+    pub(crate) fn copy(bin_directory: PathBuf, data: &Path) -> Result<Self> {
+        let this = Self::empty(bin_directory);
+        // The copy belongs to the server account: root's `cp -a` preserves the owner, and any other user is that account.
         try_run(Command::new("cp").arg("-a").arg(data).arg(this.data()))?;
         Ok(this)
     }
@@ -65,21 +68,21 @@ impl PostgresFiles {
         self.directory().join("data")
     }
 
-    /// Writes a file of the server account, relative to the directory.
+    /// Writes a file that the server account owns. `file` is relative to the temporary directory.
     pub(crate) fn write(&self, file: &str, text: &str) {
         let path = self.directory().join(file);
         fs::write(&path, text).unwrap();
         give_away(&path);
     }
 
-    /// A command of the server account, in the directory.
+    /// Returns a command that runs `program` as the server account, in the temporary directory.
     pub(crate) fn as_owner(&self, program: impl AsRef<OsStr>) -> Command {
         let mut command = server_command(program);
         command.current_dir(self.directory());
         command
     }
 
-    /// The same for a program of this PostgreSQL version.
+    /// Returns a command like [`Self::as_owner`] for a program of this PostgreSQL version, such as `pg_ctl`.
     pub(crate) fn tool(&self, name: &str) -> Command {
         self.as_owner(self.programs.join(name))
     }
@@ -101,7 +104,7 @@ impl PostgresFiles {
         upgrade.arg("-B").arg(&self.programs).arg("-D").arg(self.data());
         upgrade.args(["-U", "postgres", "--no-sync"]).env("PGPASSWORD", PASSWORD);
         try_run(&mut upgrade).map(drop).map_err(|error| {
-            // Its logs are deleted with the directory.
+            // Quote the errors from pg_upgrade's logs, which will be deleted with the temporary directory.
             let mut grep = Command::new("grep");
             grep.args(["-rh", "-A3", "error:"]).arg(self.data().join("pg_upgrade_output.d"));
             format!("{error}{}", try_run(&mut grep).unwrap_or_default()).into()

@@ -1,4 +1,7 @@
-//! Processes that a test starts, and ends by their pids.
+//! Starts, signals and kills the child processes of tests and benchmarks. A process is only ever signaled by its pid, and
+//! the commands that this module builds do not outlive the test binary.
+//!
+//! Servers run as the *server account*: the current user, or an unprivileged one if the tests run as root.
 
 use std::env;
 use std::ffi::OsStr;
@@ -21,21 +24,23 @@ use tokio::time::Instant;
 use super::blocking::pause;
 use super::{Result, log};
 
-/// Of the kernel's clock for processes, a second.
+/// The unit of the CPU times in `/proc/PID/stat` (`USER_HZ`).
 const TICKS: u64 = 100;
 
-/// A process of ours; dropping it kills it.
+const POLL_INTERVAL_MS: u64 = 10;
+
+/// A child process, which is killed when it is dropped. If the test is panicking, its log is saved first.
 #[derive(Debug)]
 pub(crate) struct Process {
     child: Child,
-    /// Where its output goes, if that is a file.
+    /// The file that receives the process's output, if there is one.
     log: Option<PathBuf>,
-    /// Length of the log at the start: a restarted server appends to the same file.
+    /// The length of the log in bytes when the process started. A restarted server appends to the same file.
     log_start: usize,
 }
 
 impl Process {
-    /// Starts a [`server_command`] with output and errors into a file.
+    /// Starts `command`, and appends its standard output and standard error to the file `log`.
     pub(crate) fn start(mut command: Command, log: &Path) -> Self {
         let log_start = log::read(log).len();
         let output = File::options().create(true).append(true).open(log).unwrap();
@@ -48,7 +53,7 @@ impl Process {
         Self { child, log: None, log_start: 0 }
     }
 
-    /// Types `text`; its standard input, a pipe, stays open.
+    /// Writes `text` to the process's standard input, which must be a pipe and stays open.
     pub(crate) fn write(&mut self, text: &str) {
         self.child.stdin.as_mut().unwrap().write_all(text.as_bytes()).unwrap();
     }
@@ -57,7 +62,7 @@ impl Process {
         self.child.id()
     }
 
-    /// Sends a signal by its name without `SIG`; one that was stopped runs again after `CONT`.
+    /// Sends a signal, given by its name without `SIG`. `CONT` is repeated until the process is no longer stopped (state `T`).
     pub(crate) fn signal(&self, signal: &str) {
         send_signal(self.pid(), signal);
         while signal == "CONT" && self.state() == Some('T') {
@@ -65,15 +70,16 @@ impl Process {
         }
     }
 
-    /// Returns whether the process was there to receive the signal.
+    /// Sends a signal, and returns whether the process was still running to receive it.
     pub(crate) fn send(&mut self, signal: Signal) -> bool {
         self.is_running() && kill_process(Pid::from_child(&self.child), signal).is_ok()
     }
 
+    /// Waits until `port` accepts connections. Panics with the process's output if it exits first.
     pub(crate) fn wait_for_port(&mut self, port: u16) {
         while std::net::TcpStream::connect(("127.0.0.1", port)).is_err() {
             assert!(self.is_running(), "{}", self.output().1);
-            std::thread::park_timeout(std::time::Duration::from_millis(10));
+            std::thread::park_timeout(Duration::from_millis(POLL_INTERVAL_MS));
         }
     }
 
@@ -81,47 +87,50 @@ impl Process {
         self.ended().is_none()
     }
 
-    /// `R`, `S`, `T` and so on, as in `ps`.
+    /// Returns the state letter that `ps` shows, such as `R`, `S` or `T`, or `None` if the process is gone.
     fn state(&self) -> Option<char> {
         let stat = fs::read_to_string(format!("/proc/{}/stat", self.pid())).ok()?;
+        // The state follows the program's name, which is in parentheses.
         stat.rsplit(") ").next()?.chars().next()
     }
 
-    /// Whether it has ended by itself.
+    /// Returns the exit status, or `None` while the process is running.
     pub(crate) fn ended(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().unwrap()
     }
 
-    /// Waits for its end, but no longer than this.
+    /// Waits at most `milliseconds` for the process to exit. Returns `None` if it is still running.
     pub(crate) fn wait_for_exit(&mut self, milliseconds: u64) -> Option<ExitStatus> {
         let deadline = Instant::now() + Duration::from_millis(milliseconds);
         while self.is_running() && Instant::now() < deadline {
-            pause(10);
+            pause(POLL_INTERVAL_MS);
         }
         self.ended()
     }
 
-    /// The path of its log, and what it has written there since this start.
+    /// Returns the path of the log, and what the process has written there since it started.
     pub(crate) fn output(&self) -> (&Path, String) {
         let path = self.log.as_deref().expect("a process with a log");
         (path, log::read(path).split_off(self.log_start))
     }
 
-    /// Saves its whole log, including that of earlier starts.
+    /// Saves the whole log among the current test's logs, including the output of earlier starts.
     pub(crate) fn save_log(&self) {
         log::save(&format!("server-{}", self.pid()), &log::read(self.output().0));
     }
 
-    /// Seconds of processor time so far: what is new in them was work. One that only waits takes many
-    /// times as long for one.
+    /// Returns the whole seconds of CPU time that the process has used. Tests take an increase as a sign of progress,
+    /// because an idle process needs a long time to add a second.
     pub(crate) fn work(&self) -> u64 {
         let stat = fs::read_to_string(format!("/proc/{}/stat", self.pid())).unwrap_or_default();
-        // The name in parentheses may hold anything; user and system time are the 12th and 13th behind it.
-        let fields = stat.rsplit(") ").next().unwrap_or_default().split(' ').skip(11).take(2);
+        // The program's name in parentheses may contain anything. User and system time are the 12th and 13th field after it.
+        let after_name = stat.rsplit(") ").next().unwrap_or_default();
+        let fields = after_name.split(' ').skip(11).take(2);
         fields.filter_map(|ticks| ticks.parse::<u64>().ok()).sum::<u64>() / TICKS
     }
 
-    /// `kill -9`, children first: those of a PostgreSQL hold its shared memory for a moment more.
+    /// Sends SIGKILL to the process and its children, and waits for the process. PostgreSQL's children would otherwise
+    /// hold its shared memory for a moment longer.
     pub(crate) fn kill(&mut self) {
         if self.ended().is_some() {
             return;
@@ -137,7 +146,9 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        if let Some(path) = self.log.as_ref().filter(|_| thread::panicking()) {
+        if thread::panicking()
+            && let Some(path) = &self.log
+        {
             let text = log::read(path);
             let state = self.state();
             let excerpt = log::excerpt(&text);
@@ -148,26 +159,28 @@ impl Drop for Process {
     }
 }
 
-/// Starts a child from a thread that lives as long as we do: a server ends with the thread that started
-/// it, and may be lent to other tests.
+/// Starts a child from a thread that lives as long as the test binary. [`launcher`] ties a server to the thread that
+/// starts it, but a server may be reused after its first test's thread has ended.
 fn spawn(command: Command) -> Child {
-    type Order = (Command, SyncSender<Child>);
-    static ORDERS: LazyLock<SyncSender<Order>> = LazyLock::new(|| {
-        let (sender, orders) = mpsc::sync_channel::<Order>(0);
+    /// A command to start, and the channel on which its child is returned.
+    type SpawnRequest = (Command, SyncSender<Child>);
+    static SPAWNER: LazyLock<SyncSender<SpawnRequest>> = LazyLock::new(|| {
+        let (sender, requests) = mpsc::sync_channel::<SpawnRequest>(0);
         thread::spawn(move || {
-            for (mut command, answer) in orders {
+            for (mut command, reply_sender) in requests {
                 let child = command.spawn().unwrap_or_else(|e| panic!("{command:?}: {e}"));
-                answer.send(child).unwrap();
+                reply_sender.send(child).unwrap();
             }
         });
         sender
     });
-    let (answer, child) = mpsc::sync_channel(1);
-    ORDERS.send((command, answer)).unwrap();
-    child.recv().expect("a child")
+
+    let (reply_sender, reply) = mpsc::sync_channel(1);
+    SPAWNER.send((command, reply_sender)).unwrap();
+    reply.recv().expect("a child")
 }
 
-/// Sends a signal; a process that has ended already is fine.
+/// Sends the signal with this name, and ignores the error if the process has already exited.
 fn send_signal(pid: u32, name: &str) {
     let signal = match name {
         "CONT" => Signal::CONT,
@@ -181,16 +194,15 @@ fn send_signal(pid: u32, name: &str) {
     kill_process(Pid::from_raw(pid.cast_signed()).unwrap(), signal).ok();
 }
 
-/// The processes that this one has started, and not yet lost.
+/// Returns the pids of the current children of the process's main thread.
 pub(crate) fn children_of(pid: u32) -> Vec<u32> {
     let list = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
     list.split_whitespace().filter_map(|child| child.parse().ok()).collect()
 }
 
-/// A directory of a private server, with a short path, since sockets live in it. What a test that was
-/// killed leaves behind goes with `TMPDIR`, which is `dev/with-services`' own.
+/// Creates a temporary directory that the server account owns. Its path is short, because it holds Unix sockets.
 ///
-/// As root the servers run as another account, which owns the directory.
+/// If a test is killed, the directory is deleted with the `TMPDIR` that `dev/with-services` has created.
 pub(crate) fn server_directory() -> TempDir {
     let dir = tempfile::Builder::new().prefix("pgoutbox.").tempdir().unwrap();
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
@@ -198,44 +210,46 @@ pub(crate) fn server_directory() -> TempDir {
     dir
 }
 
-/// Hands a path to the account that the servers run as.
+/// Makes the server account the owner of `path`.
 pub(crate) fn give_away(path: &Path) {
     if let Some((uid, gid)) = server_account() {
         chown(path, Some(uid), Some(gid)).unwrap();
     }
 }
 
-/// A launcher for a program that ends with the thread that starts it.
+/// Returns a wrapper command to which a program is appended. That program is killed when the thread that started it ends.
 pub(crate) fn launcher() -> Command {
     let mut command = Command::new("setpriv");
-    // A group of its own: when a group loses its last tie to a terminal, the kernel hangs up on its stopped processes.
+    // The program gets its own process group, because the kernel sends SIGHUP to a whole group if that becomes orphaned
+    // while it has a stopped process.
     command.args(["--pdeathsig", "KILL", "--"]).process_group(0);
     command
 }
 
-/// A command that ends with the thread that starts it.
+/// Returns a command for `program`, which is killed when the thread that started it ends.
 pub(crate) fn command(program: impl AsRef<OsStr>) -> Command {
     let mut command = launcher();
     command.arg(program);
     command
 }
 
-/// The same under the account of the servers.
+/// Returns a [`command`] that runs as the server account.
 pub(crate) fn server_command(program: impl AsRef<OsStr>) -> Command {
     let mut command = command(program);
     if let Some((uid, gid)) = server_account() {
         command.uid(uid).gid(gid);
     }
-    // What the kernel has survives any end of a process: nobody need wait for the disk.
+    // libeatmydata disables fsync. That is safe here, because the page cache survives the crash of a process.
     if env::var_os("PGOUTBOX_SERVICES_SYNC").is_some_and(|sync| sync == "off") {
         command.env("LD_PRELOAD", "libeatmydata.so.1");
     }
-    // A directory that every account may enter.
+    // The server account may have no access to the current directory.
     command.current_dir("/");
     command
 }
 
-/// The same in a network namespace. Only root may enter one, so `nsenter` changes the account.
+/// Returns a [`command`] that runs as the server account in a network namespace. Only root may enter one, so `nsenter`
+/// changes the account afterwards.
 pub(crate) fn server_command_in(namespace: &str, program: impl AsRef<OsStr>) -> Command {
     let inner = command(program);
     let (uid, gid) = server_account().unwrap();
@@ -249,16 +263,16 @@ pub(crate) fn server_command_in(namespace: &str, program: impl AsRef<OsStr>) -> 
     command
 }
 
-/// Runs a command to its end.
+/// Runs a command to completion, and returns its standard output.
 ///
 /// # Panics
 ///
-/// Where it fails, with what it printed.
+/// Panics with the command's output if it fails.
 pub(crate) fn run(command: &mut Command) -> String {
     try_run(command).unwrap_or_else(|error| panic!("{error}"))
 }
 
-/// Runs a command to its end, and returns its standard output. An error has both streams.
+/// Runs a command to completion, and returns its standard output. An error also includes its standard error.
 pub(crate) fn try_run(command: &mut Command) -> Result<String> {
     let output = command.stdin(Stdio::null()).output().map_err(|e| format!("{command:?}: {e}"))?;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -269,13 +283,14 @@ pub(crate) fn try_run(command: &mut Command) -> Result<String> {
     Err(format!("{command:?}: {}\n{text}{errors}", output.status).into())
 }
 
-/// Root's servers run as somebody without rights (PostgreSQL insists); others' as themselves.
+/// Returns the uid and gid of an unprivileged account if the tests run as root, which PostgreSQL refuses to run as.
+/// Returns `None` for any other user, whose servers need no change of account.
 fn server_account() -> Option<(u32, u32)> {
     static ACCOUNT: OnceLock<Option<(u32, u32)>> = OnceLock::new();
     *ACCOUNT.get_or_init(|| {
         let id =
             |flag, name| try_run(Command::new("id").args([flag, name])).ok()?.trim().parse().ok();
-        // Only Debian's packages of PostgreSQL create its account.
+        // Only Debian's packages create the account `postgres`, so `nobody` is the fallback.
         let account = |name| id("-u", name).zip(id("-g", name));
         geteuid().is_root().then(|| account("postgres").or_else(|| account("nobody")).unwrap())
     })

@@ -1,4 +1,5 @@
-//! A TCP proxy on loopback that can freeze, cut or refuse connections.
+//! Provides a TCP proxy on loopback, with which tests simulate network faults between the relay and a server.
+//! It can freeze, delay, close or refuse connections.
 
 use std::time::Duration;
 
@@ -13,34 +14,37 @@ use super::port::free_port;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mode {
+    /// All traffic is forwarded.
     Pass,
     /// Connections stay open and nothing passes, as in a network that drops packets.
     Freeze,
-    /// The same for connections that were made before this time, as in a firewall that has forgotten them.
+    /// Connections that were made up to this time are frozen, as by a firewall that has forgotten them.
     Forget(Instant),
     /// Each read is delayed by this long, which also limits the bandwidth.
     Slow(Duration),
-    /// New connections are closed at once.
+    /// Nothing is forwarded, and new connections are closed immediately.
     Cut,
-    /// The same beyond this many.
+    /// New connections are closed immediately while this many are open.
     Limit(usize),
 }
 
 impl Mode {
-    fn accepts(self, open: usize) -> bool {
+    /// Whether a new connection is served.
+    fn accepts(self, open_connections: usize) -> bool {
         match self {
-            Self::Limit(limit) => open < limit,
+            Self::Limit(limit) => open_connections < limit,
             mode => mode != Self::Cut,
         }
     }
 }
 
-/// Runs on the runtime that started it.
+/// A proxy that runs on the Tokio runtime that started it, until it is dropped.
 pub(crate) struct Proxy {
     ports: Ports,
     mode: watch::Sender<Mode>,
+    /// Each notification closes all open connections.
     resets: watch::Sender<()>,
-    /// Owns the listener and all connections.
+    /// This task owns the listener and all connections. It is `None` while the proxy does not listen.
     task: Option<JoinHandle<()>>,
 }
 
@@ -48,22 +52,22 @@ pub(crate) struct Proxy {
 struct Ports {
     own: u16,
     upstream: u16,
-    /// Kafka advertises its address in metadata. Unless that is replaced, clients bypass the proxy.
+    /// Whether a Kafka broker's advertised port is replaced in its metadata. Otherwise, its clients would bypass the proxy.
     replaces_advertised: bool,
 }
 
 impl Proxy {
-    /// Leads to `127.0.0.1:upstream`.
+    /// Starts a proxy on a free port, which forwards to `127.0.0.1:upstream`.
     pub(crate) async fn start(upstream: u16) -> Self {
         Self::start_at(free_port(), upstream).await
     }
 
-    /// The same from a given port.
-    pub(crate) async fn start_at(own: u16, upstream: u16) -> Self {
-        Self::new(Ports { own, upstream, replaces_advertised: false }).await
+    /// Starts a proxy on the port `listen`, which forwards to `127.0.0.1:upstream`.
+    pub(crate) async fn start_at(listen: u16, upstream: u16) -> Self {
+        Self::new(Ports { own: listen, upstream, replaces_advertised: false }).await
     }
 
-    /// Like [`Proxy::start`], and keeps the clients of a Kafka broker on the proxy.
+    /// Starts a proxy for a Kafka broker. It rewrites the broker's advertised port, so that clients keep using the proxy.
     pub(crate) async fn start_for_broker(upstream: u16) -> Self {
         Self::new(Ports { own: free_port(), upstream, replaces_advertised: true }).await
     }
@@ -80,12 +84,12 @@ impl Proxy {
         self.ports.own
     }
 
-    /// Stops all traffic silently. Returns whether it was flowing.
+    /// Stops all traffic without closing any connection. Returns `false` if the proxy was already frozen.
     pub(crate) fn freeze(&self) -> bool {
         self.mode.send_replace(Mode::Freeze) != Mode::Freeze
     }
 
-    /// Stops the traffic of the existing connections silently.
+    /// Stops the traffic of the existing connections without closing them. New connections work.
     pub(crate) fn forget(&self) {
         self.mode.send_replace(Mode::Forget(Instant::now()));
     }
@@ -103,7 +107,7 @@ impl Proxy {
         self.resets.send_replace(());
     }
 
-    /// Closes every connection, and each new one.
+    /// Closes every connection, and closes each new one as soon as it is accepted.
     pub(crate) fn cut(&self) {
         self.mode.send_replace(Mode::Cut);
         self.reset();
@@ -122,6 +126,7 @@ impl Proxy {
         }
     }
 
+    /// Binds the proxy's port, and starts to accept connections.
     pub(crate) async fn listen(&mut self) {
         let listener = TcpListener::bind(("127.0.0.1", self.ports.own)).await.unwrap();
         let ports = self.ports;
@@ -147,7 +152,9 @@ impl Proxy {
 
 impl Drop for Proxy {
     fn drop(&mut self) {
-        self.task.iter().for_each(JoinHandle::abort);
+        if let Some(task) = &self.task {
+            task.abort();
+        }
     }
 }
 
@@ -159,20 +166,24 @@ struct Link {
 }
 
 impl Link {
+    /// Connects to the server, and forwards both directions until they end. The result only serves for early returns.
     async fn serve(mut self, mut client: TcpStream) -> Option<()> {
-        // A shutdown of PostgreSQL waits for connections that have not sent their startup packet.
+        // Do not connect during a freeze: PostgreSQL's shutdown waits for connections that have sent no startup packet.
         self.until_open().await?;
         let mut server = TcpStream::connect(("127.0.0.1", self.ports.upstream)).await.ok()?;
         client.set_nodelay(true).and(server.set_nodelay(true)).ok()?;
+
         let (from_client, to_client) = client.split();
         let (from_server, to_server) = server.split();
         let requests = self.clone().forward(from_client, to_server);
-        tokio::join!(requests, self.forward(from_server, to_client)).0
+        let responses = self.forward(from_server, to_client);
+        let (outcome, _) = tokio::join!(requests, responses);
+        outcome
     }
 
-    /// Copies one direction until it ends, and passes that end on.
+    /// Copies one direction until the end of the stream or an error, and then shuts down the writing side.
     async fn forward(mut self, mut from: ReadHalf<'_>, mut to: WriteHalf<'_>) -> Option<()> {
-        let mut buffer = vec![0; 1 << 16];
+        let mut buffer = vec![0; 64 * 1024];
         loop {
             let length = from.read(&mut buffer).await.unwrap_or(0);
             self.until_open().await?;
@@ -189,15 +200,16 @@ impl Link {
         }
     }
 
-    /// Waits out a freeze. `None` once the proxy is cut or dropped.
+    /// Waits until the connection is not frozen, and then for any configured delay. Returns `None` if the proxy is cut
+    /// or dropped.
     async fn until_open(&mut self) -> Option<()> {
-        let made = self.made;
-        let is_silent = |mode: &Mode| match mode {
+        let accepted_at = self.made;
+        let is_frozen = |mode: &Mode| match mode {
             Mode::Freeze => true,
-            Mode::Forget(since) => made <= *since,
+            Mode::Forget(since) => accepted_at <= *since,
             Mode::Pass | Mode::Slow(_) | Mode::Cut | Mode::Limit(_) => false,
         };
-        let mode = *self.mode.wait_for(|mode| !is_silent(mode)).await.ok()?;
+        let mode = *self.mode.wait_for(|mode| !is_frozen(mode)).await.ok()?;
         if let Mode::Slow(delay) = mode {
             tokio::time::sleep(delay).await;
         }
@@ -207,13 +219,14 @@ impl Link {
 
 /// Replaces a Kafka broker's loopback address in its responses with that of a proxy.
 pub(crate) fn replace_advertised_port(bytes: &mut [u8], broker_port: u16, proxy_port: u16) {
+    // In Kafka's protocol, the host is followed by the port as a 32-bit integer, whose upper two bytes are zero.
     let address = |port: u16| [&b"127.0.0.1\0\0"[..], &port.to_be_bytes()].concat();
     let advertised = address(broker_port);
-    let own = address(proxy_port);
-    // One read can hold several responses.
-    for at in 0..(bytes.len() + 1).saturating_sub(own.len()) {
-        if bytes[at] == b'1' && bytes[at..].starts_with(&advertised) {
-            bytes[at..at + own.len()].copy_from_slice(&own);
+    let replacement = address(proxy_port);
+    // Replace every occurrence, because one read can hold several responses. Testing the first byte is only a shortcut.
+    for offset in 0..(bytes.len() + 1).saturating_sub(replacement.len()) {
+        if bytes[offset] == b'1' && bytes[offset..].starts_with(&advertised) {
+            bytes[offset..offset + replacement.len()].copy_from_slice(&replacement);
         }
     }
 }

@@ -7,7 +7,8 @@ use std::env;
 use std::process::{Command, Stdio};
 use std::sync::{LazyLock, Mutex, PoisonError};
 
-/// `dev/test` sets this. Without it, nothing would stop a server that a test has started.
+/// Servers are started on demand only if this environment variable is set, as `dev/test` does. In any other run,
+/// nothing would stop them afterwards.
 const ON_DEMAND: &str = "PGOUTBOX_SERVICES_ON_DEMAND";
 
 /// The servers that this process has started, and the variables that `dev/services env` printed afterwards.
@@ -38,6 +39,7 @@ pub(crate) fn address(service: &'static str, variable: &str) -> String {
     value.unwrap_or_else(|| panic!("`dev/services env` prints no {variable}"))
 }
 
+/// Runs `dev/services` with these arguments, and returns its standard output.
 fn run_services(arguments: &[&str]) -> String {
     let mut command = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/dev/services"));
     command.args(arguments).stdin(Stdio::null());
@@ -54,6 +56,7 @@ fn parse_exports(text: &str) -> HashMap<String, String> {
         let assignment = line.strip_prefix("export ").and_then(|rest| rest.split_once('='));
         let Some((name, value)) = assignment else { continue };
         let quoted = value.strip_prefix('\'').and_then(|rest| rest.strip_suffix('\''));
+        // Within single quotes, the shell writes a quote as `'\''`.
         let value = quoted.map_or_else(|| value.to_owned(), |inner| inner.replace(r"'\''", "'"));
         variables.insert(name.to_owned(), value);
     }

@@ -1,4 +1,5 @@
-//! A webhook behind nginx. It verifies signatures with the specification's library, and discards IDs that it has seen.
+//! Provides a webhook receiver behind nginx, for tests of the HTTP sink. It verifies signatures with the Standard Webhooks
+//! library, and discards requests whose `webhook-id` it has already accepted. A test chooses the status of each response.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use super::received::Received;
 
 pub(crate) const SIGNING_SECRET: &str = "whsec_dGhlIHNpZ25pbmcgc2VjcmV0IG9mIHRoZSB0ZXN0cw==";
 
-/// Instead of a status: the request is never answered.
+/// A pseudo status code for [`WebhookServer::respond_with`], which leaves the request unanswered forever.
 pub(crate) const HANG: u16 = 0;
 
 pub(crate) struct WebhookServer {
@@ -30,6 +31,7 @@ pub(crate) struct WebhookServer {
 }
 
 struct Store {
+    /// Chooses the status code for a correctly signed request.
     status: Box<dyn FnMut(&Received) -> u16 + Send>,
     requests: usize,
     ids: HashSet<String>,
@@ -37,59 +39,63 @@ struct Store {
 }
 
 impl WebhookServer {
-    /// `more` goes into nginx's `server` block.
-    pub(crate) async fn start(more: &str) -> Self {
+    /// Starts a receiver that accepts every signed request. `nginx_directives` are added to nginx's `server` block.
+    pub(crate) async fn start(nginx_directives: &str) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let nginx = Nginx::start(&format!(
-            "{more} location / {{ proxy_pass http://{}; }}",
+            "{nginx_directives} location / {{ proxy_pass http://{}; }}",
             listener.local_addr().unwrap()
         ));
-        let store = Arc::new(Mutex::new(Store {
+        let state = Arc::new(Mutex::new(Store {
             status: Box::new(|_| 204),
             requests: 0,
             ids: HashSet::new(),
             accepted: Vec::new(),
         }));
-        let shared = Arc::clone(&store);
+
+        let shared = Arc::clone(&state);
         let task = tokio::spawn(async move {
             while let Ok((socket, _)) = listener.accept().await {
-                let store = Arc::clone(&shared);
-                let service = service_fn(move |request| respond(Arc::clone(&store), request));
+                let state = Arc::clone(&shared);
+                let service = service_fn(move |request| respond(Arc::clone(&state), request));
                 tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(socket), service));
             }
         });
-        Self { nginx, store, task }
+        Self { nginx, store: state, task }
     }
 
-    /// Only 204 accepts a request, and 429 asks for a pause of a minute.
+    /// Sets the function that chooses each status code. Only 204 records a request as accepted, and 429 is sent with a
+    /// `Retry-After` of one minute.
     pub(crate) fn respond_with(&self, status: impl FnMut(&Received) -> u16 + Send + 'static) {
         self.store.lock().status = Box::new(status);
     }
 
-    /// Answers as nginx's `limit_req` does without a burst.
+    /// Accepts at most `per_second` evenly spaced requests, and answers the rest with 503, as nginx's `limit_req` does
+    /// without `burst`.
     pub(crate) fn limit_rate(&self, per_second: u32) {
-        let mut next = Instant::now();
+        let mut next_allowed_at = Instant::now();
         self.respond_with(move |_| {
-            if Instant::now() < next {
+            if Instant::now() < next_allowed_at {
                 return 503;
             }
-            next = Instant::now() + Duration::from_secs(1) / per_second;
+            next_allowed_at = Instant::now() + Duration::from_secs(1) / per_second;
             204
         });
     }
 
+    /// Returns the number of requests so far, including rejected ones and duplicates.
     pub(crate) fn requests(&self) -> usize {
         self.store.lock().requests
     }
 
-    /// The accepted requests after the first `skipped`.
+    /// Returns the accepted requests, except for the first `skipped` ones.
     pub(crate) fn read(&self, skipped: usize) -> Vec<Received> {
         self.store.lock().accepted[skipped..].to_vec()
     }
 }
 
 async fn respond(
-    store: Arc<Mutex<Store>>,
+    state: Arc<Mutex<Store>>,
     request: Request<Incoming>,
 ) -> hyper::Result<Response<String>> {
     let (head, body) = request.into_parts();
@@ -103,18 +109,21 @@ async fn respond(
         .iter()
         .map(|(name, value)| (name.to_string(), String::from_utf8_lossy(value.as_bytes()).into()));
     let received = Received { destination: head.uri.to_string(), headers: headers.collect(), body };
+
     let status = {
-        let mut store = store.lock();
-        store.requests += 1;
-        let status = if is_signed { (store.status)(&received) } else { 401 };
-        if status == 204 && store.ids.insert(received.headers["webhook-id"].clone()) {
-            store.accepted.push(received);
+        let mut state = state.lock();
+        state.requests += 1;
+        let status = if is_signed { (state.status)(&received) } else { 401 };
+        if status == 204 && state.ids.insert(received.headers["webhook-id"].clone()) {
+            state.accepted.push(received);
         }
         status
     };
+
     if status == HANG {
         std::future::pending::<()>().await;
     }
+    // `Location` matters only if the test has chosen a redirect status.
     let (name, value) =
         if status == 429 { ("retry-after", "60") } else { ("location", "/redirected") };
     Ok(Response::builder().status(status).header(name, value).body(String::new()).unwrap())

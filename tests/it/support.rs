@@ -1,5 +1,7 @@
-//! What a test on real servers needs: the servers, a database and topics of its own, a relay, a
-//! network that can be cut, and the one way to wait.
+//! Provides what the integration tests need: real servers, a database and topics for each test, the relay's process, proxies
+//! that simulate network faults, and functions that wait for a condition. The macros below register test functions.
+//!
+//! Tests share the servers of `dev/services`. A *private* server is started for a test that must configure or stop it.
 
 mod versions;
 mod wait;
@@ -89,8 +91,8 @@ macro_rules! quick {
     };
 }
 
-/// Makes of each named `async fn name(server: Server)` a test, `name::postgres`: on the oldest or the
-/// newest PostgreSQL, which [`versions_of`] chooses, or on both.
+/// Registers each `async fn name(server: Server)` as the test `name::postgres`. It runs on either the oldest or the newest
+/// PostgreSQL, which [`versions_of`] chooses by the test's name. A soak run uses both.
 macro_rules! on_postgres {
     ($($name:ident),+ $(,)?) => {
         $(mod $name {
@@ -105,7 +107,8 @@ macro_rules! on_postgres {
     };
 }
 
-/// The same for `async fn name(version: RabbitVersion)`.
+/// Registers each `async fn name(version: RabbitVersion)` as the test `name::rabbitmq`. It runs on either the oldest or the
+/// newest RabbitMQ, which [`versions_of`] chooses by the test's name. A soak run uses both.
 macro_rules! on_rabbitmq {
     ($($name:ident),+ $(,)?) => {
         $(mod $name {
@@ -120,8 +123,8 @@ macro_rules! on_rabbitmq {
     };
 }
 
-/// Makes of each named `async fn name(server: Server)` two tests, `name::oldest` and `name::newest`:
-/// for what the versions of PostgreSQL do differently.
+/// Registers each `async fn name(server: Server)` as two tests, `name::oldest` and `name::newest`. Use it for behavior
+/// that differs between PostgreSQL versions.
 macro_rules! on_each_postgres {
     ($($name:ident),+ $(,)?) => {
         $(mod $name {
@@ -140,7 +143,8 @@ macro_rules! on_each_postgres {
     };
 }
 
-/// The same for `async fn name(version: RabbitVersion)`.
+/// Registers each `async fn name(version: RabbitVersion)` as two tests, `name::oldest` and `name::newest`. Use it for
+/// behavior that differs between RabbitMQ versions.
 macro_rules! on_each_rabbitmq {
     ($($name:ident),+ $(,)?) => {
         $(mod $name {

@@ -1,4 +1,5 @@
-//! A real Chromium without a window, driven by its DevTools protocol: JSON over two pipes.
+//! Drives a headless Chromium for the tests of the web UI. It speaks the DevTools protocol, whose messages are
+//! NUL-terminated JSON, over two named pipes. Every wait panics if it makes no progress for a long time.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
@@ -15,11 +16,13 @@ use super::services::chromium;
 use super::{next_move, wait_while_moving};
 use crate::common::process::{Process, run};
 
-/// One of these with one page; dropping it ends it.
+/// A browser with one page. Dropping it kills the browser.
 pub(crate) struct Browser {
+    /// The pipe from which the browser reads commands.
     requests: File,
+    /// The responses and events that the browser has sent.
     answers: Receiver<Value>,
-    /// Names the page in each request.
+    /// The DevTools session ID, which directs a command to the page. It is `None` until the page is attached.
     session: Option<String>,
     last: u64,
     _process: Process,
@@ -31,6 +34,8 @@ impl Browser {
         let dir = TempDir::new().unwrap();
         let [requests, answers] = ["requests", "answers"].map(|name| dir.path().join(name));
         run(Command::new("mkfifo").args([&requests, &answers]));
+
+        // Chromium expects the pipes as file descriptors 3 and 4. `setpriv` kills it if the test binary dies.
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "KILL", "--", "sh", "-c", "exec \"$@\" 3<requests 4>answers"]);
         command.arg("sh").arg(chromium()).current_dir(dir.path());
@@ -47,24 +52,30 @@ impl Browser {
             "--no-first-run",
             "--hide-scrollbars",
         ]);
-        // It refuses to start as root with its own protection.
+        // Chromium refuses to run as root with its sandbox.
         if run(Command::new("id").arg("-u")).trim() == "0" {
             command.arg("--no-sandbox");
         }
         let process = Process::start(command, &dir.path().join("log"));
-        // Open for both, so that this does not wait for the browser.
+
+        // Opening the pipe only for writing would block until the browser has opened it.
         let requests = File::options().read(true).write(true).open(requests).unwrap();
         let (sender, received) = channel(16);
         thread::spawn(move || {
             let answers = BufReader::new(File::open(answers).unwrap());
-            for answer in answers.split(0).map_while(Result::ok) {
+            for answer in answers.split(b'\0').map_while(Result::ok) {
                 sender.blocking_send(serde_json::from_slice(&answer).unwrap()).ok();
             }
         });
-        let session = None;
-        let last = 0;
-        let mut browser =
-            Self { requests, answers: received, session, last, _process: process, _dir: dir };
+
+        let mut browser = Self {
+            requests,
+            answers: received,
+            session: None,
+            last: 0,
+            _process: process,
+            _dir: dir,
+        };
         let page = browser.call("Target.createTarget", json!({"url": "about:blank"})).await;
         let attach = json!({"targetId": page["targetId"], "flatten": true});
         let session = browser.call("Target.attachToTarget", attach).await;
@@ -72,7 +83,7 @@ impl Browser {
         browser
     }
 
-    /// A command of the protocol: <https://chromedevtools.github.io/devtools-protocol/>.
+    /// Sends a command, and returns its result. See <https://chromedevtools.github.io/devtools-protocol/>.
     pub(crate) async fn call(&mut self, method: &str, parameters: Value) -> Value {
         self.last += 1;
         let mut request = json!({"id": self.last, "method": method, "params": parameters});
@@ -80,6 +91,8 @@ impl Browser {
             request["sessionId"] = session.as_str().into();
         }
         self.requests.write_all(format!("{request}\0").as_bytes()).unwrap();
+
+        // Skip the browser's events until the response arrives.
         loop {
             let answer = next_move(method, self.answers.recv()).await;
             let mut answer = answer.expect("the browser runs");
@@ -94,31 +107,31 @@ impl Browser {
         self.call("Page.navigate", json!({"url": url})).await;
     }
 
-    /// What JavaScript gives in the page, once it is there if it is a promise.
+    /// Evaluates JavaScript in the page, and returns its value. A promise is awaited.
     pub(crate) async fn evaluate(&mut self, script: &str) -> Value {
-        let how = json!({"expression": script, "awaitPromise": true, "returnByValue": true});
-        let mut answer = self.call("Runtime.evaluate", how).await;
+        let parameters = json!({"expression": script, "awaitPromise": true, "returnByValue": true});
+        let mut answer = self.call("Runtime.evaluate", parameters).await;
         assert!(answer["exceptionDetails"].is_null(), "{script}: {answer}");
         answer["result"]["value"].take()
     }
 
-    /// The text of the first element that a selector finds, as it can be seen.
+    /// Returns the visible text of the first element that matches `selector`, if there is one.
     pub(crate) async fn text(&mut self, selector: &str) -> Option<String> {
         let script = format!("document.querySelector({})?.innerText", json!(selector));
         self.evaluate(&script).await.as_str().map(str::to_owned)
     }
 
-    /// Waits until an element is there with all of these words.
+    /// Waits until the element that matches `selector` contains all of `words`, and returns its text.
     pub(crate) async fn wait_for(&mut self, selector: &str, words: &[&str]) -> String {
-        let what = format!("`{selector}` with {words:?}");
-        wait_while_moving(&what, async || {
+        let description = format!("`{selector}` with {words:?}");
+        wait_while_moving(&description, async || {
             let text = self.text(selector).await.ok_or_else(|| "no such element".to_owned())?;
             if words.iter().all(|word| text.contains(word)) { Ok(text) } else { Err(text) }
         })
         .await
     }
 
-    /// Clicks as a visitor does: on what is there, can be seen, and is not switched off.
+    /// Waits until the element exists, is visible and is enabled, as a user would have to, and then clicks it.
     pub(crate) async fn click(&mut self, selector: &str) {
         let script = format!(
             "(() => {{
@@ -129,8 +142,8 @@ impl Browser {
              }})()",
             json!(selector)
         );
-        let what = format!("`{selector}` to click on");
-        wait_while_moving(&what, async || match self.evaluate(&script).await {
+        let description = format!("`{selector}` to click on");
+        wait_while_moving(&description, async || match self.evaluate(&script).await {
             Value::Bool(true) => Ok(()),
             other => Err(other),
         })
@@ -149,7 +162,7 @@ impl Browser {
         self.call("Emulation.setDeviceMetricsOverride", size).await;
     }
 
-    /// What can be seen, as a PNG.
+    /// Returns the visible part of the page as a PNG.
     pub(crate) async fn picture(&mut self) -> Vec<u8> {
         let picture = self.call("Page.captureScreenshot", json!({"format": "png"})).await;
         BASE64_STANDARD.decode(picture["data"].as_str().unwrap()).unwrap()

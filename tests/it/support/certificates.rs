@@ -1,4 +1,4 @@
-//! A certificate authority of the test's own, and what it vouches for.
+//! Creates a certificate authority (CA) for one TLS test, and issues server and client certificates as PEM files.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -14,26 +14,26 @@ use tempfile::TempDir;
 
 use crate::common::process::{give_away, server_directory};
 
-/// Files of an authority and of one server's certificate; they go with this.
+/// A CA and one server certificate that it has signed. Dropping this deletes their files.
 pub(crate) struct Certificates {
     dir: TempDir,
     authority: CertifiedIssuer<'static, KeyPair>,
 }
 
 impl Certificates {
-    /// An authority, and a certificate of it for one host name.
-    pub(crate) fn new(authority: &str, host: &str) -> Self {
-        Self::signed(authority, host, &PKCS_ECDSA_P256_SHA256)
+    /// Creates a CA with the common name `ca_name`, and a server certificate for `host`.
+    pub(crate) fn new(ca_name: &str, host: &str) -> Self {
+        Self::signed(ca_name, host, &PKCS_ECDSA_P256_SHA256)
     }
 
-    /// The same with signatures of another kind.
+    /// Creates a CA and a server certificate like [`Self::new`], but the CA signs with `algorithm`.
     pub(crate) fn signed(
-        authority: &str,
+        ca_name: &str,
         host: &str,
         algorithm: &'static SignatureAlgorithm,
     ) -> Self {
         let mut params = CertificateParams::default();
-        params.distinguished_name.push(DnType::CommonName, authority);
+        params.distinguished_name.push(DnType::CommonName, ca_name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let key = KeyPair::generate_for(algorithm).unwrap();
         let authority = CertifiedIssuer::self_signed(params, key).unwrap();
@@ -44,14 +44,14 @@ impl Certificates {
         this
     }
 
-    /// Replaces the server's certificate by one that `change` has spoilt.
+    /// Replaces the server's certificate with one for `host` whose parameters `change` has modified, such as an expired one.
     pub(crate) fn spoil(&self, host: &str, change: impl FnOnce(&mut CertificateParams)) {
         let mut params = CertificateParams::new([host.to_owned()]).unwrap();
         change(&mut params);
         self.sign("server", params);
     }
 
-    /// The files of a certificate for a client of this common name, and of its key.
+    /// Issues a client certificate with the common name `name`. Returns the paths of the certificate and of its key.
     pub(crate) fn client(&self, name: &str) -> (PathBuf, PathBuf) {
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
@@ -61,7 +61,7 @@ impl Certificates {
         (self.path("client.pem"), self.path("client.key"))
     }
 
-    /// The same key, encrypted.
+    /// Writes an encrypted copy of the key from [`Self::issue_client_certificate`], and returns its path.
     pub(crate) fn encrypted_client_key(&self, password: &str) -> PathBuf {
         let key = PKey::private_key_from_pem(&fs::read(self.path("client.key")).unwrap()).unwrap();
         let cipher = Cipher::aes_256_cbc();
@@ -70,28 +70,29 @@ impl Certificates {
         self.path("encrypted.key")
     }
 
-    /// The authority's certificate.
+    /// Returns the path of the CA's certificate.
     pub(crate) fn authority(&self) -> PathBuf {
         self.path("ca.pem")
     }
 
-    /// The server's certificate.
+    /// Returns the path of the server's certificate.
     pub(crate) fn certificate(&self) -> PathBuf {
         self.path("server.pem")
     }
 
-    /// The server's key and certificate in one file, as a JVM wants them.
+    /// Writes the server's key and certificate to one file, as a Java PEM keystore needs them, and returns its path.
     pub(crate) fn identity(&self) -> PathBuf {
         let text = |path: PathBuf| fs::read_to_string(path).unwrap();
         self.write("both.key", &(text(self.key()) + &text(self.certificate())));
         self.path("both.key")
     }
 
-    /// The server's key; nobody but the server's account may read it, and root.
+    /// Returns the path of the server's key, which only root and the account that runs the servers may read.
     pub(crate) fn key(&self) -> PathBuf {
         self.path("server.key")
     }
 
+    /// Issues a certificate with a new key, and writes them to `{name}.pem` and `{name}.key`.
     fn sign(&self, name: &str, params: CertificateParams) {
         let key = KeyPair::generate().unwrap();
         let leaf = params.signed_by(&key, &self.authority).unwrap();
