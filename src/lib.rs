@@ -20,7 +20,7 @@ pub mod cli;
 
 pub use primitives::lsn;
 
-/// What the project's own tests and benchmarks look at from outside. A release has nothing of it.
+/// Exposes internal items to the project's own tests, fuzzers and benchmarks. Release builds omit this module.
 #[cfg(feature = "internals")]
 pub mod internals {
     #[cfg(feature = "cassandra")]
@@ -38,7 +38,7 @@ pub mod internals {
             SecretCommand, SourceConfig, TlsFiles, TokenSource, WAL_STATUSES,
         };
     }
-    /// What must hold for any input, whoever sends or writes it.
+    /// The fuzz targets. Each checks invariants that must hold for arbitrary input.
     pub mod fuzz {
         pub use crate::admin::import::fuzz::debezium;
         pub use crate::config::fuzz::configuration;

@@ -2,15 +2,15 @@
 
 use std::process::ExitCode;
 
-// librdkafka allocates an event on one thread and frees it on another, which glibc's malloc is slow
-// at; unprefixed, this one serves C as well.
+// librdkafka allocates an event on one thread and frees it on another, which is slow with glibc's malloc.
+// jemalloc is built without a symbol prefix, so it also replaces `malloc` for C libraries such as librdkafka.
 #[cfg(not(target_env = "msvc"))]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-// Its default is to keep freed pages for ten seconds. After an outage those are most of a window and
-// of the broker client's copy of it, and what comes next would be on top of them. One arena lets
-// every thread reuse the pages that another has freed.
+// These settings make jemalloc release freed pages after 500 ms instead of its default of ten seconds. After an
+// outage, the freed pages amount to most of the window plus the broker client's copy of it, and new allocations
+// would raise the peak memory use further. A single arena lets every thread reuse pages that another has freed.
 #[cfg(not(target_env = "msvc"))]
 #[expect(unsafe_code, reason = "jemalloc finds its settings by this name")]
 #[unsafe(export_name = "malloc_conf")]

@@ -1,4 +1,5 @@
-//! Clients and credentials that sources and sinks share.
+//! Provides the network code that sources, sinks and commands share: TLS, outgoing HTTP, password lookups,
+//! AWS logins, schema registries and the export of OpenTelemetry spans.
 
 pub mod tls;
 pub mod system_roots;
@@ -10,7 +11,8 @@ pub mod password;
 pub mod registry;
 pub mod otlp;
 
-/// Stands in where the feature is off. The configuration refuses the settings that lead here.
+/// Replaces the AWS logins in a build without the feature `aws`. Every function fails, but none should be reached,
+/// because such a build rejects the `aws_iam` settings.
 #[cfg(not(feature = "aws"))]
 pub mod aws {
     use std::future::{Ready, ready};
@@ -19,19 +21,22 @@ pub mod aws {
     use crate::config::{AwsIam, Secret};
     use crate::primitives::failure::Failure;
 
-    pub fn msk_token(_: &AwsIam, _: &[String]) -> Ready<Result<(Secret, SystemTime), Failure>> {
-        absent()
+    pub fn msk_token(
+        _iam: &AwsIam,
+        _brokers: &[String],
+    ) -> Ready<Result<(Secret, SystemTime), Failure>> {
+        missing_feature()
     }
 
     pub fn rds_tokens(
-        _: &AwsIam,
-        _: &[(&str, u16)],
-        _: &str,
+        _iam: &AwsIam,
+        _servers: &[(&str, u16)],
+        _user: &str,
     ) -> Ready<Result<Vec<Secret>, Failure>> {
-        absent()
+        missing_feature()
     }
 
-    fn absent<T>() -> Ready<Result<T, Failure>> {
+    fn missing_feature<T>() -> Ready<Result<T, Failure>> {
         ready(Err(Failure::configuration("this build lacks the Cargo feature `aws`")))
     }
 }

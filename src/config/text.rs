@@ -1,4 +1,7 @@
 //! Reads a user's file as text, in the encodings that editors and shells write.
+//!
+//! It serves configuration files, the secrets that they reference, and the input of `pgoutbox import`. Reading is
+//! bounded, and no error quotes the file's content.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -22,23 +25,24 @@ pub(crate) enum TextError {
     Binary { line: usize },
 }
 
-/// The text of a file; see [`decode`].
+/// Reads a file, and decodes it with [`decode`].
 pub(crate) fn read(path: &Path) -> Result<String, TextError> {
     decode(&read_file(File::open(path)?)?)
 }
 
-/// The text of a UTF-8 file, byte for byte, as a secret needs it.
+/// Reads a UTF-8 file without changing any byte, which is necessary for secrets.
 pub(super) fn read_verbatim(path: &Path) -> io::Result<String> {
     let text = read_file(File::open(path)?).and_then(|bytes| utf8(&bytes));
     text.map_err(io::Error::other)
 }
 
-/// The content of a file or stream. Stops reading at [`MAX_FILE_SIZE`], so an endless stream is refused too.
+/// Reads a file or stream to its end. Fails beyond [`MAX_FILE_SIZE`], so an endless stream is rejected too.
 pub(crate) fn read_bytes(stream: impl Read) -> Result<Vec<u8>, TextError> {
     read_up_to(stream, MAX_FILE_SIZE)
 }
 
-/// A regular file ends, so it may have any size. A device or a pipe reports a size of 0.
+/// Reads a regular file of any size, or up to [`MAX_FILE_SIZE`] from a device or pipe, which reports a size of 0
+/// and may never end.
 fn read_file(file: File) -> Result<Vec<u8>, TextError> {
     let size = file.metadata()?.len();
     read_up_to(file, size.max(MAX_FILE_SIZE))
@@ -46,6 +50,7 @@ fn read_file(file: File) -> Result<Vec<u8>, TextError> {
 
 fn read_up_to(stream: impl Read, limit: u64) -> Result<Vec<u8>, TextError> {
     let mut bytes = Vec::new();
+    // One extra byte shows whether the stream exceeds the limit.
     let size = stream.take(limit.saturating_add(1)).read_to_end(&mut bytes)?;
     if size as u64 > limit { Err(TextError::TooLarge) } else { Ok(bytes) }
 }
@@ -54,6 +59,7 @@ fn read_up_to(stream: impl Read, limit: u64) -> Result<Vec<u8>, TextError> {
 ///
 /// Without the mark, UTF-16 is recognized as in YAML 1.2, section 5.2: the first character must be ASCII.
 pub(crate) fn decode(bytes: &[u8]) -> Result<String, TextError> {
+    // Each pattern is a byte order mark, or an ASCII character with the zero bytes that the encoding pads it with.
     let text = match bytes {
         [0xFF, 0xFE, 0, 0, ..]
         | [0, 0, 0xFE, 0xFF, ..]
@@ -68,10 +74,9 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<String, TextError> {
 
 /// Like [`decode`], but reads a file that is not Unicode as Latin-1, the encoding of Java's properties files.
 pub(crate) fn decode_or_latin1(bytes: &[u8]) -> Result<String, TextError> {
+    let has_utf8_byte_order_mark = bytes.starts_with(b"\xEF\xBB\xBF");
     match decode(bytes) {
-        Err(TextError::Invalid { encoding: "UTF-8", .. })
-            if !bytes.starts_with(b"\xEF\xBB\xBF") =>
-        {
+        Err(TextError::Invalid { encoding: "UTF-8", .. }) if !has_utf8_byte_order_mark => {
             without_nul(bytes.iter().copied().map(char::from).collect())
         }
         decoded => decoded,
@@ -85,18 +90,19 @@ fn utf8(bytes: &[u8]) -> Result<String, TextError> {
     })
 }
 
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, TextError> {
+/// Decodes UTF-16 in the byte order that `to_code_unit` implements.
+fn utf16(bytes: &[u8], to_code_unit: fn([u8; 2]) -> u16) -> Result<String, TextError> {
     let invalid =
         |valid: &str| TextError::Invalid { encoding: "UTF-16", line: last_line(valid.as_bytes()) };
     let (units, odd_byte) = bytes.as_chunks();
     let mut text = String::with_capacity(units.len());
-    for character in char::decode_utf16(units.iter().copied().map(unit)) {
+    for character in char::decode_utf16(units.iter().copied().map(to_code_unit)) {
         text.push(character.map_err(|_| invalid(&text))?);
     }
     if odd_byte.is_empty() { Ok(text) } else { Err(invalid(&text)) }
 }
 
-/// A parser may take NUL for the end of the file, and ignore the rest.
+/// Fails if `text` contains NUL, because a parser might take it for the end of the file and ignore the rest.
 fn without_nul(text: String) -> Result<String, TextError> {
     match text.split_once('\0') {
         Some((before, _)) => Err(TextError::Binary { line: last_line(before.as_bytes()) }),
@@ -104,7 +110,7 @@ fn without_nul(text: String) -> Result<String, TextError> {
     }
 }
 
-/// The number of the line in which `bytes` end, from 1.
+/// Returns the one-based number of the line in which `bytes` end.
 fn last_line(bytes: &[u8]) -> usize {
     bytes.split(|byte| *byte == b'\n').count()
 }
@@ -141,6 +147,7 @@ mod tests {
 
     #[test]
     fn other_content_is_refused_with_its_cause() {
+        // The inputs are UTF-16 of odd length, an unpaired surrogate, UTF-32, text with a NUL, and a gzip header.
         assert!(error(decode(b"\xFF\xFEa\0\n\0b")).starts_with("line 2 is not valid UTF-16"));
         assert!(error(decode(b"\xFF\xFE\x00\xD8a\0")).starts_with("line 1 is not valid UTF-16"));
         assert!(error(decode(b"\xFF\xFE\0\0a\0\0\0")).contains("UTF-32"));
@@ -162,6 +169,7 @@ mod tests {
         let mut long = io::repeat(b'#').take(3 * MAX_FILE_SIZE);
         let error = read_bytes(&mut long).unwrap_err();
         assert_eq!(error.to_string(), "the file exceeds the size limit of 8 MiB");
+        // Only one byte more than the size limit was consumed.
         assert_eq!(long.limit(), 2 * MAX_FILE_SIZE - 1);
     }
 }

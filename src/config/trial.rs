@@ -1,13 +1,13 @@
-//! How `run --url` and `tail` read the database. A configuration file cannot set these values.
+//! Describes how `run --url` and `tail` read the database. A configuration file cannot set these values.
 
 /// The source of a trial, which is a relay that was started without a configuration file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TrialSource {
-    /// The trial reads as `mode` and `slot` say, like a configured relay.
+    /// The trial follows `source.postgres.mode` and `source.postgres.slot`, like a configured relay.
     Ordinary,
     /// The trial reads a temporary copy of this slot, so the slot itself does not advance.
     CopyOfSlot(String),
-    /// The trial only queries the tables, and keeps its position in memory.
+    /// The trial is a *preview*: it only queries the tables, and keeps its position in memory.
     Preview(PreviewStart),
 }
 
@@ -16,7 +16,7 @@ pub enum TrialSource {
 pub enum PreviewStart {
     /// It shows no existing row.
     NewRows,
-    /// It shows the rows that a status column marks as unsent, if the table has such a column.
+    /// It shows the rows that are not yet marked in the status column, if the table has such a column.
     UnsentRows,
     /// It shows the rows that the relay of this name has yet to deliver.
     PositionOfRelay(String),

@@ -1,7 +1,8 @@
 //! Finds `$NAME` in a value where `${env:NAME}` or `${column}` was probably meant.
 //!
-//! Any value can hold a secret, and a password can contain `$`. So a warning never quotes the value, except for the name
-//! of a column in a template, and a `$` in the middle of a word is taken literally.
+//! The configuration parser calls this module for each value that it expands, and reports the result as a warning.
+//! Any value can hold a secret, so a warning never quotes the value, except for a column name in a template.
+//! A password can contain `$`, so a `$` in the middle of a word is assumed to be intended.
 
 use super::field::Field;
 use super::lint::{is_variable_name, looks_like_column};
@@ -15,18 +16,23 @@ const SEPARATORS: &str = " :/@=,;&?.\"'";
 
 /// A `$` that is followed by a name.
 struct DollarName<'a> {
+    /// The character before the `$`, or `None` at the start of the value.
     before: Option<char>,
     name: &'a str,
+    /// The character after the name, or `None` at the end of the value.
     after: Option<char>,
 }
 
-/// The mistake in a value that is not a template.
+/// Looks for a `$NAME` that was probably meant as an environment variable, in a value that is not a template.
 pub(super) fn in_text(field: &Field<'_>) -> Option<LikelyMistake> {
     let is_reference = |found: &DollarName<'_>| {
         let is_variable = found.starts_word() && is_variable_name(found.name);
         (is_variable || found.stands_alone()) && found.name != EVENT_HUBS_USER
     };
-    dollar_names(field.scalar().ok()?).into_iter().find(is_reference)?;
+    let names = dollar_names(field.scalar().ok()?);
+    if !names.iter().any(is_reference) {
+        return None;
+    }
     Some(LikelyMistake {
         message: unexpanded(field),
         correction: "write `${env:NAME}` for an environment variable".to_owned(),
@@ -34,7 +40,7 @@ pub(super) fn in_text(field: &Field<'_>) -> Option<LikelyMistake> {
     })
 }
 
-/// The mistake in a template.
+/// Looks for a `$name` that was probably meant as a column or an environment variable, in a template.
 pub(super) fn in_template(field: &Field<'_>) -> Option<LikelyMistake> {
     // `$$` is a literal dollar sign, which begins no name.
     let written = field.scalar().ok()?.replace("$$", " ");
@@ -53,7 +59,9 @@ pub(super) fn in_template(field: &Field<'_>) -> Option<LikelyMistake> {
         });
     }
 
-    names.iter().find(|it| it.starts_word())?;
+    if !names.iter().any(DollarName::starts_word) {
+        return None;
+    }
     let correction = "write `${name}` for a column, or `${env:NAME}` for an environment variable";
     Some(LikelyMistake {
         message: unexpanded(field),
@@ -68,7 +76,7 @@ impl DollarName<'_> {
         self.before.is_none_or(|c| !c.is_alphanumeric() && !matches!(c, '$' | '\\'))
     }
 
-    /// Whether it is the whole value, or a whole part such as the password in a URL.
+    /// Whether `$name` is the whole value, or a whole part of it, such as the password in a URL.
     fn stands_alone(&self) -> bool {
         let is_boundary = |side: Option<char>| side.is_none_or(|c| SEPARATORS.contains(c));
         is_boundary(self.before) && is_boundary(self.after)
@@ -79,7 +87,7 @@ fn unexpanded(field: &Field<'_>) -> String {
     format!("`{}` has a name after `$` without braces, which is not expanded", field.path)
 }
 
-/// Every `$` in `written` that is followed by a name of at least two characters.
+/// Finds every `$` in `written` that is followed by a name of at least two characters.
 fn dollar_names(written: &str) -> Vec<DollarName<'_>> {
     let mut found = Vec::new();
     for (offset, _) in written.match_indices('$') {

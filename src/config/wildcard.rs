@@ -1,4 +1,7 @@
-//! Finds a `*` or a comma in a value of `match`, which compares both literally, and suggests what to write instead.
+//! Warns about a `*` or a comma in a value of a route's `match`.
+//!
+//! `match` compares both characters literally, but users often mean a wildcard or a list. The warning suggests
+//! the regular expression or YAML list to write instead.
 
 use regex::Regex;
 
@@ -7,10 +10,11 @@ use super::literal;
 use super::mistakes::LikelyMistake;
 use crate::primitives::terminal::is_unprintable;
 
-/// `texts` are the expanded values of `field`, which is one entry of `match`.
+/// Checks `field`, which is one entry of `match`. `texts` are its values, with variables and files expanded.
 pub(super) fn in_match(field: &Field<'_>, texts: &[String]) -> Option<LikelyMistake> {
     let alternatives: Vec<&str> = texts.iter().flat_map(|text| split_at_commas(text)).collect();
     let has_star = texts.iter().any(|text| text.contains('*'));
+    // Splitting changes the values only if one of them is a comma-separated list.
     let has_comma = alternatives != texts;
     if !has_star && !has_comma {
         return None;
@@ -31,7 +35,7 @@ pub(super) fn in_match(field: &Field<'_>, texts: &[String]) -> Option<LikelyMist
         });
     }
 
-    let meant = if has_star {
+    let suggestion = if has_star {
         regex_form(alternatives.iter().copied().map(as_pattern))
     } else {
         let items: Vec<String> = alternatives.iter().copied().map(quoted).collect();
@@ -40,24 +44,26 @@ pub(super) fn in_match(field: &Field<'_>, texts: &[String]) -> Option<LikelyMist
     let exact = regex_form(texts.iter().map(|text| regex::escape(text)));
     Some(LikelyMistake {
         message,
-        correction: format!("write `{meant}`"),
+        correction: format!("write `{suggestion}`"),
         if_literal: Some(format!("write `{exact}` to match the text as it is")),
     })
 }
 
-/// The items of a comma-separated list, or the text itself if it is none.
+/// Returns the items of a comma-separated list, or `text` as the only item if it is not such a list.
 fn split_at_commas(text: &str) -> Vec<&str> {
     let items: Vec<&str> = text.split(',').map(str::trim).filter(|it| !it.is_empty()).collect();
     if text.contains(',') && !items.is_empty() { items } else { vec![text] }
 }
 
-/// A variable or a file may hold a secret, and a control character cannot be copied from a terminal.
+/// Returns whether a warning may show the field's values. A variable or a file may hold a secret, and a control
+/// character cannot be copied from a terminal.
 fn may_be_quoted(field: &Field<'_>) -> bool {
     let is_plain = |written: &str| !written.contains("${") && !written.contains(is_unprintable);
     field.one_or_more().iter().all(|item| item.scalar().is_ok_and(is_plain))
 }
 
-/// A text with `.*` was meant as a regular expression. In any other, `*` stands for any characters.
+/// Returns the regular expression that the user probably meant. A valid expression with `.*` is kept as it is.
+/// In any other text, `*` is taken as a wildcard.
 fn as_pattern(text: &str) -> String {
     if text.contains(".*") && Regex::new(text).is_ok() {
         return text.to_owned();
@@ -66,12 +72,13 @@ fn as_pattern(text: &str) -> String {
     pieces.join(".*")
 }
 
+/// Formats the YAML condition `{regex: '…'}` that matches any of `patterns`.
 fn regex_form(patterns: impl Iterator<Item = String>) -> String {
     let patterns: Vec<String> = patterns.collect();
     format!("{{regex: {}}}", quoted(&patterns.join("|")))
 }
 
-/// The YAML that is read as `text`.
+/// Quotes `text` for YAML, and escapes any `${`, so that the configuration parser reads it back unchanged.
 fn quoted(text: &str) -> String {
     format!("'{}'", literal(text).replace('\'', "''"))
 }

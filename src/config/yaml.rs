@@ -1,8 +1,10 @@
-//! From the file's text to a tree of fields, each of which knows where it stands.
+//! Parses YAML text into a tree of [`Field`]s, from which the rest of `config` reads the settings.
 //!
-//! The tree is built from the YAML parser's events, not by deserializing: a scalar stays the text that
-//! was written (`password: 0123` keeps its zero), and a reader can complain about any key or value at
-//! its own place.
+//! Each field has its line and column, and its *path*, such as `routes[0].topic`. It also refers to the
+//! [`Expander`], which replaces `${env:…}` and `${file:…}` when the value is read.
+//!
+//! The tree is built from the YAML parser's events, not by deserializing. A scalar therefore stays the text that
+//! was written (`password: 0123` keeps its zero), and an error can point at any key or value.
 
 use std::collections::HashMap;
 
@@ -22,12 +24,13 @@ const MAX_VALUES: usize = 100_000;
 /// each value counts too, since it repeats the keys above it.
 const MAX_BYTES: usize = 32 << 20;
 
-/// Reads one document.
+/// Parses one of pgoutbox's own files, which may have only one document.
 pub(super) fn parse<'a>(
     text: &'a str,
     expander: &'a Expander<'a>,
 ) -> Result<Field<'a>, ConfigError> {
-    let root = Builder::new(text, expander, false).documents()?.pop();
+    let is_foreign = false;
+    let root = Builder::new(text, expander, is_foreign).documents()?.pop();
     Ok(root.unwrap_or_else(|| Field::empty(expander)))
 }
 
@@ -36,15 +39,20 @@ pub(super) fn parse_foreign<'a>(
     text: &'a str,
     expander: &'a Expander<'a>,
 ) -> Result<Vec<Field<'a>>, ConfigError> {
-    Builder::new(text, expander, true).documents()
+    let is_foreign = true;
+    Builder::new(text, expander, is_foreign).documents()
 }
 
+/// Builds the tree from the parser's events, and limits its size.
 struct Builder<'a> {
     text: &'a str,
     expander: &'a Expander<'a>,
     parser: Parser<'a, StrInput<'a>>,
+    /// The anchored values so far, by the parser's anchor ID.
     anchors: HashMap<usize, Field<'a>>,
+    /// The size of everything that has been built so far.
     total: Size,
+    /// The file belongs to another program, so several documents, tags and repeated keys are allowed.
     is_foreign: bool,
 }
 
@@ -55,6 +63,7 @@ impl<'a> Builder<'a> {
         Self { text, expander, parser, anchors: HashMap::new(), total: Size::default(), is_foreign }
     }
 
+    /// Reads the whole text, and returns the root field of each document.
     fn documents(mut self) -> Result<Vec<Field<'a>>, ConfigError> {
         let mut roots = Vec::new();
         loop {
@@ -76,7 +85,7 @@ impl<'a> Builder<'a> {
         self.parser.next_event().unwrap_or(end).map_err(|error| self.syntax(&error))
     }
 
-    /// The field that begins with `event`; `key` is the location of its key, if it has one.
+    /// Reads the field that begins with `event`. `key` is the location of its key, if it is the value of a map entry.
     fn field(
         &mut self,
         event: Event<'a>,
@@ -85,12 +94,15 @@ impl<'a> Builder<'a> {
         key: Option<Location>,
     ) -> Result<Field<'a>, ConfigError> {
         self.total.add(Size { values: 1, bytes: path.len() }, self.text, span)?;
-        if let Some(tag) = event.tag().filter(|tag| !tag.is_yaml_core_schema() && !self.is_foreign)
+        if let Some(tag) = event.tag()
+            && !tag.is_yaml_core_schema()
+            && !self.is_foreign
         {
             let message = format!("unsupported YAML tag `{}`", tag.original());
             let tag_start = span.tag_start.unwrap_or(span.start);
             return Err(ConfigError::invalid(location(&tag_start), message));
         }
+
         let anchor = event.anchor_id();
         let yaml = match event {
             Event::Alias(id) => {
@@ -114,11 +126,12 @@ impl<'a> Builder<'a> {
             Event::MappingStart(..) => Yaml::Map(self.map(&path)?),
             _ => return Err(wrong(span, "a value is missing here")),
         };
+
         let location = location(&span.start);
         let expander = self.expander;
         let field = Field { path, key_location: key.unwrap_or(location), location, yaml, expander };
         if let Some(anchor) = anchor {
-            // It is kept a second time, with all that is in it.
+            // `anchors` keeps a deep copy with the same paths, which counts toward the size limits too.
             self.total.add(Size::of(&field, 0), self.text, span)?;
             self.anchors.insert(anchor, field.clone());
         }
@@ -139,7 +152,7 @@ impl<'a> Builder<'a> {
 
     fn map(&mut self, path: &str) -> Result<Vec<(String, Field<'a>)>, ConfigError> {
         let mut entries: Vec<(String, Field<'a>)> = Vec::new();
-        let mut lines = HashMap::new();
+        let mut line_by_key = HashMap::new();
         loop {
             let (event, span) = self.next()?;
             let (key, location) = match event {
@@ -147,7 +160,7 @@ impl<'a> Builder<'a> {
                 Event::Scalar(key, ..) => (key.into_owned(), location(&span.start)),
                 _ => return Err(wrong(&span, "a key must be a plain name")),
             };
-            if let Some(line) = lines.insert(key.clone(), location.line)
+            if let Some(line) = line_by_key.insert(key.clone(), location.line)
                 && !self.is_foreign
             {
                 let message = format!("duplicate key `{key}`, first defined on line {line}");
@@ -159,16 +172,18 @@ impl<'a> Builder<'a> {
         }
     }
 
-    /// Where `text` begins, if it stands in the file as it is, on one line.
+    /// Returns where a scalar's `text` begins in the file, after any opening quote, so that errors can point into it.
+    /// Returns `None` unless the file has exactly that text on one line, which it does not if it uses escapes.
     fn verbatim(&self, text: &str, span: &Span) -> Option<Location> {
         let source = self.text.get(span.start.byte_offset()?..)?;
         let unquoted = source.strip_prefix(['"', '\'']);
-        let quote = u32::from(unquoted.is_some());
-        let stands = unquoted.unwrap_or(source).starts_with(text) && !text.contains('\n');
+        let quote_width: u32 = if unquoted.is_some() { 1 } else { 0 };
+        let is_verbatim = unquoted.unwrap_or(source).starts_with(text) && !text.contains('\n');
         let Location { line, column } = location(&span.start);
-        stands.then_some(Location { line, column: column.saturating_add(quote) })
+        is_verbatim.then_some(Location { line, column: column.saturating_add(quote_width) })
     }
 
+    /// Converts the parser's error, and adds hints for two common causes.
     fn syntax(&self, error: &ScanError) -> ConfigError {
         let mut message = format!("not valid YAML: {}", error.info());
         // The usual mistake: YAML ends a bare `${…}` at the brace inside `{…}` and `[…]`.
@@ -176,17 +191,20 @@ impl<'a> Builder<'a> {
         if line.is_some_and(|line| line.contains("${")) {
             message.push_str(" (inside `[…]` and `{…}`, put `\"…\"` around `${…}`)");
         }
-        // Web pages and word processors insert these; the parser may notice only on the next line.
-        let mut near =
-            (1..).zip(self.text.lines()).skip(error.marker().line().saturating_sub(2)).take(2);
-        if let Some((number, _)) = near.find(|(_, line)| line.contains('\u{a0}')) {
+
+        // Web pages and word processors insert no-break spaces. The parser may fail only on the next line, so both
+        // the reported line and the one before it are searched.
+        let numbered_lines = (1..).zip(self.text.lines());
+        let previous_line_index = error.marker().line().saturating_sub(2);
+        let mut nearby_lines = numbered_lines.skip(previous_line_index).take(2);
+        if let Some((number, _)) = nearby_lines.find(|(_, line)| line.contains('\u{a0}')) {
             message.push_str(&format!(" (line {number} has a no-break space, U+00A0)"));
         }
         ConfigError::invalid(location(error.marker()), message)
     }
 }
 
-/// What a tree of fields holds in memory.
+/// The number of values in a tree of fields, and the total length of their texts and paths.
 #[derive(Clone, Copy, Default)]
 struct Size {
     values: usize,
@@ -194,15 +212,16 @@ struct Size {
 }
 
 impl Size {
-    /// The size of a copy of `field` whose paths are up to `prefix` bytes longer.
-    fn of(field: &Field<'_>, prefix: usize) -> Self {
-        let own = Self { values: 1, bytes: field.path.len().saturating_add(prefix) };
-        let with = |size: Self, inner| size.plus(Self::of(inner, prefix));
+    /// Returns the size of a copy of `field` in which each path is `extra_path_bytes` longer, as it may be when an
+    /// alias copies the field below another key.
+    fn of(field: &Field<'_>, extra_path_bytes: usize) -> Self {
+        let own = Self { values: 1, bytes: field.path.len().saturating_add(extra_path_bytes) };
+        let add_child = |size: Self, child| size.plus(Self::of(child, extra_path_bytes));
         match &field.yaml {
             Yaml::Null => own,
             Yaml::Scalar { text, .. } => own.plus(Self { values: 0, bytes: text.len() }),
-            Yaml::List(items) => items.iter().fold(own, with),
-            Yaml::Map(entries) => entries.iter().map(|(_, value)| value).fold(own, with),
+            Yaml::List(items) => items.iter().fold(own, add_child),
+            Yaml::Map(entries) => entries.iter().map(|(_, value)| value).fold(own, add_child),
         }
     }
 
@@ -211,13 +230,14 @@ impl Size {
         Self { values, bytes: self.bytes.saturating_add(more.bytes) }
     }
 
-    /// Fails at `span` if the sum exceeds a limit for this `file`.
-    fn add(&mut self, more: Self, file: &str, span: &Span) -> Result<(), ConfigError> {
+    /// Adds `more` to this total, and fails at `span` if that exceeds a limit. The length of `file_text` does not
+    /// count toward the byte limit.
+    fn add(&mut self, more: Self, file_text: &str, span: &Span) -> Result<(), ConfigError> {
         *self = self.plus(more);
         if self.values > MAX_VALUES {
             return Err(wrong(span, format!("the file has more than {MAX_VALUES} values")));
         }
-        if self.bytes.saturating_sub(file.len()) > MAX_BYTES {
+        if self.bytes.saturating_sub(file_text.len()) > MAX_BYTES {
             let limit = MAX_BYTES >> 20;
             let message =
                 format!("the file's aliases and nested keys expand to more than {limit} MiB");
@@ -231,7 +251,7 @@ fn wrong(span: &Span, message: impl Into<String>) -> ConfigError {
     ConfigError::invalid(location(&span.start), message)
 }
 
-/// The parser counts lines from 1 and columns from 0.
+/// Converts the parser's position to a one-based location. The parser counts lines from 1, but columns from 0.
 fn location(marker: &Marker) -> Location {
     Location {
         line: u32::try_from(marker.line()).unwrap_or(u32::MAX),
@@ -243,6 +263,7 @@ fn location(marker: &Marker) -> Location {
 mod tests {
     use crate::config::Config;
 
+    /// Returns the error for `text`, in an environment whose variable `X` has 100,000 bytes.
     fn error(text: &str) -> String {
         Config::parse(text, None, &|name| (name == "X").then(|| "x".repeat(100_000)))
             .unwrap_err()
@@ -253,6 +274,8 @@ mod tests {
     fn expansion_is_limited_in_bytes() {
         let long = "x".repeat(100_000);
         let aliases = "*a,".repeat(1000);
+        // Each file expands to 1,000 copies of the long text: as an aliased value, as an aliased key (`? key`), in the
+        // paths of a list's items, and in the paths of an aliased list's items.
         for text in [
             format!("a: &a {long}\nb: [{aliases}]"),
             format!("a: &a\n  ? {long}\n  : 1\nb: [{aliases}]"),

@@ -1,5 +1,7 @@
-//! IAM logins to Amazon MSK and RDS: tokens that are signed in this process. Credentials are looked up for each login,
-//! so nothing is cached that could expire.
+//! Creates the IAM tokens with which the Kafka sink logs in to Amazon MSK, and the PostgreSQL client to RDS.
+//!
+//! A token is a presigned URL, which this process signs. Credentials are looked up for each login, so nothing is
+//! cached that could expire.
 
 mod connector;
 mod refusal;
@@ -20,13 +22,13 @@ use container::Container;
 use identity::Identity;
 use signature::LIFETIME;
 
-/// A token for the MSK cluster of these `brokers`, and when it expires.
+/// Returns a token for the MSK cluster of these `brokers`, and the time when it expires.
 pub async fn msk_token(iam: &AwsIam, brokers: &[String]) -> Result<(Secret, SystemTime), Failure> {
     let region = brokers.iter().find_map(|broker| region_of(broker));
     msk(&find(iam, region).await?, SystemTime::now())
 }
 
-/// The password of `user` for each of the `servers`, in their order.
+/// Returns one token for each host and port in `servers`, in their order. A token serves as `user`'s password.
 pub async fn rds_tokens(
     iam: &AwsIam,
     servers: &[(&str, u16)],
@@ -38,20 +40,24 @@ pub async fn rds_tokens(
     servers.iter().map(|(host, port)| rds(&identity, host, *port, user, now)).collect()
 }
 
+/// Looks up the credentials and the region to sign with. `region` is the one in the server's host name, if any.
 async fn find(iam: &AwsIam, region: Option<&str>) -> Result<Identity, Failure> {
     match Identity::find(iam, region).await {
         Err(failure) if failure.peer_code() == Some(refusal::INVALID_TOKEN) => {
-            Box::pin(Container::from_env(iam, region).ok_or(failure)?.identity()).await
+            // The SDK rejects a container's authorization token that ends with a newline, so try again without the SDK.
+            let container = Container::from_env(iam, region).ok_or(failure)?;
+            Box::pin(container.identity()).await
         }
         found => found,
     }
 }
 
+/// Returns an MSK token and the time when it expires.
 fn msk(identity: &Identity, now: SystemTime) -> Result<(Secret, SystemTime), Failure> {
     let Identity { credentials, region } = identity;
     let url = format!("https://kafka.{region}.amazonaws.com/?Action=kafka-cluster%3AConnect");
     let url = signature::presign(&url, credentials, region, "kafka-cluster", LIFETIME, now)?;
-    // A signature is no better than the credentials that made it.
+    // A token stops working when the credentials that signed it expire.
     let expires = credentials.expiry().map_or(now + LIFETIME, |it| it.min(now + LIFETIME));
     Ok((Secret::new(URL_SAFE_NO_PAD.encode(url + "&User-Agent=pgoutbox")), expires))
 }
@@ -65,15 +71,18 @@ fn rds(
 ) -> Result<Secret, Failure> {
     // The hosts of a global database are in different regions.
     let region = region_of(host).unwrap_or(&identity.region);
+    // An IPv6 address needs brackets in a URL.
     let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
     let url = format!("https://{host}:{port}/?Action=connect&DBUser={}", path_segment(user));
     let url = signature::presign(&url, &identity.credentials, region, "rds-db", LIFETIME, now)?;
     Ok(Secret::new(url.trim_start_matches("https://")))
 }
 
-/// The region in the name of one of Amazon's brokers or databases.
+/// Extracts the region from the host name of an MSK broker or RDS database.
 fn region_of(host: &str) -> Option<&str> {
     let (name, _) = host.split_once(".amazonaws.com")?;
+    // The last two labels, read from the right, are the service and the region. Their order depends on the service,
+    // and for RDS on whether the region is in China. The endpoint of a global database names no region.
     let mut labels = name.rsplit('.');
     match (labels.next()?, labels.next()?) {
         ("rds", "global") => None,
@@ -94,30 +103,36 @@ mod tests {
         SystemTime::UNIX_EPOCH + Duration::from_secs(seconds)
     }
 
-    /// 2015-08-30T12:36:00Z, as in AWS's own vectors.
+    /// This is 2015-08-30T12:36:00Z, the time in AWS's own test vectors.
     const THEN: u64 = 1_440_938_160;
 
-    fn identity(session: Option<&str>, expiry: Option<SystemTime>) -> Identity {
+    fn identity(session_token: Option<&str>, expiry: Option<SystemTime>) -> Identity {
         let secret = "wJalrXUtnFEMI/K7MDENG+bPxRfiCYEXAMPLEKEY";
-        let session = session.map(str::to_owned);
-        let credentials = Credentials::new("AKIDEXAMPLE", secret, session, expiry, "test");
+        let session_token = session_token.map(str::to_owned);
+        let credentials = Credentials::new("AKIDEXAMPLE", secret, session_token, expiry, "test");
         Identity { credentials, region: "us-east-1".to_owned() }
     }
 
-    /// `get-vanilla-query-order-key-case` and `get-vanilla-with-session-token`.
+    /// The cases are `get-vanilla-query-order-key-case` and `get-vanilla-with-session-token` from AWS's test suite
+    /// for Signature Version 4.
     #[test]
     fn signatures_are_those_that_aws_publishes() {
-        let session = "6e86291e8372ff2a2260956d9b8aae1d763fbf315fa00fa31553b73ebf194267";
-        for (query, session, signature) in [
+        let session_token = "6e86291e8372ff2a2260956d9b8aae1d763fbf315fa00fa31553b73ebf194267";
+        for (query, session_token, signature) in [
             (
                 "?Param2=value2&Param1=value1",
                 None,
                 "86012e2c9ad4d77369f5d81c11f75158aae4f895a085212cc6d3f923d300bed5",
             ),
-            ("", Some(session), "7ff2b50b376cb4d151970630573d6291dc128cc5c2a12ffb237f73cc53f67b6c"),
+            (
+                "",
+                Some(session_token),
+                "7ff2b50b376cb4d151970630573d6291dc128cc5c2a12ffb237f73cc53f67b6c",
+            ),
         ] {
-            let Identity { credentials, region } = identity(session, None);
+            let Identity { credentials, region } = identity(session_token, None);
             let url = format!("https://example.amazonaws.com/{query}");
+            // The test vectors are valid for an hour, and our tokens for 15 minutes.
             let hour = 4 * LIFETIME;
             let url = signature::presign(&url, &credentials, &region, "service", hour, at(THEN));
             assert!(url.unwrap().contains(&format!("&X-Amz-Signature={signature}")), "{query}");
@@ -155,7 +170,7 @@ mod tests {
         assert_eq!(expires, at(THEN + 60));
     }
 
-    /// The signature is that of a separate implementation of Signature Version 4.
+    /// The expected signature was computed with an independent implementation of Signature Version 4.
     #[test]
     fn an_rds_token_is_for_one_host_port_and_user() {
         let host = "shop.x1.eu-west-1.rds.amazonaws.com";
