@@ -1,4 +1,5 @@
-//! A PostgreSQL server as its administrator reaches it, and SQL in two words.
+//! Connects tests to a PostgreSQL server as its administrator, and runs SQL there. Methods panic on an error, unless their
+//! name starts with `try_`.
 
 use std::time::Duration;
 
@@ -6,7 +7,7 @@ use pgoutbox::lsn::Lsn;
 use tokio::time::timeout;
 use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
 
-/// Where a server is, and its administrator.
+/// The address of a PostgreSQL server, and the credentials of its administrator.
 #[derive(Clone, Debug)]
 pub(crate) struct Cluster {
     config: Config,
@@ -17,7 +18,7 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// From an administrator's URL with one TCP host.
+    /// Parses the administrator's URL, which must have exactly one TCP host.
     pub(crate) fn new(url: &str) -> Self {
         let mut config: Config = url.parse().unwrap();
         config.connect_timeout(Duration::from_secs(5));
@@ -38,13 +39,13 @@ impl Cluster {
         self.port
     }
 
-    /// The administrator's URL of one database.
+    /// Returns the URL with which the administrator connects to `database`.
     pub(crate) fn url(&self, database: &str) -> String {
         let Self { host, port, user, password, .. } = self;
         format!("postgres://{user}:{password}@{host}:{port}/{database}")
     }
 
-    /// The same server for an ordinary role.
+    /// Returns the URL with which `role` connects to `database`.
     pub(crate) fn url_of(&self, role: &str, password: &str, database: &str) -> String {
         let Self { host, port, .. } = self;
         format!("postgres://{role}:{password}@{host}:{port}/{database}")
@@ -58,7 +59,7 @@ impl Cluster {
         }
     }
 
-    /// Connects as the administrator if the server lets it.
+    /// Connects as the administrator, and returns the error if that fails.
     pub(crate) async fn try_connect(&self, database: &str) -> Result<Sql, tokio_postgres::Error> {
         let mut config = self.config.clone();
         let (client, connection) =
@@ -68,15 +69,15 @@ impl Cluster {
     }
 }
 
-/// One connection.
+/// An SQL connection of the administrator.
 #[derive(Debug)]
 pub(crate) struct Sql(Client);
 
-/// A question that takes longer than this has met a server that does not answer.
+/// A query that takes longer than this fails the test, because the server is assumed to hang.
 const PATIENCE: Duration = Duration::from_secs(300);
 
 impl Sql {
-    /// Runs statements, several if separated by semicolons.
+    /// Runs one or more statements, separated by semicolons.
     pub(crate) async fn run(&self, statements: &str) {
         match timeout(PATIENCE, self.0.batch_execute(statements)).await.unwrap() {
             Ok(()) => {}
@@ -84,50 +85,51 @@ impl Sql {
         }
     }
 
-    /// Sets something for the whole server, which takes a moment to read it.
+    /// Changes a server setting and requests a reload. The server applies it asynchronously, shortly afterwards.
     pub(crate) async fn set(&self, setting: &str, value: &str) {
         self.run(&format!("ALTER SYSTEM SET {setting} = '{value}'")).await;
         self.run("SELECT pg_reload_conf()").await;
     }
 
-    /// Runs statements, where a failure is of interest.
+    /// Runs statements without a timeout, and returns their error instead of panicking.
     pub(crate) async fn try_run(&self, statements: &str) -> Result<(), tokio_postgres::Error> {
         self.0.batch_execute(statements).await
     }
 
-    /// Rows as PostgreSQL prints them.
+    /// Returns the rows of `query` in PostgreSQL's text format, with `None` for NULL.
     pub(crate) async fn rows(&self, query: &str) -> Vec<Vec<Option<String>>> {
         let messages = match timeout(PATIENCE, self.0.simple_query(query)).await.unwrap() {
             Ok(messages) => messages,
             Err(error) => panic!("{query}: {error:?}"),
         };
-        let row = |message| match message {
+        let row_values = |message| match message {
             SimpleQueryMessage::Row(row) => {
                 Some((0..row.len()).map(|column| row.get(column).map(str::to_owned)).collect())
             }
             _ => None,
         };
-        messages.into_iter().filter_map(row).collect()
+        messages.into_iter().filter_map(row_values).collect()
     }
 
-    /// The one value of one row; `None` without a row, or for NULL.
+    /// Returns the first column of the first row, or `None` if it is NULL or there is no row.
     pub(crate) async fn value(&self, query: &str) -> Option<String> {
-        self.rows(query).await.into_iter().next()?.into_iter().next()?
+        let first_row = self.rows(query).await.into_iter().next()?;
+        first_row.into_iter().next()?
     }
 
-    /// The one value as a position.
+    /// Returns the first column of the first row as an LSN.
     pub(crate) async fn lsn(&self, query: &str) -> Lsn {
         self.value(query).await.unwrap_or_else(|| panic!("{query}: nothing")).parse().unwrap()
     }
 
-    /// Ends the connection; nothing can be asked afterwards.
+    /// Terminates this connection's backend. Any later query fails.
     pub(crate) async fn end(&self) {
-        // The server's answer to this is the end of the connection.
+        // The statement fails if it works, because the server closes the connection.
         let ended = self.try_run("SELECT pg_terminate_backend(pg_backend_pid())").await;
         assert!(ended.is_err(), "the connection is still there");
     }
 
-    /// The client itself, for parameters.
+    /// Returns the underlying client, for statements with parameters.
     pub(crate) fn client(&mut self) -> &mut Client {
         &mut self.0
     }

@@ -1,4 +1,8 @@
-//! A database of a test's own, with a role that owns nothing, a slot name and the cases' fixture.
+//! Creates a database for one integration test, with a role for the relay and a standard outbox table, and lets the test
+//! observe the relay's slot.
+//!
+//! The *witness* is an optional second slot that is never advanced. Tests peek into it to learn a transaction's *end LSN*,
+//! the end of its commit record, independently of the relay.
 
 use std::collections::HashSet;
 use std::thread;
@@ -13,21 +17,21 @@ use super::{Cluster, Server, wait_until, wait_while_moving};
 /// The password of every test's role.
 const PASSWORD: &str = "relay";
 
-/// The cases' outbox (cases.md).
+/// The outbox table that most tests use.
 const OUTBOX: &str = "
     CREATE TABLE outbox (
       id uuid PRIMARY KEY DEFAULT gen_random_uuid(),
       aggregate_type text NOT NULL, aggregate_id text NOT NULL, type text NOT NULL,
       payload jsonb, created_at timestamptz NOT NULL DEFAULT now())";
 
-/// A fresh database; dropped with its slots and its role at the end, unless its server is private
-/// and goes as a whole.
+/// A new database. On a shared server, dropping this value drops the database, its slots and its role. A private server,
+/// which a test starts for itself, is discarded as a whole instead.
 #[derive(Debug)]
 pub(crate) struct Database {
     cluster: Cluster,
     shared: bool,
-    /// Name of the database, of the relay's role, of its slot and its publication. Unique, since
-    /// slots and roles are the server's.
+    /// The name of the database, and of the relay's role, slot and publication. It is unique, because the names of slots
+    /// and roles are global to the server.
     name: String,
     sql: Sql,
 }
@@ -36,39 +40,47 @@ pub(crate) struct Database {
 #[derive(Clone, Debug)]
 pub(crate) struct Walsender {
     pub(crate) pid: u32,
-    /// End of what it has sent; keepalives move it too.
+    /// The end of the WAL that the walsender has sent. Keepalives advance it too.
     pub(crate) sent: Lsn,
     /// When the last status update was sent, by the relay's clock.
     pub(crate) reply_time: Option<String>,
 }
 
 impl Database {
-    /// On the shared server.
-    pub(crate) async fn create(server: Server, hint: &str) -> Self {
-        Self::create_in(server.cluster(), hint, true, "").await
+    /// Creates a database on a shared server. `name_hint` becomes part of its name.
+    pub(crate) async fn create(server: Server, name_hint: &str) -> Self {
+        Self::create_with(server, name_hint, "").await
     }
 
-    /// On the shared server, with what follows `CREATE DATABASE … TEMPLATE template0`.
-    pub(crate) async fn create_with(server: Server, hint: &str, options: &str) -> Self {
-        Self::create_in(server.cluster(), hint, true, options).await
+    /// Creates a database on a shared server, with further `options` for `CREATE DATABASE`.
+    pub(crate) async fn create_with(server: Server, name_hint: &str, options: &str) -> Self {
+        let is_on_shared_server = true;
+        Self::create_in(server.cluster(), name_hint, is_on_shared_server, options).await
     }
 
-    /// On a private server.
-    pub(crate) async fn create_on(cluster: &Cluster, hint: &str) -> Self {
-        Self::create_in(cluster.clone(), hint, false, "").await
+    /// Creates a database on a private server.
+    pub(crate) async fn create_on(cluster: &Cluster, name_hint: &str) -> Self {
+        let is_on_shared_server = false;
+        Self::create_in(cluster.clone(), name_hint, is_on_shared_server, "").await
     }
 
-    async fn create_in(cluster: Cluster, hint: &str, shared: bool, options: &str) -> Self {
+    async fn create_in(
+        cluster: Cluster,
+        name_hint: &str,
+        is_on_shared_server: bool,
+        options: &str,
+    ) -> Self {
         let suffix = Uuid::new_v4().simple().to_string();
-        let name = format!("it_{hint}_{}", &suffix[..8]);
+        let name = format!("it_{name_hint}_{}", &suffix[..8]);
         let admin = cluster.connect("postgres").await;
         admin.run(&format!("CREATE ROLE {name} LOGIN REPLICATION PASSWORD '{PASSWORD}'")).await;
-        // Copied without WAL, which every walsender of the server would have to read.
+
+        // `file_copy` keeps the copy out of the WAL, which every walsender of the server would have to read.
         let create =
             format!("CREATE DATABASE {name} TEMPLATE template0 STRATEGY file_copy {options}");
         admin.run(&create).await;
         let sql = cluster.connect(&name).await;
-        Self { cluster, shared, name, sql }
+        Self { cluster, shared: is_on_shared_server, name, sql }
     }
 
     /// The database, the role, the slot and the publication all have this name.
@@ -76,51 +88,49 @@ impl Database {
         &self.name
     }
 
-    /// The server it is on.
+    /// Returns the server that has this database.
     pub(crate) fn cluster(&self) -> &Cluster {
         &self.cluster
     }
 
-    /// The administrator's URL.
     pub(crate) fn admin_url(&self) -> String {
         self.cluster.url(&self.name)
     }
 
-    /// The URL of the role that owns nothing and is no superuser.
+    /// Returns the URL of the relay's role, which owns nothing and is not a superuser.
     pub(crate) fn relay_url(&self) -> String {
         self.cluster.url_of(&self.name, PASSWORD, &self.name)
     }
 
-    /// The same through another port, a proxy's.
+    /// Returns [`Self::relay_url`] with another port, such as that of a proxy.
     pub(crate) fn relay_url_at(&self, port: u16) -> String {
-        let port_here = format!(":{}/", self.cluster.port());
-        self.relay_url().replace(&port_here, &format!(":{port}/"))
+        let server_port = format!(":{}/", self.cluster.port());
+        self.relay_url().replace(&server_port, &format!(":{port}/"))
     }
 
-    /// The administrator's connection that came with the database.
+    /// Returns the default connection, which belongs to the administrator.
     pub(crate) fn sql(&self) -> &Sql {
         &self.sql
     }
 
-    /// One more connection of the administrator.
+    /// Opens another connection as the administrator.
     pub(crate) async fn connect(&self) -> Sql {
         self.cluster.connect(&self.name).await
     }
 
-    /// A new connection in place of one that a restart of the server has cut.
+    /// Replaces the default connection, for example after a restart. It waits until the server accepts connections.
     pub(crate) async fn reconnect(&mut self) {
         let cluster = &self.cluster;
         let name = &self.name;
         self.sql = wait_until("a connection", async || cluster.try_connect(name).await.ok()).await;
     }
 
-    /// Gives the database's own connection up, where a server waits for that;
-    /// [`Database::reconnect`] makes a new one.
+    /// Closes the default connection, for which a smart shutdown would wait. [`Database::reconnect`] opens a new one.
     pub(crate) async fn disconnect(&self) {
         self.sql.end().await;
     }
 
-    /// The cases' table and a publication of its inserts.
+    /// Creates the table `outbox` and a publication of its inserts.
     pub(crate) async fn create_outbox(&self) {
         self.sql.run(OUTBOX).await;
         let name = &self.name;
@@ -129,7 +139,7 @@ impl Database {
         self.sql.run(&publication).await;
     }
 
-    /// Commits one event with a payload that names it; the payload is what PostgreSQL prints of it.
+    /// Commits event number `n`. Its payload is `{"n": N}`, which is exactly how PostgreSQL prints that `jsonb` value.
     pub(crate) async fn insert(&self, aggregate_type: &str, aggregate_id: &str, n: u32) {
         self.sql
             .run(&format!(
@@ -139,14 +149,16 @@ impl Database {
             .await;
     }
 
-    /// The id of the event whose payload names this number.
+    /// Returns the ID of event number `n`.
     pub(crate) async fn id(&self, n: u32) -> String {
         let query = format!("SELECT id FROM outbox WHERE payload->>'n' = '{n}'");
         self.sql.value(&query).await.unwrap()
     }
 
-    /// CONF of the cases: what the slot has been told; `None` while there is no slot. Rounds up a position that was
-    /// confirmed one byte short (docs/internals/design.md, rule 7).
+    /// Returns the slot's `confirmed_flush_lsn`, or `None` while there is no slot.
+    ///
+    /// The relay confirms a position one byte short if it has not stored it (docs/internals/design.md, rule 7). WAL
+    /// records are aligned to 8 bytes, so the query recognizes such a position by its remainder of 7, and rounds it up.
     pub(crate) async fn confirmed(&self) -> Option<Lsn> {
         let query = format!(
             "SELECT confirmed_flush_lsn + ((confirmed_flush_lsn - '0/0') % 8 = 7)::int
@@ -156,26 +168,29 @@ impl Database {
         self.sql.value(&query).await.map(|lsn| lsn.parse().unwrap())
     }
 
-    /// Waits until CONF has reached a position.
+    /// Waits until the slot's confirmed position (`CONF` in the timeout message) has reached `at_least`.
     pub(crate) async fn wait_confirmed(&self, at_least: Lsn) {
         wait_while_moving(&format!("CONF to reach {at_least}"), async || {
-            let confirmed = self.confirmed().await;
-            confirmed.filter(|lsn| *lsn >= at_least).ok_or(confirmed)
+            match self.confirmed().await {
+                Some(lsn) if lsn >= at_least => Ok(lsn),
+                // The wait times out only if this value stops changing.
+                behind => Err(behind),
+            }
         })
         .await;
     }
 
-    /// Drops all slots of the database, whoever reads them.
+    /// Drops all slots of the database, after terminating their walsenders.
     pub(crate) async fn drop_slots(&self) {
         drop_slots(&self.sql, &self.name).await;
     }
 
-    /// The server's end of WAL.
+    /// Returns the current end of the server's WAL.
     pub(crate) async fn wal_end(&self) -> Lsn {
         self.sql.lsn("SELECT pg_current_wal_lsn()").await
     }
 
-    /// The connection that the slot is streamed to, as the server sees it; one that only makes the slot is none.
+    /// Returns the walsender that streams the slot, if any. One that is still creating the slot does not count.
     pub(crate) async fn walsender(&self) -> Option<Walsender> {
         let query = format!(
             "SELECT r.pid, r.sent_lsn, r.reply_time FROM pg_stat_replication r
@@ -185,25 +200,26 @@ impl Database {
         );
         let row = self.sql.rows(&query).await.into_iter().next()?;
         let [pid, sent, reply_time] = row.try_into().unwrap();
-        // Nothing has been sent yet on a server where nothing happens.
+        // `sent_lsn` is NULL until something has been sent, which can take a while on an idle server.
         let sent = sent.map_or(Lsn::ZERO, |sent| sent.parse().unwrap());
         Some(Walsender { pid: pid?.parse().unwrap(), sent, reply_time })
     }
 
-    /// Watches the slot's connection for as long as it takes the relay to send `count` status
-    /// updates, and shows each look to `check`: this is what "stays" means in a case.
+    /// Repeatedly calls `check` with the walsender's current state, until the relay has sent `count` further status
+    /// updates. Tests use this instead of a sleep to show that a condition keeps holding.
     pub(crate) async fn over_replies(&self, count: usize, mut check: impl AsyncFnMut(Walsender)) {
-        let mut replies = HashSet::new();
+        let mut reply_times = HashSet::new();
         wait_until(&format!("{count} status updates"), async || {
             let walsender = self.walsender().await.expect("a connection of the slot");
-            replies.insert(walsender.reply_time.clone());
+            reply_times.insert(walsender.reply_time.clone());
             check(walsender).await;
-            (replies.len() > count).then_some(())
+            // The first reply time is from before this call.
+            (reply_times.len() > count).then_some(())
         })
         .await;
     }
 
-    /// Creates a second slot that nobody reads, so that [`Database::commit_ends`] can be asked.
+    /// Creates the witness slot, which the methods that return end LSNs require.
     pub(crate) async fn create_witness(&self) {
         let query = format!(
             "SELECT pg_create_logical_replication_slot('{}_witness', 'pgoutput')",
@@ -212,20 +228,22 @@ impl Database {
         self.sql.value(&query).await;
     }
 
-    /// end(tx) of every transaction since the witness was created that touched the publication, in
-    /// commit order: the end LSN of its Commit message.
+    /// Returns the end LSN of every transaction that has changed a published table since the witness was created, in
+    /// commit order.
     pub(crate) async fn commit_ends(&self) -> Vec<Lsn> {
         let messages = self.witnessed();
+        // The first byte of a pgoutput message is its type, and `C` is Commit.
         let query = format!("SELECT lsn FROM {messages} WHERE get_byte(data, 0) = ascii('C')");
         let rows = self.sql.rows(&query).await;
         rows.into_iter().map(|row| row[0].as_ref().unwrap().parse().unwrap()).collect()
     }
 
-    /// Each event's id, where that is the table's first column, with end(tx) of its transaction.
+    /// Returns the ID of each event in the witness slot, with the end LSN of its transaction. The ID must be a UUID in
+    /// the table's first column.
     pub(crate) async fn event_ends(&self) -> Vec<(String, Lsn)> {
         let messages = self.witnessed();
-        // An Insert message: `I`, relation (4 bytes), `N`, number of columns (2), then of the first
-        // column `t`, length (4) and the 36 letters of a UUID.
+        // The query pairs each Insert message with the Commit of its transaction. The UUID's 36 characters start at byte 14,
+        // after `I`, the relation (4 bytes), `N`, the number of columns (2), and the column's `t` and length (4).
         let query = format!(
             "SELECT convert_from(substr(data, 14, 36), 'UTF8'), commit FROM (
                SELECT data, get_byte(data, 0) AS kind,
@@ -242,21 +260,22 @@ impl Database {
         rows.into_iter().map(event).collect()
     }
 
-    /// Runs statements in one transaction, and gives end(tx).
+    /// Runs statements in one transaction, and returns its end LSN, which it reads from the witness slot.
     pub(crate) async fn transaction(&self, statements: &str) -> Lsn {
         let sql = &self.sql;
         sql.run("BEGIN").await;
         let xid = sql.value("SELECT pg_current_xact_id()::xid").await.unwrap();
         sql.run(statements).await;
         sql.run("COMMIT").await;
+
         let messages = self.witnessed();
-        let end = format!(
+        let end_lsn_query = format!(
             "SELECT lsn FROM {messages} WHERE get_byte(data, 0) = ascii('C') AND xid = '{xid}'"
         );
-        sql.lsn(&end).await
+        sql.lsn(&end_lsn_query).await
     }
 
-    /// The witness's pgoutput messages, to select from.
+    /// Returns a `FROM` item that yields the pgoutput messages of the witness slot without consuming them.
     fn witnessed(&self) -> String {
         let name = &self.name;
         format!(
@@ -273,12 +292,12 @@ impl Drop for Database {
         }
         let cluster = self.cluster.clone();
         let name = self.name.clone();
-        // A runtime of its own: the test's may be at its end already.
-        let cleaning = thread::spawn(move || {
+        // The cleanup needs its own runtime, because that of the test may already be shutting down.
+        let cleanup = thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             runtime.unwrap().block_on(clean_up(&cluster, &name));
         });
-        if cleaning.join().is_err() {
+        if cleanup.join().is_err() {
             eprintln!("the database {} was left behind", self.name);
         }
     }
@@ -298,7 +317,7 @@ async fn drop_slots(admin: &Sql, database: &str) {
          SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots
          WHERE database = '{database}'"
     );
-    // A walsender that has been told to end holds its slot for a moment more.
+    // A terminated walsender holds its slot for a moment longer, so retry while a slot is in use.
     wait_until("the slots to go", async || match admin.try_run(&drop_slots).await {
         Ok(()) => Some(()),
         Err(error) if error.code() == Some(&SqlState::OBJECT_IN_USE) => None,

@@ -1,4 +1,5 @@
-//! An HTTP server or proxy on loopback whose answers a function chooses.
+//! Provides a mock HTTP server on loopback, which stands in for a webhook, a proxy or an AWS service.
+//! It records every request, and answers with the response that the test's function chooses.
 
 use std::sync::{Arc, Mutex};
 
@@ -6,7 +7,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
-/// It ends when this is dropped.
+/// A running mock, which stops when it is dropped.
 pub(crate) struct HttpMock {
     pub(crate) url: String,
     requests: Arc<Mutex<Vec<String>>>,
@@ -14,20 +15,21 @@ pub(crate) struct HttpMock {
 }
 
 impl HttpMock {
-    /// `answer` gets the whole request as text, and gives a status and a body.
-    pub(crate) async fn start(answer: fn(&str) -> (u16, String)) -> Self {
+    /// Starts the server. `respond` receives each whole request as text, and returns the status code and the body.
+    pub(crate) async fn start(respond: fn(&str) -> (u16, String)) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let requests = Arc::new(Mutex::new(Vec::new()));
-        let seen = Arc::clone(&requests);
+        let recorded = Arc::clone(&requests);
         let task = tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let mut stream = BufReader::new(stream);
                 let Ok(request) = read(&mut stream).await else { continue };
-                let (status, body) = answer(&request);
-                seen.lock().unwrap().push(request);
+                let (status, body) = respond(&request);
+                recorded.lock().unwrap().push(request);
+
                 let length = body.len();
-                // The instance metadata service repeats the lifetime of its token.
+                // The TTL header lets the mock act as EC2's instance metadata service, which returns a token's lifetime.
                 let head = format!(
                     "HTTP/1.1 {status} So\r\nContent-Length: {length}\r\nConnection: close\r\n\
                      x-aws-ec2-metadata-token-ttl-seconds: 21600\r\n\r\n"
@@ -38,7 +40,7 @@ impl HttpMock {
         Self { url, requests, task }
     }
 
-    /// Those since the last call.
+    /// Returns the requests that have arrived since the last call.
     pub(crate) fn take_requests(&self) -> Vec<String> {
         std::mem::take(&mut self.requests.lock().unwrap())
     }
@@ -52,7 +54,9 @@ impl Drop for HttpMock {
 
 async fn read(stream: &mut BufReader<TcpStream>) -> std::io::Result<String> {
     let mut request = String::new();
+    // Read the headers, up to the empty line or the end of the stream.
     while stream.read_line(&mut request).await? > "\r\n".len() {}
+
     let head = request.to_ascii_lowercase();
     let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
     stream.take(length.unwrap_or(0)).read_to_string(&mut request).await?;

@@ -1,4 +1,5 @@
-//! Kafka Connect with Debezium in it, for `make parity` and `make compare`.
+//! Runs a standalone Kafka Connect worker with Debezium. `make parity` compares the relay's messages with Debezium's, and
+//! `make compare` compares their performance.
 
 use std::fs;
 use std::path::Path;
@@ -13,52 +14,57 @@ use crate::common::http;
 use crate::common::port::free_port;
 use crate::common::process::{Process, give_away, server_command, server_directory};
 
-/// One worker; dropping it kills it.
+/// A worker process, which is killed when it is dropped.
 pub(crate) struct KafkaConnect {
     process: Process,
+    /// The port of the REST API.
     port: u16,
-    /// Of `java`.
+    /// The arguments of `java`, which are kept for a restart.
     arguments: Vec<String>,
     dir: TempDir,
 }
 
 impl KafkaConnect {
-    /// Starts it with some connectors, each named by its setting `name`.
+    /// Starts a worker. Each of `connectors` is the configuration of one connector, including its `name`.
     pub(crate) async fn start(brokers: &str, connectors: &[&Value]) -> Self {
-        let java = ["-Xmx2g", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"];
-        Self::start_with(brokers, connectors, &java, 500).await
+        let jvm_options = ["-Xmx2g", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"];
+        let offset_flush_interval_ms = 500;
+        Self::start_with(brokers, connectors, &jvm_options, offset_flush_interval_ms).await
     }
 
-    /// The same with options for the JVM, and `offset.flush.interval.ms`.
+    /// Starts a worker like [`Self::start`], with these JVM options and this `offset.flush.interval.ms`.
     pub(crate) async fn start_with(
         brokers: &str,
         connectors: &[&Value],
-        java: &[&str],
-        flush_ms: u32,
+        jvm_options: &[&str],
+        offset_flush_interval_ms: u32,
     ) -> Self {
         let dir = server_directory();
         let port = free_port();
+        // This writes a file into the worker's directory, and returns its path.
         let write = |name: &str, text: String| {
             let file = dir.path().join(name);
             fs::write(&file, text).unwrap();
             give_away(&file);
             file.display().to_string()
         };
+
         let offsets = dir.path().join("offsets");
-        let worker = format!(
+        let worker_properties = format!(
             "bootstrap.servers={brokers}\nplugin.discovery=service_load\nlisteners=http://127.0.0.1:{port}\n\
-             offset.storage.file.filename={}\noffset.flush.interval.ms={flush_ms}\n\
+             offset.storage.file.filename={}\noffset.flush.interval.ms={offset_flush_interval_ms}\n\
              key.converter=org.apache.kafka.connect.storage.StringConverter\n\
              value.converter=org.apache.kafka.connect.storage.StringConverter\n",
             offsets.display()
         );
-        let mut arguments: Vec<String> = java.iter().map(|it| (*it).to_owned()).collect();
+
+        let mut arguments: Vec<String> = jvm_options.iter().map(|it| (*it).to_owned()).collect();
         arguments.extend([
             format!("-Dlog4j2.configurationFile={}", kafka_log_settings()),
             "-cp".to_owned(),
             format!("{}/*", debezium_libraries()),
             "org.apache.kafka.connect.cli.ConnectStandalone".to_owned(),
-            write("worker.properties", worker),
+            write("worker.properties", worker_properties),
         ]);
         for (index, connector) in connectors.iter().enumerate() {
             arguments.push(write(&format!("{index}.json"), connector.to_string()));
@@ -66,24 +72,26 @@ impl KafkaConnect {
         Self { process: launch(&arguments, dir.path(), port).await, port, arguments, dir }
     }
 
-    /// Waits until a connector has sent all up to the record whose row is at `last` or behind it, or until
-    /// it has failed: then with the reason.
+    /// Waits until the connector's stored offset has reached `last`, the LSN of the last row, and then returns `None`.
+    /// If the connector fails instead, this returns the reason.
     pub(crate) async fn wait_sent(&self, connector: &str, last: Lsn) -> Option<String> {
         let port = self.port;
         wait_while_moving(&format!("{connector} to send its last row"), async || {
-            let ask = async |what: &str| -> Value {
-                let answer = http::get(port, &format!("/connectors/{connector}/{what}")).await;
+            let get_json = async |resource: &str| -> Value {
+                let answer = http::get(port, &format!("/connectors/{connector}/{resource}")).await;
                 let body = answer.map(|(_, body)| body).unwrap_or_default();
                 serde_json::from_str(&body).unwrap_or_default()
             };
-            let status = ask("status").await;
-            let offsets = ask("offsets").await;
-            if let Some(trace) = failure(&status) {
-                return Ok(Some(trace));
+            let status = get_json("status").await;
+            let offsets = get_json("offsets").await;
+            if let Some(reason) = failure(&status) {
+                return Ok(Some(reason));
             }
+
             let sent = offsets["offsets"][0]["offset"]["lsn"].as_u64();
             match sent.is_some_and(|sent| Lsn::new(sent) >= last) {
                 true => Ok(None),
+                // The wait continues for as long as the offset or the worker's CPU time keeps changing.
                 false => Err((sent, self.process.work())),
             }
         })
@@ -113,12 +121,13 @@ impl KafkaConnect {
         self.process.kill();
     }
 
-    /// Starts a killed worker again, with its offsets and its first connectors.
+    /// Restarts a killed worker with its stored offsets, and with only the connectors that it was first started with.
     pub(crate) async fn restart(&mut self) {
         self.process = launch(&self.arguments, self.dir.path(), self.port).await;
     }
 }
 
+/// Starts the JVM, and waits until the REST API answers.
 async fn launch(arguments: &[String], dir: &Path, port: u16) -> Process {
     let mut command = server_command(java());
     command.args(arguments);
@@ -127,7 +136,7 @@ async fn launch(arguments: &[String], dir: &Path, port: u16) -> Process {
     process
 }
 
-/// The innermost cause that a failed connector or task names.
+/// Returns the innermost cause in the stack trace of a failed connector or task, or `None` if neither has failed.
 fn failure(status: &Value) -> Option<String> {
     let trace = status["connector"]["trace"].as_str().or(status["tasks"][0]["trace"].as_str())?;
     let mut causes = trace.lines().filter_map(|line| line.strip_prefix("Caused by: "));

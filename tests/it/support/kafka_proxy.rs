@@ -1,5 +1,5 @@
-//! A proxy that understands enough of Kafka's protocol to make a real broker behave like a faulty one, or like
-//! another service.
+//! Provides a proxy for the tests of the Kafka sink. It understands enough of Kafka's protocol to make a real broker behave
+//! like a faulty one, or like a Kafka-compatible service such as Redpanda.
 //!
 //! Like a broker, it reads requests while earlier ones are unanswered, and responds in the order of the requests.
 
@@ -38,7 +38,7 @@ pub(crate) struct KafkaFaults {
     pub(crate) next_produce_error: Option<Code>,
     /// Every Produce request gets this error, and does not reach the broker.
     pub(crate) produce_error: Option<Code>,
-    /// The throttle time that accompanies those errors.
+    /// The throttle time that accompanies `next_produce_error` and `produce_error`.
     pub(crate) throttle_time_ms: i32,
     /// The shortest time between a Produce request and its response.
     pub(crate) produce_latency: Duration,
@@ -52,11 +52,11 @@ pub(crate) struct KafkaFaults {
     pub(crate) denies_broker_settings: bool,
     /// The cluster ID starts like that of a Redpanda cluster.
     pub(crate) has_redpanda_id: bool,
-    /// Each of these messages fails one SASL login. Any other login with the mechanism `PLAIN` succeeds.
+    /// Each of these messages, starting with the last, fails one SASL login. Any other `PLAIN` login succeeds.
     pub(crate) login_errors: Vec<&'static str>,
 }
 
-/// The Produce requests that the proxy has received, including those that it refused.
+/// Statistics of the Produce requests that the proxy has received, including those that it rejected.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ProduceCounts {
     pub(crate) requests: usize,
@@ -68,7 +68,7 @@ pub(crate) struct ProduceCounts {
 }
 
 impl KafkaProxy {
-    /// `broker_address` is the `host:port` of a single broker on this machine.
+    /// Starts a proxy without faults. `broker_address` is the `host:port` of a single broker on this machine.
     pub(crate) async fn start(broker_address: &str) -> Self {
         let state = Arc::new(ProxyState {
             port: free_port(),
@@ -111,7 +111,7 @@ impl Drop for KafkaProxy {
     }
 }
 
-/// What the test and all connections share.
+/// The state that the test and all connections share.
 struct ProxyState {
     port: u16,
     broker_port: u16,
@@ -119,6 +119,7 @@ struct ProxyState {
     counts: Mutex<ProduceCounts>,
     /// The number of unanswered Produce requests. A request whose connection has closed stays unanswered.
     in_flight: Mutex<BTreeMap<TopicPartition, usize>>,
+    /// Whether Produce responses are being held back.
     holds_responses: watch::Sender<bool>,
 }
 
@@ -127,11 +128,13 @@ struct PendingRequest {
     api_key: i16,
     /// The proxy's own response, if the request was not forwarded.
     own_response: Option<Vec<u8>>,
+    /// This is set only for a Produce request.
     produce: Option<PendingProduce>,
 }
 
 struct PendingProduce {
     partition: TopicPartition,
+    /// The earliest time at which the response may be sent.
     respond_at: Instant,
 }
 
@@ -199,6 +202,7 @@ impl ProxyState {
         Ok(())
     }
 
+    /// Applies the faults to a request, which may modify it or answer it in place of the broker.
     fn on_request(&self, request: &mut [u8]) -> PendingRequest {
         let api_key = wire::api_key(request);
         let own_response = match api_key {
@@ -230,6 +234,7 @@ impl ProxyState {
         PendingRequest { api_key: wire::PRODUCE, own_response, produce: Some(produce) }
     }
 
+    /// Applies the faults to a response, and advertises the proxy's port instead of the broker's, so that clients stay on it.
     fn rewrite_response(&self, api_key: i16, response: &mut Vec<u8>) {
         let faults = self.faults.lock();
         match api_key {

@@ -1,4 +1,7 @@
-//! A test's own Cassandra keyspace, written to as an application would.
+//! Creates a Cassandra keyspace for one test, and writes outbox rows to it as an application would.
+//!
+//! The outbox table resembles a Kafka topic: a row has a topic, a partition number and an *offset*, which is a `timeuuid`.
+//! The rows of one minute form a *bucket*. A relay reads as a consumer *group*. In CQL, `$k` stands for the keyspace.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +22,15 @@ use uuid::Uuid;
 use super::services::cassandra_node;
 use super::{Settings, Topics, wait_until, wait_while_moving};
 
-/// Is never dropped: nodes are thrown away as a whole.
+/// The number of 100 ns ticks from the UUID epoch, 1582-10-15, to the Unix epoch.
+const UUID_TICKS_AT_UNIX_EPOCH: u64 = 0x01B2_1DD2_1381_4000;
+const UUID_VERSION_1: u64 = 0x1000;
+const UUID_VARIANT: u64 = 1 << 63;
+
+const STATEMENT_CACHE_SIZE: usize = 16;
+const MAX_BATCH_ROWS: usize = 500;
+
+/// A connection to a keyspace. The keyspace is never dropped, because test nodes are discarded as a whole.
 #[derive(Clone)]
 pub(crate) struct Keyspace {
     pub(crate) session: Arc<CachingSession>,
@@ -36,6 +47,7 @@ pub(crate) struct OutboxRow {
     pub(crate) offset: CqlTimeuuid,
     pub(crate) key: Option<String>,
     pub(crate) value: Option<Vec<u8>>,
+    /// The value of the column `payload_version`.
     pub(crate) version: i32,
     pub(crate) headers: Vec<(&'static str, &'static str)>,
 }
@@ -43,24 +55,32 @@ pub(crate) struct OutboxRow {
 impl OutboxRow {
     pub(crate) const PARTITIONS: u32 = 4;
 
-    /// Event number `n` of key number `key`, as of now.
+    /// Creates a row with the current time, the value `n` and the key `k{key}`. The key determines the partition.
     pub(crate) fn new(n: u32, key: u32) -> Self {
         Self::at(n, key, OffsetDateTime::now_utc())
     }
 
+    /// Creates a row like [`Self::new`] whose offset is `seconds` in the past.
     pub(crate) fn aged(n: u32, key: u32, seconds: u64) -> Self {
         Self::at(n, key, OffsetDateTime::now_utc() - Duration::from_secs(seconds))
     }
 
+    /// Creates a row like [`Self::new`] whose offset and bucket have this `time`.
     pub(crate) fn at(n: u32, key: u32, time: OffsetDateTime) -> Self {
+        // Build a version 1 UUID. Its lower half holds `n`, so that rows with the same time differ.
         let ticks =
-            u64::try_from(time.unix_timestamp_nanos() / 100).unwrap() + 0x01B2_1DD2_1381_4000;
-        let high = ticks << 32 | (ticks >> 32 & 0xFFFF) << 16 | 0x1000 | ticks >> 48;
+            u64::try_from(time.unix_timestamp_nanos() / 100).unwrap() + UUID_TICKS_AT_UNIX_EPOCH;
+        let time_low = ticks & 0xFFFF_FFFF;
+        let time_mid = (ticks >> 32) & 0xFFFF;
+        let time_high = ticks >> 48;
+        let upper_half = (time_low << 32) | (time_mid << 16) | UUID_VERSION_1 | time_high;
+        let lower_half = UUID_VARIANT | u64::from(n);
+
         Self {
             topic: "orders",
             partition: (key % Self::PARTITIONS).cast_signed(),
             bucket: format!("{}T{:02}:{:02}", time.date(), time.hour(), time.minute()),
-            offset: CqlTimeuuid::from_u64_pair(high, 1 << 63 | u64::from(n)),
+            offset: CqlTimeuuid::from_u64_pair(upper_half, lower_half),
             key: Some(format!("k{key}")),
             value: Some(n.to_string().into()),
             version: 1,
@@ -74,21 +94,22 @@ impl OutboxRow {
 }
 
 impl Keyspace {
-    /// On the shared node.
+    /// Creates a keyspace on the node that all tests share.
     pub(crate) async fn create() -> Self {
         Self::create_on(&cassandra_node(), "'dc1': 1", SessionBuilder::new()).await
     }
 
-    /// `replicas` has the replication factor of each data center.
+    /// Creates a keyspace through the node at `address`. `replicas` has the replication factor of each data center, such
+    /// as `'dc1': 1`.
     pub(crate) async fn create_on(address: &str, replicas: &str, builder: SessionBuilder) -> Self {
-        let this =
-            Self::connect(address, "dc1", format!("k{}", Uuid::new_v4().simple()), builder).await;
+        let name = format!("k{}", Uuid::new_v4().simple());
+        let this = Self::connect(address, "dc1", name, builder).await;
         let replication = format!("{{'class': 'NetworkTopologyStrategy', {replicas}}}");
         this.run(&format!("CREATE KEYSPACE $k WITH replication = {replication}")).await;
         this
     }
 
-    /// Works at `LOCAL_QUORUM` in `datacenter`.
+    /// Connects for the keyspace `name`, and retries until the node is available. Queries use `LOCAL_QUORUM` in `datacenter`.
     pub(crate) async fn connect(
         address: &str,
         datacenter: &str,
@@ -104,16 +125,18 @@ impl Keyspace {
             .known_node(address)
             .default_execution_profile_handle(profile.build().into_handle())
             .keyspaces_to_fetch([&name]);
+
         let connect = async || builder.build().await.map_err(|error| error.to_string());
         let session = wait_while_moving("a Cassandra session", connect).await;
         Self {
-            session: Arc::new(CachingSession::from(session, 16)),
+            session: Arc::new(CachingSession::from(session, STATEMENT_CACHE_SIZE)),
             name,
             address: address.to_owned(),
         }
     }
 
-    /// Group `billing` of topic `orders`, with short timers, to the Kafka topics of `topics`.
+    /// Returns the configuration of a relay that reads the topic `orders` as the group `billing`, with short intervals,
+    /// and delivers to the test's Kafka `topics`.
     pub(crate) fn settings(&self, topics: &Topics) -> Settings {
         Settings::from(json!({
             "source": {"cassandra": {
@@ -136,9 +159,8 @@ impl Keyspace {
 
     /// Runs statements that are separated by `;`. `$k` stands for the keyspace.
     pub(crate) async fn run(&self, script: &str) {
-        for statement in
-            script.replace("$k", &self.name).split(';').filter(|it| !it.trim().is_empty())
-        {
+        let script = script.replace("$k", &self.name);
+        for statement in script.split(';').filter(|it| !it.trim().is_empty()) {
             let result = self.session.get_session().query_unpaged(statement, ()).await;
             result.unwrap_or_else(|error| panic!("{statement}: {error}"));
         }
@@ -147,7 +169,8 @@ impl Keyspace {
     pub(crate) async fn rows<R: for<'a> DeserializeRow<'a, 'a>>(&self, query: &str) -> Vec<R> {
         let result =
             self.session.get_session().query_unpaged(query.replace("$k", &self.name), ()).await;
-        result.unwrap().into_rows_result().unwrap().rows().unwrap().map(Result::unwrap).collect()
+        let result = result.unwrap().into_rows_result().unwrap();
+        result.rows().unwrap().map(Result::unwrap).collect()
     }
 
     pub(crate) async fn insert(&self, row: OutboxRow) -> OutboxRow {
@@ -155,14 +178,17 @@ impl Keyspace {
         row
     }
 
-    /// The node fails a read that crosses more tombstones than this.
+    /// Returns the number of tombstones above which the node fails a read.
     pub(crate) async fn max_tombstones_per_read(&self) -> u32 {
         let query =
             "SELECT value FROM system_views.settings WHERE name = 'tombstone_failure_threshold'";
-        self.rows::<(String,)>(query).await[0].0.parse().unwrap()
+        let rows = self.rows::<(String,)>(query).await;
+        let (threshold,) = &rows[0];
+        threshold.parse().unwrap()
     }
 
-    /// Leaves four tombstones for each row, as a consumer does that gives sent rows a TTL.
+    /// Inserts `rows` with a TTL of one second, and waits until they have expired. Each leaves four tombstones, as when
+    /// a consumer gives its delivered rows a TTL.
     pub(crate) async fn insert_expired(&self, rows: &[OutboxRow]) {
         let insert = format!(
             "INSERT INTO {}.outbox_events (topic, partition_id, bucket, offset, key, value, payload_version, headers)
@@ -171,29 +197,32 @@ impl Keyspace {
         );
         let session = self.session.get_session();
         let insert = session.prepare(insert).await.unwrap();
-        for rows in rows
-            .chunk_by(|a, b| (a.partition, &a.bucket) == (b.partition, &b.bucket))
-            .flat_map(|it| it.chunks(500))
-        {
+
+        // Each batch stays within one Cassandra partition.
+        let partitions = rows.chunk_by(|a, b| (a.partition, &a.bucket) == (b.partition, &b.bucket));
+        for rows in partitions.flat_map(|partition| partition.chunks(MAX_BATCH_ROWS)) {
             let batch = Batch::new_with_statements(
                 BatchType::Unlogged,
                 vec![insert.clone().into(); rows.len()],
             );
-            let values: Vec<_> =
-                rows.iter().map(|it| (it.topic, it.partition, &it.bucket, it.offset)).collect();
+            let values: Vec<_> = rows
+                .iter()
+                .map(|row| (row.topic, row.partition, &row.bucket, row.offset))
+                .collect();
             session.batch(&batch, values).await.unwrap();
         }
+
         let OutboxRow { topic, partition, bucket, offset, .. } = rows.last().unwrap();
-        let last = format!(
+        let count_last_row = format!(
             "SELECT count(*) FROM $k.outbox_events WHERE topic = '{topic}' AND partition_id = {partition} AND bucket = '{bucket}' AND offset = {offset}"
         );
         wait_until("the rows to expire", async || {
-            (self.rows::<(i64,)>(&last).await == [(0,)]).then_some(())
+            (self.rows::<(i64,)>(&count_last_row).await == [(0,)]).then_some(())
         })
         .await;
     }
 
-    /// Gives a group these offsets, as CQL, in the lock table.
+    /// Stores the offsets up to which `group` has read, as one CQL expression for each partition.
     pub(crate) async fn commit(&self, group: &str, offsets: [&str; 4]) {
         for (partition, offset) in offsets.iter().enumerate() {
             self.run(&format!("UPDATE $k.consumer_lock SET offset = {offset} WHERE group_id = '{group}' AND topic = 'orders' AND partition_id = {partition}")).await;

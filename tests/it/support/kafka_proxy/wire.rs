@@ -1,4 +1,5 @@
-//! The messages of Kafka's protocol that the proxy reads or writes, in the versions that librdkafka uses with it.
+//! Parses and builds the Kafka messages that the tests' fault-injecting proxy needs, in the versions that librdkafka uses
+//! with it. A message is passed without the size prefix of its frame. An unexpected layout causes a panic.
 
 use std::io;
 
@@ -146,6 +147,7 @@ pub(super) fn restrict_api_versions(mut response: &[u8], hidden_api: Option<i16>
     restricted.put_i16(Code::NoError as i16);
     restricted.put_u8(offered_count + 1);
     restricted.put_slice(&apis);
+    // The rest of the response is copied unchanged.
     restricted.put_slice(response);
     restricted
 }
@@ -156,6 +158,7 @@ pub(super) fn overwrite_cluster_id(response: &mut [u8], prefix: &str) {
     let _correlation_id = fields.get_i32();
     assert_eq!(fields.get_u8(), 0, "the number of tagged fields");
     let _throttle_time_ms = fields.get_i32();
+    // Skip the list of brokers.
     for _ in 0..get_compact_length(&mut fields) {
         let _broker_id = fields.get_i32();
         let host_length = get_compact_length(&mut fields);
@@ -172,8 +175,8 @@ pub(super) fn overwrite_cluster_id(response: &mut [u8], prefix: &str) {
     id.put_slice(prefix.as_bytes());
 }
 
-/// Answers a `DescribeConfigs` request of version 1 as for a user without that ACL on the cluster. Returns `None` if the request is not
-/// about a broker.
+/// Answers a `DescribeConfigs` request of version 1 as if the user lacked the `DescribeConfigs` ACL on the cluster.
+/// Returns `None` if the request is not about a broker.
 pub(super) fn deny_broker_settings(request: &[u8]) -> Option<Vec<u8>> {
     let mut fields = request;
     let _api_key = fields.get_i16();
@@ -197,6 +200,7 @@ pub(super) fn deny_broker_settings(request: &[u8]) -> Option<Vec<u8>> {
     Some(response)
 }
 
+/// Builds a `SaslHandshake` response that offers only the mechanism `PLAIN`.
 pub(super) fn handshake_response(request: &[u8]) -> Vec<u8> {
     let mut response = response_header(request);
     response.put_i16(Code::NoError as i16);
@@ -205,6 +209,7 @@ pub(super) fn handshake_response(request: &[u8]) -> Vec<u8> {
     response
 }
 
+/// Builds a `SaslAuthenticate` response, which fails the login with the message `error` if there is one.
 pub(super) fn authenticate_response(request: &[u8], error: Option<&str>) -> Vec<u8> {
     let code = if error.is_some() { Code::SaslAuthenticationFailed } else { Code::NoError };
     let mut response = response_header(request);
@@ -215,7 +220,7 @@ pub(super) fn authenticate_response(request: &[u8], error: Option<&str>) -> Vec<
     response
 }
 
-/// A response starts with the correlation ID of its request.
+/// Starts a response with the correlation ID of its request, where it follows the API key and version of 2 bytes each.
 fn response_header(request: &[u8]) -> Vec<u8> {
     request[4..8].to_vec()
 }
