@@ -1,4 +1,6 @@
-//! Runs commands that print a secret. What they print is never shown, not even as the reason of a failure.
+//! Runs the commands that print a secret, which are configured as `password_command` or `token_command`.
+//!
+//! A command's run time and output are limited. Its output is never shown, not even when it fails.
 
 use std::io::{self, Read as _};
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
@@ -12,17 +14,16 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use crate::config::{Secret, SecretCommand};
 use crate::primitives::failure::Failure;
 
-/// How long one may run.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Longest secret, in bytes.
 const MAX_SECRET: u64 = 64 << 10;
 
-/// What `command` prints, without the newline at its end. It blocks; `key` is where the command is configured.
-pub fn run(command: &SecretCommand, key: &str) -> Result<Secret, Failure> {
+/// Runs `command`, blocking until it ends, and returns its standard output without trailing whitespace.
+/// `setting` is the name of the command's setting, for messages.
+pub fn run(command: &SecretCommand, setting: &str) -> Result<Secret, Failure> {
     let SecretCommand { program, arguments } = command;
     let failed = |what: String| {
-        Failure::fixable(format!("`{key}` {what}"))
+        Failure::fixable(format!("`{setting}` {what}"))
             .fix("run the command manually as the relay's user to see its output")
     };
     let child = Command::new(program)
@@ -30,18 +31,22 @@ pub fn run(command: &SecretCommand, key: &str) -> Result<Secret, Failure> {
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::null())
-        // What it starts must end with it.
+        // A process group of its own lets a timeout kill the command's children too.
         .process_group(0)
         .spawn()
         .map_err(|error| failed(format!("cannot run `{program}`: {error}")))?;
     let group = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
-    let (sender, ended) = mpsc::sync_channel(1);
-    // Nobody listens once the command is late.
+
+    let (sender, receiver) = mpsc::sync_channel(1);
+    // Sending fails after a timeout, when the receiver is gone and the result is no longer needed.
     thread::spawn(move || sender.send(finish(child)).ok());
-    let Ok(ended) = ended.recv_timeout(PATIENCE) else {
-        group.map(|group| kill_process_group(group, Signal::KILL).ok());
+    let Ok(ended) = receiver.recv_timeout(PATIENCE) else {
+        if let Some(group) = group {
+            kill_process_group(group, Signal::KILL).ok();
+        }
         return Err(failed(format!("timed out after {} s", PATIENCE.as_secs())));
     };
+
     let (status, printed) = ended.map_err(|error| failed(format!("failed: {error}")))?;
     match (status.code(), status.signal()) {
         (Some(0), _) => {}
@@ -57,6 +62,7 @@ pub fn run(command: &SecretCommand, key: &str) -> Result<Secret, Failure> {
     }
 }
 
+/// Reads up to [`MAX_SECRET_BYTES`] of the child's output, closes the pipe, and waits for the child to exit.
 fn finish(mut child: Child) -> io::Result<(ExitStatus, Vec<u8>)> {
     let mut printed = Vec::new();
     if let Some(output) = child.stdout.take() {
@@ -85,6 +91,7 @@ mod tests {
             ("echo hush; echo hush >&2; exit 3", "`password_command` failed with exit code 3"),
             ("true", "`password_command` produced no output"),
             ("echo hush; kill -9 $$", "`password_command` was terminated by signal 9"),
+            // Endless output ends with SIGPIPE, because the pipe is closed at the size limit.
             ("exec yes hush", "`password_command` was terminated by signal 13"),
         ] {
             assert_eq!(shell(line).unwrap_err().to_string(), expected, "{line}");
@@ -101,12 +108,13 @@ mod tests {
         let failure = shell(&format!("sleep 600 & echo $! > {}; wait", file.display()));
         assert!(failure.unwrap_err().to_string().contains("timed out after 10 s"));
         let pid: i32 = std::fs::read_to_string(file).unwrap().trim().parse().unwrap();
-        // It ends soon after the signal, and may stay as a zombie that nobody has asked for yet.
+        // The child ends soon after the signal, but may remain a zombie (state `Z`) until it is reaped.
         let is_gone = || {
             let state = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
             state.is_empty() || state.contains(") Z ")
         };
-        let mut looks = (0..1000).map(|_| thread::park_timeout(Duration::from_millis(10)));
-        assert!(looks.any(|()| is_gone()), "it still runs");
+        // Poll for up to 10 s.
+        let mut polls = (0..1000).map(|_| thread::park_timeout(Duration::from_millis(10)));
+        assert!(polls.any(|()| is_gone()), "it still runs");
     }
 }

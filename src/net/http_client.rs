@@ -1,5 +1,5 @@
-//! Outgoing HTTP, by `reqwest`: to a relay, RabbitMQ's management API, schema registries, token endpoints and the
-//! receivers of alerts. Each request has a client of its own, so certificate files are read again.
+//! Sends HTTP requests with `reqwest` to a running relay, RabbitMQ's management API, schema registries, token
+//! endpoints and alert receivers. Each request builds its own client, so it picks up renewed certificate files.
 //!
 //! No error here shows more of a URL than its origin, because the rest may be a secret.
 
@@ -23,16 +23,16 @@ pub use retry::{is_temporary, retry_after};
 pub(super) use transport::Transport;
 pub use transport::{USER_AGENT, proxy_for};
 
-/// A server, and how to log in to it. Requests use the environment's proxy, follow safe redirects, and are retried after
-/// a status that [`is_temporary`]. Any status counts as a response.
+/// A server, and how to log in to it. Requests use the environment's proxy, follow safe redirects, and are retried
+/// after a status that [`is_temporary`]. A response with an error status is still returned as `Ok`.
 #[derive(Clone, Copy, Debug)]
 pub struct Peer<'a> {
     /// `http://host:port/path?query` or `https://…`.
     pub url: &'a str,
-    /// What messages about TLS call it.
+    /// The server's name in error messages, such as "the schema registry".
     pub name: &'a str,
     pub credentials: Option<&'a Credentials>,
-    /// Files for `https`; read at every request.
+    /// The certificate files for `https`, which are read for every request.
     pub tls: &'a TlsFiles,
 }
 
@@ -44,7 +44,7 @@ pub struct RelayPeer {
     pub tls: TlsFiles,
 }
 
-/// What a request sends.
+/// The body of a request. A request without a body is a GET, and any other is a POST.
 #[derive(Clone, Copy)]
 enum Content<'a> {
     Nothing,
@@ -55,27 +55,31 @@ enum Content<'a> {
 type Answer = Result<Response<Bytes>, HttpError>;
 
 impl Peer<'_> {
-    /// The response for `path`, which is appended to the URL's path and may have a query.
+    /// Sends a GET request for `path`, which is appended to the URL's path and may have a query.
     pub async fn get(&self, path: &str) -> Answer {
-        self.request(path, Content::Nothing, true, is_temporary).await
+        let may_use_proxy = true;
+        self.request(path, Content::Nothing, may_use_proxy, is_temporary).await
     }
 
-    /// Posts a JSON document, which the server must tolerate more than once.
+    /// Posts a JSON document to `path`. The request may be retried, so it must be idempotent.
     pub async fn post_json(&self, path: &str, json: Bytes) -> Answer {
-        self.request(path, Content::Json(&json), true, is_temporary).await
+        let may_use_proxy = true;
+        self.request(path, Content::Json(&json), may_use_proxy, is_temporary).await
     }
 
-    /// Posts a form to the URL itself, on the same condition.
+    /// Posts a form to the peer's URL. The request may be retried, so it must be idempotent.
     pub async fn post_form(&self, form: &[(&str, &str)]) -> Answer {
-        self.request("", Content::Form(form), true, is_temporary).await
+        let may_use_proxy = true;
+        self.request("", Content::Form(form), may_use_proxy, is_temporary).await
     }
 
+    /// Sends a request, and retries it a limited number of times while `should_retry` accepts the status.
     async fn request(
         &self,
         path: &str,
         content: Content<'_>,
         may_use_proxy: bool,
-        is_retried: fn(StatusCode) -> bool,
+        should_retry: fn(StatusCode) -> bool,
     ) -> Answer {
         let url = join(self.url, path)?;
         let is_get = matches!(content, Content::Nothing);
@@ -84,11 +88,15 @@ impl Peer<'_> {
         let transport = Transport::new(&url, self.name, self.tls, may_use_proxy, |client| {
             client.redirect(redirect::policy(is_get, has_credentials))
         })?;
+
         let method = if is_get { Method::GET } else { Method::POST };
-        let is_repeatable = is_retried(StatusCode::BAD_GATEWAY);
-        let attempt =
-            || transport.send(method.clone(), is_repeatable, |it| self.complete(it, content));
-        Box::pin(retry::repeat(attempt, is_retried)).await
+        // After a 502, the server may already have handled the request. A caller that retries this status thus accepts
+        // duplicates, so the transport may also repeat the request when it bypasses a failing proxy.
+        let is_repeatable = should_retry(StatusCode::BAD_GATEWAY);
+        let attempt = || {
+            transport.send(method.clone(), is_repeatable, |request| self.complete(request, content))
+        };
+        Box::pin(retry::repeat(attempt, should_retry)).await
     }
 
     fn complete(&self, request: RequestBuilder, content: Content<'_>) -> RequestBuilder {
@@ -111,13 +119,14 @@ impl Peer<'_> {
 }
 
 impl RelayPeer {
-    /// As [`Peer::get`], but 503 is the relay's own answer and is not retried.
+    /// Sends a GET request like [`Peer::get`], but does not retry a 503, with which the relay reports its own state.
     pub async fn get(&self, path: &str) -> Answer {
-        let is_retried = |status| is_temporary(status) && status != StatusCode::SERVICE_UNAVAILABLE;
-        self.request(path, Content::Nothing, is_retried).await
+        let should_retry =
+            |status| is_temporary(status) && status != StatusCode::SERVICE_UNAVAILABLE;
+        self.request(path, Content::Nothing, should_retry).await
     }
 
-    /// Posts a command exactly once: one that failed may still have been applied.
+    /// Posts a command without any retry, because a command that failed may still have been applied.
     pub async fn post_json(&self, path: &str, json: Bytes) -> Answer {
         self.request(path, Content::Json(&json), |_| false).await
     }
@@ -126,20 +135,21 @@ impl RelayPeer {
         &self,
         path: &str,
         content: Content<'_>,
-        is_retried: fn(StatusCode) -> bool,
+        should_retry: fn(StatusCode) -> bool,
     ) -> Answer {
         let Self { url, credentials, tls } = self;
         let peer = Peer { url, name: "the relay", credentials: credentials.as_ref(), tls };
-        peer.request(path, content, !is_this_host(url), is_retried).await
+        let may_use_proxy = !is_this_host(url);
+        peer.request(path, content, may_use_proxy, should_retry).await
     }
 }
 
-/// `text` as one segment of a path, or one value of a query.
+/// Percent-encodes `text` for use as one path segment or one query value.
 pub fn path_segment(text: &str) -> String {
     percent_encode(text.as_bytes())
 }
 
-/// `base` with `path` after its path, and the query of `path` after its query.
+/// Appends `path` to the path of the HTTP URL `base`. If `path` has a query, it is appended to that of `base`.
 pub fn join(base: &str, path: &str) -> Result<Url, HttpError> {
     let mut url = Url::parse(base).map_err(|_| HttpError::Url)?;
     if !matches!(url.scheme(), "http" | "https") {
@@ -150,12 +160,15 @@ pub fn join(base: &str, path: &str) -> Result<Url, HttpError> {
         url.set_path(&format!("{}{path}", url.path().trim_end_matches('/')));
     }
     if !query.is_empty() {
-        let both = url.query().map_or_else(|| query.to_owned(), |own| format!("{own}&{query}"));
-        url.set_query(Some(&both));
+        let combined = url
+            .query()
+            .map_or_else(|| query.to_owned(), |base_query| format!("{base_query}&{query}"));
+        url.set_query(Some(&combined));
     }
     Ok(url)
 }
 
+/// Returns whether the URL's host is `localhost`, a loopback address or the unspecified address.
 pub fn is_this_host(url: &str) -> bool {
     let Ok(url) = Url::parse(url) else { return false };
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);

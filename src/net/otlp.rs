@@ -1,4 +1,7 @@
 //! Exports spans over OTLP/HTTP, as the standard `OTEL_*` variables configure it.
+//!
+//! The relay puts spans into a bounded [`SpanQueue`], and a separate thread sends them, so a slow collector never
+//! delays events.
 
 #[cfg(feature = "otel")]
 mod client;
@@ -22,17 +25,19 @@ use crate::primitives::span::SpanQueue;
 /// How long an exiting process waits for its last spans.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The exporter's thread. It sends the remaining spans and ends when every [`SpanQueue`] is dropped.
+/// A handle on the exporter's thread, which sends the remaining spans and ends when every [`SpanQueue`] is dropped.
+/// The channel closes when the thread ends.
 #[derive(Debug)]
 pub struct SpanExport(oneshot::Receiver<()>);
 
 impl SpanExport {
-    /// `None` unless a route has `trace_context` and the environment enables the export. Connects to nothing.
+    /// Starts the exporter's thread, without connecting to the collector, and returns its queue and its handle.
+    /// Returns `None` unless a route has `trace_context` and the environment enables the export.
     pub fn start(
         config: &Config,
         metrics: &SpanMetrics,
     ) -> Result<Option<(SpanQueue, Self)>, Failure> {
-        let is_enabled = match variable("OTEL_TRACES_EXPORTER") {
+        let is_otlp_selected = match variable("OTEL_TRACES_EXPORTER") {
             Some(names) => {
                 let names = Vec::from_iter(names.split(',').map(|it| it.trim().to_lowercase()));
                 for name in names.iter().filter(|it| !["otlp", "none"].contains(&it.as_str())) {
@@ -46,31 +51,36 @@ impl SpanExport {
             }
             None => exporter_variable("ENDPOINT").is_some(),
         };
-        let is_disabled =
+        let is_sdk_disabled =
             variable("OTEL_SDK_DISABLED").is_some_and(|it| it.eq_ignore_ascii_case("true"));
-        if !is_enabled || is_disabled || config.routes.iter().all(|it| it.trace_context.is_none()) {
+        let has_traced_route = config.routes.iter().any(|route| route.trace_context.is_some());
+        if !is_otlp_selected || is_sdk_disabled || !has_traced_route {
             return Ok(None);
         }
+
         let (done, finished) = oneshot::channel();
-        Ok(Some((exporter::spawn(&config.name, metrics, done)?, Self(finished))))
+        let queue = exporter::spawn(&config.name, metrics, done)?;
+        Ok(Some((queue, Self(finished))))
     }
 
+    /// Waits up to [`FLUSH_TIMEOUT`] for the thread to send its remaining spans. The queues must be dropped first.
     pub async fn flushed(self) {
         drop(tokio::time::timeout(FLUSH_TIMEOUT, self.0).await);
     }
 }
 
-/// An empty variable counts as unset.
+/// Reads an environment variable. An empty variable counts as unset.
 fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|it| !it.is_empty())
 }
 
-/// The exporter's setting for traces, or else the one for all signals.
+/// Reads `OTEL_EXPORTER_OTLP_TRACES_{suffix}`, or else the general `OTEL_EXPORTER_OTLP_{suffix}`.
 fn exporter_variable(suffix: &str) -> Option<String> {
     variable(&format!("OTEL_EXPORTER_OTLP_TRACES_{suffix}"))
         .or_else(|| variable(&format!("OTEL_EXPORTER_OTLP_{suffix}")))
 }
 
+/// Replaces the exporter in a build without the feature `otel`.
 #[cfg(not(feature = "otel"))]
 mod exporter {
     use super::{Failure, SpanMetrics, SpanQueue, oneshot};

@@ -20,13 +20,15 @@ use reqwest::{ClientBuilder, Method, Url};
 use crate::config::TlsFiles;
 use crate::net::http_client::{HttpError, Transport, is_temporary};
 
-/// STS's error codes that come with status 400, but pass by themselves.
+/// Fragments of the STS error responses that report a transient failure although their status is 400.
 const TEMPORARY_CODES: [&str; 2] = ["<Code>Throttling", "<Code>IDPCommunicationError<"];
 
+/// The HTTP client that the SDK uses for one credential lookup.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Connector {
     timeouts: HttpConnectorSettings,
-    /// The SDK's errors do not tell: most of them hide the status.
+    /// Whether the last request of any clone failed transiently. It is recorded here because most of the SDK's
+    /// errors hide the HTTP status.
     last_was_temporary: Arc<AtomicBool>,
 }
 
@@ -36,23 +38,29 @@ impl Connector {
         self.last_was_temporary.load(Ordering::Relaxed)
     }
 
+    /// Sends one of the SDK's requests, and reads the whole response.
     async fn exchange(&self, request: HttpRequest) -> Result<Response<Bytes>, HttpError> {
         let url = Url::parse(request.uri()).map_err(|_| HttpError::Url)?;
         let method: Method = request.method().parse().map_err(|_| HttpError::Url)?;
         let ca_file = env::var_os("AWS_CA_BUNDLE").filter(|it| !it.is_empty()).map(PathBuf::from);
         let files = TlsFiles { ca_file, ..TlsFiles::default() };
-        // Plain HTTP is for the instance's or container's own endpoint. A proxy would see the credentials, or answer with
-        // those of its own instance.
+        // Plain HTTP is for the instance's or container's own endpoint. A proxy would see the credentials, or answer
+        // with those of its own instance.
         let may_use_proxy = url.scheme() == "https";
         let transport = Transport::new(&url, "AWS", &files, may_use_proxy, |it| self.adjust(it))?;
+
         let body = request.body().bytes().unwrap_or_default().to_vec();
-        let sending = transport.send(method, true, move |ours| {
-            let headers = request.headers().iter();
-            headers.fold(ours, |ours, (name, value)| ours.header(name, value)).body(body)
+        let is_repeatable = true;
+        let sending = transport.send(method, is_repeatable, move |mut builder| {
+            for (name, value) in request.headers() {
+                builder = builder.header(name, value);
+            }
+            builder.body(body)
         });
         sending.await
     }
 
+    /// Applies the SDK's timeouts, and disables redirects.
     fn adjust(&self, mut client: ClientBuilder) -> ClientBuilder {
         if let Some(timeout) = self.timeouts.connect_timeout() {
             client = client.connect_timeout(timeout);
@@ -78,14 +86,19 @@ impl HttpConnector for Connector {
     fn call(&self, request: HttpRequest) -> HttpConnectorFuture {
         let connector = self.clone();
         HttpConnectorFuture::new(async move {
-            // The SDK may time out.
+            // If the SDK times out, it drops this future. Setting the flag first makes that count as transient.
             connector.last_was_temporary.store(true, Ordering::Relaxed);
             let answer = connector.exchange(request).await;
-            let may_pass = may_pass(&answer);
-            connector.last_was_temporary.store(may_pass, Ordering::Relaxed);
-            let response = answer.map_err(|error| match may_pass {
-                true => ConnectorError::io(error.into()),
-                false => ConnectorError::user(error.into()),
+            let is_transient = may_pass(&answer);
+            connector.last_was_temporary.store(is_transient, Ordering::Relaxed);
+
+            // The SDK retries I/O errors, but not user errors.
+            let response = answer.map_err(|error| {
+                if is_transient {
+                    ConnectorError::io(error.into())
+                } else {
+                    ConnectorError::user(error.into())
+                }
             })?;
             HttpResponse::try_from(response.map(SdkBody::from))
                 .map_err(|error| ConnectorError::other(error.into(), None))

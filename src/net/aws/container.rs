@@ -1,5 +1,7 @@
-//! The container's credentials if its authorization token ends with a line break, as a file written by `echo` does. The
-//! SDK refuses such a token and offers no way to supply another.
+//! Fetches AWS credentials from the credential endpoint of an ECS or EKS container, without the SDK.
+//!
+//! This is only the fallback for an authorization token that ends with a line break, as in a file written by
+//! `echo`. The SDK rejects such a token and offers no way to supply another.
 
 use std::{env, fs};
 
@@ -21,6 +23,7 @@ const ECS_ENDPOINT: &str = "http://169.254.170.2";
 
 const DOING: &str = "cannot get the container's AWS credentials";
 
+/// The container's credential endpoint, its authorization token, and the region to sign logins for.
 pub(super) struct Container {
     url: Url,
     token: HeaderValue,
@@ -37,37 +40,52 @@ struct Keys {
 }
 
 impl Container {
-    /// `None` if the trimmed token is invalid too, or if the login needs the SDK for its role or region.
-    pub(super) fn from_env(iam: &AwsIam, of_host: Option<&str>) -> Option<Self> {
+    /// Reads the endpoint and its token from the environment. `host_region` is the region in the host name of the
+    /// broker or database, if it has one.
+    ///
+    /// Returns `None` if either is missing or invalid even after trimming, or if the login needs the SDK to assume a
+    /// role or to find its region.
+    pub(super) fn from_env(iam: &AwsIam, host_region: Option<&str>) -> Option<Self> {
         let variable = |name: &str| env::var(name).ok().filter(|value| !value.is_empty());
         let url = variable("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI")
             .map(|path| format!("{ECS_ENDPOINT}{path}"))
             .or_else(|| variable("AWS_CONTAINER_CREDENTIALS_FULL_URI"))?;
+
         let token = match variable("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE") {
             Some(file) => fs::read_to_string(file).ok()?,
             None => variable("AWS_CONTAINER_AUTHORIZATION_TOKEN")?,
         };
         let mut token = HeaderValue::try_from(token.trim_end()).ok()?;
         token.set_sensitive(true);
-        let region = of_host.or(iam.region.as_deref()).map(str::to_owned);
+
+        let region = host_region.or(iam.region.as_deref()).map(str::to_owned);
         let region =
             region.or_else(|| variable("AWS_REGION")).or_else(|| variable("AWS_DEFAULT_REGION"))?;
-        iam.role.is_none().then_some(Self { url: url.parse().ok()?, token, region })
+        if iam.role.is_some() {
+            return None;
+        }
+        Some(Self { url: url.parse().ok()?, token, region })
     }
 
     pub(super) async fn identity(self) -> Result<Identity, Failure> {
         let failed = |error: HttpError| Failure::transient(format!("{DOING}: {error}"));
         let no_redirects = |client: reqwest::ClientBuilder| client.redirect(Policy::none());
-        let transport = Transport::new(&self.url, "AWS", &TlsFiles::default(), false, no_redirects)
-            .map_err(failed)?;
-        let sending = transport.send(Method::GET, true, |it| it.header(AUTHORIZATION, self.token));
+        let may_use_proxy = false;
+        let transport =
+            Transport::new(&self.url, "AWS", &TlsFiles::default(), may_use_proxy, no_redirects)
+                .map_err(failed)?;
+
+        let is_repeatable = true;
+        let sending = transport
+            .send(Method::GET, is_repeatable, |request| request.header(AUTHORIZATION, self.token));
         let response = sending.await.map_err(failed)?;
         let status = response.status();
         if !status.is_success() {
             let failure = if is_temporary(status) { Failure::transient } else { Failure::fixable };
             return Err(failure(format!("{DOING}: HTTP status {status}")));
         }
-        // Serde's errors may quote the keys.
+
+        // Serde's error is discarded, because it may quote the secret keys.
         let keys: Keys = serde_json::from_slice(response.body())
             .map_err(|_| Failure::transient(format!("{DOING}: the response is not valid")))?;
         let expiry = keys.expiration.and_then(|it| OffsetDateTime::parse(&it, &Rfc3339).ok());

@@ -1,4 +1,7 @@
-//! Who the relay is to AWS: the SDK's default credential chain, then the configured role.
+//! Looks up the AWS credentials and the region with which the relay signs its MSK and RDS tokens.
+//!
+//! The credentials come from the SDK's default credential chain. If `aws_iam` names a role, they are then used to
+//! assume that role.
 
 use std::env;
 use std::time::{Duration, SystemTime};
@@ -16,7 +19,7 @@ use super::session_name;
 use crate::config::{AwsIam, AwsRole};
 use crate::primitives::failure::Failure;
 
-/// For the whole lookup, with the SDK's retries.
+/// The time limit for the whole lookup, including the SDK's retries.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 pub(super) struct Identity {
@@ -25,9 +28,11 @@ pub(super) struct Identity {
 }
 
 impl Identity {
-    /// `of_host` is the region in the server's name, if it has one.
-    pub(super) async fn find(iam: &AwsIam, of_host: Option<&str>) -> Result<Self, Failure> {
-        let found = timeout(PATIENCE, Box::pin(Self::look_up(iam, of_host))).await;
+    /// Looks up the identity within [`LOOKUP_TIMEOUT`], and rejects expired credentials.
+    ///
+    /// `host_region` is the region in the server's host name, if it has one. It overrides the configured region.
+    pub(super) async fn find(iam: &AwsIam, host_region: Option<&str>) -> Result<Self, Failure> {
+        let found = timeout(PATIENCE, Box::pin(Self::look_up(iam, host_region))).await;
         let found = found.map_err(|_| {
             let seconds = PATIENCE.as_secs();
             Failure::transient(format!("cannot get AWS credentials: timed out after {seconds} s"))
@@ -39,17 +44,21 @@ impl Identity {
         Ok(found)
     }
 
-    async fn look_up(iam: &AwsIam, of_host: Option<&str>) -> Result<Self, Failure> {
+    async fn look_up(iam: &AwsIam, host_region: Option<&str>) -> Result<Self, Failure> {
         let connector = Connector::default();
         let mut loader =
             aws_config::defaults(BehaviorVersion::latest()).http_client(connector.clone());
-        let (disk, variables, files) = Default::default();
-        // The chain reports a file that is invalid.
-        if let Ok(profiles) = aws_config::profile::load(&disk, &variables, &files, None).await {
+        // These defaults are the real file system, the process's environment and the standard profile files.
+        let (file_system, environment, files) = Default::default();
+        let profile_override = None;
+        // An invalid profile file is ignored here, because the credential chain reports it below.
+        if let Ok(profiles) =
+            aws_config::profile::load(&file_system, &environment, &files, profile_override).await
+        {
             check_profile(&profiles)?;
             loader = loader.profile_files(session_name::profile_files(&profiles));
         }
-        if let Some(region) = of_host.or(iam.region.as_deref()) {
+        if let Some(region) = host_region.or(iam.region.as_deref()) {
             loader = loader.region(Region::new(region.to_owned()));
         }
         let sdk = Box::pin(loader.load()).await;
@@ -57,15 +66,16 @@ impl Identity {
             Failure::fixable("cannot determine the AWS region from the host names")
                 .fix("set `aws_iam.region` or `AWS_REGION`")
         })?;
+
         let chain = sdk.credentials_provider();
         let chain = chain.ok_or_else(|| Failure::definite("AWS's SDK has no credential chain"))?;
-        let own = chain.provide_credentials().await.map_err(|error| {
+        let base_credentials = chain.provide_credentials().await.map_err(|error| {
             let fix = "check the `AWS_*` environment variables, the AWS profile and the role's trust policy";
             failure(&error, connector.last_was_temporary(), "cannot get AWS credentials", fix)
         })?;
         let credentials = match &iam.role {
-            Some(role) => Box::pin(assume(role, own, &sdk, &connector)).await?,
-            None => own,
+            Some(role) => Box::pin(assume(role, base_credentials, &sdk, &connector)).await?,
+            None => base_credentials,
         };
         Ok(Self { credentials, region })
     }
@@ -73,7 +83,7 @@ impl Identity {
 
 async fn assume(
     role: &AwsRole,
-    own: Credentials,
+    base_credentials: Credentials,
     sdk: &SdkConfig,
     connector: &Connector,
 ) -> Result<Credentials, Failure> {
@@ -82,7 +92,7 @@ async fn assume(
     if let Some(id) = external_id {
         builder = builder.external_id(id.expose());
     }
-    let provider = builder.build_from_provider(own).await;
+    let provider = builder.build_from_provider(base_credentials).await;
     provider.provide_credentials().await.map_err(|error| {
         let fix = "allow `sts:AssumeRole` for the relay's own identity in the role's trust policy, and \
                    check `aws_iam.external_id`";
@@ -90,13 +100,16 @@ async fn assume(
     })
 }
 
-/// Without any profile file the SDK ignores `AWS_PROFILE`, and would fall back to the instance's role: another identity.
+/// Fails if `AWS_PROFILE` names a profile that does not exist, unless the environment has other credentials.
+///
+/// Without any profile file, the SDK would ignore `AWS_PROFILE` and silently log in with the EC2 instance's role.
 fn check_profile(profiles: &ProfileSet) -> Result<(), Failure> {
-    let is_set = |name| env::var(name).ok().filter(|value| !value.is_empty());
-    match (is_set("AWS_PROFILE"), is_set("AWS_ACCESS_KEY_ID")) {
+    let variable = |name| env::var(name).ok().filter(|value| !value.is_empty());
+    match (variable("AWS_PROFILE"), variable("AWS_ACCESS_KEY_ID")) {
         (Some(name), None) if profiles.get_profile(&name).is_none() => {
-            // A web identity precedes the instance's role, and was preferred to any profile before 0.3.0.
-            if is_set("AWS_WEB_IDENTITY_TOKEN_FILE").is_some() {
+            // With a web identity, the chain does not reach the instance's role. Releases before 0.3.0 preferred the
+            // web identity to any profile, so this setup must keep working.
+            if variable("AWS_WEB_IDENTITY_TOKEN_FILE").is_some() {
                 tracing::warn!(
                     profile = name,
                     "the profile in `AWS_PROFILE` does not exist; trying the web identity"

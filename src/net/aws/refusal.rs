@@ -1,4 +1,7 @@
-//! The SDK's errors as failures. Two of them quote secrets, so none is kept as a cause.
+//! Converts the credential errors of AWS's SDK to [`Failure`]s.
+//!
+//! The SDK's errors can quote secrets, such as a container's authorization token or the output of
+//! `credential_process`. A failure therefore gets a sanitized message, and never keeps the error as its cause.
 
 use std::error::Error;
 use std::io;
@@ -11,17 +14,18 @@ use hyper::header::InvalidHeaderValue;
 use crate::net::http_client::HttpError;
 use crate::primitives::failure::Failure;
 
-/// What follows these in an error about `credential_process` is the program's own output.
+/// In an error about `credential_process`, the program's output follows one of these markers.
 const BEFORE_OUTPUT: [&str; 2] = [". Stderr:", ", could not parse response"];
 
-/// The code of a container's authorization token that cannot be sent in a header.
+/// The failure code for a container authorization token that is not a valid HTTP header value.
 pub(super) const INVALID_TOKEN: &str = "InvalidAuthToken";
 
-/// `doing` begins the message. `fix` is shown unless the failure `is_temporary`.
+/// Converts `error` to a failure whose message begins with `context`. If `is_temporary` is set, the failure is
+/// transient. Otherwise it shows `fix`, unless the cause has a more specific fix.
 pub(super) fn failure(
     error: &CredentialsError,
     is_temporary: bool,
-    doing: &str,
+    context: &str,
     fix: &str,
 ) -> Failure {
     if matches!(error, CredentialsError::CredentialsNotLoaded(_)) {
@@ -33,9 +37,9 @@ pub(super) fn failure(
     if find::<InvalidHeaderValue>(error).is_some() {
         let reason =
             "the container's authorization token contains a line break or control character";
-        return Failure::fixable(format!("{doing}: {reason}")).code(INVALID_TOKEN).fix(fix);
+        return Failure::fixable(format!("{context}: {reason}")).code(INVALID_TOKEN).fix(fix);
     }
-    let message = format!("{doing}: {}", reason(error));
+    let message = format!("{context}: {}", reason(error));
     match find::<HttpError>(error) {
         _ if is_temporary => Failure::transient(message),
         Some(HttpError::Tls(_)) => Failure::fixable(message)
@@ -44,26 +48,31 @@ pub(super) fn failure(
     }
 }
 
+/// Describes the cause of `error` without any secret.
 fn reason(error: &CredentialsError) -> String {
-    if let Some(refusal) = find::<ErrorMetadata>(error)
-        && let Some(code) = refusal.code()
+    if let Some(service_error) = find::<ErrorMetadata>(error)
+        && let Some(code) = service_error.code()
     {
-        return format!("{code}: {}", refusal.message().unwrap_or("no reason given"));
+        return format!("{code}: {}", service_error.message().unwrap_or("no reason given"));
     }
-    if let Some(ours) = find::<HttpError>(error) {
-        return ours.to_string();
+    if let Some(http_error) = find::<HttpError>(error) {
+        return http_error.to_string();
     }
+
     let causes: Vec<_> = causes(error).filter(|it| !it.is::<CredentialsError>()).collect();
+    // The SDK reports an unreadable token file as a bare I/O error, which does not say what was being read.
     if let [cause] = causes.as_slice()
         && cause.is::<io::Error>()
     {
         return format!("cannot read the web identity or container token file: {cause}");
     }
+
+    // Join the messages of all causes on one line, and cut off any output of `credential_process`.
     let mut texts: Vec<String> = causes.iter().map(ToString::to_string).collect();
     texts.dedup();
     let text = if texts.is_empty() { error.to_string() } else { texts.join(": ") };
-    let end = BEFORE_OUTPUT.iter().filter_map(|marker| text.find(marker)).min();
-    let text = end.and_then(|end| text.get(..end)).unwrap_or(&text);
+    let output_start = BEFORE_OUTPUT.iter().filter_map(|marker| text.find(marker)).min();
+    let text = output_start.and_then(|output_start| text.get(..output_start)).unwrap_or(&text);
     text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 

@@ -1,4 +1,4 @@
-//! Gives role sessions a constant name where the environment names none.
+//! Supplies a constant STS role session name wherever the user's profiles and environment set none.
 //!
 //! The SDK would derive a name from the time of each lookup. The name is part of the principal, and MSK refuses to
 //! re-authenticate a connection as another principal. The SDK has no option for the default, so it is supplied as an
@@ -11,7 +11,7 @@ use aws_config::profile::{Profile, ProfileSet};
 
 const SESSION_NAME: &str = "pgoutbox";
 
-/// A profile with one of these takes precedence over the web identity variables.
+/// A profile with one of these keys has its own credentials, and takes precedence over the web identity variables.
 const CREDENTIAL_KEYS: [&str; 12] = [
     "aws_access_key_id",
     "aws_secret_access_key",
@@ -27,13 +27,17 @@ const CREDENTIAL_KEYS: [&str; 12] = [
     "web_identity_token_file",
 ];
 
-/// The default files, followed by the missing session names. `profiles` is the content of the former.
+/// Returns the profile files for the SDK to load: the default files, and an in-memory file that adds the missing
+/// session names. `profiles` is the parsed content of the default files.
 pub(super) fn profile_files(profiles: &ProfileSet) -> ProfileFiles {
-    let is_unnamed =
-        |it: &&Profile| it.get("role_arn").is_some() && it.get("role_session_name").is_none();
-    let unnamed =
-        profiles.profiles().filter_map(|name| profiles.get_profile(name)).filter(is_unnamed);
-    let sections = unnamed.map(|it| section(it.name(), "")).chain(web_identity(profiles));
+    let lacks_session_name = |profile: &&Profile| {
+        profile.get("role_arn").is_some() && profile.get("role_session_name").is_none()
+    };
+    let unnamed = profiles
+        .profiles()
+        .filter_map(|name| profiles.get_profile(name))
+        .filter(lacks_session_name);
+    let sections = unnamed.map(|profile| section(profile.name(), "")).chain(web_identity(profiles));
     ProfileFiles::builder()
         .include_default_config_file(true)
         .include_default_credentials_file(true)
@@ -41,16 +45,20 @@ pub(super) fn profile_files(profiles: &ProfileSet) -> ProfileFiles {
         .build()
 }
 
-/// The web identity variables as the selected profile, if the credential chain would use them without a session name.
+/// Returns a section that copies `AWS_ROLE_ARN` and `AWS_WEB_IDENTITY_TOKEN_FILE` into the selected profile, so
+/// that the web identity gets the session name too.
+///
+/// Returns `None` if the environment already names the session, or if the chain would not use these variables.
 fn web_identity(profiles: &ProfileSet) -> Option<String> {
     let selected = profiles.selected_profile();
-    let has_credentials = |it: &Profile| CREDENTIAL_KEYS.iter().any(|key| it.get(key).is_some());
+    let has_credentials =
+        |profile: &Profile| CREDENTIAL_KEYS.iter().any(|key| profile.get(key).is_some());
     if std::env::var_os("AWS_ROLE_SESSION_NAME").is_some()
         || profiles.get_profile(selected).is_some_and(has_credentials)
     {
         return None;
     }
-    // These characters could end a value in a profile file.
+    // A value is not copied if it has a character that could end it early in a profile file.
     let variable =
         |name| std::env::var(name).ok().filter(|it| !it.contains(['\n', '\r', '#', ';']));
     let role = variable("AWS_ROLE_ARN")?;
@@ -58,6 +66,7 @@ fn web_identity(profiles: &ProfileSet) -> Option<String> {
     Some(section(selected, &format!("role_arn = {role}\nweb_identity_token_file = {file}\n")))
 }
 
+/// Formats a profile's section with the session name. `settings` holds any further lines.
 fn section(profile: &str, settings: &str) -> String {
     format!("[{profile}]\n{settings}role_session_name = {SESSION_NAME}\n")
 }

@@ -1,4 +1,4 @@
-//! Presigned URLs (AWS Signature Version 4, with the signature in the query).
+//! Presigns the URLs that serve as MSK and RDS tokens, with AWS Signature Version 4 in the query string.
 
 use std::iter;
 use std::time::{Duration, SystemTime};
@@ -15,7 +15,7 @@ use crate::primitives::failure::Failure;
 /// How long MSK and RDS accept a token.
 pub(super) const LIFETIME: Duration = Duration::from_secs(900);
 
-/// `url` with the parameters that sign a GET of it.
+/// Returns `url` with the query parameters that sign a GET request for it, valid for `lifetime` from `now`.
 pub(super) fn presign(
     url: &str,
     credentials: &Credentials,
@@ -37,11 +37,14 @@ pub(super) fn presign(
         .settings(settings)
         .build()
         .map_err(|error| failed().cause(error))?;
+
     let signed = SignableRequest::new("GET", url, iter::empty(), SignableBody::Bytes(&[]))
         .and_then(|request| sign(request, &parameters.into()))
         .map_err(|error| failed().cause(error))?;
+
     let pairs = signed.output().params().iter();
     let pairs: Vec<_> =
         pairs.map(|(name, value)| format!("{name}={}", path_segment(value))).collect();
-    Ok(format!("{url}{}{}", if url.contains('?') { '&' } else { '?' }, pairs.join("&")))
+    let separator = if url.contains('?') { '&' } else { '?' };
+    Ok(format!("{url}{separator}{}", pairs.join("&")))
 }

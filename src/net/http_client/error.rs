@@ -1,4 +1,4 @@
-//! Why a request has no response.
+//! Defines the errors of outgoing HTTP requests. None shows a URL's path or query, which may contain a secret.
 
 use std::error::Error;
 use std::iter::successors;
@@ -7,9 +7,10 @@ use std::time::Duration;
 use super::redirect::RefusedRedirect;
 use crate::primitives::failure::Failure;
 
-/// For the head of a response, and again for its body.
+/// How long to wait for the headers of a response, and then again for its body.
 pub(super) const PATIENCE: Duration = Duration::from_secs(10);
 
+/// The reason why a request got no complete response. An HTTP error status is not an error of this type.
 #[derive(Debug, thiserror::Error)]
 pub enum HttpError {
     #[error("the URL is not valid")]
@@ -32,19 +33,19 @@ pub enum HttpError {
     Silent,
     #[error("the response did not complete within {} s", PATIENCE.as_secs())]
     Endless,
-    /// It breaks off, or is too long.
+    /// The response body is truncated or exceeds the size limit.
     #[error("cannot read the response: {0}")]
     Unreadable(String),
 }
 
-/// `error` and its causes, the outermost first.
+/// Iterates over `error` and its causes, the outermost first.
 pub(super) fn chain<'a>(
     error: &'a (dyn Error + 'static),
 ) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
     successors(Some(error), |error| (*error).source())
 }
 
-/// The innermost cause. Only `reqwest`'s own error shows the URL, so that one is never used.
+/// Returns the message of the innermost cause. It skips `reqwest`'s own error, the only one that shows the URL.
 pub fn reason(error: &(dyn Error + 'static)) -> String {
     let causes = chain(error).filter(|error| !error.is::<reqwest::Error>());
     causes.last().map_or_else(|| "the request failed".to_owned(), ToString::to_string)

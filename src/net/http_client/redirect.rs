@@ -1,4 +1,6 @@
-//! Which redirects are followed.
+//! Decides which redirects the HTTP client follows.
+//!
+//! A redirect must not drop the request body, send credentials to another origin, or downgrade HTTPS to HTTP.
 
 use reqwest::redirect::Policy;
 use reqwest::{StatusCode, Url};
@@ -15,7 +17,10 @@ pub struct RefusedRedirect {
     reason: &'static str,
 }
 
-/// `has_credentials` includes a client certificate, which cannot be withheld from one origin as a header can.
+/// Returns the redirect policy for one request.
+///
+/// A client certificate counts for `has_credentials`. Unlike a header, it cannot be stripped from a redirected
+/// request, so a redirect to another origin is refused altogether.
 pub(super) fn policy(is_get: bool, has_credentials: bool) -> Policy {
     Policy::custom(move |attempt| {
         let status = attempt.status();
@@ -31,6 +36,8 @@ pub(super) fn policy(is_get: bool, has_credentials: bool) -> Policy {
     })
 }
 
+/// Returns why the redirect to `next` must not be followed, or `None` if it may be. `previous` holds the URLs that
+/// have been requested so far.
 pub(super) fn objection(
     is_get: bool,
     has_credentials: bool,
@@ -43,7 +50,7 @@ pub(super) fn objection(
     if previous.len() > MAX_REDIRECTS {
         Some("there are too many redirects")
     } else if !is_get && !keeps_method {
-        // The GET that replaces it may well succeed, although nothing was delivered.
+        // The POST would become a GET, which may well succeed although nothing was delivered.
         Some("it would drop the request body")
     } else if has_credentials && previous.iter().any(|url| url.origin() != next.origin()) {
         Some("credentials are never sent to another origin")

@@ -1,4 +1,6 @@
-//! Repeats a request that the server could not take just now. Callers that run for long add their own backoff.
+//! Retries an HTTP request after a temporary error status, and honors `Retry-After`.
+//!
+//! The retries take a few seconds at most. Callers that must outlast an outage add their own backoff.
 
 use std::time::Duration;
 
@@ -12,10 +14,10 @@ use tokio::time::sleep;
 use super::Answer;
 use crate::primitives::backoff::Pauses;
 
-/// After the first attempt.
+/// How many attempts may follow the first one.
 const RETRIES: u32 = 2;
 
-/// A server that asks for more than `longest` is not asked again.
+/// The delays between attempts. If `Retry-After` exceeds the maximum delay, the request is not retried.
 const PAUSES: Pauses =
     Pauses { first: Duration::from_millis(250), longest: Duration::from_secs(5) };
 
@@ -24,31 +26,37 @@ pub fn is_temporary(status: StatusCode) -> bool {
     status == StatusCode::TOO_MANY_REQUESTS || status.is_server_error()
 }
 
-/// The first response that is not to be retried, or else the last one.
+/// Calls `attempt` until `should_retry` is false for the status or no retry is left, and returns the last response.
+/// An attempt that gets no response is not retried.
 pub(super) async fn repeat<F: Future<Output = Answer>>(
     attempt: impl Fn() -> F,
-    is_retried: fn(StatusCode) -> bool,
+    should_retry: fn(StatusCode) -> bool,
 ) -> Answer {
     let mut retries = 0;
     loop {
         let response = attempt().await?;
-        let pause = retry_after(&response).unwrap_or_default().max(PAUSES.after(retries));
-        if !is_retried(response.status()) || retries == RETRIES || pause > PAUSES.longest {
+        let requested_delay = retry_after(&response).unwrap_or_default();
+        let delay = requested_delay.max(PAUSES.after(retries));
+        if !should_retry(response.status()) || retries == RETRIES || delay > PAUSES.longest {
             return Ok(response);
         }
-        sleep(pause).await;
+        sleep(delay).await;
         retries += 1;
     }
 }
 
-/// RFC 9110, section 10.2.3: seconds, or a date in any of the three formats of section 5.6.7. RFC 2822 adds numeric time zones.
+/// Returns the delay that the `Retry-After` header requests, or `None` if it is missing, invalid or in the past.
+///
+/// RFC 9110, section 10.2.3, allows a number of seconds, or a date in any of the three formats of section 5.6.7.
+/// RFC 2822 dates, which may have a numeric time zone, are accepted too.
 pub fn retry_after<B>(response: &Response<B>) -> Option<Duration> {
     let text = response.headers().get(RETRY_AFTER)?.to_str().ok()?;
-    text.parse().map(Duration::from_secs).ok().or_else(|| {
-        let date = httpdate::parse_http_date(text).map(OffsetDateTime::from);
-        let then = date.or_else(|_| OffsetDateTime::parse(text, &Rfc2822)).ok()?;
-        (then - OffsetDateTime::now_utc()).try_into().ok()
-    })
+    if let Ok(seconds) = text.parse() {
+        return Some(Duration::from_secs(seconds));
+    }
+    let date = httpdate::parse_http_date(text).map(OffsetDateTime::from);
+    let retry_at = date.or_else(|_| OffsetDateTime::parse(text, &Rfc2822)).ok()?;
+    (retry_at - OffsetDateTime::now_utc()).try_into().ok()
 }
 
 #[cfg(test)]
@@ -57,7 +65,8 @@ mod tests {
 
     #[test]
     fn retry_after_accepts_every_date_format() {
-        let then = OffsetDateTime::from_unix_timestamp(3_124_224_000).unwrap();
+        // This is 2069-01-01T00:00:00Z, which each of the dates denotes.
+        let retry_at = OffsetDateTime::from_unix_timestamp(3_124_224_000).unwrap();
         for date in [
             "Tue, 01 Jan 2069 00:00:00 GMT",
             "Tuesday, 01-Jan-69 00:00:00 GMT",
@@ -66,7 +75,7 @@ mod tests {
         ] {
             let response = Response::builder().header(RETRY_AFTER, date).body(()).unwrap();
             let before = OffsetDateTime::now_utc();
-            let parsed_at = then - retry_after(&response).expect(date);
+            let parsed_at = retry_at - retry_after(&response).expect(date);
             assert!((before..=OffsetDateTime::now_utc()).contains(&parsed_at), "{date}");
         }
     }

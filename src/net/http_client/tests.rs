@@ -1,4 +1,7 @@
-//! Requests to servers on loopback. Proxies are tested in `tests/it`, where a process has its own environment.
+//! Tests the HTTP client against mock servers on loopback. Proxies are tested in `tests/it`, where a process has
+//! its own environment.
+//!
+//! In these tests, `hush` stands for a secret, and the `So` in a status line is an arbitrary reason phrase.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,18 +14,21 @@ use tokio::time::Instant;
 use super::*;
 use crate::config::Secret;
 
-/// Gives one of its responses to each request, and the last one from then on.
+const NO_TOKEN: Option<&str> = None;
+
+/// A mock server that records the requests. It sends its responses in order, and then repeats the last one.
 struct Server {
     url: String,
     requests: Arc<Mutex<Vec<String>>>,
 }
 
 impl Server {
-    /// Each response is a status, which headers may follow.
+    /// Starts a server whose responses have no body. Each response is a status, optionally followed by header lines.
     async fn start(responses: &[&str]) -> Self {
         Self::with_body(responses, 0).await
     }
 
+    /// Starts a server whose responses have a body of `length` bytes.
     async fn with_body(responses: &[&str], length: usize) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
@@ -30,9 +36,11 @@ impl Server {
         let requests = Arc::new(Mutex::new(Vec::new()));
         let seen = Arc::clone(&requests);
         tokio::spawn(async move {
-            for response in responses.iter().chain(responses.last().into_iter().cycle()) {
+            let last_forever = responses.last().into_iter().cycle();
+            for response in responses.iter().chain(last_forever) {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 let mut request = Vec::new();
+                // The first byte tells a GET, which ends after its headers, from a POST, whose body is always `{}`.
                 let end: &[u8] = if stream.read_u8().await.unwrap() == b'G' {
                     request.push(b'G');
                     b"\r\n\r\n"
@@ -56,14 +64,16 @@ impl Server {
     }
 }
 
-/// As [`Peer`] asks, but without the proxy of whoever runs the tests.
-async fn ask(url: &str, token: Option<&str>, is_post: bool) -> Result<u16, String> {
+/// Sends a GET or POST request through a [`Peer`], and returns the status, or the error in both its `Display` and
+/// `Debug` forms. It ignores any proxy in the environment of the test run.
+async fn ask(url: &str, token: Option<&str>, method: Method) -> Result<u16, String> {
     let credentials = token.map(|token| Credentials::Token(Secret::new(token)));
     let tls = TlsFiles::default();
     let peer = Peer { url, name: "it", credentials: credentials.as_ref(), tls: &tls };
     let json = Bytes::from_static(b"{}");
-    let content = if is_post { Content::Json(&json) } else { Content::Nothing };
-    let answer = peer.request("", content, false, is_temporary).await;
+    let content = if method == Method::POST { Content::Json(&json) } else { Content::Nothing };
+    let may_use_proxy = false;
+    let answer = peer.request("", content, may_use_proxy, is_temporary).await;
     answer.map(|it| it.status().as_u16()).map_err(|error| format!("{error} {error:?}"))
 }
 
@@ -96,25 +106,26 @@ fn loopback_is_recognized_in_every_form() {
 #[tokio::test]
 async fn temporary_statuses_are_retried_twice() {
     let server = Server::start(&["429 So", "502 So", "200 OK"]).await;
-    assert_eq!(ask(&server.url, None, true).await, Ok(200));
+    assert_eq!(ask(&server.url, NO_TOKEN, Method::POST).await, Ok(200));
     assert!(server.requests()[2].contains("user-agent: pgoutbox/"));
     for (status, attempts) in [(500, 3), (404, 1)] {
         let server = Server::start(&[&format!("{status} So")]).await;
-        assert_eq!(ask(&server.url, None, false).await, Ok(status));
+        assert_eq!(ask(&server.url, NO_TOKEN, Method::GET).await, Ok(status));
         assert_eq!(server.requests().len(), attempts);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn retry_after_is_waited_for_unless_it_is_long() {
-    for (after, seconds) in [("3", 6), ("6", 0), ("Fri, 31 Dec 2999 23:59:59 GMT", 0)] {
+    // A delay of 3 s precedes each of the two retries. A delay above 5 s prevents any retry.
+    for (retry_after, total_seconds) in [("3", 6), ("6", 0), ("Fri, 31 Dec 2999 23:59:59 GMT", 0)] {
         let attempt = || async move {
-            let response = Response::builder().status(429).header("retry-after", after);
+            let response = Response::builder().status(429).header("retry-after", retry_after);
             Ok(response.body(Bytes::new()).unwrap())
         };
         let start = Instant::now();
         retry::repeat(attempt, is_temporary).await.unwrap();
-        assert_eq!(start.elapsed(), Duration::from_secs(seconds), "{after}");
+        assert_eq!(start.elapsed(), Duration::from_secs(total_seconds), "{retry_after}");
     }
 }
 
@@ -136,7 +147,7 @@ async fn a_relay_gets_a_command_once_and_its_503_is_final() {
 #[tokio::test]
 async fn credentials_and_the_body_follow_a_redirect_within_the_origin() {
     let server = Server::start(&["307 So\r\nLocation: /new", "200 OK"]).await;
-    assert_eq!(ask(&server.url, Some("hush"), true).await, Ok(200));
+    assert_eq!(ask(&server.url, Some("hush"), Method::POST).await, Ok(200));
     let second = &server.requests()[1];
     assert!(second.starts_with("POST /new ") && second.contains("Bearer hush"), "{second}");
 }
@@ -146,7 +157,7 @@ async fn another_origin_gets_neither_credentials_nor_the_first_url() {
     let other = Server::start(&["200 OK"]).await;
     let first = Server::start(&[&format!("302 So\r\nLocation: {}/secret", other.url)]).await;
     let url = format!("{}/hush?hush", first.url);
-    let error = ask(&url, Some("hush"), false).await.unwrap_err();
+    let error = ask(&url, Some("hush"), Method::GET).await.unwrap_err();
     assert!(
         error.contains("never sent to another origin") && error.contains(&other.url),
         "{error}"
@@ -154,25 +165,36 @@ async fn another_origin_gets_neither_credentials_nor_the_first_url() {
     assert!(!error.contains("hush") && !error.contains("secret"), "{error}");
     assert!(other.requests().is_empty());
 
-    assert_eq!(ask(&url, None, false).await, Ok(200));
+    // Without credentials, the redirect is followed, and no `Referer` header reveals the first URL.
+    assert_eq!(ask(&url, NO_TOKEN, Method::GET).await, Ok(200));
     assert!(!other.requests()[0].contains("hush"));
 }
 
 #[tokio::test]
 async fn redirects_that_lose_something_are_errors() {
     let server = Server::start(&["302 So\r\nLocation: /login"]).await;
-    assert!(ask(&server.url, None, true).await.unwrap_err().contains("drop the request body"));
-    assert!(ask(&server.url, None, false).await.unwrap_err().contains("too many redirects"));
+    assert!(
+        ask(&server.url, NO_TOKEN, Method::POST)
+            .await
+            .unwrap_err()
+            .contains("drop the request body")
+    );
+    assert!(
+        ask(&server.url, NO_TOKEN, Method::GET).await.unwrap_err().contains("too many redirects")
+    );
+
     let [tls, plain] = ["https://a", "http://a"].map(|url| Url::parse(url).unwrap());
-    let objection = redirect::objection(true, false, StatusCode::FOUND, &[tls], &plain);
-    assert_eq!(objection, Some("it would leave TLS"));
+    let is_get = true;
+    let has_credentials = false;
+    let refusal = redirect::objection(is_get, has_credentials, StatusCode::FOUND, &[tls], &plain);
+    assert_eq!(refusal, Some("it would leave TLS"));
 }
 
 #[tokio::test]
 async fn errors_name_the_cause_and_no_secret() {
     let large = Server::with_body(&["200 OK"], transport::MAX_BODY + 1).await;
     let garbled = Server::start(&["what"]).await;
-    // Bound, but not listening.
+    // A socket that is bound but not listening reserves a port that refuses connections.
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
     let closed = format!("http://{}", socket.local_addr().unwrap());
@@ -182,7 +204,7 @@ async fn errors_name_the_cause_and_no_secret() {
         (&closed, "hush", "cannot connect: Connection refused"),
         (&closed, "hush\n", "invalid in an HTTP header"),
     ] {
-        let error = ask(&format!("{url}/hush?hush"), Some(token), false).await.unwrap_err();
+        let error = ask(&format!("{url}/hush?hush"), Some(token), Method::GET).await.unwrap_err();
         assert!(error.contains(expected) && !error.contains("hush"), "{error}");
     }
 }

@@ -1,4 +1,8 @@
-//! One attempt at one URL, bounded in time and size. If the environment's proxy fails it, a direct connection is tried.
+//! Sends a single HTTP request, with limits on the time and size of the response. The general HTTP client, the AWS
+//! logins and the span exporter all build on this module.
+//!
+//! If a request appears to fail because of the environment's proxy, it is sent again over a direct connection.
+//! Releases before 0.3.0 ignored the proxy variables, so a working deployment may lack an internal host in `NO_PROXY`.
 
 use std::time::Duration;
 
@@ -17,29 +21,30 @@ use crate::net::tls;
 
 pub const USER_AGENT: &str = concat!("pgoutbox/", env!("CARGO_PKG_VERSION"));
 
-/// Longest response body, in bytes.
 pub(super) const MAX_BODY: usize = 32 << 20;
 
-/// Where a proxy is mandatory, a firewall may drop direct connections without an answer.
+/// The connect timeout when bypassing the proxy. It is short because, where a proxy is mandatory, a firewall may
+/// silently drop direct connections.
 const DIRECT_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// An HTTP client for one URL.
 pub(in crate::net) struct Transport<'a> {
     client: Client,
-    /// The proxy's host and port, and a client that does not use it.
+    /// If `client` uses a proxy, this is the proxy's `host:port` and a second client that connects directly.
     proxy: Option<(String, Client)>,
     url: Url,
-    /// What messages about TLS call the server.
+    /// The server's name in messages, such as "the schema registry".
     name: &'a str,
 }
 
 impl<'a> Transport<'a> {
-    /// `adjust` sets at least the policy for redirects.
+    /// Builds the client without connecting. `configure` must set the redirect policy, and may set other options.
     pub(in crate::net) fn new(
         url: &Url,
         name: &'a str,
         files: &TlsFiles,
         may_use_proxy: bool,
-        adjust: impl Fn(ClientBuilder) -> ClientBuilder,
+        configure: impl Fn(ClientBuilder) -> ClientBuilder,
     ) -> Result<Self, HttpError> {
         let tls = match url.scheme() {
             "https" => tls::client_config(files),
@@ -48,42 +53,59 @@ impl<'a> Transport<'a> {
             _ => tls::trusting_nobody(),
         };
         let tls = tls.map_err(HttpError::Tls)?;
+
         let builder = || {
             let client = Client::builder()
                 .tls_backend_preconfigured(tls.clone())
                 .user_agent(USER_AGENT)
-                // It would pass the URL on.
+                // After a redirect, `Referer` would reveal the original URL, which may contain a secret.
                 .referer(false)
                 .pool_max_idle_per_host(0);
-            adjust(client)
+            configure(client)
         };
-        let build =
-            |it: ClientBuilder| it.build().map_err(|error| HttpError::Connect(reason(&error)));
+        let build = |configured: ClientBuilder| {
+            configured.build().map_err(|error| HttpError::Connect(reason(&error)))
+        };
         let client = build(if may_use_proxy { builder() } else { builder().no_proxy() })?;
-        let proxy = proxy_for(url).filter(|_| may_use_proxy).map(|proxy| {
-            Ok((proxy, build(builder().no_proxy().connect_timeout(DIRECT_CONNECT_TIMEOUT))?))
-        });
-        Ok(Self { client, proxy: proxy.transpose()?, url: url.clone(), name })
+        let proxy = match proxy_for(url) {
+            Some(address) if may_use_proxy => {
+                let direct_client =
+                    build(builder().no_proxy().connect_timeout(DIRECT_CONNECT_TIMEOUT))?;
+                Some((address, direct_client))
+            }
+            _ => None,
+        };
+        Ok(Self { client, proxy, url: url.clone(), name })
     }
 
-    /// `complete` adds the headers and the body. Unless the request `is_repeatable`, the server gets it at most once.
+    /// Sends a request, and bypasses the proxy if that seems to have failed it. Unless `is_repeatable` is set, the
+    /// server receives the request at most once.
     pub(in crate::net) async fn send(
         &self,
         method: Method,
         is_repeatable: bool,
-        complete: impl FnOnce(RequestBuilder) -> RequestBuilder,
+        add_headers_and_body: impl FnOnce(RequestBuilder) -> RequestBuilder,
     ) -> Answer {
-        let request = complete(self.client.request(method, self.url.clone()));
+        let request = add_headers_and_body(self.client.request(method, self.url.clone()));
+        // The URL is already parsed, so an error here means that the credentials are not a valid header value.
         let request = request.build().map_err(|_| HttpError::Credentials)?;
-        let fallback = self.proxy.as_ref().zip(request.try_clone());
-        let first = self.exchange(&self.client, request).await;
-        let Some(((proxy, client), request)) =
-            fallback.filter(|_| may_be_proxy_failure(&first, is_repeatable))
-        else {
-            return first;
+        let request_copy = request.try_clone();
+        let first_result = self.exchange(&self.client, request).await;
+
+        let (Some((proxy, direct_client)), Some(request_copy)) = (&self.proxy, request_copy) else {
+            return first_result;
         };
-        let Ok(direct) = self.exchange(client, request).await else { return first };
-        if !first.is_ok_and(|response| response.status() == direct.status()) {
+        if !may_be_proxy_failure(&first_result, is_repeatable) {
+            return first_result;
+        }
+        let Ok(direct) = self.exchange(direct_client, request_copy).await else {
+            return first_result;
+        };
+
+        // The same status on both paths came from the server, so the proxy is not at fault.
+        let has_same_status =
+            first_result.is_ok_and(|response| response.status() == direct.status());
+        if !has_same_status {
             warn!(
                 proxy,
                 host = self.url.host_str(),
@@ -95,6 +117,7 @@ impl<'a> Transport<'a> {
         Ok(direct)
     }
 
+    /// Sends `request` with `client`, and reads the whole response.
     async fn exchange(&self, client: &Client, request: Request) -> Answer {
         let response = timeout(PATIENCE, client.execute(request)).await;
         let response = response.map_err(|_| HttpError::Silent)?.map_err(|it| self.explain(&it))?;
@@ -122,17 +145,21 @@ impl<'a> Transport<'a> {
     }
 }
 
-/// The host and port of the proxy that `reqwest` chooses, by the matcher that it uses.
+/// Returns the `host:port` of the proxy that the environment selects for `url`, by the same rules as `reqwest`.
 pub fn proxy_for(url: &Url) -> Option<String> {
     let proxy = Matcher::from_env().intercept(&url.as_str().parse().ok()?)?;
-    proxy.uri().authority()?.as_str().rsplit('@').next().map(str::to_owned)
+    let authority = proxy.uri().authority()?.as_str();
+    // Any credentials precede the `@`, and are left out.
+    authority.rsplit('@').next().map(str::to_owned)
 }
 
-/// Releases before 0.3.0 ignored the proxy variables, so `NO_PROXY` may lack an internal host. Over plain HTTP, a proxy's
-/// status cannot be told from the server's.
+/// Returns whether the proxy may have caused this result, and the request can safely be sent again. Over plain HTTP,
+/// a proxy's status cannot be told from the server's.
 fn may_be_proxy_failure(answer: &Answer, is_repeatable: bool) -> bool {
     match answer.as_ref().map(|response| response.status().as_u16()) {
+        // The request was denied or never sent, so the server has not acted on it.
         Ok(403 | 407) | Err(HttpError::Proxy { .. } | HttpError::Tls(_)) => true,
+        // After a gateway error, a timeout or a lost connection, the server may have acted on it.
         Ok(502..=504) | Err(HttpError::Silent | HttpError::Lost(_)) => is_repeatable,
         _ => false,
     }

@@ -1,4 +1,7 @@
-//! The exporter's HTTP client, with the relay's TLS and proxy handling.
+//! Provides the HTTP client through which OpenTelemetry's exporter reaches the collector, so that spans get the
+//! relay's TLS and proxy handling.
+//!
+//! `otlp_env_var("X")` reads `OTEL_EXPORTER_OTLP_TRACES_X`, or else `OTEL_EXPORTER_OTLP_X`.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -18,15 +21,21 @@ use crate::net::http_client::{Transport, is_this_host, join};
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 
+const DEFAULT_TIMEOUT_MS: u64 = 10_000;
+
+/// How much of the collector's error message is kept for the log.
+const MAX_MESSAGE_CHARS: usize = 300;
+
 #[derive(Clone)]
 pub(super) struct CollectorClient {
     transport: Arc<Transport<'static>>,
+    /// What went wrong with the last request, if anything. The export thread takes it after each batch.
     pub(super) last_problem: Arc<Mutex<Option<ExportProblem>>>,
 }
 
-/// What the exporter discards: the cause of a network error, or a partial success.
+/// The cause of a network error, or the details of a partial success. OpenTelemetry's exporter reports neither.
 pub(super) struct ExportProblem {
-    /// The spans that a successful response rejects.
+    /// The number of spans that the collector rejected in a partial success. It is 0 for a network error.
     pub(super) rejected: usize,
     pub(super) message: String,
 }
@@ -38,6 +47,8 @@ impl CollectorClient {
             return Err(Failure::fixable("the only supported OTLP protocol is `http/protobuf`")
                 .fix("set `OTEL_EXPORTER_OTLP_TRACES_PROTOCOL=http/protobuf`, and use the collector's HTTP port, usually 4318"));
         }
+
+        // The endpoint for traces is a complete URL, whereas the general endpoint is a base URL.
         let url = match variable("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT") {
             Some(url) => join(&url, ""),
             None => join(
@@ -49,23 +60,21 @@ impl CollectorClient {
             Failure::fixable("the OTLP endpoint is not an HTTP URL")
                 .fix("write it like `http://collector:4318`")
         })?;
+
         let path = |suffix| exporter_variable(suffix).map(PathBuf::from);
         let tls = TlsFiles {
             ca_file: path("CERTIFICATE"),
             identity: path("CLIENT_CERTIFICATE").zip(path("CLIENT_KEY")),
             pinned: None,
         };
-        let millis = exporter_variable("TIMEOUT")
+        let timeout_ms = exporter_variable("TIMEOUT")
             .and_then(|it| it.parse().ok())
             .filter(|it| *it > 0)
-            .unwrap_or(10_000);
-        let transport = Transport::new(
-            &url,
-            "the OTLP collector",
-            &tls,
-            !is_this_host(url.as_str()),
-            |client| client.redirect(Policy::none()).timeout(Duration::from_millis(millis)),
-        );
+            .unwrap_or(DEFAULT_TIMEOUT_MS);
+        let may_use_proxy = !is_this_host(url.as_str());
+        let transport = Transport::new(&url, "the OTLP collector", &tls, may_use_proxy, |client| {
+            client.redirect(Policy::none()).timeout(Duration::from_millis(timeout_ms))
+        });
         let transport = transport
             .map_err(|error| Failure::fixable("cannot create the OTLP client").cause(error))?;
         Ok(Self { transport: transport.into(), last_problem: Arc::default() })
@@ -79,8 +88,11 @@ impl opentelemetry_http::HttpClient for CollectorClient {
         request: Request<Bytes>,
     ) -> Result<Response<Bytes>, opentelemetry_http::HttpError> {
         let (head, body) = request.into_parts();
-        let response =
-            self.transport.send(head.method, true, |it| it.headers(head.headers).body(body)).await;
+        let is_repeatable = true;
+        let response = self
+            .transport
+            .send(head.method, is_repeatable, |builder| builder.headers(head.headers).body(body))
+            .await;
         *self.last_problem.lock() = match &response {
             Ok(response) => partial_success(response),
             Err(error) => Some(ExportProblem { rejected: 0, message: error.to_string() }),
@@ -89,11 +101,15 @@ impl opentelemetry_http::HttpClient for CollectorClient {
     }
 }
 
+/// Returns a problem if the response has a success status, but says that some spans were rejected.
 fn partial_success(response: &Response<Bytes>) -> Option<ExportProblem> {
-    let body = Some(response.body().clone()).filter(|_| response.status().is_success())?;
+    if !response.status().is_success() {
+        return None;
+    }
+    let body = response.body().clone();
     let partial = ExportTraceServiceResponse::decode(body).ok()?.partial_success?;
     let rejected = usize::try_from(partial.rejected_spans).ok().filter(|it| *it > 0)?;
-    let reason: String = partial.error_message.chars().take(300).collect();
+    let reason: String = partial.error_message.chars().take(MAX_MESSAGE_CHARS).collect();
     Some(ExportProblem {
         rejected,
         message: format!("the collector rejected {}: {reason}", counted(rejected as u64, "span")),
