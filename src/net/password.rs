@@ -1,4 +1,7 @@
-//! Passwords that change while the relay runs: a new one is used by the next connection, and ends none.
+//! Looks up a password from its configured source: a fixed value, a file or a command.
+//!
+//! Sources and sinks call this module when they connect, so passwords can be rotated while the relay runs. A new
+//! password applies to the next connection, and existing connections stay open.
 
 use std::fs;
 use std::path::Path;
@@ -9,30 +12,30 @@ use super::command;
 use crate::config::{PasswordSource, Secret, without_newline};
 use crate::primitives::failure::Failure;
 
-/// The password that is in force now. `owner` is the setting that has `password` or `password_command`. It blocks for as
-/// long as a command takes.
-pub fn look_up(source: &PasswordSource, owner: &str) -> Result<Secret, Failure> {
+/// Returns the current password, and blocks while a command runs. `section` names the part of the configuration
+/// that contains `password` or `password_command`, for messages.
+pub fn look_up(source: &PasswordSource, section: &str) -> Result<Secret, Failure> {
     match source {
         PasswordSource::Fixed(password) => Ok(password.clone()),
         PasswordSource::File(path) => of_file(path),
         PasswordSource::Command(command) => {
-            command::run(command, &format!("{owner}.password_command"))
+            command::run(command, &format!("{section}.password_command"))
         }
         PasswordSource::RdsIam { .. } => {
-            Err(Failure::configuration(format!("`{owner}` does not support `aws_iam`")))
+            Err(Failure::configuration(format!("`{section}` does not support `aws_iam`")))
         }
     }
 }
 
-/// The same where nothing may block.
-pub async fn wait_for(source: &PasswordSource, owner: &str) -> Result<Secret, Failure> {
+/// Returns the current password without blocking the async runtime.
+pub async fn wait_for(source: &PasswordSource, section: &str) -> Result<Secret, Failure> {
     let source = source.clone();
-    let owner = owner.to_owned();
-    let found = spawn_blocking(move || look_up(&source, &owner)).await;
+    let section = section.to_owned();
+    let found = spawn_blocking(move || look_up(&source, &section)).await;
     found.map_err(|_| Failure::transient("looking up the password was interrupted"))?
 }
 
-/// One that is not there now is being replaced.
+/// Reads a password file. A missing or empty file is a transient failure, because it is probably being replaced.
 fn of_file(path: &Path) -> Result<Secret, Failure> {
     let failed = |what| Failure::transient(format!("password file `{}` {what}", path.display()));
     let text = fs::read_to_string(path).map_err(|error| failed("cannot be read").cause(error))?;

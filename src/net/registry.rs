@@ -1,8 +1,12 @@
-//! Asks a schema registry for the id that consumers find the schema of a payload by.
+//! Loads the schemas of routes from schema registries, for the relay and for commands that encode events.
 //!
-//! In Confluent's wire format a value begins with a zero byte and the id in four bytes; for Protobuf, the message's
-//! place in its file follows. The id is asked for once, before the first event: so an event that is sent again is
-//! the same, as long as the relay runs, and beyond if the version is given.
+//! The submodules serve the route settings `avro` and `json_schema`. This file serves the setting `schema`, which
+//! only prefixes an already encoded payload with its schema ID. In Confluent's wire format, that prefix is a zero
+//! byte and the four-byte ID. For Protobuf, the *message index* follows: the position of the message type in its
+//! `.proto` file, with one number per level of nesting.
+//!
+//! The ID is fetched once, before the first event. A duplicate therefore equals its original while the relay runs,
+//! and also after a restart if the version is pinned.
 
 mod client;
 mod versions;
@@ -18,21 +22,21 @@ pub use self::refresh::{RefreshReport, refresh};
 use crate::config::{RouteConfig, SchemaConfig};
 use crate::primitives::failure::Failure;
 
-/// A schema as its registry knows it.
+/// The registry's description of one version of a subject.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct Schema {
     pub id: u32,
     pub version: u32,
-    /// `AVRO` where it is left out.
+    /// The schema type, such as `PROTOBUF`. The registry omits it for Avro.
     #[serde(default, rename = "schemaType")]
     kind: Option<String>,
 }
 
-/// Asks for the schemas of all routes that have one, and keeps their prefixes and compiled schemas.
+/// Fetches the schemas of all routes, stores the payload prefixes and compiled schemas in `routes`, and logs them.
 ///
 /// # Errors
 ///
-/// As [`find`].
+/// The failure is transient if a registry is unavailable, and fixable if a schema is missing or unusable.
 pub async fn ask(
     routes: &mut [RouteConfig],
     purpose: LoadPurpose,
@@ -48,6 +52,7 @@ pub async fn ask(
         );
         config.prefix = schema.prefix(config.message_index.as_deref());
     }
+
     let loaded = load(routes, purpose).await?;
     for version in &loaded.versions {
         tracing::info!("{version}");
@@ -58,11 +63,11 @@ pub async fn ask(
     Ok(loaded)
 }
 
-/// Asks for a route's schema.
+/// Fetches the ID, version and type of the schema that a route's `schema` setting names.
 ///
 /// # Errors
 ///
-/// Fixable: it is not there, or we may not read it. Transient: the registry does not answer.
+/// The failure is fixable if the schema is missing or access is denied, and transient if the registry is unavailable.
 pub async fn find(config: &SchemaConfig) -> Result<Schema, Failure> {
     let SchemaConfig { registry, subject, version, message_index, .. } = config;
     let schema: Schema = RegistryClient::confluent(registry).version(subject, *version).await?;
@@ -80,17 +85,19 @@ impl Schema {
         self.kind.as_deref() == Some("PROTOBUF")
     }
 
-    /// What goes in front of a payload of this schema.
+    /// Returns the bytes that precede a payload of this schema in Confluent's wire format.
     fn prefix(&self, message_index: Option<&[u32]>) -> Bytes {
         let mut prefix = vec![0];
         prefix.extend(self.id.to_be_bytes());
         if self.is_protobuf() {
             match message_index.unwrap_or_default() {
-                // The first message has a short form.
+                // The file's first message type is abbreviated to a single zero.
                 [] | [0] => prefix.push(0),
-                places => {
-                    put_varint(&mut prefix, places.len() as u64);
-                    places.iter().for_each(|place| put_varint(&mut prefix, u64::from(*place)));
+                indexes => {
+                    put_varint(&mut prefix, indexes.len() as u64);
+                    for index in indexes {
+                        put_varint(&mut prefix, u64::from(*index));
+                    }
                 }
             }
         }
@@ -98,7 +105,8 @@ impl Schema {
     }
 }
 
-/// Protobuf's `sint32` of a number that is not negative.
+/// Appends `number` as a zigzag varint, like Protobuf's `sint32`. Zigzag encoding doubles a non-negative number.
+/// Each byte then holds seven bits, and its high bit says that another byte follows.
 fn put_varint(bytes: &mut Vec<u8>, number: u64) {
     let mut rest = number << 1;
     while rest >= 0x80 {
@@ -114,6 +122,7 @@ mod tests {
 
     #[test]
     fn a_payload_begins_with_a_zero_the_id_and_for_protobuf_its_message() {
+        // The ID 258 is 0x0102. `expected` is the part of the prefix that follows the ID.
         let check = |kind: Option<&str>, index: Option<&[u32]>, expected: &[u8]| {
             let schema = Schema { id: 258, version: 1, kind: kind.map(str::to_owned) };
             let prefix = schema.prefix(index);
@@ -123,6 +132,7 @@ mod tests {
         check(Some("JSON"), None, &[]);
         check(Some("PROTOBUF"), None, &[0]);
         check(Some("PROTOBUF"), Some(&[0]), &[0]);
+        // The number of indexes precedes them, and zigzag encoding doubles every number.
         check(Some("PROTOBUF"), Some(&[1, 0]), &[4, 2, 0]);
         check(Some("PROTOBUF"), Some(&[64]), &[2, 0x80, 1]);
     }

@@ -1,4 +1,8 @@
-//! TLS to a broker or an HTTP server. Files with certificates are read at each connection.
+//! Configures rustls for connections to brokers and HTTP servers, and for the relay's own HTTP endpoint. It also
+//! turns TLS errors into failures with a fix.
+//!
+//! Nothing is cached, so each new client connection picks up renewed certificate files. A parameter named `setting`
+//! is the configuration key of a file, for use in messages.
 
 mod pinned;
 
@@ -21,11 +25,12 @@ use tokio_rustls::client::TlsStream;
 use crate::config::{HttpTls, TlsFiles};
 use crate::primitives::failure::Failure;
 
-/// Does the handshake over `socket` with `peer`, a name for messages; `host` must be in its certificate.
+/// Performs the TLS handshake over `socket`. The server's certificate must be valid for `host`, and `peer` is the
+/// server's name in messages.
 ///
 /// # Errors
 ///
-/// Fixable: a file that cannot be read, a certificate that is not trusted.
+/// The failure is fixable for an unreadable file or an untrusted certificate, and transient for a network error.
 pub(crate) async fn connect(
     files: &TlsFiles,
     peer: &str,
@@ -43,7 +48,7 @@ pub(crate) async fn connect(
     })
 }
 
-/// A failure that says `message`, if TLS is what `error` is about.
+/// Returns a fixable failure with `message` if a TLS error caused `error`, and `None` otherwise.
 pub(crate) fn refusal(error: &(dyn StdError + 'static), message: String) -> Option<Failure> {
     let error = rustls_error(error)?;
     let failure = Failure::fixable(message).code("TLS").cause(error.clone());
@@ -61,7 +66,7 @@ fn fix(error: &Error) -> Option<&'static str> {
         Error::InvalidCertificate(
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
         ) => Some("connect with a host name that matches the server certificate"),
-        // rustls has no variant for a CA certificate in the server's place, which is the usual cause.
+        // The usual cause is a server that presents a CA certificate as its own, for which rustls has no variant.
         Error::InvalidCertificate(CertificateError::Other(_)) => Some(
             "the server needs an X.509 v3 certificate that is not a CA; for a self-signed one, add `-addext basicConstraints=CA:FALSE` to `openssl req`",
         ),
@@ -82,19 +87,22 @@ fn fix(error: &Error) -> Option<&'static str> {
     }
 }
 
-/// rustls' own error in the chain of `error`; an [`io::Error`] may carry it inside.
+/// Finds the rustls error among `error` and its causes.
 pub(crate) fn rustls_error<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a Error> {
     let mut next = Some(error);
     while let Some(error) = next {
         if let Some(found) = error.downcast_ref::<Error>() {
             return Some(found);
         }
+        // `io::Error::source` skips the error that it wraps, so that error is taken from `get_ref`.
         let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
         next = inner.map(|inner| inner as _).or_else(|| error.source());
     }
     None
 }
 
+/// Reads `files`, and builds a client's configuration. A *pinned* certificate is trusted in addition to the CAs,
+/// whatever its issuer and host names. Commands pin the certificate of the relay's own endpoint.
 pub(crate) fn client_config(files: &TlsFiles) -> Result<ClientConfig, Failure> {
     let roots = match &files.ca_file {
         Some(path) => file_roots("tls.ca_file", path)?,
@@ -103,24 +111,28 @@ pub(crate) fn client_config(files: &TlsFiles) -> Result<ClientConfig, Failure> {
         }
         None => system_roots("tls.ca_file")?,
     };
-    // Only the relay's own host may have that file.
-    if let Some(chain) = files.pinned.as_ref().and_then(|path| certificates("cert_file", path).ok())
+
+    // An unreadable pinned certificate is ignored, because the file may exist only on the relay's host.
+    if let Some(path) = &files.pinned
+        && let Ok(chain) = certificates("cert_file", path)
     {
         let mut config = trusting_nobody()?;
         let verifier = pinned::PinnedVerifier::new(chain, roots, config.crypto_provider());
         config.dangerous().set_certificate_verifier(Arc::new(verifier));
         return Ok(config);
     }
+
     let builder = trusting(roots)?;
     let Some((certificate, key)) = &files.identity else {
         return Ok(builder.with_no_client_auth());
     };
-    let names = ["tls.cert_file", "tls.key_file"];
-    let key = private_key(names[1], key, "the file must contain an unencrypted PEM private key")?;
-    with_identity(builder, names, certificate, key)
+    let key_setting = "tls.key_file";
+    let key =
+        private_key(key_setting, key, "the file must contain an unencrypted PEM private key")?;
+    with_identity(builder, ["tls.cert_file", key_setting], certificate, key)
 }
 
-/// Reads the files of the relay's own endpoint.
+/// Reads the certificate and key of the relay's HTTP endpoint, and builds the server's configuration.
 pub(crate) fn server_config(files: &HttpTls) -> Result<Arc<ServerConfig>, Failure> {
     let chain = certificates("http.tls.cert_file", &files.cert_file)?;
     let key = private_key(
@@ -131,7 +143,8 @@ pub(crate) fn server_config(files: &HttpTls) -> Result<Arc<ServerConfig>, Failur
     let builder =
         ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
             .with_safe_default_protocol_versions();
-    let config = builder.and_then(|it| it.with_no_client_auth().with_single_cert(chain, key));
+    let config =
+        builder.and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key));
     config.map(Arc::new).map_err(|error| {
         unusable("http.tls.cert_file", &files.cert_file)
             .fix("check that `http.tls.key_file` has the key of the file's first certificate, which must be \
@@ -140,18 +153,21 @@ pub(crate) fn server_config(files: &HttpTls) -> Result<Arc<ServerConfig>, Failur
     })
 }
 
-/// The relay still serves with an expired certificate, but its clients refuse that.
+/// Returns a failure if the certificate of the relay's HTTP endpoint has expired. The relay still serves with such
+/// a certificate, but its clients reject it.
 pub(crate) fn expiry(files: &HttpTls) -> Option<Failure> {
     let chain = certificates("http.tls.cert_file", &files.cert_file).ok()?;
     let certificate = openssl::x509::X509::from_der(chain.first()?).ok()?;
     let end = certificate.not_after();
-    (end < openssl::asn1::Asn1Time::days_from_now(0).ok()?).then(|| {
+    let now = openssl::asn1::Asn1Time::days_from_now(0).ok()?;
+    let has_expired = end < now;
+    has_expired.then(|| {
         Failure::fixable(format!("the certificate in `http.tls.cert_file` expired on {end}"))
             .fix("replace the file with a renewed certificate")
     })
 }
 
-/// For a client that must have a configuration, but is not expected to use TLS.
+/// Returns a configuration that trusts no CA, for a client that must have one but is not expected to use TLS.
 pub(crate) fn trusting_nobody() -> Result<ClientConfig, Failure> {
     Ok(trusting(RootCertStore::empty())?.with_no_client_auth())
 }
@@ -164,23 +180,24 @@ fn trusting(roots: RootCertStore) -> Result<ConfigBuilder<ClientConfig, WantsCli
     Ok(builder.with_root_certificates(roots))
 }
 
-/// Lets a client show a certificate; `names` are the settings that name the files of it and of its key.
+/// Completes `builder` with a client certificate. `settings` are the configuration keys of the certificate file and
+/// of the key file.
 pub(crate) fn with_identity(
     builder: ConfigBuilder<ClientConfig, WantsClientCert>,
-    names: [&str; 2],
+    settings: [&str; 2],
     certificate: &Path,
     key: PrivateKeyDer<'static>,
 ) -> Result<ClientConfig, Failure> {
-    let [certificate_name, key_name] = names;
-    let chain = certificates(certificate_name, certificate)?;
+    let [certificate_setting, key_setting] = settings;
+    let chain = certificates(certificate_setting, certificate)?;
     builder.with_client_auth_cert(chain, key).map_err(|error| {
-        unusable(certificate_name, certificate)
-            .fix(format!("check that the key in `{key_name}` matches the certificate"))
+        unusable(certificate_setting, certificate)
+            .fix(format!("check that the key in `{key_setting}` matches the certificate"))
             .cause(error)
     })
 }
 
-/// The key in the PEM file `path`, which `setting` names; `fix` says what the file must be.
+/// Reads the private key from the PEM file at `path`. A failure shows `fix`.
 pub(crate) fn private_key(
     setting: &str,
     path: &Path,
@@ -190,11 +207,11 @@ pub(crate) fn private_key(
         .map_err(|error| unusable(setting, path).fix(fix).cause(error))
 }
 
-/// The authorities that the system trusts; `setting` is the key that names others instead.
+/// Loads the CA certificates that the system trusts.
 ///
 /// # Errors
 ///
-/// Fixable: it trusts none.
+/// If the system has none, the failure tells the user to name a CA file in `setting`.
 pub(crate) fn system_roots(setting: &str) -> Result<RootCertStore, Failure> {
     let mut roots = RootCertStore::empty();
     let found = rustls_native_certs::load_native_certs();
@@ -211,7 +228,7 @@ pub(crate) fn system_roots(setting: &str) -> Result<RootCertStore, Failure> {
     })
 }
 
-/// The authorities in the PEM file `path`, which the key `setting` names.
+/// Reads the CA certificates from the PEM file at `path`.
 pub(crate) fn file_roots(setting: &str, path: &Path) -> Result<RootCertStore, Failure> {
     let mut roots = RootCertStore::empty();
     for certificate in certificates(setting, path)? {
@@ -220,16 +237,16 @@ pub(crate) fn file_roots(setting: &str, path: &Path) -> Result<RootCertStore, Fa
     Ok(roots)
 }
 
-fn certificates(name: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>, Failure> {
+fn certificates(setting: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>, Failure> {
     let certificates: Vec<_> = CertificateDer::pem_file_iter(path)
         .and_then(Iterator::collect)
-        .map_err(|error| unusable(name, path).cause(error))?;
+        .map_err(|error| unusable(setting, path).cause(error))?;
     if certificates.is_empty() {
-        return Err(unusable(name, path).fix("the file must contain a PEM certificate"));
+        return Err(unusable(setting, path).fix("the file must contain a PEM certificate"));
     }
     Ok(certificates)
 }
 
-pub(crate) fn unusable(name: &str, path: &Path) -> Failure {
-    Failure::fixable(format!("`{name}` {} cannot be used", path.display())).code("TLS")
+pub(crate) fn unusable(setting: &str, path: &Path) -> Failure {
+    Failure::fixable(format!("`{setting}` {} cannot be used", path.display())).code("TLS")
 }

@@ -1,4 +1,6 @@
-//! A span in the terms of OpenTelemetry's semantic conventions for messaging.
+//! Converts the relay's record of sending one event to an OpenTelemetry span, for the export thread.
+//!
+//! Names and attributes follow OpenTelemetry's semantic conventions for messaging.
 
 use std::time::{Duration, SystemTime};
 
@@ -9,6 +11,7 @@ use opentelemetry_sdk::trace::{SpanData, SpanEvents, SpanLinks};
 use crate::primitives::span::SendSpan;
 use crate::primitives::timestamp::Timestamp;
 
+/// Builds a child of the span in which the application wrote the event, with a link to that parent.
 pub(super) fn span_data(span: SendSpan) -> SpanData {
     let SendSpan {
         parent,
@@ -33,9 +36,14 @@ pub(super) fn span_data(span: SendSpan) -> SpanData {
             state.clone(),
         )
     };
+
+    // Only RabbitMQ's default exchange has an empty name.
     let destination = if destination.is_empty() { "amq.default".into() } else { destination };
+    // A template is set if the destination contains an ID, which would give too many distinct span names.
     let name = template.as_deref().unwrap_or(&destination);
-    let name = format!("send {}", name.split_once('?').map_or(name, |(path, _)| path));
+    let name_without_query = name.split_once('?').map_or(name, |(path, _)| path);
+    let name = format!("send {name_without_query}");
+
     let mut attributes = vec![
         KeyValue::new("messaging.system", system),
         KeyValue::new("messaging.operation.name", "send"),
@@ -43,25 +51,35 @@ pub(super) fn span_data(span: SendSpan) -> SpanData {
         KeyValue::new("messaging.destination.name", destination),
         KeyValue::new("messaging.message.id", event_id),
     ];
-    attributes.extend(template.map(|it| KeyValue::new("messaging.destination.template", it)));
-    attributes.extend(
-        routing_key.map(|it| KeyValue::new("messaging.rabbitmq.destination.routing_key", it)),
-    );
-    if let Some((partition, offset)) = record.filter(|_| system == "kafka") {
+    if let Some(template) = template {
+        attributes.push(KeyValue::new("messaging.destination.template", template));
+    }
+    if let Some(routing_key) = routing_key {
+        attributes.push(KeyValue::new("messaging.rabbitmq.destination.routing_key", routing_key));
+    }
+    if system == "kafka"
+        && let Some((partition, offset)) = record
+    {
         attributes.push(KeyValue::new("messaging.destination.partition.id", partition.to_string()));
         attributes.push(KeyValue::new("messaging.kafka.offset", offset.cast_signed()));
     }
-    attributes.extend(error.clone().map(|code| KeyValue::new("error.type", code)));
+    if let Some(code) = &error {
+        attributes.push(KeyValue::new("error.type", code.clone()));
+    }
+
     let mut links = SpanLinks::default();
-    links.links.push(Link::with_context(context(parent.span_id, true)));
+    let parent_context = context(parent.span_id, /* is_remote */ true);
+    links.links.push(Link::with_context(parent_context));
+    // Zero is not a valid span ID.
+    let span_id = rand::random_range(1..=u64::MAX);
     SpanData {
-        span_context: context(rand::random_range(1..=u64::MAX), false),
+        span_context: context(span_id, /* is_remote */ false),
         parent_span_id: parent.span_id.into(),
         parent_span_is_remote: true,
         // The conventions reserve `Producer` for the span whose context is in the message.
         span_kind: SpanKind::Client,
         name: name.into(),
-        // The database's clock may be ahead of ours.
+        // `start` comes from the database's clock, which may be ahead of ours.
         start_time: system_time(start).min(system_time(end)),
         end_time: system_time(end),
         attributes,

@@ -1,4 +1,7 @@
-//! The thread that batches and sends spans. It replaces the SDK's batch processor, which does not report what it drops.
+//! Runs the thread that batches spans and sends them to the OTLP collector.
+//!
+//! It replaces the batch span processor of OpenTelemetry's SDK, which does not report the spans that it drops, and
+//! honors the same `OTEL_BSP_*` variables.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -23,26 +26,32 @@ use crate::primitives::log_limit::LogLimit;
 use crate::primitives::metrics::SpanMetrics;
 use crate::primitives::span::{SendSpan, SpanQueue};
 
-/// `done` is dropped when the thread ends.
+/// The largest value that is accepted for an `OTEL_BSP_*` variable.
+const MAX_SETTING_VALUE: usize = 1_000_000;
+
+/// Starts the export thread, and returns the queue that feeds it. `done` is dropped when the thread ends.
 pub(super) fn spawn(
-    relay: &str,
+    relay_name: &str,
     metrics: &SpanMetrics,
     done: oneshot::Sender<()>,
 ) -> Result<SpanQueue, Failure> {
     let failure = || Failure::fixable("cannot start the OTLP exporter");
     let client = CollectorClient::from_environment()?;
-    // The client has the real URL, which the builder's errors would print.
+    // The builder gets a dummy URL, because its errors would print the real one, which may contain a secret.
+    // `client` always sends to the real URL.
     let builder = SpanExporter::builder().with_http().with_endpoint("http://collector.invalid");
     let builder = builder.with_protocol(Protocol::HttpBinary).with_headers(headers());
     let mut exporter =
         builder.with_http_client(client.clone()).build().map_err(|error| failure().cause(error))?;
-    exporter.set_resource(&resource(relay));
+    exporter.set_resource(&resource(relay_name));
+
     let (sender, spans) = sync_channel(number("OTEL_BSP_MAX_QUEUE_SIZE", 2048));
     let sampler = sampler(
         variable("OTEL_TRACES_SAMPLER").as_deref(),
         variable("OTEL_TRACES_SAMPLER_ARG").as_deref(),
     );
     let queue = SpanQueue { sender, sampler: Arc::new(sampler), metrics: metrics.clone() };
+
     let metrics = metrics.clone();
     let log_context = tracing::Span::current();
     let export = move || -> std::io::Result<()> {
@@ -62,6 +71,7 @@ pub(super) fn spawn(
                     (count, Some(problem.map_or_else(|| error.to_string(), |it| it.message)))
                 }
             };
+
             for (outcome, spans) in [("exported", count - failed), ("failed", failed)] {
                 if spans > 0 {
                     metrics.count(outcome, spans);
@@ -79,6 +89,7 @@ pub(super) fn spawn(
         }
         Ok(())
     };
+
     std::thread::Builder::new()
         .name("otlp".to_owned())
         .spawn(export)
@@ -86,7 +97,8 @@ pub(super) fn spawn(
     Ok(queue)
 }
 
-/// `None` once the queue is closed and empty.
+/// Waits for a span, and then collects more until the batch is full or its delay has passed. Returns `None` once
+/// the queue is closed and empty.
 fn next_batch(spans: &Receiver<SendSpan>) -> Option<Vec<SpanData>> {
     let first = spans.recv().ok()?;
     let deadline =
@@ -94,17 +106,13 @@ fn next_batch(spans: &Receiver<SendSpan>) -> Option<Vec<SpanData>> {
     let more = std::iter::from_fn(|| {
         spans.recv_timeout(deadline.saturating_duration_since(Instant::now())).ok()
     });
-    Some(
-        [first]
-            .into_iter()
-            .chain(more)
-            .take(number("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", 512))
-            .map(span_data)
-            .collect(),
-    )
+    let max_batch_size = number("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", 512);
+    let batch = [first].into_iter().chain(more).take(max_batch_size);
+    Some(batch.map(span_data).collect())
 }
 
-/// The SDK would let an empty variable for traces hide the one for all signals.
+/// Parses the `name=value` list in `OTEL_EXPORTER_OTLP_TRACES_HEADERS`, or else in `OTEL_EXPORTER_OTLP_HEADERS`.
+/// The SDK's own parsing would ignore the second variable if the first is set but empty.
 fn headers() -> HashMap<String, String> {
     let list = exporter_variable("HEADERS").unwrap_or_default();
     let decode = |text: &str| percent_decode_str(text.trim()).decode_utf8_lossy().into_owned();
@@ -112,21 +120,23 @@ fn headers() -> HashMap<String, String> {
     pairs.map(|(name, value)| (name.trim().to_owned(), decode(value))).collect()
 }
 
-/// The service is named after the relay, unless the environment names it.
-fn resource(relay: &str) -> Resource {
-    let name = Resource::builder().build().get(&"service.name".into()).map(|it| it.to_string());
-    let name =
-        variable("OTEL_SERVICE_NAME").or(name.filter(|it| !it.starts_with("unknown_service")));
+/// Describes this process to the collector. The service is named after the relay, unless the environment names it.
+fn resource(relay_name: &str) -> Resource {
+    // The SDK detects a name in `OTEL_RESOURCE_ATTRIBUTES`, and otherwise makes up `unknown_service…`.
+    let detected = Resource::builder().build().get(&"service.name".into());
+    let detected_name =
+        detected.map(|name| name.to_string()).filter(|name| !name.starts_with("unknown_service"));
+    let name = variable("OTEL_SERVICE_NAME").or(detected_name);
     Resource::builder()
-        .with_service_name(name.unwrap_or_else(|| relay.to_owned()))
-        .with_attribute(KeyValue::new("pgoutbox.relay", relay.to_owned()))
+        .with_service_name(name.unwrap_or_else(|| relay_name.to_owned()))
+        .with_attribute(KeyValue::new("pgoutbox.relay", relay_name.to_owned()))
         .build()
 }
 
-/// The specification says to ignore an invalid value.
+/// Reads a positive number from the environment. An invalid value gives `default`, as OpenTelemetry specifies.
 fn number(name: &str, default: usize) -> usize {
     variable(name)
         .and_then(|it| it.parse().ok())
-        .filter(|it| (1..=1_000_000).contains(it))
+        .filter(|value| (1..=MAX_SETTING_VALUE).contains(value))
         .unwrap_or(default)
 }

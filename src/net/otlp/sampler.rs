@@ -1,11 +1,15 @@
-//! `OTEL_TRACES_SAMPLER`, for spans with a sampled remote parent. The SDK's own reading is case-sensitive, and warns of nothing.
+//! Decides which traces the relay exports spans for, as `OTEL_TRACES_SAMPLER` configures it.
+//!
+//! The relay creates a span only if the application has sampled its parent, so every `parentbased_*` sampler
+//! accepts all spans. The SDK's own parsing is not used, because it is case-sensitive and silently ignores mistakes.
 
 use opentelemetry::Context;
 use opentelemetry::trace::SpanKind;
 use opentelemetry_sdk::trace::{Sampler, SamplingDecision, ShouldSample as _};
 use tracing::warn;
 
-/// Decides by the trace ID.
+/// Returns a function that takes a trace ID and tells whether to export that trace's spans. `name` and `argument`
+/// are the values of `OTEL_TRACES_SAMPLER` and `OTEL_TRACES_SAMPLER_ARG`.
 pub(super) fn sampler(name: Option<&str>, argument: Option<&str>) -> impl Fn(u128) -> bool + use<> {
     let sampler = match name.map(str::to_lowercase).as_deref() {
         None
@@ -26,6 +30,7 @@ pub(super) fn sampler(name: Option<&str>, argument: Option<&str>) -> impl Fn(u12
         }
     };
     move |trace_id| {
+        // These samplers use only the trace ID, so the parent, the attributes and the links are left empty.
         let result = sampler.should_sample(
             None::<&Context>,
             trace_id.into(),
@@ -38,6 +43,7 @@ pub(super) fn sampler(name: Option<&str>, argument: Option<&str>) -> impl Fn(u12
     }
 }
 
+/// Parses the fraction of traces to sample. An invalid value samples all traces, with a warning.
 fn ratio(argument: &str) -> f64 {
     argument.trim().parse().ok().filter(|it| (0.0..=1.0).contains(it)).unwrap_or_else(|| {
         warn!(
@@ -53,6 +59,7 @@ fn ratio(argument: &str) -> f64 {
 mod tests {
     #[test]
     fn names_ignore_case_and_invalid_values_sample_everything() {
+        // The largest trace ID is sampled only at a ratio of 1.
         let samples = |name, argument| super::sampler(Some(name), Some(argument))(u128::MAX);
         assert!(!samples("ALWAYS_OFF", "") && !samples("TraceIdRatio", "0.5"));
         assert!(

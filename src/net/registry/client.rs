@@ -1,4 +1,8 @@
-//! Read-only requests to Confluent's API, or to version 2 of Apicurio's own.
+//! Reads subjects and schemas from a schema registry, through Confluent's API or version 2 of Apicurio's own.
+//!
+//! Apicurio calls a subject an *artifact*, and keeps artifacts in *groups*. It gives each version a *global ID*, and
+//! each distinct schema text a *content ID*. This client hides these differences from the code that loads and
+//! refreshes schemas. It never writes to the registry.
 
 use bytes::Bytes;
 use hyper::StatusCode;
@@ -11,17 +15,20 @@ use crate::net::http_client::{HttpError, Peer, is_temporary, path_segment};
 use crate::primitives::failure::Failure;
 use crate::schema::{IdType, SchemaTexts};
 
-/// Apicurio lists artifacts in pages.
+/// How many artifacts to request from Apicurio at once.
 const PAGE: usize = 500;
+/// The listing of a group stops after this many artifacts.
 const MAX_ARTIFACTS: usize = 100_000;
 
 #[derive(Clone, Copy)]
 pub(super) struct RegistryClient<'a> {
     endpoint: &'a EndpointConfig,
-    /// Set for Apicurio's API.
+    /// The artifact group for Apicurio's API. `None` selects Confluent's API.
     group: Option<&'a str>,
+    /// Which of Apicurio's two IDs serves as the schema ID.
     id_type: IdType,
-    /// The URL has answered as a registry, so any other answer comes from a proxy during an outage.
+    /// The URL has responded as a registry before. An unexpected response then counts as a proxy's error page during
+    /// an outage, and not as a sign of a wrong URL.
     is_proven: bool,
 }
 
@@ -32,12 +39,14 @@ pub(super) struct RegisteredSchema {
     pub(super) id: u32,
     #[serde(default, deserialize_with = "number_or_text")]
     pub(super) version: String,
+    /// The schema type, such as `JSON`. Confluent's API omits it for Avro.
     #[serde(rename = "schemaType")]
     pub(super) kind: Option<String>,
     schema: String,
     references: Option<Vec<SchemaReference>>,
 }
 
+/// A version of another subject that a schema imports under `name`.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct SchemaReference {
@@ -83,11 +92,12 @@ impl<'a> RegistryClient<'a> {
         Self { endpoint, group: None, id_type: IdType::Global, is_proven: false }
     }
 
+    /// Returns a client that treats unexpected responses as transient, because the URL is known to be correct.
     pub(super) fn proven(self) -> Self {
         Self { is_proven: true, ..self }
     }
 
-    /// The API's description of a version; `None` is the latest.
+    /// Fetches the registry's JSON description of a subject's version, or of the latest if `version` is `None`.
     pub(super) async fn version<T: DeserializeOwned>(
         self,
         subject: &str,
@@ -104,6 +114,7 @@ impl<'a> RegistryClient<'a> {
         self.get_json(&path, &format!("version `{number}` of subject `{subject}`")).await
     }
 
+    /// Fetches a subject's version with its schema text, or the latest if `version` is `None`.
     pub(super) async fn schema(
         self,
         subject: &str,
@@ -112,6 +123,7 @@ impl<'a> RegistryClient<'a> {
         if self.group.is_none() {
             return self.version(subject, version).await;
         }
+        // Apicurio's metadata lacks the schema text, which must be fetched by ID.
         let ArtifactVersion { global_id, content_id, version, kind } =
             self.version(subject, version).await?;
         let id = if self.id_type == IdType::Global { global_id } else { content_id };
@@ -123,6 +135,7 @@ impl<'a> RegistryClient<'a> {
         if self.group.is_none() {
             return self.get_json(&format!("/schemas/ids/{id}"), &what).await;
         }
+        // Apicurio's path is `/ids/globalIds/…` or `/ids/contentIds/…`.
         let path = format!("/ids/{}s/{id}", self.id_type.name());
         let schema = String::from_utf8_lossy(&self.get(&path, &what).await?).into_owned();
         let references = self.get_json(&format!("{path}/references"), &what).await?;
@@ -145,14 +158,20 @@ impl<'a> RegistryClient<'a> {
         texts.add(&path_segment(name), &root.schema).map_err(unusable)?;
         while let Some(SchemaReference { name, group_id, subject, version }) = pending.pop() {
             if !texts.contains(&name) {
-                let group = self.group.map(|_| group_id.as_deref().unwrap_or("default"));
+                // With Apicurio's API, each reference has its own group.
+                let group = if self.group.is_some() {
+                    Some(group_id.as_deref().unwrap_or("default"))
+                } else {
+                    None
+                };
                 let found =
                     RegistryClient { group, ..self }.schema(&subject, Some(version)).await?;
                 texts.add(&name, &found.schema).map_err(unusable)?;
                 pending.extend(found.references.unwrap_or_default());
             }
         }
-        // A large schema takes long enough to delay events.
+
+        // Compiling a large schema takes long enough to delay events, so it runs on a blocking thread.
         let compiled = tokio::task::spawn_blocking(move || compile(&texts)).await;
         compiled.unwrap_or_else(|error| Err(error.to_string())).map_err(unusable)
     }
@@ -180,6 +199,7 @@ impl<'a> RegistryClient<'a> {
         serde_json::from_slice(&self.get(path, what).await?).map_err(|_| self.unexpected_answer())
     }
 
+    /// Returns the body of a successful GET request. `what` describes the requested resource in messages.
     async fn get(self, path: &str, what: &str) -> Result<Bytes, Failure> {
         let EndpointConfig { url, address, credentials, tls } = self.endpoint;
         let peer = Peer {
@@ -193,7 +213,7 @@ impl<'a> RegistryClient<'a> {
         let registry = format!("schema registry `{address}`");
         let failure = match status {
             StatusCode::OK => return Ok(answer.into_body()),
-            // A wrong base URL gives a 404 without this JSON.
+            // Only a 404 with the registry's error body means a missing schema. A wrong base URL gives a plain 404.
             StatusCode::NOT_FOUND
                 if serde_json::from_slice::<RegistryRefusal>(answer.body()).is_ok() =>
             {
@@ -213,6 +233,7 @@ impl<'a> RegistryClient<'a> {
         Err(failure.code(status.as_str()))
     }
 
+    /// Returns the failure for a response that no registry would send.
     fn unexpected_answer(self) -> Failure {
         let address = &self.endpoint.address;
         match self.is_proven {
@@ -224,12 +245,13 @@ impl<'a> RegistryClient<'a> {
     }
 }
 
+/// Reads a version as text. Confluent's API sends a number, and Apicurio's a string.
 fn number_or_text<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
-    Value::deserialize(deserializer)
-        .map(|it| it.as_str().map_or_else(|| it.to_string(), str::to_owned))
+    let value = Value::deserialize(deserializer)?;
+    Ok(value.as_str().map_or_else(|| value.to_string(), str::to_owned))
 }
 
-/// The registry's own refusal.
+/// The JSON body of a registry's error response. Only the presence of its code matters.
 #[derive(Deserialize)]
 struct RegistryRefusal {
     #[serde(rename = "error_code")]

@@ -1,5 +1,8 @@
-//! Loads the registered schemas of `avro` and `json_schema`. It runs before the first event, so a registry's failure is never
-//! an event's.
+//! Loads the registered schemas that the route settings `avro` and `json_schema` need.
+//!
+//! This happens before the first event is read, so an unavailable registry delays the start instead of failing events.
+//! A route either names one subject, or uses each topic's own subject, `TOPIC-key` or `TOPIC-value`. A subject's
+//! *primary version* is the one that is tried first, and its *fallbacks* are earlier compatible versions.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,29 +17,31 @@ use crate::config::{
 use crate::primitives::failure::{Class, Failure};
 use crate::schema::{AvroSchema, IdType, SchemaVersion, SchemaVersions, Subjects};
 
-/// If a topic template matches more subjects, a relay loads each at its first use.
+/// If a topic template matches more subjects than this, a relay preloads none, and loads each at its first use.
 const MAX_PRELOADED: usize = 1000;
 const CONCURRENCY: usize = 16;
 
-/// Who loads the schemas.
+/// Who loads the schemas, which determines how much is loaded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LoadPurpose {
-    /// It refreshes them later.
+    /// A starting relay, which can load further subjects and versions while it runs.
     Relay,
-    /// It only compares the latest versions with its own.
+    /// A standby instance, which only checks whether the latest versions have changed, and so needs no fallbacks.
     Standby,
-    /// It never refreshes, and so needs every subject.
+    /// A command, which never refreshes the schemas, and so needs every subject now.
     Command,
 }
 
+/// A summary of what [`load`] has loaded. The schemas themselves are stored in the routes.
 #[derive(Debug, Default)]
 pub struct LoadedSchemas {
-    /// A description of each subject's first version.
+    /// One line of text for each subject's primary version, and a note if there were too many subjects to preload.
     pub versions: BTreeSet<String>,
     /// The topics whose subject matches a template but cannot be used.
     pub unusable: Vec<(String, Failure)>,
 }
 
+/// Fetches and compiles the routes' schemas, and stores them in the `subjects` field of each schema setting.
 pub async fn load(
     routes: &mut [RouteConfig],
     purpose: LoadPurpose,
@@ -44,8 +49,8 @@ pub async fn load(
     let mut loader = SchemaLoader { purpose, loaded: LoadedSchemas::default() };
     for route in routes {
         if let Some(config) = &mut route.json_schema
-            && let Some((source, (_, subject, _))) =
-                VersionSource::json(config).zip(config.registered.as_ref())
+            && let Some(source) = VersionSource::json(config)
+            && let Some((_registry, subject, _version)) = &config.registered
         {
             config.subjects = Some(loader.single(source, subject).await?.into());
         }
@@ -61,6 +66,7 @@ pub async fn load(
     Ok(loader.loaded)
 }
 
+/// Fetches and compiles the Avro schema with this ID, in order to decode a record that carries the ID.
 pub async fn avro_by_id(
     registry: &RegistryConfig,
     id_type: IdType,
@@ -90,7 +96,9 @@ impl SchemaLoader {
         Ok(Subjects::single(subject, versions, source.gains_versions()))
     }
 
-    /// A template can match other teams' subjects, so an unusable one affects only its own topic.
+    /// Loads the subject of every topic that `target` may produce.
+    ///
+    /// A template can match other teams' subjects, so an unusable subject affects only its own topic.
     async fn by_topic(
         &mut self,
         source: VersionSource<'_>,
@@ -98,26 +106,34 @@ impl SchemaLoader {
         target: &TargetConfig,
     ) -> Result<Subjects, Failure> {
         let subjects = source.client.subjects().await?;
+        // The listing has shown that the URL is a registry's, so an unexpected response now means an outage.
         let source = source.proven();
-        let is_wanted = |name: &&str| matches!(target, TargetConfig::Topic { topic, .. } if may_produce(topic, name));
+        let is_wanted = |name: &&str| match target {
+            TargetConfig::Topic { topic, .. } => may_produce(topic, name),
+            _ => false,
+        };
         let mut topics = Vec::from_iter(
-            subjects.iter().filter_map(|it| config.part.topic(it)).filter(is_wanted),
+            subjects.iter().filter_map(|subject| config.part.topic(subject)).filter(is_wanted),
         );
-        let is_large = topics.len() > MAX_PRELOADED;
-        if is_large && config.is_shared {
+
+        let exceeds_preload_limit = topics.len() > MAX_PRELOADED;
+        if exceeds_preload_limit && config.is_shared {
             let message = format!(
                 "the topic of an Avro route with `shared` matches more than {MAX_PRELOADED} subjects"
             );
             return Err(
                 Failure::fixable(message).fix("set `subject`, or write one route per topic")
             );
-        } else if is_large {
+        } else if exceeds_preload_limit {
             let note = format!(
                 "a topic template matches more than {MAX_PRELOADED} subjects, so a relay loads each at its first use"
             );
             self.loaded.versions.insert(note);
-            topics.retain(|_| self.purpose == LoadPurpose::Command);
+            if self.purpose != LoadPurpose::Command {
+                topics.clear();
+            }
         }
+
         let mut preloaded = Vec::new();
         for topics in topics.chunks(CONCURRENCY) {
             let subjects = Vec::from_iter(topics.iter().map(|topic| config.part.subject(topic)));
@@ -127,7 +143,8 @@ impl SchemaLoader {
                     Err(failure) if failure.class() == Class::Transient => {
                         return Err(failure.clone());
                     }
-                    _ if is_large => {}
+                    // With this many subjects, the summary has only the note from above.
+                    _ if exceeds_preload_limit => {}
                     Err(failure) => {
                         self.loaded.unusable.push(((*topic).to_owned(), failure.clone()));
                     }
@@ -136,7 +153,12 @@ impl SchemaLoader {
                 preloaded.push(((*topic).to_owned(), versions));
             }
         }
-        let shared = common_versions(&preloaded).filter(|_| config.is_shared).unwrap_or_default();
+
+        // With the setting `shared`, a topic without a subject uses the schema that all other topics have in common.
+        let shared = match common_versions(&preloaded) {
+            Some(versions) if config.is_shared => versions,
+            _ => SchemaVersions::default(),
+        };
         Ok(Subjects::by_topic(config.part, preloaded, shared, source.gains_versions()))
     }
 
@@ -145,33 +167,50 @@ impl SchemaLoader {
         source: VersionSource<'_>,
         subject: &str,
     ) -> Result<SchemaVersions, Failure> {
-        Ok(Box::pin(source.first_versions(subject, self.purpose != LoadPurpose::Standby))
-            .await?
-            .into())
+        let with_fallbacks = self.purpose != LoadPurpose::Standby;
+        let versions = Box::pin(source.first_versions(subject, with_fallbacks)).await?;
+        Ok(versions.into())
     }
 
     fn record(&mut self, source: VersionSource<'_>, versions: &[SchemaVersion]) {
         let note = if source.gains_versions() { "; later versions load automatically" } else { "" };
-        self.loaded.versions.extend(versions.first().map(|it| describe(it) + note));
+        if let Some(primary) = versions.first() {
+            self.loaded.versions.insert(describe(primary) + note);
+        }
     }
 }
 
-/// The versions of the subject with the lowest ID, if all subjects have the same schema.
+/// If the primary versions of all usable subjects have the same schema, returns the versions of the subject with the
+/// lowest schema ID. `subjects` pairs each topic with the result of loading its subject.
 fn common_versions(
     subjects: &[(String, Result<SchemaVersions, Failure>)],
 ) -> Option<SchemaVersions> {
     let usable = || {
-        subjects.iter().filter_map(|(_, it)| Some((it.as_ref().ok()?.first()?, it.as_ref().ok()?)))
+        subjects.iter().filter_map(|(_topic, loaded)| {
+            let versions = loaded.as_ref().ok()?;
+            let primary = versions.first()?;
+            Some((primary, versions))
+        })
     };
-    let (oldest, versions) = usable().min_by_key(|(first, _)| first.id)?;
-    usable().all(|(first, _)| first.avro() == oldest.avro()).then(|| Arc::clone(versions))
+    let (oldest, versions) = usable().min_by_key(|(primary, _)| primary.id)?;
+    let have_same_schema = usable().all(|(primary, _)| primary.avro() == oldest.avro());
+    have_same_schema.then(|| Arc::clone(versions))
 }
 
+/// Estimates whether `template` can render as `topic`. The topic must contain all literal text of the template, or
+/// all literal text of the template's regex replacement.
 fn may_produce(template: &TemplateText, topic: &str) -> bool {
-    let has =
-        |part: &TemplatePart| !matches!(part, TemplatePart::Literal(text) if !topic.contains(text));
-    template.parts.iter().all(has)
-        || template.rename.as_ref().is_some_and(|it| it.literals().all(|text| topic.contains(text)))
+    let is_in_topic = |part: &TemplatePart| match part {
+        TemplatePart::Literal(text) => topic.contains(text),
+        TemplatePart::Placeholder(..) => true,
+    };
+    if template.parts.iter().all(is_in_topic) {
+        return true;
+    }
+    template
+        .rename
+        .as_ref()
+        .is_some_and(|rename| rename.literals().all(|text| topic.contains(text)))
 }
 
 #[cfg(test)]
@@ -190,9 +229,11 @@ mod tests {
              routes: [{{topic: '${{aggregate_type}}', avro: {{registry: 'http://{}', value: {{}}}}}}]",
             listener.local_addr().unwrap()
         );
+        // The mock registry lists one subject, and then answers the request for it with an HTML page.
         tokio::spawn(async move {
             for body in [r#"["order-value"]"#, "<html>"] {
                 let mut lines = BufReader::new(listener.accept().await.unwrap().0).lines();
+                // Skip the request's headers.
                 while lines.next_line().await.unwrap().is_some_and(|it| !it.is_empty()) {}
                 let response = format!("HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n{body}");
                 lines.get_mut().write_all(response.as_bytes()).await.unwrap();

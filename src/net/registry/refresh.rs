@@ -1,4 +1,7 @@
-//! Adds new versions and subjects to the routes of a running relay. Each [`Subject`] decides when it is due.
+//! Polls the schema registries for new versions and subjects, and adds them to the routes of a running relay.
+//!
+//! The supervisor runs [`refresh`] as a background task. Each [`Subject`] decides when its refresh is due, and this
+//! module makes the requests at a limited rate.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,67 +17,77 @@ use crate::config::RouteConfig;
 use crate::primitives::failure::Failure;
 use crate::schema::{Subject, Subjects};
 
-/// Together, at most 20 refreshes per second.
+/// How often to look for due subjects. With [`REFRESHES_PER_TICK`], this allows 20 refreshes per second.
 const TICK: Duration = Duration::from_millis(100);
 const REFRESHES_PER_TICK: usize = 2;
 
+/// The state of the schemas at one tick, for the relay's status and metrics.
 #[derive(Debug, Default)]
 pub struct RefreshReport {
-    /// The subjects that may be outdated, by name.
+    /// The name of each subject whose loaded versions may be outdated, with the reason, sorted by name.
     pub failures: Vec<(String, Failure)>,
-    /// Since the previous report.
+    /// How often, since the previous report, an event was encoded with an older version than the latest at startup.
     pub fallbacks: u64,
 }
 
-/// Runs until it is cancelled. The schemas of `routes` must be loaded.
-pub async fn refresh(routes: &[RouteConfig], mut report: impl FnMut(RefreshReport)) {
+/// Refreshes the subjects in use until it is cancelled, and calls `on_report` at every tick. The schemas of `routes`
+/// must already be loaded.
+pub async fn refresh(routes: &[RouteConfig], mut on_report: impl FnMut(RefreshReport)) {
     let sources = Vec::from_iter(routes.iter().flat_map(VersionSource::loaded));
     let mut tick = interval(TICK);
     let mut running = FuturesUnordered::new();
     let loaded_at = Instant::now();
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
+        // Drive the running refreshes until the next tick.
         tokio::select! {
             Some(()) = running.next() => continue,
             _ = tick.tick() => {}
         }
+
         let now = Instant::now();
         let mut due = Vec::new();
-        let mut found = RefreshReport::default();
+        let mut report = RefreshReport::default();
         for &(source, subjects) in &sources {
-            found.fallbacks += subjects.take_fallbacks();
+            report.fallbacks += subjects.take_fallbacks();
             for subject in subjects.in_use() {
                 subjects.check_timeout(&subject, now);
-                found
-                    .failures
-                    .extend(subject.refresh_failure().map(|it| (subject.name.clone(), it)));
-                due.extend(
-                    subject
-                        .refresh_rank(loaded_at, now)
-                        .map(|rank| (rank, source, subjects, subject)),
-                );
+                if let Some(failure) = subject.refresh_failure() {
+                    report.failures.push((subject.name.clone(), failure));
+                }
+                if let Some(rank) = subject.refresh_rank(loaded_at, now) {
+                    due.push((rank, source, subjects, subject));
+                }
             }
         }
+
+        // The lowest rank is the most urgent. The other due subjects wait for a later tick.
         due.sort_unstable_by_key(|(rank, ..)| *rank);
         for (_, source, subjects, subject) in due.into_iter().take(REFRESHES_PER_TICK) {
             subject.begin_refresh(now);
+            // The initial load has verified the registry's URL, so an unexpected response now means an outage.
             running.push(refresh_subject(source.proven(), subjects, subject, now));
         }
-        found.failures.sort_unstable_by(|a, b| a.0.cmp(&b.0));
-        report(found);
+
+        report.failures.sort_unstable_by(|a, b| a.0.cmp(&b.0));
+        on_report(report);
     }
 }
 
+/// Fetches the new versions of `subject`, and records the result in `subjects`, the collection that it belongs to.
 async fn refresh_subject(
     source: VersionSource<'_>,
     subjects: &Subjects,
     subject: Arc<Subject>,
     started_at: Instant,
 ) {
+    // A refresh can take several requests, and each fetched version restarts the subject's timeout.
     let source = source.reporting_to(&subject);
     let added = Box::pin(source.new_versions(&subject.name, &subject.versions())).await;
-    for version in added.iter().flatten().filter(|it| !it.is_fallback) {
-        info!(version = describe(version), "loaded a new schema version");
+    if let Ok(versions) = &added {
+        for version in versions.iter().filter(|version| !version.is_fallback) {
+            info!(version = describe(version), "loaded a new schema version");
+        }
     }
     subjects.end_refresh(&subject, started_at, added);
 }

@@ -1,4 +1,8 @@
-//! Fetches and compiles the versions of a subject that a route may use.
+//! Fetches and compiles the versions of a registry subject that a route may use, at startup and at each refresh.
+//!
+//! The *primary version* comes first in a list of versions. It is the pinned version, or else the latest at the first
+//! load. A *fallback* is an earlier Avro version whose data the latest can read. It encodes events that applications
+//! still write in the earlier format.
 
 use tokio::time::Instant;
 
@@ -13,14 +17,14 @@ use crate::schema::{
 /// How many versions before the latest are compared with a local file.
 const EARLIER_VERSIONS: usize = 20;
 
-/// A registry, and what one key, value or payload of a route needs from it.
+/// Fetches versions for one schema setting of a route: `avro.key`, `avro.value` or `json_schema`.
 #[derive(Clone, Copy)]
 pub(super) struct VersionSource<'a> {
     pub(super) client: RegistryClient<'a>,
     kind: SchemaKind<'a>,
-    /// `None` is the latest.
+    /// The version that the configuration pins. `None` selects the latest.
     version: Option<u32>,
-    /// It is told of each response.
+    /// The subject that is being refreshed, if any. Each fetched version restarts its timeout.
     refreshed: Option<&'a Subject>,
 }
 
@@ -31,6 +35,7 @@ enum SchemaKind<'a> {
 }
 
 impl<'a> VersionSource<'a> {
+    /// Returns the source for an Avro setting, or `None` if the setting has no registry.
     pub(super) fn avro(config: &'a AvroConfig) -> Option<Self> {
         let client = RegistryClient::new(config.registry.as_ref()?, config.id_type);
         Some(Self {
@@ -41,27 +46,37 @@ impl<'a> VersionSource<'a> {
         })
     }
 
+    /// Returns the source for a `json_schema` setting, or `None` if the setting has no registry.
     pub(super) fn json(config: &'a JsonSchemaConfig) -> Option<Self> {
         let (registry, _, version) = config.registered.as_ref()?;
         let client = RegistryClient::new(registry, IdType::Global);
         Some(Self { client, kind: SchemaKind::Json(config), version: *version, refreshed: None })
     }
 
-    /// Those of a route whose schemas are loaded.
+    /// Returns the source and the loaded subjects of each schema setting of `route` that uses a registry.
     pub(super) fn loaded(route: &'a RouteConfig) -> impl Iterator<Item = (Self, &'a Subjects)> {
-        let json =
-            route.json_schema.iter().filter_map(|it| Self::json(it).zip(it.subjects.as_deref()));
-        json.chain(route.avro.iter().filter_map(|it| Self::avro(it).zip(it.subjects.as_deref())))
+        let json = route
+            .json_schema
+            .iter()
+            .filter_map(|config| Self::json(config).zip(config.subjects.as_deref()));
+        let avro = route
+            .avro
+            .iter()
+            .filter_map(|config| Self::avro(config).zip(config.subjects.as_deref()));
+        json.chain(avro)
     }
 
+    /// Returns a source that treats unexpected responses as an outage, because the URL is known to be a registry's.
     pub(super) fn proven(self) -> Self {
         Self { client: self.client.proven(), ..self }
     }
 
+    /// Returns a source that restarts the refresh timeout of `subject` whenever it has fetched a version.
     pub(super) fn reporting_to(self, subject: &'a Subject) -> Self {
         Self { refreshed: Some(subject), ..self }
     }
 
+    /// Returns whether a running relay also uses the versions that are registered after its start.
     pub(super) fn gains_versions(self) -> bool {
         match self.kind {
             SchemaKind::Avro(config) => config.gains_versions(),
@@ -69,106 +84,137 @@ impl<'a> VersionSource<'a> {
         }
     }
 
-    /// The configured version, and then its fallbacks if they are wanted.
+    /// Loads a subject for the first time. Returns the primary version, followed by its fallbacks if `with_fallbacks`
+    /// is set and the route follows new versions.
     pub(super) async fn first_versions(
         self,
         subject: &str,
         with_fallbacks: bool,
     ) -> Result<Vec<SchemaVersion>, Failure> {
-        let first = self.fetch(subject, self.version).await?;
-        let SchemaKind::Avro(config) = self.kind else { return Ok(vec![first]) };
+        let primary = self.fetch(subject, self.version).await?;
+        let SchemaKind::Avro(config) = self.kind else { return Ok(vec![primary]) };
         if let Some(file) = &config.file {
-            return Ok(vec![self.find_file(file, config, first).await?]);
+            return Ok(vec![self.find_file(file, config, primary).await?]);
         }
-        let fallbacks = match with_fallbacks && self.gains_versions() {
-            true => self.fallbacks(&first).await?,
-            false => Vec::new(),
+        let fallbacks = if with_fallbacks && self.gains_versions() {
+            self.fallbacks(&primary).await?
+        } else {
+            Vec::new()
         };
-        Ok([vec![first], fallbacks].concat())
+        Ok([vec![primary], fallbacks].concat())
     }
 
-    /// The versions that were registered after the `known` ones, newest first.
+    /// Fetches the versions that were registered after the `known` ones, newest first.
     pub(super) async fn new_versions(
         self,
         subject: &str,
         known: &[SchemaVersion],
     ) -> Result<Vec<SchemaVersion>, Failure> {
-        let Some(first) = known.first() else { return self.first_versions(subject, true).await };
-        let (subject, latest) = match self.client.schema(subject, None::<u32>).await {
-            // A topic that shares another's schema follows that subject until it has its own.
-            Err(failure) if first.subject != subject && failure.peer_code() == Some("404") => {
-                (&*first.subject, self.client.schema(&first.subject, None::<u32>).await?)
+        const LATEST: Option<u32> = None;
+
+        let Some(primary) = known.first() else {
+            let with_fallbacks = true;
+            return self.first_versions(subject, with_fallbacks).await;
+        };
+        let (subject, latest) = match self.client.schema(subject, LATEST).await {
+            // With the setting `shared`, a topic without a subject borrows the versions of another topic's subject.
+            // It follows that subject until its own is registered.
+            Err(failure) if primary.subject != subject && failure.peer_code() == Some("404") => {
+                (&*primary.subject, self.client.schema(&primary.subject, LATEST).await?)
             }
             latest => (subject, latest?),
         };
-        let is_known = |id| known.iter().any(|it| it.id == id);
+        let is_known = |id| known.iter().any(|version| version.id == id);
         if is_known(latest.id) {
             return Ok(Vec::new());
         }
-        let numbers =
-            known.iter().filter(|it| it.subject == subject).filter_map(|it| it.number.parse().ok());
+
+        let known_numbers = known
+            .iter()
+            .filter(|version| version.subject == subject)
+            .filter_map(|version| version.number.parse().ok());
         let latest = self.compile(subject, latest).await?;
-        let newest_known = numbers.max().unwrap_or(0);
-        let mut others = match latest.number.parse().is_ok_and(|it: u32| it < newest_known) {
-            // A later version was deleted, and may have excluded these.
-            true => self.fallbacks(&latest).await?,
-            false => self.before(&latest, newest_known).await?,
+        let newest_known = known_numbers.max().unwrap_or(0);
+        let newest_was_deleted =
+            latest.number.parse().is_ok_and(|number: u32| number < newest_known);
+        let mut others = if newest_was_deleted {
+            // The new latest version may be able to read earlier ones that the deleted version could not.
+            self.fallbacks(&latest).await?
+        } else {
+            self.before(&latest, newest_known).await?
         };
         others.retain(|it| !is_known(it.id));
         Ok([vec![latest], others].concat())
     }
 
-    /// The versions before `latest` that it can read. Only Avro has any.
+    /// Fetches the earlier versions whose data `latest` can read. A JSON Schema has no fallbacks.
     async fn fallbacks(self, latest: &SchemaVersion) -> Result<Vec<SchemaVersion>, Failure> {
         let Some(reader) = latest.avro() else { return Ok(Vec::new()) };
+        // Version numbers begin at 1, so the bound 0 excludes none.
         let mut versions = self.proven().before(latest, 0).await?;
-        versions.retain(|it| it.avro().is_some_and(|writer| reader.can_read(writer)));
-        versions.iter_mut().for_each(|it| it.is_fallback = true);
+        versions.retain(|version| version.avro().is_some_and(|writer| reader.can_read(writer)));
+        for version in &mut versions {
+            version.is_fallback = true;
+        }
         Ok(versions)
     }
 
-    /// The usable ones of the last versions between the number `after` and `newest`.
+    /// Fetches the versions strictly between the number `after` and `newest`, newest first. It tries at most
+    /// [`MAX_OTHER_VERSIONS`] numbers, and skips the versions that are deleted or unusable.
     async fn before(
         self,
         newest: &SchemaVersion,
         after: u32,
     ) -> Result<Vec<SchemaVersion>, Failure> {
         let mut versions = Vec::new();
-        for number in (after.saturating_add(1)..newest.number.parse().unwrap_or(0))
-            .rev()
-            .take(MAX_OTHER_VERSIONS)
-        {
-            versions.extend(self.fetch_if_usable(&newest.subject, number).await?);
+        // Apicurio allows versions that are not numbers, in which case the range is empty.
+        let newest_number: u32 = newest.number.parse().unwrap_or(0);
+        let numbers = after.saturating_add(1)..newest_number;
+        for number in numbers.rev().take(MAX_OTHER_VERSIONS) {
+            if let Some(version) = self.fetch_if_usable(&newest.subject, number).await? {
+                versions.push(version);
+            }
         }
         Ok(versions)
     }
 
-    /// Registering a newer version must not prevent the next start.
+    /// Finds the registered version that equals the local schema `file`, beginning with `candidate`, which is the
+    /// pinned or latest version.
+    ///
+    /// Unless the version is pinned, earlier versions are searched too. Otherwise, registering a newer version would
+    /// prevent the next start of a relay whose file is unchanged.
     async fn find_file(
         self,
         file: &AvroSchema,
         config: &AvroConfig,
-        first: SchemaVersion,
+        candidate: SchemaVersion,
     ) -> Result<SchemaVersion, Failure> {
-        if first.avro() == Some(file) {
-            return Ok(first);
+        if candidate.avro() == Some(file) {
+            return Ok(candidate);
         }
-        let latest = first.number.parse().ok().filter(|_| self.version.is_none());
-        for number in (1..latest.unwrap_or(0)).rev().take(EARLIER_VERSIONS) {
-            let earlier = self.fetch_if_usable(&first.subject, number).await?;
-            if let Some(found) = earlier.filter(|it| it.avro() == Some(file)) {
-                return Ok(found);
+
+        if self.version.is_none()
+            && let Ok(latest_number) = candidate.number.parse::<u32>()
+        {
+            for number in (1..latest_number).rev().take(EARLIER_VERSIONS) {
+                let earlier = self.fetch_if_usable(&candidate.subject, number).await?;
+                if let Some(earlier) = earlier
+                    && earlier.avro() == Some(file)
+                {
+                    return Ok(earlier);
+                }
             }
         }
+
         let part = config.part.name();
-        let subject = first.subject;
+        let subject = candidate.subject;
         Err(Failure::fixable(format!(
             "`avro.{part}.file` differs from the schema of subject `{subject}`"
         ))
         .fix("register the file, and set `version` to its version"))
     }
 
-    /// `None` if it was deleted, or does not compile.
+    /// Fetches a version. Returns `None` after a permanent failure, as when it was deleted or does not compile.
     async fn fetch_if_usable(
         self,
         subject: &str,
@@ -180,17 +226,22 @@ impl<'a> VersionSource<'a> {
         }
     }
 
+    /// Fetches and compiles a version, or the latest one if `number` is `None`.
     async fn fetch(self, subject: &str, number: Option<u32>) -> Result<SchemaVersion, Failure> {
         Box::pin(async { self.compile(subject, self.client.schema(subject, number).await?).await })
             .await
     }
 
+    /// Compiles a fetched schema with its references. Fails if its type is not the one that the route expects.
     async fn compile(
         self,
         subject: &str,
         found: RegisteredSchema,
     ) -> Result<SchemaVersion, Failure> {
-        self.refreshed.inspect(|it| it.on_progress(Instant::now()));
+        if let Some(subject_in_refresh) = self.refreshed {
+            subject_in_refresh.on_progress(Instant::now());
+        }
+
         let id = found.id;
         let number = found.version.clone();
         let (schema, framing) = match (self.kind, found.kind.as_deref().unwrap_or("AVRO")) {
@@ -201,10 +252,8 @@ impl<'a> VersionSource<'a> {
             (SchemaKind::Json(config), "JSON") => {
                 let checks_formats = config.checks_formats;
                 let compile = move |texts: &_| JsonSchema::compile(texts, checks_formats);
-                (
-                    Schema::Json(self.client.compile(subject, found, compile).await?.into()),
-                    Framing::None,
-                )
+                let schema = self.client.compile(subject, found, compile).await?;
+                (Schema::Json(schema.into()), Framing::None)
             }
             (kind, actual) => {
                 let wanted = if let SchemaKind::Avro(_) = kind { "AVRO" } else { "JSON" };
