@@ -1,4 +1,7 @@
-//! Avro encoding, JSON Schema validation, and the loaded versions of schemas. Nothing here reads a file or opens a connection.
+//! Encodes payloads as Avro, validates them against JSON Schemas, and keeps the loaded versions of each schema.
+//!
+//! `config` and `net::registry` supply the schemas, and `routing` applies them to events. Nothing here reads a file
+//! or opens a connection.
 
 mod violation;
 mod framing;
@@ -26,29 +29,35 @@ pub use subjects::Subjects;
 pub use version::{MAX_OTHER_VERSIONS, Schema, SchemaVersion, SchemaVersions};
 pub use violation::Violation;
 
-/// The most nested arrays and objects in a payload. It bounds the stack.
+/// How deeply arrays and objects may be nested in a payload. The limit prevents a stack overflow.
 #[cfg(feature = "schemas")]
 const MAX_DEPTH: usize = 64;
+/// How many other documents a schema may refer to.
 const MAX_REFERENCES: usize = 100;
+/// The maximum total size of a schema and its references.
 const MAX_BYTES: usize = 1 << 20;
 
-/// The members that Avro encoding omits unless the schema has a place for them.
+/// Which members of a JSON object the Avro encoder may skip. Such a member is skipped, instead of being a violation,
+/// if the schema has no field that can hold it.
 #[derive(Clone, Copy, Debug, Default)]
 #[cfg_attr(not(feature = "schemas"), expect(dead_code, reason = "only the encoder reads them"))]
 pub struct OptionalMembers {
+    /// Members whose value is `null` may be skipped.
     pub nulls: bool,
+    /// Members whose value is `[]` may be skipped.
     pub empty_arrays: bool,
 }
 
-/// The text of a schema, and of all that it may refer to.
+/// The source text of a schema and of the documents that it refers to.
 #[derive(Clone, Debug, Default)]
 pub struct SchemaTexts {
-    /// Names and texts, beginning with the schema's own. Relative `$ref`s resolve against the names.
+    /// The name and text of each document, beginning with the root schema. Relative `$ref`s resolve against the names.
     documents: Vec<(String, String)>,
 }
 
 impl SchemaTexts {
-    /// Fails at the size limits.
+    /// Adds a document without its byte order mark. The first one is the root schema, and the others are its
+    /// references. Fails if there are too many documents, or if they are too large.
     pub fn add(&mut self, name: &str, text: &str) -> Result<(), String> {
         self.documents.push((name.to_owned(), text.trim_start_matches('\u{feff}').to_owned()));
         if self.documents.len() > MAX_REFERENCES + 1 {
@@ -64,13 +73,15 @@ impl SchemaTexts {
         self.documents.iter().any(|(known, _)| known == name)
     }
 
+    /// Parses every document, and returns it with its name. `preprocess` first turns the text into strict JSON, for
+    /// example by removing comments.
     #[cfg(feature = "schemas")]
     fn parsed(
         &self,
-        to_json: fn(&str) -> String,
+        preprocess: fn(&str) -> String,
     ) -> Result<Vec<(&str, serde_json::Value)>, String> {
         let parse = |name, text| {
-            serde_json::from_str(&to_json(text))
+            serde_json::from_str(&preprocess(text))
                 .map_err(|error| format!("`{name}` is not JSON: {error}"))
         };
         self.documents.iter().map(|(name, text)| Ok((name.as_str(), parse(name, text)?))).collect()

@@ -1,7 +1,7 @@
-//! Plain JSON to Avro's binary encoding, and back for display.
+//! Encodes plain JSON in Avro's binary format for routes with the setting `avro`, and decodes it for display.
 //!
-//! `apache-avro` is only the tests' reference. Its parser refuses schemas that registries hold, and its JSON conversion drops
-//! unknown members, takes a decimal string for raw bytes and writes maps in hash order.
+//! The crate `apache-avro` serves only as the reference in tests. Its parser rejects schemas that registries accept,
+//! and its JSON conversion drops unknown members, takes a decimal string for raw bytes and writes maps in hash order.
 
 mod binary;
 mod decimal;
@@ -22,23 +22,27 @@ use serde_json::value::RawValue;
 use self::scalar::Scalar;
 use super::{OptionalMembers, SchemaTexts, Violation};
 
+/// A compiled schema. Its types refer to each other by index, which allows recursive types.
 #[derive(Debug)]
 pub struct AvroSchema {
     types: Vec<AvroType>,
-    /// Of each type.
+    /// The names of each type, in the same order as `types`.
     names: Vec<TypeNames>,
     root: TypeIndex,
 }
 
-/// What only schema resolution needs of a type.
+/// The properties of a type that do not affect its encoding, and that only [`AvroSchema::can_read`] needs.
 #[derive(Debug)]
 struct TypeNames {
-    /// Its name, which may be empty, and its aliases, without namespaces.
+    /// The type's name, followed by its aliases, all without namespaces. An unnamed type has the empty name.
     own: Vec<String>,
+    /// For a record, the aliases of each field, in the order of the fields.
     field_aliases: Vec<Vec<String>>,
+    /// For an enum, whether it has a default, which a reader substitutes for unknown symbols.
     has_default_symbol: bool,
 }
 
+/// An index into [`AvroSchema::types`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct TypeIndex(usize);
 
@@ -48,7 +52,7 @@ enum AvroType {
     Array(TypeIndex),
     Map(TypeIndex),
     Record(Vec<RecordField>),
-    /// Each branch has its name in Avro's JSON encoding.
+    /// The name and type of each branch. The name selects the branch in Avro's JSON encoding, as in `{"long": 1}`.
     Union(Vec<(String, TypeIndex)>),
 }
 
@@ -56,7 +60,7 @@ enum AvroType {
 struct RecordField {
     name: String,
     kind: TypeIndex,
-    /// JSON, in the notation of schemas.
+    /// The field's default as JSON text, in the notation that Avro specifies for defaults.
     default: Option<String>,
 }
 
@@ -65,12 +69,13 @@ impl AvroSchema {
         compile::compile(texts)
     }
 
-    /// Whether a consumer with this schema can read everything that is written with the other.
+    /// Returns whether a consumer with this schema can read all data that was written with `writer`.
     pub fn can_read(&self, writer: &Self) -> bool {
         resolution::can_read(self, writer)
     }
 
-    /// Returns `prefix` followed by the encoding of `json`.
+    /// Returns `prefix` followed by the Avro encoding of `json`. `optional` says whether nulls and empty arrays may be
+    /// skipped where the schema has no field for them.
     pub fn encode_json(
         &self,
         prefix: &[u8],
@@ -79,7 +84,7 @@ impl AvroSchema {
     ) -> Result<Vec<u8>, Violation> {
         let json = str::from_utf8(json).map_err(|_| Violation::not_json())?;
         let mut json = json.trim_matches([' ', '\t', '\r', '\n']);
-        // The encoder checks an object's syntax when it splits the members.
+        // Check the syntax of anything but an object. The encoder checks an object when it parses the members.
         if !json.starts_with('{') {
             json =
                 serde_json::from_str::<&RawValue>(json).map_err(|_| Violation::not_json())?.get();
@@ -89,34 +94,41 @@ impl AvroSchema {
         Ok(out)
     }
 
-    /// The same for a column's text, which is the value itself if the schema is one scalar, and JSON otherwise.
+    /// Returns `prefix` followed by the Avro encoding of a column's text. If the schema is one scalar type, which may
+    /// be nullable, the text is the value itself. Otherwise it is read as JSON.
     pub fn encode_text(&self, prefix: &[u8], text: &[u8]) -> Result<Vec<u8>, Violation> {
         let branch = match &self[self.root] {
             AvroType::Union(branches) => self.optional_branch(branches),
             _ => None,
         };
-        let AvroType::Scalar(scalar) = &self[branch.map_or(self.root, |(_, kind)| kind)] else {
+        let value_type = branch.map_or(self.root, |(_, branch_type)| branch_type);
+        let AvroType::Scalar(scalar) = &self[value_type] else {
             return self.encode_json(prefix, text, OptionalMembers::default());
         };
+
         let mut out = buffer(prefix, text.len());
-        branch.into_iter().for_each(|(index, _)| binary::write_count(index, &mut out));
+        if let Some((position, _)) = branch {
+            binary::write_count(position, &mut out);
+        }
         scalar
             .write_text(text, &mut out)
             .ok_or_else(|| scalar.violation(&String::from_utf8_lossy(text)))?;
         Ok(out)
     }
 
-    /// The data as JSON. `None` if it was not written with this schema.
+    /// Decodes Avro data to JSON. Returns `None` if the data is not valid for this schema.
     pub fn decode(&self, data: &[u8]) -> Option<String> {
         decode::decode(self, data)
     }
 
-    /// The only branch other than `null`, and its position.
+    /// Returns the position and type of a union's branch, if it is the only one other than `null`.
     fn optional_branch(&self, branches: &[(String, TypeIndex)]) -> Option<(usize, TypeIndex)> {
-        let kinds = branches.iter().map(|(_, kind)| *kind).enumerate();
-        let mut others =
-            kinds.filter(|(_, kind)| !matches!(self[*kind], AvroType::Scalar(Scalar::Null)));
-        others.next().filter(|_| others.next().is_none())
+        let types = branches.iter().map(|(_, branch_type)| *branch_type).enumerate();
+        let mut non_null = types.filter(|(_, branch_type)| {
+            !matches!(self[*branch_type], AvroType::Scalar(Scalar::Null))
+        });
+        let first = non_null.next()?;
+        if non_null.next().is_none() { Some(first) } else { None }
     }
 }
 
@@ -136,8 +148,10 @@ impl Index<TypeIndex> for AvroSchema {
     }
 }
 
-fn buffer(prefix: &[u8], size: usize) -> Vec<u8> {
-    let mut out = Vec::with_capacity(prefix.len() + size + 8);
+/// Returns an output buffer that begins with `prefix`. It has room for as many bytes as the input has, and 8 more for
+/// a length and a union's branch index.
+fn buffer(prefix: &[u8], input_bytes: usize) -> Vec<u8> {
+    let mut out = Vec::with_capacity(prefix.len() + input_bytes + 8);
     out.extend_from_slice(prefix);
     out
 }

@@ -1,4 +1,7 @@
-//! Accepts one known certificate, and verifies any other as usual.
+//! Verifies a server's certificate by pinning, which commands use to reach the relay's own HTTP endpoint.
+//!
+//! The pinned certificate is accepted whatever its issuer, host names and expiry. Any other certificate is verified
+//! against the trusted CAs. In both cases, the server must prove that it has the private key.
 
 use std::sync::Arc;
 
@@ -10,9 +13,9 @@ use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, Sign
 
 #[derive(Debug)]
 pub(super) struct PinnedVerifier {
-    /// Its first certificate is the pinned one.
+    /// The content of the pinned certificate file. Only its first certificate is pinned.
     chain: Vec<CertificateDer<'static>>,
-    /// `None` without trusted roots.
+    /// The standard verifier for all other certificates. It is `None` if no CA is trusted, and they are all rejected.
     fallback: Option<Arc<WebPkiServerVerifier>>,
     algorithms: WebPkiSupportedAlgorithms,
 }

@@ -1,7 +1,9 @@
-//! Parses schemas into a list of types that refer to each other by index.
+//! Compiles the JSON text of an Avro schema into a list of types that refer to each other by index.
 //!
-//! It accepts what registries hold, which is more than the specification allows: any name, comments, invalid defaults, and named
-//! types in any order. An invalid logical type is ignored, as the specification requires.
+//! A first pass collects the named types of all documents. A second pass converts the types that the root uses.
+//!
+//! The compiler accepts what registries accept, which is more than the specification allows: any name, comments,
+//! invalid defaults, and named types in any order. An invalid logical type is ignored, as the specification requires.
 
 use std::collections::{HashMap, HashSet};
 
@@ -9,24 +11,31 @@ use serde_json::Value;
 
 use super::decimal::MAX_PRECISION;
 use super::scalar::Scalar;
-use super::temporal::{DAYS, MICROS, MILLIS, Temporal};
+use super::temporal::{DAYS, MICROS, MILLIS, NANOS, Temporal};
 use super::{AvroSchema, AvroType, RecordField, TypeIndex, TypeNames};
 use crate::schema::SchemaTexts;
 
 const PRIMITIVES: [&str; 8] =
     ["null", "boolean", "int", "long", "float", "double", "bytes", "string"];
 
+const NO_NAMESPACE: &str = "";
+const UUID_BYTES: usize = 16;
+
 pub(super) fn compile(texts: &SchemaTexts) -> Result<AvroSchema, String> {
     let documents = texts.parsed(without_comments)?;
     let mut compiler = Compiler::default();
-    // The root comes last, so that its definitions prevail.
+    // The first document is the root schema. It is visited last, so that its definitions override the others.
     for (_, document) in documents.iter().skip(1).chain(documents.first()) {
-        compiler.define(document, "");
+        compiler.define(document, NO_NAMESPACE);
     }
-    let root = compiler.resolve(documents.first().map_or(&Value::Null, |it| &it.1), "")?;
+
+    let root_json = documents.first().map_or(&Value::Null, |(_name, json)| json);
+    let root = compiler.resolve(root_json, NO_NAMESPACE)?;
     let root = compiler.index(root);
+
     let mut types = Vec::new();
     let mut names = Vec::new();
+    // Converting a type appends the types that it contains to the list, so the list serves as a work queue.
     while let Some(next) = compiler.found.get(types.len()).cloned() {
         types.push(compiler.convert(&next)?);
         names.push(next.names());
@@ -34,34 +43,39 @@ pub(super) fn compile(texts: &SchemaTexts) -> Result<AvroSchema, String> {
     Ok(AvroSchema { types, names, root })
 }
 
-/// A type that is not a reference.
+/// The JSON that defines a type, as opposed to a reference to the type by name.
 #[derive(Clone)]
 struct Definition<'a> {
-    /// Such as `long`, `record` or `union`.
+    /// Avro's name for the kind of type, such as `long`, `record` or `union`.
     kind: &'a str,
     json: &'a Value,
-    /// The JSON with its `logicalType`.
+    /// The object from which to read `logicalType` and its parameters. It is `json` or an object that wraps it.
     logical: &'a Value,
-    /// Empty unless it is a named type.
+    /// The full name of a record, enum or fixed. It is empty for other types.
     name: String,
+    /// The namespace in which the names inside this definition are resolved.
     namespace: String,
 }
 
 #[derive(Default)]
 struct Compiler<'a> {
-    /// By full name or alias.
+    /// The named types of all documents, by full name and by alias.
     definitions: HashMap<String, Definition<'a>>,
+    /// The index of each named type in `reachable`, by full name.
     indexes: HashMap<String, TypeIndex>,
-    /// By index, in breadth-first order from the root.
+    /// The types that the root uses, in breadth-first order. A type's position is its [`TypeIndex`].
     found: Vec<Definition<'a>>,
 }
 
 impl<'a> Definition<'a> {
-    fn new(kind: &'a str, json: &'a Value, enclosing: &str) -> Self {
-        let name = text(json, "name").filter(|_| is_named(kind));
-        let name = name.map(|it| full_name(it, text(json, "namespace").unwrap_or(enclosing)));
-        let namespace =
-            name.as_ref().map_or(enclosing, |it| it.rsplit_once('.').map_or("", |it| it.0));
+    fn new(kind: &'a str, json: &'a Value, enclosing_namespace: &str) -> Self {
+        let declared_name = if is_named(kind) { text(json, "name") } else { None };
+        let declared_namespace = text(json, "namespace").unwrap_or(enclosing_namespace);
+        let name = declared_name.map(|name| full_name(name, declared_namespace));
+        let namespace = match &name {
+            Some(name) => name.rsplit_once('.').map_or(NO_NAMESPACE, |(namespace, _)| namespace),
+            None => enclosing_namespace,
+        };
         Self {
             kind,
             json,
@@ -71,18 +85,22 @@ impl<'a> Definition<'a> {
         }
     }
 
-    /// In Avro's JSON encoding: the full name of a named type, and otherwise the name of the underlying type.
+    /// Returns the name that selects this type in a union in Avro's JSON encoding: the full name of a named type, and
+    /// otherwise the name of the underlying type.
     fn branch_name(&self) -> String {
         if self.name.is_empty() { self.kind.to_owned() } else { self.name.clone() }
     }
 
+    /// Collects the names and aliases that are needed to check two schemas for compatibility.
     fn names(&self) -> TypeNames {
         let unqualified = |name: &str| name.rsplit('.').next().unwrap_or_default().to_owned();
         let aliases = |json| list(json, "aliases").iter().filter_map(Value::as_str);
         TypeNames {
             own: [&*self.name].into_iter().chain(aliases(self.json)).map(unqualified).collect(),
             field_aliases: Vec::from_iter(
-                list(self.json, "fields").iter().map(|it| aliases(it).map(str::to_owned).collect()),
+                list(self.json, "fields")
+                    .iter()
+                    .map(|field| aliases(field).map(str::to_owned).collect()),
             ),
             has_default_symbol: self.json.get("default").is_some(),
         }
@@ -90,26 +108,31 @@ impl<'a> Definition<'a> {
 }
 
 impl<'a> Compiler<'a> {
-    /// Records the named types within `json`.
+    /// Adds the named types within `json` to `definitions`. An alias never replaces an existing entry.
     fn define(&mut self, json: &'a Value, namespace: &str) {
-        let own = Definition::new(text(json, "type").unwrap_or_default(), json, namespace);
-        let parts = ["type", "items", "values"].into_iter().filter_map(|key| json.get(key));
-        let fields = list(json, "fields").iter().filter_map(|it| it.get("type"));
-        for part in parts.chain(fields).chain(json.as_array().into_iter().flatten()) {
-            self.define(part, &own.namespace);
+        let definition = Definition::new(text(json, "type").unwrap_or_default(), json, namespace);
+        let inner_types = ["type", "items", "values"].into_iter().filter_map(|key| json.get(key));
+        let field_types = list(json, "fields").iter().filter_map(|field| field.get("type"));
+        let union_branches = json.as_array().into_iter().flatten();
+        for child in inner_types.chain(field_types).chain(union_branches) {
+            self.define(child, &definition.namespace);
         }
-        if !own.name.is_empty() {
+        if !definition.name.is_empty() {
             for alias in list(json, "aliases").iter().filter_map(Value::as_str) {
-                self.definitions.entry(full_name(alias, &own.namespace)).or_insert(own.clone());
+                self.definitions
+                    .entry(full_name(alias, &definition.namespace))
+                    .or_insert(definition.clone());
             }
-            self.definitions.insert(own.name.clone(), own);
+            self.definitions.insert(definition.name.clone(), definition);
         }
     }
 
+    /// Returns the definition of the type that `json` denotes, either inline or by name.
     fn resolve(&self, json: &'a Value, namespace: &str) -> Result<Definition<'a>, String> {
         let inner = json.get("type").unwrap_or(json);
         let kind = match inner {
             Value::Array(_) => return Ok(Definition::new("union", inner, namespace)),
+            // In `{"type": {…}, "logicalType": …}`, the outer logical type applies to an unnamed type that has none.
             Value::Object(_) if json.get("type").is_some() => {
                 let mut found = self.resolve(inner, namespace)?;
                 if found.logical.get("logicalType").is_none() && found.name.is_empty() {
@@ -120,11 +143,16 @@ impl<'a> Compiler<'a> {
             Value::String(kind) => kind.as_str(),
             _ => return Err("a type must be a name, a list, or an object with `type`".to_owned()),
         };
-        let own = Definition::new(kind, json, namespace);
-        if PRIMITIVES.contains(&kind) || json.is_object() && matches!(kind, "array" | "map") {
-            return Ok(own);
+
+        let definition = Definition::new(kind, json, namespace);
+        let is_collection = json.is_object() && matches!(kind, "array" | "map");
+        if PRIMITIVES.contains(&kind) || is_collection {
+            return Ok(definition);
         }
-        let name = if own.name.is_empty() { full_name(kind, namespace) } else { own.name };
+
+        // Either `json` defines a named type, or `kind` is the name of one, in this namespace or in none.
+        let name =
+            if definition.name.is_empty() { full_name(kind, namespace) } else { definition.name };
         let found = self.definitions.get(&name).or_else(|| self.definitions.get(kind));
         found.cloned().ok_or_else(|| match is_named(kind) {
             true => format!("each `{kind}` must be an object with a `name`"),
@@ -132,6 +160,7 @@ impl<'a> Compiler<'a> {
         })
     }
 
+    /// Returns the type's index, and appends the type to `reachable` unless it is a named type that is already there.
     fn index(&mut self, definition: Definition<'a>) -> TypeIndex {
         let next = TypeIndex(self.found.len());
         if !definition.name.is_empty() {
@@ -144,23 +173,30 @@ impl<'a> Compiler<'a> {
         next
     }
 
+    /// Compiles one definition, and assigns an index to each type that it directly contains.
     fn convert(&mut self, definition: &Definition<'a>) -> Result<AvroType, String> {
         let Definition { kind, json, namespace, .. } = definition;
-        let lacks = |key| format!("`{}` needs a valid `{key}`", definition.branch_name());
-        let mut part = |json: &'a Value, key| {
-            let found = self.resolve(json.get(key).ok_or_else(|| lacks(key))?, namespace)?;
+        let invalid_attribute =
+            |key| format!("`{}` needs a valid `{key}`", definition.branch_name());
+        let mut child_type = |json: &'a Value, key| {
+            let found =
+                self.resolve(json.get(key).ok_or_else(|| invalid_attribute(key))?, namespace)?;
             Ok::<_, String>(self.index(found))
         };
         Ok(match *kind {
-            "array" => AvroType::Array(part(json, "items")?),
-            "map" => AvroType::Map(part(json, "values")?),
+            "array" => AvroType::Array(child_type(json, "items")?),
+            "map" => AvroType::Map(child_type(json, "values")?),
             "record" => {
-                let fields =
-                    json.get("fields").and_then(Value::as_array).ok_or_else(|| lacks("fields"))?;
+                let fields = json
+                    .get("fields")
+                    .and_then(Value::as_array)
+                    .ok_or_else(|| invalid_attribute("fields"))?;
                 let fields = fields.iter().map(|field| {
                     Ok(RecordField {
-                        name: text(field, "name").ok_or_else(|| lacks("name"))?.to_owned(),
-                        kind: part(field, "type")?,
+                        name: text(field, "name")
+                            .ok_or_else(|| invalid_attribute("name"))?
+                            .to_owned(),
+                        kind: child_type(field, "type")?,
                         default: field.get("default").map(Value::to_string),
                     })
                 });
@@ -182,26 +218,31 @@ impl<'a> Compiler<'a> {
             "enum" => {
                 let symbols = json.get("symbols").cloned().unwrap_or_default();
                 let symbols: Vec<String> =
-                    serde_json::from_value(symbols).map_err(|_| lacks("symbols"))?;
+                    serde_json::from_value(symbols).map_err(|_| invalid_attribute("symbols"))?;
                 require_distinct(symbols.iter())?;
                 AvroType::Scalar(Scalar::Enum(symbols))
             }
-            "fixed" => AvroType::Scalar(scalar(
-                definition,
-                Some(count(json, "size").ok_or_else(|| lacks("size"))?),
-            )?),
-            _ => AvroType::Scalar(scalar(definition, None)?),
+            "fixed" => {
+                let size = count(json, "size").ok_or_else(|| invalid_attribute("size"))?;
+                AvroType::Scalar(scalar(definition, Some(size))?)
+            }
+            _ => AvroType::Scalar(scalar(definition, /* size */ None)?),
         })
     }
 }
 
-/// `size` is set for a `fixed`.
+/// Compiles a primitive type or a `fixed`, with its logical type. `size` is set only for a `fixed`, in bytes.
 fn scalar(definition: &Definition<'_>, size: Option<usize>) -> Result<Scalar, String> {
     use Temporal::{Date, LocalTimestamp, Time, Timestamp};
     let json = definition.logical;
-    let scale = json.get("scale").map_or(Some(0), |_| count(json, "scale"));
-    let digits = count(json, "precision").zip(scale).filter(|(all, scale)| *all >= (*scale).max(1));
-    Ok(match (definition.kind, text(json, "logicalType").unwrap_or_default(), digits) {
+    // A decimal's scale defaults to 0. Its precision must be positive, and at least the scale.
+    let scale = if json.get("scale").is_some() { count(json, "scale") } else { Some(0) };
+    let precision_and_scale = count(json, "precision")
+        .zip(scale)
+        .filter(|&(precision, scale)| precision > 0 && precision >= scale);
+
+    let logical_type = text(json, "logicalType").unwrap_or_default();
+    Ok(match (definition.kind, logical_type, precision_and_scale) {
         ("bytes" | "fixed", "decimal", Some((precision, scale))) => {
             if precision.max(size.unwrap_or(0)) > MAX_PRECISION {
                 return Err(format!("a decimal has more than {MAX_PRECISION} digits"));
@@ -212,7 +253,7 @@ fn scalar(definition: &Definition<'_>, size: Option<usize>) -> Result<Scalar, St
             return Err("the logical type `big-decimal` is not supported: use `decimal`".to_owned());
         }
         ("string", "uuid", _) => Scalar::Uuid,
-        ("bytes" | "fixed", "uuid", _) if size.is_none_or(|it| it == 16) => {
+        ("bytes" | "fixed", "uuid", _) if size.is_none_or(|size| size == UUID_BYTES) => {
             Scalar::BinaryUuid { size }
         }
         ("int", "date", _) => Scalar::Temporal(Date, DAYS),
@@ -220,10 +261,10 @@ fn scalar(definition: &Definition<'_>, size: Option<usize>) -> Result<Scalar, St
         ("long", "time-micros", _) => Scalar::Temporal(Time, MICROS),
         ("long", "timestamp-millis", _) => Scalar::Temporal(Timestamp, MILLIS),
         ("long", "timestamp-micros", _) => Scalar::Temporal(Timestamp, MICROS),
-        ("long", "timestamp-nanos", _) => Scalar::Temporal(Timestamp, 1),
+        ("long", "timestamp-nanos", _) => Scalar::Temporal(Timestamp, NANOS),
         ("long", "local-timestamp-millis", _) => Scalar::Temporal(LocalTimestamp, MILLIS),
         ("long", "local-timestamp-micros", _) => Scalar::Temporal(LocalTimestamp, MICROS),
-        ("long", "local-timestamp-nanos", _) => Scalar::Temporal(LocalTimestamp, 1),
+        ("long", "local-timestamp-nanos", _) => Scalar::Temporal(LocalTimestamp, NANOS),
         ("null", ..) => Scalar::Null,
         ("boolean", ..) => Scalar::Boolean,
         ("int", ..) => Scalar::Int,
@@ -239,6 +280,7 @@ fn is_named(kind: &str) -> bool {
     matches!(kind, "record" | "enum" | "fixed")
 }
 
+/// Qualifies `name` with `namespace`, unless it contains a dot. A leading dot means that it has no namespace.
 fn full_name(name: &str, namespace: &str) -> String {
     match name.contains('.') || namespace.is_empty() {
         true => name.strip_prefix('.').unwrap_or(name).to_owned(),
@@ -258,17 +300,24 @@ fn list<'a>(json: &'a Value, key: &str) -> &'a [Value] {
     json.get(key).and_then(Value::as_array).map_or(&[], Vec::as_slice)
 }
 
-fn require_distinct<'a>(mut names: impl Iterator<Item = &'a String>) -> Result<(), String> {
+fn require_distinct<'a>(names: impl Iterator<Item = &'a String>) -> Result<(), String> {
     let mut seen = HashSet::new();
-    names.find(|it| !seen.insert(*it)).map_or(Ok(()), |it| Err(format!("`{it}` is declared twice")))
+    for name in names {
+        if !seen.insert(name) {
+            return Err(format!("`{name}` is declared twice"));
+        }
+    }
+    Ok(())
 }
 
-/// Keeps the line numbers.
+/// Replaces comments with spaces. Newlines are kept, so that JSON errors have the right line number.
 fn without_comments(text: &str) -> String {
+    // This matches a JSON string (group 1), a line comment or a block comment. Strings are matched so that comment
+    // markers inside them are left alone.
     let tokens = regex::Regex::new(r#"(?s)("(?:[^"\\]|\\.)*")|//[^\n]*|/\*.*?\*/"#);
     let replace = |token: &regex::Captures<'_>| match token.get(1) {
         Some(string) => string.as_str().to_owned(),
-        None => token.get_match().as_str().replace(|it| it != '\n', " "),
+        None => token.get_match().as_str().replace(|character| character != '\n', " "),
     };
-    tokens.map_or(text.into(), |it| it.replace_all(text, replace)).into_owned()
+    tokens.map_or(text.into(), |regex| regex.replace_all(text, replace)).into_owned()
 }

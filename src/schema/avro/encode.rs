@@ -1,4 +1,8 @@
-//! Encodes records, collections and unions. It never backtracks, so its time is at most depth × size.
+//! Encodes JSON text as Avro records, arrays, maps and unions, and leaves single values to `Scalar`.
+//!
+//! Plain JSON does not say which branch of a union a value belongs to, so the encoder infers the branch from the
+//! value's outer levels. A payload can also *name* the branch as Avro's JSON encoding does: `{"long": 1}`.
+//! The encoder never backtracks, so its time is at most proportional to the payload's depth × size.
 
 use serde_json::value::RawValue;
 use smallvec::SmallVec;
@@ -8,21 +12,28 @@ use super::members::Members;
 use super::{AvroSchema, AvroType, RecordField, TypeIndex};
 use crate::schema::{MAX_DEPTH, OptionalMembers, Violation};
 
-/// Defaults can make the output much larger than the payload.
+/// The size limit of the output, which defaults can make much larger than the payload.
 pub(super) const MAX_OUTPUT: usize = 256 << 20;
 
+/// The empty block that ends an array or a map. In an empty collection, the item count of 0 is already that block.
+const END_OF_BLOCKS: u8 = 0;
+
+/// The context for encoding one value. Each nested value gets its own copy.
 #[derive(Clone, Copy)]
 pub(super) struct Encoder<'s> {
     schema: &'s AvroSchema,
+    /// The number of arrays, maps and records around the value.
     depth: usize,
-    /// The JSON is a field's default.
+    /// The JSON comes from a field's default in the schema, and so follows Avro's notation for defaults.
     is_default: bool,
+    /// Whether members that are `null` or `[]` are skipped if the schema cannot hold them.
     optional: OptionalMembers,
 }
 
 /// A branch of a union, and the JSON to encode with it.
 #[derive(Clone, Copy)]
 struct Choice<'j> {
+    /// The branch's position in the union.
     position: usize,
     kind: TypeIndex,
     json: &'j str,
@@ -33,28 +44,32 @@ impl<'s> Encoder<'s> {
         Self { schema, depth: 0, is_default: false, optional }
     }
 
+    /// Encodes `json` as a value of the given type, and appends it to `out`.
     pub(super) fn write(
         self,
-        kind: TypeIndex,
+        type_index: TypeIndex,
         json: &str,
         out: &mut Vec<u8>,
     ) -> Result<(), Violation> {
-        match &self.schema[kind] {
-            _ if out.len() > MAX_OUTPUT => {
-                Err(Violation::new(format!("exceeds {} MiB in Avro", MAX_OUTPUT >> 20)))
+        if out.len() > MAX_OUTPUT {
+            return Err(Violation::new(format!("exceeds {} MiB in Avro", MAX_OUTPUT >> 20)));
+        }
+        match &self.schema[type_index] {
+            AvroType::Scalar(scalar) if self.is_default => {
+                scalar.write_default(json, out).ok_or_else(|| scalar.violation(json))
             }
-            AvroType::Scalar(it) if self.is_default => {
-                it.write_default(json, out).ok_or_else(|| it.violation(json))
+            AvroType::Scalar(scalar) => {
+                scalar.write_json(json, out).ok_or_else(|| scalar.violation(json))
             }
-            AvroType::Scalar(it) => it.write_json(json, out).ok_or_else(|| it.violation(json)),
             AvroType::Array(items) => self.nested()?.write_array(*items, json, out),
             AvroType::Map(values) => self.nested()?.write_map(*values, json, out),
             AvroType::Record(fields) => self.nested()?.write_record(fields, json, out),
             AvroType::Union(branches) => {
                 let choice = self.choose(branches, json)?;
-                if choice.json.len() < json.len()
-                    && let AvroType::Scalar(scalar) = &self.schema[choice.kind]
-                {
+                // If the payload names the branch, the choice holds only the inner value, which is shorter. A string
+                // there could be either a decimal's digits or its raw bytes.
+                let is_named_branch = choice.json.len() < json.len();
+                if is_named_branch && let AvroType::Scalar(scalar) = &self.schema[choice.kind] {
                     scalar.reject_if_ambiguous(choice.json)?;
                 }
                 write_count(choice.position, out);
@@ -63,6 +78,7 @@ impl<'s> Encoder<'s> {
         }
     }
 
+    /// Returns the encoder for the next level of nesting, or fails at the depth limit.
     fn nested(self) -> Result<Self, Violation> {
         if self.depth < MAX_DEPTH {
             Ok(Self { depth: self.depth + 1, ..self })
@@ -71,26 +87,41 @@ impl<'s> Encoder<'s> {
         }
     }
 
-    fn write_array(self, kind: TypeIndex, json: &str, out: &mut Vec<u8>) -> Result<(), Violation> {
+    fn write_array(
+        self,
+        type_index: TypeIndex,
+        json: &str,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Violation> {
         let items: Vec<&RawValue> =
             serde_json::from_str(json).map_err(|_| Violation::new("must be an array"))?;
         write_count(items.len(), out);
         for (index, item) in items.iter().enumerate() {
-            self.write(kind, item.get(), out).map_err(|it| it.in_item(index))?;
+            self.write(type_index, item.get(), out)
+                .map_err(|violation| violation.in_item(index))?;
         }
-        out.extend((!items.is_empty()).then_some(0));
+        if !items.is_empty() {
+            out.push(END_OF_BLOCKS);
+        }
         Ok(())
     }
 
-    fn write_map(self, kind: TypeIndex, json: &str, out: &mut Vec<u8>) -> Result<(), Violation> {
+    fn write_map(
+        self,
+        type_index: TypeIndex,
+        json: &str,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Violation> {
         let Members(mut members) = Members::parse(json)?;
-        members.retain(|(_, value)| !self.omits(Some(kind), value));
+        members.retain(|(_, value)| !self.omits(Some(type_index), value));
         write_count(members.len(), out);
         for (name, value) in &members {
             write_bytes(name.as_bytes(), out);
-            self.write(kind, value, out).map_err(|it| it.in_member(name))?;
+            self.write(type_index, value, out).map_err(|violation| violation.in_member(name))?;
         }
-        out.extend((!members.is_empty()).then_some(0));
+        if !members.is_empty() {
+            out.push(END_OF_BLOCKS);
+        }
         Ok(())
     }
 
@@ -101,130 +132,181 @@ impl<'s> Encoder<'s> {
         out: &mut Vec<u8>,
     ) -> Result<(), Violation> {
         let members = Members::parse(json)?;
-        let mut used = 0;
-        for RecordField { name, kind, default } in fields {
-            let written = match (
-                members.get(name).inspect(|_| used += 1).filter(|it| !self.omits(Some(*kind), it)),
-                default,
-            ) {
-                (Some(value), _) => self.write(*kind, value, out),
+        let mut matched_members = 0;
+        for RecordField { name, kind: type_index, default } in fields {
+            let member = members.get(name);
+            if member.is_some() {
+                matched_members += 1;
+            }
+            let value = member.filter(|value| !self.omits(Some(*type_index), value));
+            let written = match (value, default) {
+                (Some(value), _) => self.write(*type_index, value, out),
                 (None, Some(default)) => Self { is_default: true, ..self }
-                    .write(*kind, default, out)
+                    .write(*type_index, default, out)
                     .map_err(|_| Violation::new("is missing, and its default is invalid")),
                 (None, None) => Err(Violation::new("is missing and has no default")),
             };
-            written.map_err(|it| it.in_member(name))?;
+            written.map_err(|violation| violation.in_member(name))?;
         }
-        let unknown =
-            (used < members.0.len()).then(|| self.unknown_member(fields, &members)).flatten();
-        unknown.map_or(Ok(()), |name| {
-            Err(Violation::new("is not a field of its record").in_member(name))
-        })
+
+        if matched_members < members.count()
+            && let Some(name) = self.unknown_member(fields, &members)
+        {
+            return Err(Violation::new("is not a field of its record").in_member(name));
+        }
+        Ok(())
     }
 
+    /// Selects the union branch for `json`, and fails if there is none or the choice is ambiguous. `branches` holds the
+    /// name and type of each branch.
     fn choose<'j>(
         self,
         branches: &[(String, TypeIndex)],
         json: &'j str,
     ) -> Result<Choice<'j>, Violation> {
-        let optional = self.schema.optional_branch(branches).filter(|_| json != "null");
-        let optional = optional.map(|(position, kind)| Choice { position, kind, json });
-        let members = json.starts_with('{').then(|| Members::parse(json)).transpose()?;
-        // Avro's own JSON encoding names the branch: `{"long": 1}`.
-        let named = members.as_ref().filter(|it| it.0.len() == 1).and_then(|members| {
-            branches.iter().enumerate().find_map(|(position, (name, kind))| {
-                Some(Choice { position, kind: *kind, json: members.get(name)? })
-            })
-        });
-        let fits = |choice: &Choice<'_>| match (&self.schema[choice.kind], named) {
-            // That is also a map, but only if the map can hold the value.
+        let sole_branch = match self.schema.optional_branch(branches) {
+            Some((position, type_index)) if json != "null" => {
+                Some(Choice { position, kind: type_index, json })
+            }
+            _ => None,
+        };
+        let members = if json.starts_with('{') { Some(Members::parse(json)?) } else { None };
+        let named = members.as_ref().and_then(|members| named_branch(branches, members));
+        let is_candidate = |choice: &Choice<'_>| match (&self.schema[choice.kind], named) {
+            // An object that names a branch could also be a map with one entry, if the map can hold the inner value.
             (AvroType::Map(values), Some(named)) => self.may_hold(*values, named.json),
-            _ => self.fits(choice, members.as_ref()),
+            _ => self.fits(choice.kind, choice.json, members.as_ref()),
         };
-        if let Some(only) = optional.filter(|it| members.is_none() || fits(it)) {
-            return Ok(only);
+
+        // The common union of `null` and one type needs no search, unless the value is an object that does not match.
+        if let Some(choice) = sole_branch
+            && (members.is_none() || is_candidate(&choice))
+        {
+            return Ok(choice);
         }
-        let mut fitting = SmallVec::<[Choice<'_>; 2]>::new();
-        for (position, (_, kind)) in branches.iter().enumerate() {
-            fitting.extend(Some(Choice { position, kind: *kind, json }).filter(fits));
-            fitting.extend(named.filter(|it| it.position == position));
+
+        let mut candidates = SmallVec::<[Choice<'_>; 2]>::new();
+        for (position, (_, type_index)) in branches.iter().enumerate() {
+            let choice = Choice { position, kind: *type_index, json };
+            if is_candidate(&choice) {
+                candidates.push(choice);
+            }
+            if let Some(named) = named
+                && named.position == position
+            {
+                candidates.push(named);
+            }
         }
-        // Records may differ only in a tag.
-        let holds_members = |it: &Choice<'_>| self.holds_members(it, members.as_ref());
-        if fitting.len() > 1 && !self.is_default && fitting.iter().any(holds_members) {
-            fitting.retain(|it| holds_members(it));
+
+        // Records with the same field names may differ in a field's type, such as an enum that serves as a tag.
+        let accepts_values = |choice: &Choice<'_>| self.holds_members(choice, members.as_ref());
+        if candidates.len() > 1 && !self.is_default && candidates.iter().any(accepts_values) {
+            candidates.retain(|choice| accepts_values(choice));
         }
-        let rank = |it: &&Choice<'_>| {
-            if let AvroType::Scalar(it) = &self.schema[it.kind] { it.numeric_rank() } else { None }
-        };
-        match &*fitting {
-            // The only branch gives a more precise error.
-            [] => optional.ok_or_else(|| Violation::new("matches no branch of its union")),
+
+        match &*candidates {
+            // Encoding with the only non-null branch will fail too, but with a more precise violation.
+            [] => sole_branch.ok_or_else(|| Violation::new("matches no branch of its union")),
             [only] => Ok(*only),
             [first, ..] if self.is_default => Ok(*first),
-            several => several
-                .iter()
-                .min_by_key(rank)
-                .filter(|it| rank(it).is_some())
-                .copied()
-                .ok_or_else(|| {
-                    Violation::new(
-                        r#"matches several branches of its union; name one as `{"TYPE": VALUE}`"#,
-                    )
-                }),
+            several => self.preferred_numeric_branch(several).ok_or_else(|| {
+                Violation::new(
+                    r#"matches several branches of its union; name one as `{"TYPE": VALUE}`"#,
+                )
+            }),
         }
     }
 
-    fn may_hold(self, kind: TypeIndex, json: &str) -> bool {
-        matches!(self.schema[kind], AvroType::Union(_))
-            || self.fits(&Choice { position: 0, kind, json }, Members::parse(json).ok().as_ref())
+    /// Returns the first of `int`, `long`, `double` and `float` among `candidates`, or `None` if any has another type.
+    fn preferred_numeric_branch<'j>(self, candidates: &[Choice<'j>]) -> Option<Choice<'j>> {
+        let mut best: Option<(usize, Choice<'j>)> = None;
+        for candidate in candidates {
+            let AvroType::Scalar(scalar) = &self.schema[candidate.kind] else { return None };
+            let rank = scalar.numeric_rank()?;
+            if best.is_none_or(|(best_rank, _)| rank < best_rank) {
+                best = Some((rank, *candidate));
+            }
+        }
+        best.map(|(_, choice)| choice)
     }
 
-    /// Looks at one level only. `members` is set if the JSON is an object.
-    fn fits(self, choice: &Choice<'_>, members: Option<&Members<'_>>) -> bool {
-        match (&self.schema[choice.kind], members) {
-            (AvroType::Scalar(it), None) if self.is_default => {
-                it.write_default(choice.json, &mut Vec::new()).is_some()
+    /// Returns whether the type may accept `json`, judging by its top level. A union is assumed to accept anything.
+    fn may_hold(self, type_index: TypeIndex, json: &str) -> bool {
+        if matches!(self.schema[type_index], AvroType::Union(_)) {
+            return true;
+        }
+        let members = Members::parse(json).ok();
+        self.fits(type_index, json, members.as_ref())
+    }
+
+    /// Returns whether `json` matches a type other than a union, without checking nested values. `members` must be set
+    /// if `json` is an object. A scalar is checked by encoding it into a scratch buffer.
+    fn fits(self, type_index: TypeIndex, json: &str, members: Option<&Members<'_>>) -> bool {
+        match (&self.schema[type_index], members) {
+            (AvroType::Scalar(scalar), None) if self.is_default => {
+                scalar.write_default(json, &mut Vec::new()).is_some()
             }
-            (AvroType::Scalar(it), None) => it.write_json(choice.json, &mut Vec::new()).is_some(),
-            (AvroType::Array(_), None) => choice.json.starts_with('['),
+            (AvroType::Scalar(scalar), None) => scalar.write_json(json, &mut Vec::new()).is_some(),
+            (AvroType::Array(_), None) => json.starts_with('['),
             (AvroType::Map(_), Some(_)) => true,
             (AvroType::Record(fields), Some(members)) => {
-                fields.iter().all(|it| it.default.is_some() || members.get(&it.name).is_some())
-                    && self.unknown_member(fields, members).is_none()
+                let has_required_fields = fields
+                    .iter()
+                    .all(|field| field.default.is_some() || members.get(&field.name).is_some());
+                has_required_fields && self.unknown_member(fields, members).is_none()
             }
             _ => false,
         }
     }
 
-    /// Whether a record's fields accept the values of the members, as far as one level shows.
+    /// Returns whether each field of a record branch may accept its member's value. It is true for any other branch.
     fn holds_members(self, choice: &Choice<'_>, members: Option<&Members<'_>>) -> bool {
         let (AvroType::Record(fields), Some(members)) = (&self.schema[choice.kind], members) else {
             return true;
         };
         fields.iter().all(|field| {
-            let json = members.get(&field.name).filter(|it| !self.omits(Some(field.kind), it));
+            let json =
+                members.get(&field.name).filter(|value| !self.omits(Some(field.kind), value));
             json.is_none_or(|json| self.may_hold(field.kind, json))
         })
     }
 
-    /// Whether a member is optional, and has no field, or one of a `kind` that cannot hold it.
-    fn omits(self, kind: Option<TypeIndex>, json: &str) -> bool {
+    /// Returns whether to treat a member with the value `json` as absent. That is so if `optional` allows skipping the
+    /// value, and `field_type` cannot hold it. `field_type` is `None` if the record has no field for the member.
+    fn omits(self, field_type: Option<TypeIndex>, json: &str) -> bool {
         let OptionalMembers { nulls, empty_arrays } = self.optional;
-        let fits = |kind| self.fits(&Choice { position: 0, kind, json }, None);
-        (nulls && json == "null" || empty_arrays && json == "[]")
-            && !kind.is_some_and(|kind| match &self.schema[kind] {
-                AvroType::Union(branches) => branches.iter().any(|it| fits(it.1)),
-                _ => fits(kind),
-            })
+        let is_optional = (nulls && json == "null") || (empty_arrays && json == "[]");
+        if !is_optional {
+            return false;
+        }
+        let Some(field_type) = field_type else { return true };
+
+        let can_hold = |type_index| self.fits(type_index, json, /* members */ None);
+        match &self.schema[field_type] {
+            AvroType::Union(branches) => !branches.iter().any(|(_, branch)| can_hold(*branch)),
+            _ => !can_hold(field_type),
+        }
     }
 
+    /// Returns the name of the first member that is not among `fields` and may not be skipped.
     fn unknown_member<'m>(
         self,
         fields: &[RecordField],
         members: &'m Members<'_>,
     ) -> Option<&'m str> {
-        let required = members.0.iter().filter(|(_, json)| !self.omits(None, json));
-        required.map(|(name, _)| &**name).find(|name| fields.iter().all(|it| it.name != *name))
+        let Members(entries) = members;
+        let required = entries.iter().filter(|(_, json)| !self.omits(None, json));
+        let mut names = required.map(|(name, _)| &**name);
+        names.find(|name| fields.iter().all(|field| field.name != *name))
     }
+}
+
+/// If an object's only member has the name of a branch, as in `{"long": 1}`, returns that branch and the inner value.
+fn named_branch<'j>(branches: &[(String, TypeIndex)], members: &Members<'j>) -> Option<Choice<'j>> {
+    if members.count() != 1 {
+        return None;
+    }
+    branches.iter().enumerate().find_map(|(position, (name, type_index))| {
+        Some(Choice { position, kind: *type_index, json: members.get(name)? })
+    })
 }

@@ -1,4 +1,5 @@
-//! Splits one level of a JSON object. Values stay text, so numbers keep every digit.
+//! Splits a JSON object into its top-level members for the Avro encoder. Values stay JSON text, so numbers keep
+//! every digit.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -9,42 +10,59 @@ use serde_json::value::RawValue;
 
 use crate::schema::Violation;
 
-/// Distinct names, sorted by length and then by bytes. That is the order of `jsonb`, so sorting usually has nothing to do.
+/// The members of an object, as pairs of a unique name and the JSON text of its value.
+///
+/// They are sorted by the name's length and then by its bytes. PostgreSQL's `jsonb` has the same order, so most
+/// payloads are already sorted.
 pub(super) struct Members<'a>(pub(super) Vec<(Cow<'a, str>, &'a str)>);
 
 impl<'a> Members<'a> {
+    /// Splits `json`. Fails if it is not a valid object, or if a name occurs twice.
     pub(super) fn parse(json: &'a str) -> Result<Self, Violation> {
         if !json.starts_with('{') {
             return Err(Violation::new("must be an object"));
         }
         let Self(mut members) = serde_json::from_str(json).map_err(|_| Violation::not_json())?;
-        members.sort_unstable_by(|a, b| (a.0.len(), &a.0).cmp(&(b.0.len(), &b.0)));
-        if let Some((repeated, _)) =
-            members.iter().zip(members.iter().skip(1)).find(|(a, b)| a.0 == b.0)
-        {
-            return Err(Violation::new("occurs twice").in_member(&repeated.0));
+        members.sort_unstable_by(|(left, _), (right, _)| sort_key(left).cmp(&sort_key(right)));
+        for neighbors in members.windows(2) {
+            if let [(name, _), (next_name, _)] = neighbors
+                && name == next_name
+            {
+                return Err(Violation::new("occurs twice").in_member(name));
+            }
         }
         Ok(Self(members))
     }
 
+    pub(super) fn count(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Returns the JSON text of the member with this name.
     pub(super) fn get(&self, name: &str) -> Option<&'a str> {
-        let at =
-            self.0.binary_search_by(|(it, _)| (it.len(), &**it).cmp(&(name.len(), name))).ok()?;
-        self.0.get(at).map(|(_, json)| *json)
+        let index =
+            self.0.binary_search_by(|(other, _)| sort_key(other).cmp(&sort_key(name))).ok()?;
+        self.0.get(index).map(|(_, json)| *json)
     }
 }
 
-/// The content of a well-formed JSON string.
+fn sort_key(name: &str) -> (usize, &str) {
+    (name.len(), name)
+}
+
+/// Returns the unescaped content of `json`, which must be well-formed, or `None` if it is not a string.
 pub(super) fn unquote(json: &str) -> Option<Cow<'_, str>> {
     let content = json.strip_prefix('"')?.strip_suffix('"')?;
     if content.contains('\\') { serde_json::from_str(json).ok() } else { Some(content.into()) }
 }
 
+/// A name that borrows from the input unless it has escapes. Serde would always copy a bare `Cow`.
 #[derive(Deserialize)]
 struct MemberName<'a>(#[serde(borrow)] Cow<'a, str>);
 
 impl<'de> Deserialize<'de> for Members<'de> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        // An empty list, with room for a typical object, serves as the visitor that collects the members.
         deserializer.deserialize_map(Self(Vec::with_capacity(8)))
     }
 }

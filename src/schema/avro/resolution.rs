@@ -1,4 +1,7 @@
-//! Avro's schema resolution: whether a consumer with one schema can read all data that was written with another.
+//! Checks by Avro's rules of schema resolution whether a consumer with the *reader* schema can read all data that was
+//! written with the *writer* schema.
+//!
+//! The relay encodes events with an earlier version of a subject only if the latest version passes this check.
 
 use std::collections::HashSet;
 
@@ -7,70 +10,91 @@ use super::temporal::{MILLIS, Temporal};
 use super::{AvroSchema, AvroType, TypeIndex, TypeNames};
 
 pub(super) fn can_read(reader: &AvroSchema, writer: &AvroSchema) -> bool {
-    let (assumed, refuted) = Default::default();
-    Resolution { reader, writer, assumed, refuted }.can_read(reader.root, writer.root)
+    let mut resolution =
+        Resolution { reader, writer, assumed: HashSet::new(), refuted: HashSet::new() };
+    resolution.can_read(reader.root, writer.root)
 }
 
-/// The sets have pairs of a reader's and a writer's type.
+/// The state of one comparison. Both sets hold pairs of a reader's and a writer's type index.
 struct Resolution<'a> {
     reader: &'a AvroSchema,
     writer: &'a AvroSchema,
-    /// This ends the recursion.
+    /// The pairs whose check has begun. A pair counts as compatible during its own check, so that the check of a
+    /// recursive type terminates.
     assumed: HashSet<(usize, usize)>,
     refuted: HashSet<(usize, usize)>,
 }
 
 impl Resolution<'_> {
-    fn can_read(&mut self, reads: TypeIndex, wrote: TypeIndex) -> bool {
-        let pair = (reads.0, wrote.0);
-        if self.assumed.insert(pair) && !self.resolves(reads, wrote) {
+    /// Returns whether the types are compatible, and checks each pair only once.
+    fn can_read(&mut self, reader_type: TypeIndex, writer_type: TypeIndex) -> bool {
+        let pair = (reader_type.0, writer_type.0);
+        let is_first_visit = self.assumed.insert(pair);
+        if is_first_visit && !self.resolves(reader_type, writer_type) {
             self.refuted.insert(pair);
         }
         !self.refuted.contains(&pair)
     }
 
-    fn resolves(&mut self, reads: TypeIndex, wrote: TypeIndex) -> bool {
+    /// Applies the resolution rules to one pair of types, and returns whether they are compatible.
+    fn resolves(&mut self, reader_type: TypeIndex, writer_type: TypeIndex) -> bool {
         let reader = self.reader;
         let writer = self.writer;
-        let Some((names, written)) = reader.names.get(reads.0).zip(writer.names.get(wrote.0))
-        else {
-            return false;
-        };
-        match (&reader[reads], &writer[wrote]) {
-            (_, AvroType::Union(branches)) => branches.iter().all(|it| self.can_read(reads, it.1)),
-            (AvroType::Union(branches), _) => branches.iter().any(|it| self.can_read(it.1, wrote)),
-            _ if !written.own.first().is_some_and(|it| names.own.contains(it)) => false,
-            (AvroType::Array(a), AvroType::Array(b)) | (AvroType::Map(a), AvroType::Map(b)) => {
-                self.can_read(*a, *b)
+        let Some(reader_names) = reader.names.get(reader_type.0) else { return false };
+        let Some(writer_names) = writer.names.get(writer_type.0) else { return false };
+        // The writer's name must be the reader's name or one of its aliases. Unnamed types all have the empty name.
+        let names_match =
+            writer_names.own.first().is_some_and(|name| reader_names.own.contains(name));
+
+        match (&reader[reader_type], &writer[writer_type]) {
+            (_, AvroType::Union(branches)) => {
+                branches.iter().all(|(_, branch)| self.can_read(reader_type, *branch))
             }
-            (AvroType::Record(fields), AvroType::Record(written)) => {
-                fields.iter().zip(&names.field_aliases).all(|(field, aliases)| {
-                    let by_name = written.iter().find(|it| it.name == field.name);
-                    match by_name.or_else(|| written.iter().find(|it| aliases.contains(&it.name))) {
+            (AvroType::Union(branches), _) => {
+                branches.iter().any(|(_, branch)| self.can_read(*branch, writer_type))
+            }
+            _ if !names_match => false,
+            (AvroType::Array(reader_item), AvroType::Array(writer_item))
+            | (AvroType::Map(reader_item), AvroType::Map(writer_item)) => {
+                self.can_read(*reader_item, *writer_item)
+            }
+            // Each of the reader's fields needs a compatible field of the writer, or a default if the writer has none.
+            (AvroType::Record(reader_fields), AvroType::Record(writer_fields)) => {
+                reader_fields.iter().zip(&reader_names.field_aliases).all(|(field, aliases)| {
+                    let by_name = writer_fields.iter().find(|written| written.name == field.name);
+                    let by_alias =
+                        || writer_fields.iter().find(|written| aliases.contains(&written.name));
+                    match by_name.or_else(by_alias) {
                         Some(found) => self.can_read(field.kind, found.kind),
                         None => field.default.is_some(),
                     }
                 })
             }
-            (AvroType::Scalar(reads), AvroType::Scalar(wrote)) => is_promotion(reads, wrote, names),
+            (AvroType::Scalar(reader_type), AvroType::Scalar(writer_type)) => {
+                is_promotion(reader_type, writer_type, reader_names)
+            }
             _ => false,
         }
     }
 }
 
-/// Two different logical types never match, because their values mean different things.
-fn is_promotion(reads: &Scalar, wrote: &Scalar, names: &TypeNames) -> bool {
+/// Returns whether the writer's scalar type equals the reader's, or can be promoted to it.
+///
+/// A logical type is compared with a plain one by its underlying type. Two different logical types never match,
+/// because their values mean different things.
+fn is_promotion(reader_type: &Scalar, writer_type: &Scalar, reader_names: &TypeNames) -> bool {
     use Scalar::{Bytes, Double, Enum, Float, Int, Long, String};
-    match (reads, wrote) {
-        _ if reads == wrote => true,
-        (Enum(known), Enum(symbols)) => {
-            names.has_default_symbol || symbols.iter().all(|it| known.contains(it))
+    match (reader_type, writer_type) {
+        _ if reader_type == writer_type => true,
+        (Enum(reader_symbols), Enum(writer_symbols)) => {
+            reader_names.has_default_symbol
+                || writer_symbols.iter().all(|it| reader_symbols.contains(it))
         }
-        _ => match (underlying(reads), underlying(wrote)) {
-            (Some(plain), None) => is_promotion(&plain, wrote, names),
-            (None, Some(plain)) => is_promotion(reads, &plain, names),
+        _ => match (underlying(reader_type), underlying(writer_type)) {
+            (Some(plain), None) => is_promotion(&plain, writer_type, reader_names),
+            (None, Some(plain)) => is_promotion(reader_type, &plain, reader_names),
             _ => matches!(
-                (reads, wrote),
+                (reader_type, writer_type),
                 (Long, Int)
                     | (Float, Int | Long)
                     | (Double, Int | Long | Float)
@@ -81,7 +105,7 @@ fn is_promotion(reads: &Scalar, wrote: &Scalar, names: &TypeNames) -> bool {
     }
 }
 
-/// `None` unless it is a logical type that a plain one can stand for.
+/// Returns the primitive type that encodes a textual UUID, a date or a time, and `None` for any other type.
 fn underlying(scalar: &Scalar) -> Option<Scalar> {
     match scalar {
         Scalar::Uuid => Some(Scalar::String),

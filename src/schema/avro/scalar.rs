@@ -1,4 +1,7 @@
-//! Primitive and logical types. Each function returns `None` for a value that the type cannot hold.
+//! Encodes and decodes the Avro types that contain no other values: primitives, enums, `fixed` and logical types.
+//!
+//! Each `write_*` method appends the encoding to `out`, or returns `None` if the type cannot hold the value. The caller
+//! then gets the error from [`Scalar::violation`].
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -13,7 +16,10 @@ use super::temporal::Temporal;
 use crate::primitives::unit::parse_hex;
 use crate::schema::Violation;
 
-/// A `size` is set for a `fixed`.
+/// The number of digits in `i64::MAX`.
+const MAX_LONG_DIGITS: usize = 19;
+
+/// A scalar type. A variant's `size` is the length in bytes if the underlying type is `fixed`, and `None` for `bytes`.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Scalar {
     Null,
@@ -26,21 +32,24 @@ pub(super) enum Scalar {
     Bytes {
         size: Option<usize>,
     },
+    /// An enum with these symbols.
     Enum(Vec<String>),
     Decimal {
         precision: usize,
         scale: usize,
         size: Option<usize>,
     },
+    /// A UUID that is encoded as a string.
     Uuid,
     BinaryUuid {
         size: Option<usize>,
     },
-    /// With its unit in nanoseconds.
+    /// A date or time, and the length of its unit in nanoseconds.
     Temporal(Temporal, i64),
 }
 
 impl Scalar {
+    /// Encodes a JSON value from a payload, in which bytes are written in Base64.
     pub(super) fn write_json(&self, json: &str, out: &mut Vec<u8>) -> Option<()> {
         if json.starts_with('"') {
             self.write_string(&unquote(json)?, out)
@@ -49,7 +58,8 @@ impl Scalar {
         }
     }
 
-    /// A default has the underlying type, and one character per byte.
+    /// Encodes a field's default from the schema. Avro writes a default as a value of the underlying type, and bytes as
+    /// a string with one character per byte.
     pub(super) fn write_default(&self, json: &str, out: &mut Vec<u8>) -> Option<()> {
         match self {
             Self::Bytes { size } | Self::Decimal { size, .. } | Self::BinaryUuid { size } => {
@@ -62,24 +72,34 @@ impl Scalar {
         }
     }
 
-    /// For a branch that is named as in Avro's JSON encoding. A decimal has one character per byte there, and these may be digits.
+    /// Rejects a decimal string that has two readings. It applies if the payload names the union branch, as in
+    /// `{"bytes": "09"}`.
+    ///
+    /// That syntax comes from Avro's JSON encoding, in which the string holds the decimal's raw bytes, and those may
+    /// happen to be ASCII digits. The string is accepted as a number only if it has exactly `scale` decimal places, or
+    /// if its bytes would not be a valid value of the type.
     pub(super) fn reject_if_ambiguous(&self, json: &str) -> Result<(), Violation> {
         let (Self::Decimal { precision, scale, size }, Some(text)) = (self, unquote(json)) else {
             return Ok(());
         };
-        let has_scale = text.split_once('.').is_some_and(|it| *scale > 0 && it.1.len() == *scale);
-        let may_be_bytes = size.is_none_or(|it| it == text.len())
+        let has_exact_scale = *scale > 0
+            && text.split_once('.').is_some_and(|(_, fraction)| fraction.len() == *scale);
+        let bytes_are_within_precision = || {
+            let integer = decimal::to_text(text.as_bytes(), /* scale */ 0);
+            decimal::unscaled(&integer, *precision, /* scale */ 0).is_some()
+        };
+        let may_be_bytes = size.is_none_or(|size| size == text.len())
             && text.len() <= *precision
-            && decimal::unscaled(&decimal::to_text(text.as_bytes(), 0), *precision, 0).is_some();
-        match may_be_bytes && !has_scale {
-            true => Err(Violation::new(
+            && bytes_are_within_precision();
+        if may_be_bytes && !has_exact_scale {
+            return Err(Violation::new(
                 "may be a decimal's bytes, as in Avro's JSON encoding; write it as a number, or without the name of its branch",
-            )),
-            false => Ok(()),
+            ));
         }
+        Ok(())
     }
 
-    /// A column's text has no quotes, and its bytes are not in Base64.
+    /// Encodes a column's value. Unlike in JSON, a string has no quotes, and bytes are not in Base64.
     pub(super) fn write_text(&self, text: &[u8], out: &mut Vec<u8>) -> Option<()> {
         if let Self::Bytes { size } = self {
             return write_sized(text, *size, out);
@@ -88,6 +108,7 @@ impl Scalar {
         self.write_string(text, out).or_else(|| self.write_literal(text, out))
     }
 
+    /// Encodes the unescaped content of a JSON string.
     fn write_string(&self, text: &str, out: &mut Vec<u8>) -> Option<()> {
         match self {
             Self::String => write_bytes(text.as_bytes(), out),
@@ -108,9 +129,14 @@ impl Scalar {
         Some(())
     }
 
+    /// Encodes an unquoted JSON value: `null`, a boolean or a number.
     fn write_literal(&self, text: &str, out: &mut Vec<u8>) -> Option<()> {
-        let integer =
-            || text.parse::<i64>().ok().or_else(|| decimal::unscaled(text, 19, 0)?.try_into().ok());
+        // The second attempt accepts whole numbers such as `2.0` and `1e3`.
+        let integer = || {
+            text.parse::<i64>().ok().or_else(|| {
+                decimal::unscaled(text, MAX_LONG_DIGITS, /* scale */ 0)?.try_into().ok()
+            })
+        };
         match self {
             Self::Null if text == "null" => {}
             Self::Boolean => out.push(text.parse::<bool>().ok()?.into()),
@@ -123,14 +149,12 @@ impl Scalar {
                 out.extend(text.parse::<f64>().ok().filter(|it| it.is_finite())?.to_le_bytes());
             }
             Self::Decimal { precision, scale, size } => {
-                write_sized(
-                    &decimal::to_bytes(&decimal::unscaled(text, *precision, *scale)?, *size),
-                    *size,
-                    out,
-                )?;
+                let unscaled = decimal::unscaled(text, *precision, *scale)?;
+                let bytes = decimal::to_bytes(&unscaled, *size);
+                write_sized(&bytes, *size, out)?;
             }
             Self::Temporal(kind, unit) => {
-                let is_valid = |it: &i64| kind.holds(*it, *unit) && !kind.is_in_seconds(text);
+                let is_valid = |count: &i64| kind.holds(*count, *unit) && !kind.is_in_seconds(text);
                 write_long(integer().filter(is_valid)?, out);
             }
             _ => return None,
@@ -138,9 +162,10 @@ impl Scalar {
         Some(())
     }
 
-    /// Reads one value as JSON.
+    /// Reads one value from the front of `data`, and returns it as JSON text, or `None` if the data is invalid.
     pub(super) fn read(&self, data: &mut &[u8]) -> Option<String> {
-        let float = |text: String| match &*text.replace("inf", "Infinity") {
+        // JSON has no numbers for NaN and infinity, which Rust prints as `inf`, so they become strings.
+        let float_to_json = |text: String| match &*text.replace("inf", "Infinity") {
             name if NOT_FINITE.contains(&name) => json!(name).to_string(),
             _ => text,
         };
@@ -149,32 +174,34 @@ impl Scalar {
             Self::Boolean => json!(*data.split_off_first()? != 0),
             Self::Int | Self::Long => json!(read_long(data)?),
             Self::Float => {
-                return Some(float(format!(
-                    "{:?}",
-                    f32::from_le_bytes(data.split_off(..4)?.try_into().ok()?)
-                )));
+                let number = f32::from_le_bytes(data.split_off(..4)?.try_into().ok()?);
+                return Some(float_to_json(format!("{number:?}")));
             }
             Self::Double => {
-                return Some(float(format!(
-                    "{:?}",
-                    f64::from_le_bytes(data.split_off(..8)?.try_into().ok()?)
-                )));
+                let number = f64::from_le_bytes(data.split_off(..8)?.try_into().ok()?);
+                return Some(float_to_json(format!("{number:?}")));
             }
-            Self::String | Self::Uuid => json!(str::from_utf8(read_sized(data, None)?).ok()?),
+            Self::String | Self::Uuid => {
+                let bytes = read_sized(data, /* fixed_size */ None)?;
+                json!(str::from_utf8(bytes).ok()?)
+            }
             Self::Bytes { size } => json!(STANDARD.encode(read_sized(data, *size)?)),
             Self::Enum(symbols) => json!(symbols.get(read_count(data)?)?),
             Self::Decimal { scale, size, .. } => {
-                json!(decimal::to_text(
-                    read_sized(data, *size).filter(|it| it.len() <= decimal::MAX_PRECISION)?,
-                    *scale
-                ))
+                let bytes = read_sized(data, *size)?;
+                // No supported decimal has more bytes than the limit on digits, and a longer one would be slow to
+                // format.
+                if bytes.len() > decimal::MAX_PRECISION {
+                    return None;
+                }
+                json!(decimal::to_text(bytes, *scale))
             }
             Self::BinaryUuid { size } => {
-                let mut text = format!(
-                    "{:032x}",
-                    u128::from_be_bytes(read_sized(data, *size)?.try_into().ok()?)
-                );
-                HYPHENS.into_iter().for_each(|at| text.insert(at, '-'));
+                let bits = u128::from_be_bytes(read_sized(data, *size)?.try_into().ok()?);
+                let mut text = format!("{bits:032x}");
+                for offset in HYPHENS {
+                    text.insert(offset, '-');
+                }
                 json!(text)
             }
             Self::Temporal(kind, unit) => {
@@ -185,11 +212,13 @@ impl Scalar {
         Some(value.to_string())
     }
 
-    /// The preference among the plain numeric branches of a union, which all mean the same number.
+    /// Ranks the plain numeric types, and returns `None` for any other. If several numeric branches of a union can hold
+    /// a number, they all mean the same, and the encoder takes the one with the lowest rank.
     pub(super) fn numeric_rank(&self) -> Option<usize> {
         [Self::Int, Self::Long, Self::Double, Self::Float].iter().position(|it| it == self)
     }
 
+    /// Returns the error for a value that this type cannot hold. `json` only selects the wording, and is never quoted.
     pub(super) fn violation(&self, json: &str) -> Violation {
         let expected = match self {
             Self::Null => "null",
@@ -218,9 +247,11 @@ impl Scalar {
     }
 }
 
+/// The JSON strings that stand for floating-point values that are not finite.
 const NOT_FINITE: [&str; 3] = ["NaN", "Infinity", "-Infinity"];
 const HYPHENS: [usize; 4] = [8, 13, 18, 23];
 
+/// Parses a UUID in its standard form of 36 characters.
 fn uuid(text: &str) -> Option<[u8; 16]> {
     if text.len() != 36 || HYPHENS.iter().any(|at| text.as_bytes().get(*at) != Some(&b'-')) {
         return None;
