@@ -1,15 +1,17 @@
-//! Invariants for any payload and any Avro data.
+//! Provides the fuzz target for the Avro encoder and decoder.
 
 use std::sync::LazyLock;
 
 use super::{AvroSchema, OptionalMembers, SchemaTexts};
 
+/// A recursive record that covers unions, arrays, maps, logical types and defaults.
 const SCHEMA: &str = r#"{"type": "record", "name": "R", "fields": [
     {"name": "a", "type": ["null", "long", "double", "string", {"type": "array", "items": "R"}], "default": null},
     {"name": "b", "type": {"type": "map", "values": {"type": "bytes", "logicalType": "decimal", "precision": 9, "scale": 2}}, "default": {}},
     {"name": "c", "type": {"type": "long", "logicalType": "timestamp-micros"}, "default": 0}]}"#;
 
-/// Neither direction panics, and whatever is encoded can be decoded.
+/// Decodes `input` as Avro data, and encodes it as a JSON payload. Neither may panic, and whatever is encoded must be
+/// decodable.
 pub fn avro(input: &[u8]) {
     static COMPILED: LazyLock<AvroSchema> = LazyLock::new(|| {
         let mut texts = SchemaTexts::default();
@@ -19,7 +21,8 @@ pub fn avro(input: &[u8]) {
             .expect("the schema is valid")
     });
     COMPILED.decode(input);
-    if let Ok(data) = COMPILED.encode_json(&[], input, OptionalMembers::default()) {
+    let no_prefix: &[u8] = &[];
+    if let Ok(data) = COMPILED.encode_json(no_prefix, input, OptionalMembers::default()) {
         assert!(COMPILED.decode(&data).is_some());
     }
 }

@@ -1,4 +1,10 @@
-//! JSON Schema validation with `jsonschema`, whose own messages would quote the payload.
+//! Validates payloads for routes with the setting `json_schema`, using the crate `jsonschema`.
+//!
+//! A first pass decides whether the payload is valid. If it is not, a second pass finds the path and rule that fail.
+//! The message is built here, because the crate's own messages would quote the payload.
+//!
+//! Each pass has a budget of *steps*, so that one payload cannot stall the relay. A step is one visit to a value, or a
+//! small amount of regex backtracking. If the first pass exceeds its budget, the result is *inconclusive*.
 
 mod metered;
 mod pattern;
@@ -16,18 +22,26 @@ use serde_json::Value;
 use self::metered::{MeteredJson, StepBudget};
 use super::{MAX_DEPTH, SchemaTexts, Violation};
 
-/// The steps for a verdict, and for each byte of the payload.
-const VERDICT_STEPS: (usize, usize) = (5_000_000, 64);
-/// The same for a violation's path. The search keeps the errors of every branch, whose number can be exponential in the depth.
-const PATH_STEPS: (usize, usize) = (20_000, 1);
+/// The step budget of one pass, which grows with the size of the payload.
+struct StepLimit {
+    base: usize,
+    per_payload_byte: usize,
+}
+
+/// The budget for deciding whether a payload is valid.
+const VERDICT_STEPS: StepLimit = StepLimit { base: 5_000_000, per_payload_byte: 64 };
+/// The budget for finding a violation's path. It is small because that pass keeps the errors of every branch, whose
+/// number can be exponential in the depth.
+const PATH_STEPS: StepLimit = StepLimit { base: 20_000, per_payload_byte: 1 };
 
 pub struct JsonSchema {
     validator: Validator<MeteredJson>,
-    /// `patternProperties` has a pattern that needs backtracking.
+    /// Whether matching a member's name may backtrack, because of a pattern in `patternProperties`.
     backtracks_in_names: bool,
 }
 
 impl JsonSchema {
+    /// Compiles a schema. `checks_formats` says whether the keyword `format` is enforced.
     pub fn compile(texts: &SchemaTexts, checks_formats: bool) -> Result<Self, String> {
         let (validator, backtracks_in_names) = compile::compile(texts, checks_formats)?;
         Ok(Self { validator, backtracks_in_names })
@@ -35,28 +49,34 @@ impl JsonSchema {
 
     pub fn validate(&self, json: &[u8]) -> Result<(), Violation> {
         let text = str::from_utf8(json).map_err(|_| Violation::not_json())?;
-        let value = serde_json::from_str(text).map_err(|_| match serde_json::from_str::<serde::de::IgnoredAny>(text) {
-            Ok(_) => Violation::new(format!("is nested more than {MAX_DEPTH} levels deep, or has a number or escape that is out of range")),
-            Err(_) => Violation::not_json(),
-        })?;
+        let value = serde_json::from_str(text).map_err(|_| parse_violation(text))?;
         if depth(&value) > MAX_DEPTH {
             return Err(Violation::too_deep());
         }
-        let steps = |(base, per_byte): (usize, usize)| base + per_byte * json.len();
-        let name_cost = if self.backtracks_in_names { compile::NAME_BACKTRACKS / 16 } else { 0 };
-        let budget = StepBudget::new(steps(VERDICT_STEPS), name_cost);
+
+        let steps = |limit: StepLimit| limit.base + limit.per_payload_byte * json.len();
+        // The backtracking for a member's name cannot be measured, so each name is charged for the worst case.
+        let steps_per_name_byte = if self.backtracks_in_names {
+            compile::NAME_BACKTRACKS / pattern::BYTES_PER_STEP
+        } else {
+            0
+        };
+        let budget = StepBudget::new(steps(VERDICT_STEPS), steps_per_name_byte);
         let is_valid = self.validator.is_valid(budget.view(&value));
         if budget.is_exceeded() {
             return Err(Violation::inconclusive(steps(VERDICT_STEPS)));
         } else if is_valid {
             return Ok(());
         }
-        let budget = StepBudget::new(steps(PATH_STEPS), name_cost.min(1));
+
+        // The second pass charges at most one step per byte of a name, or names alone would use up its smaller budget.
+        let budget = StepBudget::new(steps(PATH_STEPS), steps_per_name_byte.min(1));
         Err(match self.validator.validate(budget.view(&value)) {
             Err(error) if !budget.is_exceeded() && !pattern::is_backtrack_limit(&error) => {
                 violation(&error)
             }
-            // Only the error tells a mismatch of a name from a match that reached its limit.
+            // The first pass also fails if matching a name reaches the backtrack limit. Without an error that shows a
+            // real mismatch, the payload may therefore be valid.
             _ if self.backtracks_in_names => Violation::inconclusive(steps(PATH_STEPS)),
             _ => Violation::new("is invalid, in a place that takes too many steps to find"),
         })
@@ -69,6 +89,16 @@ impl fmt::Debug for JsonSchema {
     }
 }
 
+/// Explains why `text` could not be parsed into a [`Value`]. If its syntax is valid, it has exceeded a parser limit.
+fn parse_violation(text: &str) -> Violation {
+    match serde_json::from_str::<serde::de::IgnoredAny>(text) {
+        Ok(_) => Violation::new(format!(
+            "is nested more than {MAX_DEPTH} levels deep, or has a number or escape that is out of range"
+        )),
+        Err(_) => Violation::not_json(),
+    }
+}
+
 fn depth(value: &Value) -> usize {
     match value {
         Value::Array(items) => 1 + items.iter().map(depth).max().unwrap_or(0),
@@ -77,7 +107,7 @@ fn depth(value: &Value) -> usize {
     }
 }
 
-/// The first rule that failed.
+/// Converts the validator's error to a violation, which names the failed rule and the path, but no value.
 fn violation(error: &ValidationError<'_>) -> Violation {
     let found = match error.kind() {
         Kind::AnyOf { context } | Kind::OneOfNotValid { context } => {
@@ -93,25 +123,32 @@ fn violation(error: &ValidationError<'_>) -> Violation {
             .in_member(unexpected.first().map_or("", |it| it)),
         _ => failed_rule(error),
     };
+    // Each call prepends one segment to the violation's path, so the innermost segment comes first.
     error.instance_path().iter().rev().fold(found, |found, segment| match segment {
         LocationSegment::Property(name) => found.in_member(&name),
         LocationSegment::Index(index) => found.in_item(index),
     })
 }
 
-/// The first error of the only branch that accepts the value's type.
+/// If exactly one branch of a failed `anyOf` or `oneOf` accepts the value's JSON type, returns that branch's first
+/// error, which is more precise than the error of the whole `union`. `branches` holds the errors of each branch.
 fn only_branch<'e>(
     union: &ValidationError<'_>,
     branches: &'e [Vec<ValidationError<'static>>],
 ) -> Option<&'e ValidationError<'static>> {
-    let is_other_type = |error: &ValidationError<'_>| {
+    let is_type_mismatch = |error: &ValidationError<'_>| {
         matches!(error.kind(), Kind::Type { .. })
             && error.instance_path().as_str() == union.instance_path().as_str()
     };
-    let mut candidates = branches.iter().filter(|errors| !errors.iter().any(is_other_type));
-    candidates.next().filter(|_| candidates.next().is_none())?.first()
+    let mut candidates = branches.iter().filter(|errors| !errors.iter().any(is_type_mismatch));
+    let errors = candidates.next()?;
+    if candidates.next().is_some() {
+        return None;
+    }
+    errors.first()
 }
 
+/// Returns a violation, still without a path, that names the failed keyword and the subschema that contains it.
 fn failed_rule(error: &ValidationError<'_>) -> Violation {
     let location = error.absolute_keyword_location().map(|it| it.as_str().to_owned());
     let location = location.unwrap_or_else(|| format!("#{}", error.schema_path()));

@@ -1,6 +1,17 @@
-//! One subject of a registry: its loaded versions, and when they must be refreshed (docs/schema-reference.md).
+//! Holds the loaded versions of one schema registry subject, and decides when to *refresh* them, that is, to ask the
+//! registry for new versions.
 //!
-//! Routers read it, and `net::registry::refresh` writes it. The time is always an argument.
+//! Routers try the versions on each event, and `net::registry::refresh` performs the refreshes. If no version accepts
+//! an event, its version may just have been registered. The rejection is therefore *provisional*: the event waits for
+//! a refresh that starts after the event was read. A refresh is *answered* if it succeeds or fails permanently.
+//!
+//! | State | Next refresh after | A rejected event |
+//! |---|---|---|
+//! | Idle | [`REFRESH_INTERVAL`] | Requests a refresh, and waits |
+//! | A refresh is requested or unanswered | [`URGENT_REFRESH_INTERVAL`] | Waits |
+//! | Timed out, until the next answer | [`URGENT_REFRESH_INTERVAL`] | Does not wait |
+//!
+//! This module reads no clock. `docs/schema-reference.md` describes the behavior for users.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,21 +24,21 @@ use super::Violation;
 use super::version::{SchemaVersion, SchemaVersions, newest_index, with_added};
 use crate::primitives::failure::{Class, Failure};
 
-/// Between the refreshes of a subject in use.
+/// The time between routine refreshes of a subject in use.
 const INTERVAL: Duration = Duration::from_secs(30);
-/// The same while events wait, or the registry does not answer.
+/// The time between refreshes while events wait, or while the registry does not answer.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 /// A refresh that has had no response for this long may hang, so another one starts beside it.
 const HEDGE_DELAY: Duration = Duration::from_secs(2);
-/// After this long without a response, the loaded versions decide.
+/// After this long without a response, events stop waiting, and their rejection by the loaded versions stands.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub struct Subject {
     pub name: String,
-    /// Otherwise it is refreshed only until it has a version.
+    /// Whether newly registered versions are loaded. If not, the subject is refreshed only until it has a version.
     gains_versions: bool,
-    /// The number of its last use among the subjects of its route. 0 if it is unused.
+    /// The sequence number of the subject's last use, for least-recently-used eviction. It is 0 until the first use.
     pub(super) last_use: AtomicU64,
     state: Mutex<SubjectState>,
 }
@@ -35,38 +46,56 @@ pub struct Subject {
 #[derive(Debug, Default)]
 struct SubjectState {
     versions: SchemaVersions,
-    /// Why the last refresh added nothing.
+    /// The failure of the initial load or of the refresh that ended last, if it failed.
     failure: Option<Failure>,
-    /// The start of the last refresh, and of the last one that the registry answered.
+    /// When the latest refresh started.
     started_at: Option<Instant>,
+    /// When the latest answered refresh started.
     checked_at: Option<Instant>,
-    /// The last refresh has not ended.
+    /// Whether the latest refresh is still running.
     is_refreshing: bool,
-    /// The last response to a refresh that needs further requests.
+    /// When the registry last responded to one of the requests of a running refresh.
     progress_at: Option<Instant>,
-    /// The start of the first refresh since the last answer.
+    /// When the first refresh since the last answer started. It is `None` if none has started since.
     unanswered_since: Option<Instant>,
+    /// Whether the registry has been silent for [`REGISTRY_TIMEOUT`].
     has_timed_out: bool,
-    /// When the last event that no version accepts was read.
+    /// The read time of the newest event that has requested a refresh.
     requested_at: Option<Instant>,
 }
 
-/// No loaded version accepts an event.
+impl SubjectState {
+    /// Returns whether an event needs a refresh that has not been answered yet.
+    fn is_refresh_requested(&self) -> bool {
+        match self.checked_at {
+            Some(checked_at) => {
+                self.requested_at.is_some_and(|requested_at| requested_at >= checked_at)
+            }
+            None => self.requested_at.is_some() || self.versions.is_empty(),
+        }
+    }
+}
+
+/// The error for an event that no loaded version accepts.
 #[derive(Debug)]
 pub struct Rejection {
     pub cause: RejectionCause,
-    /// `None` if no refresh could change the verdict.
+    /// This is set if a refresh could load a version that accepts the event, and `None` if the rejection is final.
     pub provisional: Option<ProvisionalVerdict>,
 }
 
 #[derive(Debug)]
 pub enum RejectionCause {
-    /// Of the newest version.
+    /// The event violates every version. This is the newest version's violation, unless one was inconclusive.
     Violation(Violation),
+    /// The subject has no usable version, for this reason.
     NoVersion(Failure),
 }
 
-/// The state of the subject when its versions were read. A later state could vouch for versions that were not tried.
+/// Lets a rejected event request a refresh, and tells whether the event must wait for it.
+///
+/// It holds copies of two fields of [`SubjectState`] from the moment when the versions were tried. With the current
+/// values, a refresh that has ended since would make the rejection final, although its versions were never tried.
 #[derive(Clone, Debug)]
 pub struct ProvisionalVerdict {
     subject: Arc<Subject>,
@@ -75,13 +104,16 @@ pub struct ProvisionalVerdict {
 }
 
 impl ProvisionalVerdict {
-    /// Requests a refresh unless one has begun after the event was read. Returns whether the event must wait for it.
+    /// Requests a refresh, unless the tried versions came from one that started after the event was read at `read_at`.
+    /// Returns whether the event must wait for the refresh.
     pub fn request_refresh(&self, read_at: Instant) -> bool {
-        if self.checked_at > Some(read_at) {
+        if self.checked_at.is_some_and(|checked_at| checked_at > read_at) {
             return false;
         }
         let mut state = self.subject.state.lock();
-        state.requested_at = state.requested_at.max(Some(read_at));
+        if state.requested_at.is_none_or(|requested_at| requested_at < read_at) {
+            state.requested_at = Some(read_at);
+        }
         !self.has_timed_out
     }
 }
@@ -89,20 +121,25 @@ impl ProvisionalVerdict {
 impl Subject {
     pub(super) fn new(
         name: String,
-        gains_versions: bool,
+        follows_new_versions: bool,
         loaded: Result<SchemaVersions, Failure>,
     ) -> Arc<Self> {
         let versions = loaded.clone().unwrap_or_default();
         let failure = loaded.err();
         let state = SubjectState { versions, failure, ..SubjectState::default() }.into();
-        Arc::new(Self { name, gains_versions, last_use: AtomicU64::new(0), state })
+        Arc::new(Self {
+            name,
+            gains_versions: follows_new_versions,
+            last_use: AtomicU64::new(0),
+            state,
+        })
     }
 
     pub fn versions(&self) -> SchemaVersions {
         Arc::clone(&self.state.lock().versions)
     }
 
-    /// The result of the first version that accepts the event.
+    /// Calls `apply`, which encodes or validates an event, with each version in order, and returns its first success.
     pub(super) fn select<T>(
         self: &Arc<Self>,
         mut apply: impl FnMut(&SchemaVersion) -> Result<T, Violation>,
@@ -111,22 +148,28 @@ impl Subject {
             let state = self.state.lock();
             (Arc::clone(&state.versions), state.checked_at, state.has_timed_out)
         };
+
         let mut reported: Option<Violation> = None;
         for (index, version) in versions.iter().enumerate() {
             match apply(version) {
                 Ok(accepted) => return Ok(accepted),
-                // The event may be valid, so no other version's violation may discard it.
-                Err(_) if reported.as_ref().is_some_and(|it| it.is_inconclusive) => {}
-                Err(it) if it.is_inconclusive || index == newest_index(&versions) => {
-                    reported = Some(it);
+                // An inconclusive violation means that validation reached its work limit, so the event may be valid. It
+                // is never replaced with a definite violation, for which the route might discard the event.
+                Err(_) if reported.as_ref().is_some_and(|violation| violation.is_inconclusive) => {}
+                Err(violation) if violation.is_inconclusive || index == newest_index(&versions) => {
+                    reported = Some(violation);
                 }
                 Err(_) => {}
             }
         }
-        let is_provisional =
-            reported.as_ref().is_none_or(|it| self.gains_versions && !it.is_inconclusive);
-        let cause = reported
-            .map_or_else(|| RejectionCause::NoVersion(self.why_empty()), RejectionCause::Violation);
+
+        let (cause, is_provisional) = match reported {
+            Some(violation) => {
+                let is_provisional = self.gains_versions && !violation.is_inconclusive;
+                (RejectionCause::Violation(violation), is_provisional)
+            }
+            None => (RejectionCause::NoVersion(self.why_empty()), true),
+        };
         let verdict =
             || ProvisionalVerdict { subject: Arc::clone(self), checked_at, has_timed_out };
         Err(Rejection { cause, provisional: is_provisional.then(verdict) })
@@ -140,26 +183,38 @@ impl Subject {
         })
     }
 
-    /// If a refresh is due, its rank. The lowest goes first. `loaded_at` is when the relay started.
+    /// Returns a sort key if a refresh is due, and otherwise `None`. `loaded_at` is when the relay started.
+    ///
+    /// The key is whether the refresh is only routine, and when the previous one started, if any. In ascending order,
+    /// subjects with waiting events thus come first, and then those that have gone longest without a refresh.
     pub fn refresh_rank(
         &self,
         loaded_at: Instant,
         now: Instant,
     ) -> Option<(bool, Option<Instant>)> {
-        if self.last_use.load(Ordering::Relaxed) == 0 {
+        let is_unused = self.last_use.load(Ordering::Relaxed) == 0;
+        if is_unused {
             return None;
         }
+
         let state = self.state.lock();
-        let is_requested = state.requested_at.is_some() && state.requested_at >= state.checked_at
-            || state.versions.is_empty() && state.checked_at.is_none();
-        let due = match is_requested || state.unanswered_since.is_some() {
-            true => state.started_at.map_or(now, |it| it + MIN_INTERVAL),
-            false => state.started_at.unwrap_or(loaded_at) + INTERVAL,
+        let is_requested = state.is_refresh_requested();
+        let due_at = if is_requested || state.unanswered_since.is_some() {
+            state.started_at.map_or(now, |started_at| started_at + MIN_INTERVAL)
+        } else {
+            state.started_at.unwrap_or(loaded_at) + INTERVAL
         };
+
         let may_change = self.gains_versions || state.versions.is_empty();
-        let is_busy = state.is_refreshing
-            && state.started_at.max(state.progress_at).is_some_and(|it| now < it + HEDGE_DELAY);
-        (may_change && !is_busy && due <= now).then_some((!is_requested, state.started_at))
+        let is_recent = |time: Instant| now < time + HEDGE_DELAY;
+        let has_live_refresh = state.is_refreshing
+            && (state.started_at.is_some_and(is_recent)
+                || state.progress_at.is_some_and(is_recent));
+        if !may_change || has_live_refresh || now < due_at {
+            return None;
+        }
+        let is_routine = !is_requested;
+        Some((is_routine, state.started_at))
     }
 
     pub fn begin_refresh(&self, now: Instant) {
@@ -169,23 +224,29 @@ impl Subject {
         state.unanswered_since.get_or_insert(now);
     }
 
-    /// The registry has answered one request of a refresh, so the timeout starts again.
+    /// Records that the registry has responded to one request of a refresh, which restarts the timeout.
     pub fn on_progress(&self, now: Instant) {
         self.state.lock().progress_at = Some(now);
     }
 
-    /// `added` are the new versions, newest first. Returns whether the registry has answered.
+    /// Records the result of the refresh that began at `started_at`. `added` holds the new versions, newest first.
+    ///
+    /// Returns whether the result counts as an answer. It is ignored if a later refresh has already been answered.
     pub(super) fn end_refresh(
         &self,
         started_at: Instant,
         added: Result<Vec<SchemaVersion>, Failure>,
     ) -> bool {
         let mut state = self.state.lock();
-        if state.checked_at > Some(started_at) {
+        if state.checked_at.is_some_and(|checked_at| checked_at > started_at) {
             return false;
         }
-        let is_answer = !added.as_ref().is_err_and(|it| it.class() == Class::Transient);
-        state.is_refreshing &= state.started_at > Some(started_at);
+
+        let is_answer = !added.as_ref().is_err_and(|failure| failure.class() == Class::Transient);
+        let has_later_refresh = state.started_at.is_some_and(|latest| latest > started_at);
+        if !has_later_refresh {
+            state.is_refreshing = false;
+        }
         state.progress_at = None;
         state.failure = added.as_ref().err().cloned();
         state.versions = with_added(&state.versions, added.unwrap_or_default());
@@ -197,26 +258,28 @@ impl Subject {
         is_answer
     }
 
-    /// Returns whether the wait for the registry ends now.
+    /// Updates whether the registry has timed out. Returns `true` only if it has newly timed out with this call.
     pub(super) fn time_out(&self, now: Instant) -> bool {
         let mut state = self.state.lock();
-        let is_overdue = state.unanswered_since.is_some()
-            && state.unanswered_since.max(state.progress_at).is_some_and(|it| now >= it + TIMEOUT);
-        !std::mem::replace(&mut state.has_timed_out, is_overdue) && is_overdue
+        let had_timed_out = state.has_timed_out;
+        let is_overdue = |since: Instant| now >= since + TIMEOUT;
+        state.has_timed_out = state.unanswered_since.is_some_and(is_overdue)
+            && state.progress_at.is_none_or(is_overdue);
+        state.has_timed_out && !had_timed_out
     }
 
-    /// Why the loaded versions may be outdated. Without any, the parked events tell.
+    /// Returns why the loaded versions may be outdated: the registry has timed out, or a refresh failed permanently.
     pub fn refresh_failure(&self) -> Option<Failure> {
         let state = self.state.lock();
         let failure = state.failure.clone();
-        match state.has_timed_out {
-            true => Some(
-                failure
-                    .unwrap_or_else(|| Failure::transient("the schema registry does not answer")),
-            ),
-            false => {
-                failure.filter(|it| it.class() != Class::Transient && !state.versions.is_empty())
-            }
+        if state.has_timed_out {
+            let no_answer = || Failure::transient("the schema registry does not answer");
+            return Some(failure.unwrap_or_else(no_answer));
         }
+        // Without any version, the subject's events are parked, and already show the failure as their reason.
+        if state.versions.is_empty() {
+            return None;
+        }
+        failure.filter(|failure| failure.class() != Class::Transient)
     }
 }

@@ -1,9 +1,12 @@
-//! Dates and times as RFC 3339 text.
+//! Converts between RFC 3339 text and Avro's logical types for dates and times.
+//!
+//! Avro stores a `count` of units, such as days or milliseconds, since 1970, or since midnight for a time of day.
 
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-/// Units, in nanoseconds.
+// Each constant is the length of a unit in nanoseconds, as the `unit_nanos` parameters expect it.
+pub(super) const NANOS: i64 = 1;
 pub(super) const MICROS: i64 = 1000;
 pub(super) const MILLIS: i64 = 1000 * MICROS;
 pub(super) const DAYS: i64 = 86_400_000 * MILLIS;
@@ -17,33 +20,39 @@ pub(super) enum Temporal {
 }
 
 impl Temporal {
-    /// The number of whole units since 1970 or midnight.
-    pub(super) fn parse(self, text: &str, unit: i64) -> Option<i64> {
+    /// Parses `text` into a count of units, rounding down. Returns `None` if it is invalid or out of range.
+    pub(super) fn parse(self, text: &str, unit_nanos: i64) -> Option<i64> {
         let time = match self.completion() {
             ("", "") => OffsetDateTime::parse(text, &Rfc3339),
             (before, after) => OffsetDateTime::parse(&[before, text, after].concat(), &Rfc3339),
         };
-        time.ok()?.unix_timestamp_nanos().div_euclid(unit.into()).try_into().ok()
+        let nanos = time.ok()?.unix_timestamp_nanos();
+        nanos.div_euclid(unit_nanos.into()).try_into().ok()
     }
 
-    pub(super) fn format(self, count: i64, unit: i64) -> Option<String> {
+    /// Formats a count of units as text. Returns `None` if RFC 3339 cannot express the value.
+    pub(super) fn format(self, count: i64, unit_nanos: i64) -> Option<String> {
         let time =
-            OffsetDateTime::from_unix_timestamp_nanos(i128::from(count) * i128::from(unit)).ok()?;
+            OffsetDateTime::from_unix_timestamp_nanos(i128::from(count) * i128::from(unit_nanos))
+                .ok()?;
         let (before, after) = self.completion();
-        Some(time.format(&Rfc3339).ok()?.strip_prefix(before)?.strip_suffix(after)?.to_owned())
+        let timestamp = time.format(&Rfc3339).ok()?;
+        Some(timestamp.strip_prefix(before)?.strip_suffix(after)?.to_owned())
     }
 
-    pub(super) fn holds(self, count: i64, unit: i64) -> bool {
+    /// Returns whether `count` is valid for this type: a date is an `int`, and a time of day is less than a day.
+    pub(super) fn holds(self, count: i64, unit_nanos: i64) -> bool {
         match self {
             Self::Date => i32::try_from(count).is_ok(),
-            Self::Time => (0..DAYS / unit).contains(&count),
+            Self::Time => (0..DAYS / unit_nanos).contains(&count),
             Self::Timestamp | Self::LocalTimestamp => true,
         }
     }
 
-    /// Whether a number has a decimal point or an exponent, and is plausible only as seconds since 1970. As milliseconds, it
-    /// would precede March 1973, and as days, follow the year 9999.
+    /// Returns whether `number` has a decimal point or an exponent, and is plausible only as seconds since 1970.
+    /// Some JSON libraries write times in that form, which would silently be misread in the type's own unit.
     pub(super) fn is_in_seconds(self, number: &str) -> bool {
+        // As milliseconds, a number below 1e11 would precede March 1973. As days, 3e6 would follow the year 9999.
         let range = match self {
             Self::Date => 3e6..1e11,
             Self::Time => return false,
@@ -62,7 +71,7 @@ impl Temporal {
         }
     }
 
-    /// The text before and after a value that makes it a full timestamp.
+    /// Returns the prefix and suffix that extend a value of this type to a full RFC 3339 timestamp.
     fn completion(self) -> (&'static str, &'static str) {
         match self {
             Self::Date => ("", "T00:00:00Z"),

@@ -1,4 +1,7 @@
-//! The encoder against `apache-avro`'s decoder, with which it shares no code.
+//! Tests the compilation, encoding, decoding and resolution of Avro schemas. One test checks the encoder against the
+//! decoder of `apache-avro`, with which it shares no code.
+//!
+//! In expected bytes, Avro's zigzag encoding doubles every non-negative integer, length and union branch index.
 
 use apache_avro::reader::datum::GenericDatumReader;
 use apache_avro::types::Value as Avro;
@@ -9,6 +12,7 @@ use serde_json::{Value, json};
 
 use super::*;
 
+/// Compiles the first document as the schema, with the others as its references.
 fn compile(documents: &[Value]) -> Result<AvroSchema, String> {
     let mut texts = SchemaTexts::default();
     documents.iter().try_for_each(|it| texts.add("test", &it.to_string()))?;
@@ -21,39 +25,47 @@ impl AvroSchema {
     }
 }
 
-/// The decoded value, or the violation.
+/// Encodes `json` and decodes it again. Returns the resulting JSON, or the violation's message if encoding fails.
 fn round_trip(schema: Value, json: &str) -> String {
     let schema = compile(&[schema]).unwrap();
-    schema
-        .encode(json.as_bytes())
-        .map_or_else(|it| it.to_string(), |it| schema.decode(&it).unwrap())
+    match schema.encode(json.as_bytes()) {
+        Ok(data) => schema.decode(&data).unwrap(),
+        Err(violation) => violation.to_string(),
+    }
 }
 
 fn record(name: &str, fields: Value) -> Value {
     json!({"type": "record", "name": name, "fields": fields})
 }
 
+/// Returns the schema of the logical type `name` over the type `base`. Only a decimal uses the precision and scale.
 fn logical(base: &str, name: &str) -> Value {
     json!({"type": base, "logicalType": name, "precision": 21, "scale": 2})
 }
 
-/// A schema that depends only on `seed`, and a random value of it as JSON and as the reference decoder must return it.
+/// Returns a random schema, a random value of it as JSON, and that value as `apache-avro` must decode it.
+///
+/// The schema depends only on `seed` and the nesting `depth`, and the value on `rng`. Calls with the same seed thus
+/// give different values of one schema.
 fn generate(seed: u64, depth: u32, rng: &mut SmallRng) -> (Value, Value, Avro) {
-    let mut shape = SmallRng::seed_from_u64(seed);
+    let mut schema_rng = SmallRng::seed_from_u64(seed);
     let name = format!("n{seed}");
-    let inner = shape.random();
+    let inner_seed = schema_rng.random();
+    // The random shift gives numbers of every encoded length.
     let long = rng.random::<i64>() >> rng.random_range(0..64);
     let text: String = (0..rng.random_range(0..5))
         .map(|_| if rng.random() { rng.random() } else { rng.random_range('\0'..'z') })
         .collect();
     let base64 = |bytes: &[u8]| json!(base64::prelude::BASE64_STANDARD.encode(bytes));
-    match shape.random_range(if depth == 0 {
-        12..17
-    } else if depth < 4 {
-        0..17
-    } else {
-        0..12
-    }) {
+
+    // The cases below 12 are scalars, and the others contain further values. The root is never a scalar, and nesting
+    // ends at depth 4.
+    let cases = match depth {
+        0 => 12..17,
+        1..4 => 0..17,
+        _ => 0..12,
+    };
+    match schema_rng.random_range(cases) {
         0 => (json!("boolean"), json!(long > 0), Avro::Boolean(long > 0)),
         1 => (json!("int"), json!(long as i32), Avro::Int(long as i32)),
         2 => (json!("long"), json!(long), Avro::Long(long)),
@@ -72,7 +84,8 @@ fn generate(seed: u64, depth: u32, rng: &mut SmallRng) -> (Value, Value, Avro) {
             Avro::Enum(1, "B".into()),
         ),
         9 => {
-            let mut schema = logical(if shape.random() { "bytes" } else { "fixed" }, "decimal");
+            let mut schema =
+                logical(if schema_rng.random() { "bytes" } else { "fixed" }, "decimal");
             schema["name"] = json!(name);
             schema["size"] = json!(10);
             let text = format!(
@@ -89,10 +102,11 @@ fn generate(seed: u64, depth: u32, rng: &mut SmallRng) -> (Value, Value, Avro) {
         }
         10 => {
             let uuid = uuid::Uuid::from_u128(rng.random());
-            let schema = json!({"type": if shape.random() { "string" } else { "fixed" }, "logicalType": "uuid", "name": name, "size": 16});
+            let schema = json!({"type": if schema_rng.random() { "string" } else { "fixed" }, "logicalType": "uuid", "name": name, "size": 16});
             (schema, json!(uuid.to_string()), Avro::Uuid(uuid))
         }
         11 => {
+            // The shift keeps the time within about 70 years of 1970.
             let time = crate::primitives::timestamp::Timestamp::from_micros(long >> 12);
             (
                 logical("long", "timestamp-micros"),
@@ -100,11 +114,12 @@ fn generate(seed: u64, depth: u32, rng: &mut SmallRng) -> (Value, Value, Avro) {
                 Avro::TimestampMicros(long >> 12),
             )
         }
+        // These are an array and a map, with up to three items.
         kind @ (12 | 13) => {
-            let schema = generate(inner, depth + 1, rng).0;
+            let (schema, ..) = generate(inner_seed, depth + 1, rng);
             let (json, avro): (Vec<_>, Vec<_>) = (0..rng.random_range(0..4))
-                .map(|_| generate(inner, depth + 1, rng))
-                .map(|it| (it.1, it.2))
+                .map(|_| generate(inner_seed, depth + 1, rng))
+                .map(|(_schema, json, avro)| (json, avro))
                 .unzip();
             let keys = || (0..).map(|n| format!("{text}{n}"));
             match kind {
@@ -116,8 +131,12 @@ fn generate(seed: u64, depth: u32, rng: &mut SmallRng) -> (Value, Value, Avro) {
                 ),
             }
         }
-        14 => match (generate(inner, depth + 1, rng), rng.random_range(0..3)) {
-            (nested, _) if nested.0.is_array() || nested.0 == "boolean" => nested,
+        // This is a union of `null`, a random type and `boolean`, with a value of a random branch.
+        14 => match (generate(inner_seed, depth + 1, rng), rng.random_range(0..3)) {
+            // A union may contain neither a union nor a second `boolean`, so such a type is returned by itself.
+            ((schema, json, avro), _) if schema.is_array() || schema == "boolean" => {
+                (schema, json, avro)
+            }
             ((schema, ..), 0) => {
                 (json!(["null", schema, "boolean"]), json!(null), Avro::Union(0, Avro::Null.into()))
             }
@@ -130,15 +149,17 @@ fn generate(seed: u64, depth: u32, rng: &mut SmallRng) -> (Value, Value, Avro) {
                 (json!(["null", schema, "boolean"]), json, Avro::Union(1, avro.into()))
             }
         },
+        // This is a record whose fields are not in sorted order. The JSON omits `z`, whose default is the byte 255.
         _ => {
             let mut fields = vec![json!({"name": "z", "type": "bytes", "default": "ÿ"})];
             let mut json = json!({});
             let mut avro = vec![("z".to_owned(), Avro::Bytes(vec![255]))];
             for name in ["c", "aa", "b"] {
-                let field = generate(shape.random(), depth + 1, rng);
-                fields.push(json!({"name": name, "type": field.0}));
-                json[name] = field.1;
-                avro.push((name.to_owned(), field.2));
+                let (field_schema, field_json, field_avro) =
+                    generate(schema_rng.random(), depth + 1, rng);
+                fields.push(json!({"name": name, "type": field_schema}));
+                json[name] = field_json;
+                avro.push((name.to_owned(), field_avro));
             }
             (record(&name, fields.into()), json, Avro::Record(avro))
         }
@@ -148,7 +169,9 @@ fn generate(seed: u64, depth: u32, rng: &mut SmallRng) -> (Value, Value, Avro) {
 #[test]
 fn an_independent_decoder_reads_random_values_of_random_schemas() {
     for seed in 0..2000 {
-        let (schema, json, expected) = generate(seed, 0, &mut SmallRng::seed_from_u64(!seed));
+        // Inverting the seed makes the values independent of the schema.
+        let mut value_rng = SmallRng::seed_from_u64(!seed);
+        let (schema, json, expected) = generate(seed, /* depth */ 0, &mut value_rng);
         let theirs = apache_avro::Schema::parse_str(&schema.to_string()).unwrap();
         let ours = compile(&[schema]).unwrap();
         let data = ours.encode(format!("{json:#}").as_bytes()).unwrap();
@@ -168,6 +191,8 @@ fn an_independent_decoder_reads_random_values_of_random_schemas() {
 fn member_order_and_spelling_do_not_change_the_bytes() {
     let schema = compile(&[json!({"type": "map", "values": "int"})]).unwrap();
     for json in [r#"{"a":1,"b":2}"#, r#" {"\u0062": 2.0, "a": 1e0} "#] {
+        // The bytes are the arbitrary prefix 9, the entry count, each key with its length and value, and the end
+        // marker.
         assert_eq!(
             schema.encode_json(&[9], json.as_bytes(), OptionalMembers::default()).unwrap(),
             [9, 4, 2, b'a', 2, 2, b'b', 4, 0]
@@ -220,6 +245,7 @@ fn an_ambiguous_union_needs_the_name_of_a_branch() {
     let schema = compile(&[json!(["double", "long", branch("x.A"), branch("x.B")])]).unwrap();
     let encode = |json: &str| schema.encode(json.as_bytes());
     assert!(encode(r#"{"n": 1}"#).unwrap_err().to_string().contains("several branches"));
+    // The first value takes branch 3, `x.B`. The second takes branch 1, because `long` is preferred to `double`.
     assert_eq!(encode(r#"{"x.B": {"n": 1}}"#).unwrap(), [6, 2]);
     assert_eq!(encode("3").unwrap(), [2, 6]);
 }
@@ -251,6 +277,7 @@ fn references_equal_inline_definitions_and_defaults_are_checked() {
         compile(&[order(json!("Money")), money(json!("d"))]).unwrap(),
         compile(&[order(money(json!("d")))]).unwrap()
     );
+    // A decimal's default holds raw bytes. "d" is the byte 100, which is 1.00 at scale 2.
     assert_eq!(round_trip(order(money(json!("d"))), "{}"), r#"{"total":{"sum":"1.00"}}"#);
     assert_eq!(round_trip(money(json!(1)), "{}"), "`$.sum` is missing, and its default is invalid");
 }
@@ -279,6 +306,7 @@ fn epoch_seconds_are_rejected_and_other_numbers_keep_their_value() {
 #[test]
 fn a_named_decimal_that_may_be_bytes_is_rejected() {
     let decimal = |json| round_trip(json!(["null", logical("bytes", "decimal")]), json);
+    // Avro's JSON encoding would read "09" as the two bytes 0x30 and 0x39.
     assert!(decimal(r#"{"bytes": "09"}"#).contains("Avro's JSON encoding"));
     for json in
         [r#""09""#, r#"{"bytes": 9}"#, r#"{"bytes": "9.00"}"#, r#"{"bytes": "9.000000000"}"#]
@@ -294,6 +322,7 @@ fn a_tag_selects_among_records_with_the_same_fields() {
         record(name, json!([{"name": "type", "type": tag}]))
     };
     let schema = compile(&[json!([branch("Paid"), branch("Cancelled")])]).unwrap();
+    // The bytes select branch 1 and its symbol 0.
     assert_eq!(schema.encode(br#"{"type": "Cancelled"}"#).unwrap(), [2, 0]);
 }
 
@@ -340,26 +369,35 @@ fn schemas_load_as_registries_hold_them() {
 
 #[test]
 fn resolution_follows_the_specification() {
-    let of = |field: Value| record("R", json!([field]));
-    let named = |name: &str, kind: Value| of(json!({"name": name, "type": kind}));
-    let typed = |kind: Value| named("a", kind);
+    let with_field = |field: Value| record("R", json!([field]));
+    let with_named_field =
+        |name: &str, field_type: Value| with_field(json!({"name": name, "type": field_type}));
+    let with_field_a = |field_type: Value| with_named_field("a", field_type);
     let symbols = |symbols: Value| json!({"type": "enum", "name": "E", "symbols": symbols});
     for (reader, writer, expected) in [
-        (typed(json!("long")), typed(json!("int")), true),
-        (typed(json!("int")), typed(json!("long")), false),
-        (typed(json!(["null", "R"])), typed(json!(["R", "null"])), true),
-        (typed(json!("int")), typed(json!(["null", "int"])), false),
-        (named("b", json!("int")), typed(json!("int")), false),
-        (of(json!({"name": "b", "type": "int", "default": 0})), typed(json!("int")), true),
-        (of(json!({"name": "b", "type": "int", "aliases": ["a"]})), typed(json!("int")), true),
-        (record("S", json!([])), typed(json!("int")), false),
+        (with_field_a(json!("long")), with_field_a(json!("int")), true),
+        (with_field_a(json!("int")), with_field_a(json!("long")), false),
+        (with_field_a(json!(["null", "R"])), with_field_a(json!(["R", "null"])), true),
+        (with_field_a(json!("int")), with_field_a(json!(["null", "int"])), false),
+        (with_named_field("b", json!("int")), with_field_a(json!("int")), false),
+        (
+            with_field(json!({"name": "b", "type": "int", "default": 0})),
+            with_field_a(json!("int")),
+            true,
+        ),
+        (
+            with_field(json!({"name": "b", "type": "int", "aliases": ["a"]})),
+            with_field_a(json!("int")),
+            true,
+        ),
+        (record("S", json!([])), with_field_a(json!("int")), false),
         (symbols(json!(["A", "B"])), symbols(json!(["B"])), true),
         (symbols(json!(["B"])), symbols(json!(["A", "B"])), false),
         (logical("long", "timestamp-millis"), json!("long"), true),
         (logical("long", "timestamp-millis"), logical("long", "timestamp-micros"), false),
     ] {
-        let [reads, wrote] =
+        let [reader_schema, writer_schema] =
             [&reader, &writer].map(|it| compile(std::slice::from_ref(it)).unwrap());
-        assert_eq!(reads.can_read(&wrote), expected, "{reader} reading {writer}");
+        assert_eq!(reader_schema.can_read(&writer_schema), expected, "{reader} reading {writer}");
     }
 }

@@ -1,4 +1,6 @@
-//! Builds the validator of a schema from its documents. No other URL or file is ever read.
+//! Builds a JSON Schema validator from a root schema and the documents that are listed as its references.
+//!
+//! A `$ref` resolves only to one of these documents. No other URL or file is ever read.
 
 use std::collections::HashMap;
 use std::error::Error;
@@ -14,8 +16,9 @@ use super::metered::MeteredJson;
 use super::pattern;
 use crate::schema::SchemaTexts;
 
-/// The base of relative names.
+/// The artificial base URL that turns a document's relative name into the absolute URL that the validator needs.
 const BASE: &str = "schema:///";
+/// The characters that must be percent-encoded in a URI.
 const NOT_IN_URI: &AsciiSet = &CONTROLS
     .add(b' ')
     .add(b'"')
@@ -29,16 +32,20 @@ const NOT_IN_URI: &AsciiSet = &CONTROLS
     .add(b'{')
     .add(b'|')
     .add(b'}');
-/// The only keyword of a document that is not listed. It fails to compile, so only an unused definition may refer to one.
+/// A custom keyword that always fails to compile. A `$ref` to an unlisted document resolves to a stub with only this
+/// keyword. The `$ref` is thus an error if the schema uses it, but harmless in an unused definition.
 const UNLISTED: &str = "pgoutbox.unlisted";
-/// For a match of `patternProperties`.
+/// The backtrack limit for matching one member name against a pattern of `patternProperties`.
 pub(super) const NAME_BACKTRACKS: usize = 1000;
+/// How much of a compile error is shown, since it can quote a large part of the schema.
+const MAX_ERROR_WORDS: usize = 60;
 
 type FormatCheck = fn(&str) -> bool;
-/// The validator would ignore these in the drafts that precede them, or reject common values.
+/// The checks that replace the validator's own for these values of `format`. The validator ignores a format if the
+/// schema's draft predates it, and rejects some common durations and host names.
 const FORMATS: [(&str, FormatCheck); 10] = [
     ("duration", is_duration),
-    ("hostname", |it| formats::is_valid_hostname_rfc1034(it.strip_suffix('.').unwrap_or(it))),
+    ("hostname", |name| formats::is_valid_hostname_rfc1034(name.strip_suffix('.').unwrap_or(name))),
     ("idn-hostname", formats::is_valid_idn_hostname),
     ("iri", formats::is_valid_iri),
     ("iri-reference", formats::is_valid_iri_reference),
@@ -49,7 +56,7 @@ const FORMATS: [(&str, FormatCheck); 10] = [
     ("uuid", formats::is_valid_uuid),
 ];
 
-/// By decoded URL.
+/// The documents that a `$ref` can resolve to, by their percent-decoded URL.
 #[derive(Clone)]
 struct Documents(Arc<HashMap<String, Value>>);
 
@@ -60,11 +67,13 @@ impl Retrieve for Documents {
     }
 }
 
-/// Also returns whether matching a member's name may backtrack.
+/// Returns the validator, and whether a pattern in `patternProperties` needs the backtracking regex engine.
+/// `checks_formats` says whether the keyword `format` is enforced.
 pub(super) fn compile(
     texts: &SchemaTexts,
     checks_formats: bool,
 ) -> Result<(Validator<MeteredJson>, bool), String> {
+    // Unlike an Avro schema, the text is parsed unchanged.
     let parsed = texts.parsed(str::to_owned)?;
     let (root_name, root) = parsed.first().ok_or("it is empty")?;
     let documents = documents(&parsed);
@@ -74,23 +83,28 @@ pub(super) fn compile(
             .with_retriever(documents.clone())
             .with_base_uri(utf8_percent_encode(&base, NOT_IN_URI).to_string())
     };
-    let backtracking = PatternOptions::fancy_regex().backtrack_limit(NAME_BACKTRACKS);
-    match options().with_pattern_options(PatternOptions::regex()).build(root) {
-        Ok(validator) => Ok((validator, false)),
-        Err(_) => Ok((
-            options().with_pattern_options(backtracking).build(root).map_err(|it| explain(&it))?,
-            true,
-        )),
+
+    // Prefer the linear-time regex engine, which fails to compile lookaround and backreferences.
+    if let Ok(validator) = options().with_pattern_options(PatternOptions::regex()).build(root) {
+        return Ok((validator, false));
     }
+    let backtracking = PatternOptions::fancy_regex().backtrack_limit(NAME_BACKTRACKS);
+    let validator = options()
+        .with_pattern_options(backtracking)
+        .build(root)
+        .map_err(|error| explain(&error))?;
+    Ok((validator, true))
 }
 
-/// A location in a schema, as its author names it.
+/// Removes the percent-encoding and [`BASE_URL`], so that a message shows documents by their configured names.
 pub(super) fn display(url: &str) -> String {
     decoded(url).replace(BASE, "")
 }
 
+/// Returns the validator's options. They replace `pattern` with an implementation whose work is limited, and turn off
+/// the checks of `contentMediaType` and `contentEncoding`.
 fn options(checks_formats: bool) -> ValidationOptions<'static, Arc<dyn Retrieve>, MeteredJson> {
-    let options = jsonschema::options_for()
+    let mut options = jsonschema::options_for()
         .should_validate_formats(checks_formats)
         .with_keyword("pattern", |_, value, _| pattern::compile(value))
         .with_keyword(UNLISTED, |_, url, _| {
@@ -100,47 +114,49 @@ fn options(checks_formats: bool) -> ValidationOptions<'static, Arc<dyn Retrieve>
             )))
         })
         .without_content_media_type_support("application/json");
-    let encodings = ["base16", "base32", "base32hex", "base64", "base64url"];
-    let options =
-        encodings.into_iter().fold(options, ValidationOptions::without_content_encoding_support);
-    FORMATS.into_iter().fold(options, |it, (name, check)| it.with_format(name, check))
+    for encoding in ["base16", "base32", "base32hex", "base64", "base64url"] {
+        options = options.without_content_encoding_support(encoding);
+    }
+    for (name, check) in FORMATS {
+        options = options.with_format(name, check);
+    }
+    options
 }
 
-/// Unlike RFC 3339, ISO 8601 and Java omit a zero between two units, as in `PT1H2S`.
+/// Checks the format `duration`. Unlike RFC 3339, ISO 8601 and Java may omit a zero between two units, as in `PT1H2S`,
+/// which is accepted here.
 fn is_duration(text: &str) -> bool {
-    let with_zeros =
-        [('Y', 'D'), ('H', 'S')].into_iter().fold(text.to_owned(), |text, (from, to)| {
-            match text.split_once(from) {
-                Some((head, tail))
-                    if tail.trim_start_matches(|it: char| it.is_ascii_digit()).starts_with(to) =>
-                {
-                    format!("{head}{from}0M{tail}")
-                }
-                _ => text,
-            }
-        });
+    // Insert `0M` for missing months between years and days, and for missing minutes between hours and seconds.
+    let mut with_zeros = text.to_owned();
+    for (larger_unit, smaller_unit) in [('Y', 'D'), ('H', 'S')] {
+        if let Some((head, tail)) = with_zeros.split_once(larger_unit)
+            && tail.trim_start_matches(|c: char| c.is_ascii_digit()).starts_with(smaller_unit)
+        {
+            with_zeros = format!("{head}{larger_unit}0M{tail}");
+        }
+    }
     formats::is_valid_duration(&with_zeros)
 }
 
-/// Each document is found by its name and by its `$id`.
+/// Indexes each named document under up to three URLs: its name, its `$id`, and its name relative to the `$id` of the
+/// root schema, which is the first document.
 fn documents(parsed: &[(&str, Value)]) -> Documents {
-    let root_folder = parsed.first().and_then(|(_, it)| absolute_id(it)?.rsplit_once('/'));
-    let mut all = HashMap::new();
+    let root_folder = parsed.first().and_then(|(_, root)| absolute_id(root)?.rsplit_once('/'));
+    let mut by_url = HashMap::new();
     for (name, document) in parsed {
         // A relative `$ref` resolves against the `$id` of the schema that contains it.
         let sibling = root_folder.map(|(folder, _)| format!("{folder}/{name}"));
-        for url in [Some(url(name)), absolute_id(document).map(str::to_owned), sibling]
-            .into_iter()
-            .flatten()
-        {
+        let urls = [Some(url(name)), absolute_id(document).map(str::to_owned), sibling];
+        for url in urls.into_iter().flatten() {
             let url = utf8_percent_encode(url.trim_end_matches('#'), NOT_IN_URI).to_string();
             let normalized = jsonschema::uri::from_str(&url).map_or(url, Uri::into_string);
-            all.entry(decoded(&normalized)).or_insert_with(|| document.clone());
+            by_url.entry(decoded(&normalized)).or_insert_with(|| document.clone());
         }
     }
-    Documents(all.into())
+    Documents(by_url.into())
 }
 
+/// Returns the URL for a document's name. A name with a colon has a scheme, and so already is a URL.
 fn url(name: &str) -> String {
     if name.contains(':') {
         name.to_owned()
@@ -153,13 +169,15 @@ fn decoded(url: &str) -> String {
     percent_decode_str(url).decode_utf8_lossy().into_owned()
 }
 
+/// Returns the document's `$id`, which draft 4 calls `id`, if it is an absolute URL.
 fn absolute_id(document: &Value) -> Option<&str> {
     document.get("$id").or(document.get("id"))?.as_str().filter(|id| id.contains(':'))
 }
 
 fn explain(error: &ValidationError<'_>) -> String {
-    let words = error.to_string();
-    let text = display(&Vec::from_iter(words.split_whitespace().take(60)).join(" "));
+    let message = error.to_string();
+    let words = Vec::from_iter(message.split_whitespace().take(MAX_ERROR_WORDS));
+    let text = display(&words.join(" "));
     match error.instance_path().as_str() {
         "" => text,
         path => format!("at `{path}`: {text}"),

@@ -1,8 +1,9 @@
-//! A view of the payload that limits the work of one validation, which would otherwise stall every other event.
+//! Limits the work of one JSON Schema validation, which could otherwise stall every other event.
 //!
-//! The validator reads the payload only through this view. Each nested value and each error costs a step. Once no step is left, all
-//! objects and arrays appear empty, so the validation ends, and its result is void. Unlike a timeout, the count gives the same
-//! result on a busy machine.
+//! The validator reads the payload only through the [`Metered`] view, which implements the JSON traits of the crate
+//! `jsonschema`. Each nested value and each error costs one *step* of a budget. Once the budget is exceeded, all
+//! objects and arrays appear empty, so the validation ends quickly, and the caller must discard its result. Unlike a
+//! timeout, counting steps gives the same result on a busy machine.
 
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -12,29 +13,32 @@ use jsonschema::JsonType;
 use jsonschema::json::{Array, Json, Node, NodeIdentity, Object, SerdeJson};
 use serde_json::{Map, Number, Value, map};
 
+/// The marker type that makes a validator take [`MeteredValue`]s as its input.
 pub(super) struct MeteredJson;
 
 pub(super) struct StepBudget {
-    /// `None` once it is exceeded.
+    /// The remaining steps, or `None` once the budget is exceeded.
     left: Cell<Option<usize>>,
-    /// The steps for each byte of a member's name.
+    /// The extra cost of iterating over an object's member, which pays for matching its name against patterns.
     name_cost: usize,
 }
 
-/// A part of the payload, or an iterator over parts. A member's name has no budget.
+/// A part of the payload, or an iterator over parts, whose use is charged to a budget.
 #[derive(Clone, Copy)]
 pub(super) struct Metered<'a, T> {
     pub(super) inner: T,
+    /// This is `None`, and nothing is charged, when the validator checks a member's name as a string value.
     budget: Option<&'a StepBudget>,
 }
 
 pub(super) type MeteredValue<'a> = Metered<'a, &'a Value>;
 
 impl StepBudget {
-    pub(super) fn new(steps: usize, name_cost: usize) -> Self {
-        Self { left: Cell::new(Some(steps)), name_cost }
+    pub(super) fn new(steps: usize, steps_per_name_byte: usize) -> Self {
+        Self { left: Cell::new(Some(steps)), name_cost: steps_per_name_byte }
     }
 
+    /// Wraps `value` so that reading it is charged to this budget.
     pub(super) fn view<'a>(&'a self, value: &'a Value) -> MeteredValue<'a> {
         Metered { inner: value, budget: Some(self) }
     }
@@ -45,18 +49,18 @@ impl StepBudget {
 }
 
 impl<'a, T> Metered<'a, T> {
-    /// Returns whether the budget had these steps.
+    /// Deducts `steps` from the budget. Returns `false` if the budget is exceeded.
     pub(super) fn spend(&self, steps: usize) -> bool {
-        self.budget.is_none_or(|budget| {
-            budget.left.update(|left| left?.checked_sub(steps));
-            !budget.is_exceeded()
-        })
+        let Some(budget) = self.budget else { return true };
+        budget.left.update(|remaining| remaining?.checked_sub(steps));
+        !budget.is_exceeded()
     }
 
     fn with<U>(&self, inner: U) -> Metered<'a, U> {
         Metered { inner, budget: self.budget }
     }
 
+    /// Charges one step for a nested value, and wraps it. Returns `None` if the budget is exceeded.
     fn child(&self, value: &'a Value) -> Option<MeteredValue<'a>> {
         self.spend(1).then(|| self.with(value))
     }
@@ -120,7 +124,8 @@ impl<'a> Node<'a, MeteredJson> for MeteredValue<'a> {
         self.inner.equals_value(expected)
     }
 
-    /// Only errors use this, and they must not copy the payload.
+    /// Charges one step, and returns `null` in place of the value. The validator calls this only to build an error,
+    /// which must not copy the payload.
     fn to_value(&self) -> Cow<'a, Value> {
         self.spend(1);
         Cow::Owned(Value::Null)
@@ -171,7 +176,10 @@ impl<'a> Iterator for Metered<'a, map::Iter<'a>> {
 
     fn next(&mut self) -> Option<Self::Item> {
         let (name, value) = self.inner.next()?;
-        self.spend(self.budget.map_or(0, |it| it.name_cost.saturating_mul(name.len())));
+        let name_steps =
+            self.budget.map_or(0, |budget| budget.name_cost.saturating_mul(name.len()));
+        // If this exceeds the budget, the next line ends the iteration.
+        self.spend(name_steps);
         Some((name, self.child(value)?))
     }
 }

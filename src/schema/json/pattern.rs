@@ -1,4 +1,8 @@
-//! The keyword `pattern`. A pattern with lookaround or backreferences needs backtracking, whose cost counts as steps.
+//! Implements JSON Schema's keyword `pattern` with a limit on its work.
+//!
+//! Most patterns run on a linear-time regex engine. One with lookaround or backreferences needs backtracking, which is
+//! charged to the validation's budget of *steps*. If that budget is exceeded, the caller discards the result and
+//! reports the validation as inconclusive.
 
 use jsonschema::error::ValidationErrorKind;
 use jsonschema::{Keyword, PatternOptions, PatternSyntax, ValidationError, Validator};
@@ -6,14 +10,20 @@ use serde_json::{Value, json};
 
 use super::metered::{MeteredJson, MeteredValue};
 
-/// A match that reaches one limit is repeated with the next.
+/// The backtrack limits of successive attempts at one match. Each attempt is charged for its whole limit, so the small
+/// limits come first, and a match that reaches one is repeated with the next.
 const BACKTRACK_LIMITS: [usize; 4] = [100, 1000, 10_000, 100_000];
-/// Each backtrack can scan the whole text, of which this many bytes take about one step.
-const BYTES_PER_STEP: usize = 16;
+/// How many scanned bytes cost one step. Each backtrack is assumed to scan the whole text.
+pub(super) const BYTES_PER_STEP: usize = 16;
 
-/// The matchers in the order in which they are tried, each with the most passes over the text that it can make.
-struct Pattern(Vec<(usize, Validator)>);
+/// A compiled pattern. Each matcher is the validator of a schema that has only this `pattern`.
+struct Pattern {
+    /// The matchers in the order in which they are tried, each with its backtrack limit, or `None` if it is linear.
+    matchers: Vec<(Option<usize>, Validator)>,
+}
 
+/// Compiles a pattern with the first engine that accepts it: the linear one with JSON Schema's ECMA-262 syntax, the
+/// backtracking one, or the linear one with its native syntax.
 pub(super) fn compile(
     pattern: &Value,
 ) -> Result<Box<dyn for<'i> Keyword<'i, MeteredJson>>, ValidationError<'static>> {
@@ -24,19 +34,23 @@ pub(super) fn compile(
     };
     let backtracking = |limit| {
         let options = PatternOptions::fancy_regex().backtrack_limit(limit);
-        Ok((limit, jsonschema::options().with_pattern_options(options).build(&schema)?))
+        Ok((Some(limit), jsonschema::options().with_pattern_options(options).build(&schema)?))
     };
-    let matchers = match linear(PatternSyntax::Ecma262) {
-        Ok(matcher) => vec![(0, matcher)],
-        Err(_) => BACKTRACK_LIMITS.into_iter().map(backtracking).collect::<Result<_, _>>().or_else(
-            |_: ValidationError<'static>| linear(PatternSyntax::Engine).map(|it| vec![(0, it)]),
-        ).map_err(|_| {
-            ValidationError::schema(
-                "a `pattern` is invalid or too large: correct it, or replace its counted repetitions with `+` and `maxLength`",
-            )
-        })?,
-    };
-    Ok(Box::new(Pattern(matchers)))
+
+    if let Ok(matcher) = linear(PatternSyntax::Ecma262) {
+        return Ok(Box::new(Pattern { matchers: vec![(None, matcher)] }));
+    }
+    let backtracking_matchers: Result<Vec<_>, ValidationError<'static>> =
+        BACKTRACK_LIMITS.into_iter().map(backtracking).collect();
+    if let Ok(matchers) = backtracking_matchers {
+        return Ok(Box::new(Pattern { matchers }));
+    }
+    if let Ok(matcher) = linear(PatternSyntax::Engine) {
+        return Ok(Box::new(Pattern { matchers: vec![(None, matcher)] }));
+    }
+    Err(ValidationError::schema(
+        "a `pattern` is invalid or too large: correct it, or replace its counted repetitions with `+` and `maxLength`",
+    ))
 }
 
 pub(super) fn is_backtrack_limit(error: &ValidationError<'_>) -> bool {
@@ -45,16 +59,19 @@ pub(super) fn is_backtrack_limit(error: &ValidationError<'_>) -> bool {
 
 impl<'i> Keyword<'i, MeteredJson> for Pattern {
     fn validate(&self, value: MeteredValue<'i>) -> Result<(), ValidationError<'i>> {
-        self.is_valid(value).then_some(()).ok_or_else(|| ValidationError::custom("no match"))
+        if self.is_valid(value) { Ok(()) } else { Err(ValidationError::custom("no match")) }
     }
 
     fn is_valid(&self, value: MeteredValue<'i>) -> bool {
+        // The keyword applies only to strings.
         let Some(text) = value.inner.as_str() else { return true };
-        for (passes, matcher) in &self.0 {
-            if *passes == 0 {
+        for (backtrack_limit, matcher) in &self.matchers {
+            let Some(backtrack_limit) = backtrack_limit else {
                 return matcher.is_valid(value.inner);
-            }
-            if !value.spend(passes.saturating_mul(1 + text.len() / BYTES_PER_STEP)) {
+            };
+            let steps_per_scan = 1 + text.len() / BYTES_PER_STEP;
+            let is_within_budget = value.spend(backtrack_limit.saturating_mul(steps_per_scan));
+            if !is_within_budget {
                 return false;
             }
             match matcher.validate(value.inner) {
@@ -62,6 +79,7 @@ impl<'i> Keyword<'i, MeteredJson> for Pattern {
                 result => return result.is_ok(),
             }
         }
+        // Even the highest limit was reached. Exhaust the budget, so that the validation is inconclusive.
         value.spend(usize::MAX)
     }
 }

@@ -1,11 +1,18 @@
+//! Tests JSON Schema validation: its messages, references, formats and limits.
+//!
+//! Validation has a budget of *steps*. If it runs out before validity is decided, the violation is *inconclusive*.
+//! In messages, `$` is the root of the payload, and `a#` is the root of the schema document named `a`.
+
 use serde_json::json;
 
 use super::*;
 
+/// Compiles pairs of a name and a text. The first is the root schema, and the others are its references.
 fn compile(documents: &[(&str, &str)]) -> Result<JsonSchema, String> {
     let mut texts = SchemaTexts::default();
     documents.iter().try_for_each(|(name, text)| texts.add(name, text))?;
-    JsonSchema::compile(&texts, true)
+    let checks_formats = true;
+    JsonSchema::compile(&texts, checks_formats)
 }
 
 #[test]
@@ -35,6 +42,8 @@ fn a_reference_resolves_only_to_a_listed_document() {
         let error = compile(&[("a", &format!(r#"{{"$ref": "{url}"}}"#))]).unwrap_err();
         assert!(error.contains("never fetches"), "{error}");
     }
+
+    // A listed document is found by its name or by its `$id`. It accepts only null, so it rejects the number.
     let root = ("a", r#"{"$id": "https://example.com/s/a", "$ref": "b"}"#);
     for other in [
         ("b", r#"{"type": "null"}"#),
@@ -50,15 +59,17 @@ fn check(schema: Value, payload: Value) -> Result<(), Violation> {
 
 #[test]
 fn a_recursive_union_has_a_verdict_at_any_depth_and_a_limited_search_for_the_path() {
+    // Each of the three branches accepts one `op` from 0 to 2, so a payload whose innermost `op` is 3 is invalid.
     let branch =
         |op| json!({"properties": {"arg": {"$ref": "#"}, "op": {"minimum": op, "maximum": op}}});
-    let nested = |depth, leaf| {
-        let payload = (0..depth).fold(json!({"op": leaf}), |it, _| json!({"arg": it, "op": 2}));
+    let validate_nested = |depth, innermost_op| {
+        let payload =
+            (0..depth).fold(json!({"op": innermost_op}), |inner, _| json!({"arg": inner, "op": 2}));
         check(json!({"oneOf": [branch(0), branch(1), branch(2)]}), payload)
     };
-    nested(60, 0).unwrap();
+    validate_nested(60, 0).unwrap();
     for (depth, reason) in [(1, "`$` fails `oneOf` of `a#`"), (60, "too many steps to find")] {
-        let error = nested(depth, 3).unwrap_err();
+        let error = validate_nested(depth, 3).unwrap_err();
         assert!(!error.is_inconclusive && error.to_string().contains(reason), "{error}");
     }
 }
@@ -74,9 +85,13 @@ fn the_path_follows_the_only_branch_of_the_values_type() {
 
 #[test]
 fn backtracking_is_limited_for_one_text_and_for_all_together() {
+    // An ordinary pattern with lookbehind works.
     let price = json!({"pattern": r"(?<!-)\b[0-9]+$"});
     check(price.clone(), json!("EUR 19")).unwrap();
     assert_eq!(check(price, json!("-19")).unwrap_err().to_string(), "`$` fails `pattern` of `a#`");
+
+    // This pattern never matches, and takes exponential time to fail. One short string is within the budget. A long
+    // string, many short ones, or a long member name exceed it.
     let pattern = r"^(a|aa)+\1(?<!a)$";
     let text = |length| "a".repeat(length);
     let not_matching = json!({"items": {"not": {"pattern": pattern}}});
@@ -95,7 +110,8 @@ fn formats_apply_in_every_draft_unless_they_are_off() {
     let mut texts = SchemaTexts::default();
     let schema = r#"{"$schema": "http://json-schema.org/draft-07/schema#", "format": "uuid", "contentEncoding": "base64"}"#;
     texts.add("Event Schemas/é.json", schema).unwrap();
-    let verdict = |checks| JsonSchema::compile(&texts, checks).unwrap().validate(br#""?""#);
+    let verdict =
+        |checks_formats| JsonSchema::compile(&texts, checks_formats).unwrap().validate(br#""?""#);
     assert_eq!(
         verdict(true).unwrap_err().to_string(),
         "`$` fails `format` of `Event Schemas/é.json#`"
@@ -111,11 +127,12 @@ fn an_unused_definition_may_refer_to_an_unlisted_document() {
 
 #[test]
 fn multiples_are_decimal() {
-    let of = |divisor: &str| {
+    let multiple_of = |divisor: &str| {
         compile(&[("a", &format!(r#"{{"format": "double", "multipleOf": {divisor}}}"#))])
     };
-    let cents = of("0.01").unwrap();
-    let nickels = of("0.05").unwrap();
+    let cents = multiple_of("0.01").unwrap();
+    let nickels = multiple_of("0.05").unwrap();
+    // Try every price from -0.00 to -19.99, with up to 19 trailing zeros.
     for (n, zeros) in (0..2000).zip((0..20).cycle()) {
         let price = format!("-{}.{:02}{}", n / 100, n % 100, "0".repeat(zeros));
         assert!(cents.validate(price.as_bytes()).is_ok(), "{price}");
@@ -124,11 +141,12 @@ fn multiples_are_decimal() {
     assert!(cents.validate(b"0.30000000000000004").is_err());
     let error = cents.validate(b"19.991").unwrap_err().to_string();
     assert_eq!(error, "`$` fails `multipleOf` of `a#`");
-    let even = of("2").unwrap();
+    let even = multiple_of("2").unwrap();
+    // The first value is 2^53 + 1, which a double would round to an even number. The keyword ignores strings.
     let verdicts =
         ["9007199254740993", "1e300", r#""a""#].map(|it| even.validate(it.as_bytes()).is_ok());
     assert_eq!(verdicts, [false, true, true]);
-    assert!(of("0").is_err());
+    assert!(multiple_of("0").is_err());
 }
 
 #[test]
