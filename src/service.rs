@@ -1,4 +1,5 @@
-//! What surrounds a running relay: its status, alerts, HTTP endpoint and reloads.
+//! Runs a relay as a service: selects its backend, reports its status, evaluates alerts, serves the HTTP endpoint, and
+//! handles signals and configuration reloads. The entry point is in [`process`].
 
 mod certificate;
 pub mod status;

@@ -1,4 +1,8 @@
-//! The subjects of one key, value or payload of a route: a single one, or one for each topic.
+//! Holds the schema registry subjects of one schema setting of a route: `avro.key`, `avro.value` or `json_schema`.
+//!
+//! A setting has either a single subject, or one for each topic. The router tries a subject's versions on each event.
+//! An event that no version accepts waits for a *refresh*, in which a background task asks the registry for new
+//! versions. That task records its results here, and the router collects them as [`SchemaChanges`].
 
 #[cfg(test)]
 #[cfg(feature = "schemas")]
@@ -22,8 +26,10 @@ const MAX_ADDED: usize = 4000;
 #[derive(Debug)]
 pub struct Subjects {
     kind: SubjectsKind,
+    /// The number of lookups so far. Each subject stores the number of its last one, for least-recently-used eviction.
     uses: AtomicU64,
     changes: Mutex<SchemaChanges>,
+    /// How often a fallback version, one older than the latest at startup, has accepted an event.
     fallbacks: AtomicU64,
 }
 
@@ -36,114 +42,135 @@ enum SubjectsKind {
 #[derive(Debug)]
 struct TopicSubjects {
     by_topic: Mutex<HashMap<String, Arc<Subject>>>,
+    /// Whether the subjects describe the records' keys or their values.
     part: RecordPart,
+    /// Whether a subject that has a version also loads those that are registered later.
     gains_versions: bool,
-    /// The first versions of a topic without a subject. Empty unless the route has `shared`.
+    /// The initial versions for a topic that was not preloaded. With the setting `shared`, they are the versions that
+    /// the other topics have in common. Otherwise the list is empty.
     shared: SchemaVersions,
+    /// The number of subjects at which some are evicted.
     limit: usize,
 }
 
-/// Since the relay last asked.
+/// What has changed since the last call of [`Subjects::take_changes`].
 #[derive(Debug, Default)]
 pub struct SchemaChanges {
-    /// A refresh was answered or has timed out.
+    /// A refresh was answered or has timed out, so the events that wait for one should be routed again.
     pub ends_wait: bool,
     /// The topics that have gained a version. `None` stands for all topics of the route.
     pub extended: Vec<Option<String>>,
 }
 
 impl Subjects {
-    pub fn single(name: &str, versions: SchemaVersions, gains_versions: bool) -> Self {
-        Self::new(SubjectsKind::Single(Subject::new(name.to_owned(), gains_versions, Ok(versions))))
+    /// Creates a collection in which all topics use the subject `name`.
+    pub fn single(name: &str, versions: SchemaVersions, follows_new_versions: bool) -> Self {
+        Self::new(SubjectsKind::Single(Subject::new(
+            name.to_owned(),
+            follows_new_versions,
+            Ok(versions),
+        )))
     }
 
-    /// Other topics' subjects are added at their first use.
+    /// Creates a collection with one subject per topic. `preloaded` pairs topics with the result of loading their
+    /// subjects. Any other topic's subject is added at its first use, with the versions in `shared`.
     pub fn by_topic(
         part: RecordPart,
         preloaded: Vec<(String, Result<SchemaVersions, Failure>)>,
         shared: SchemaVersions,
-        gains_versions: bool,
+        follows_new_versions: bool,
     ) -> Self {
         let limit = preloaded.len() + MAX_ADDED;
         let subject = |(topic, loaded): (String, _)| {
-            let subject = Subject::new(part.subject(&topic), gains_versions, loaded);
+            let subject = Subject::new(part.subject(&topic), follows_new_versions, loaded);
             (topic, subject)
         };
         let by_topic = Mutex::new(preloaded.into_iter().map(subject).collect());
         Self::new(SubjectsKind::ByTopic(TopicSubjects {
             by_topic,
             part,
-            gains_versions,
+            gains_versions: follows_new_versions,
             shared,
             limit,
         }))
     }
 
     fn new(kind: SubjectsKind) -> Self {
-        let (uses, changes, fallbacks) = Default::default();
-        Self { kind, uses, changes, fallbacks }
+        Self {
+            kind,
+            uses: AtomicU64::new(0),
+            changes: Mutex::default(),
+            fallbacks: AtomicU64::new(0),
+        }
     }
 
+    /// Returns the topic's subject, adding it if necessary, and records that it is in use.
     pub fn of_topic(&self, topic: &str) -> Arc<Subject> {
         let subject = match &self.kind {
             SubjectsKind::Single(subject) => Arc::clone(subject),
             SubjectsKind::ByTopic(topics) => topics.get_or_add(topic),
         };
-        subject.last_use.store(self.uses.fetch_add(1, Ordering::Relaxed) + 1, Ordering::Relaxed);
+        // The numbers begin at 1, because a `last_use` of 0 means that a subject is unused.
+        let lookup_number = self.uses.fetch_add(1, Ordering::Relaxed) + 1;
+        subject.last_use.store(lookup_number, Ordering::Relaxed);
         subject
     }
 
-    /// Applies the topic's versions in their order, until one accepts the event.
+    /// Calls `apply`, which encodes or validates an event, with each version of the topic's subject in order, and
+    /// returns its first success.
     pub fn select<T>(
         &self,
         topic: &str,
         mut apply: impl FnMut(&SchemaVersion) -> Result<T, Violation>,
     ) -> Result<T, Rejection> {
         self.of_topic(topic).select(|version| {
-            apply(version).inspect(|_| {
-                if version.is_fallback {
-                    self.fallbacks.fetch_add(1, Ordering::Relaxed);
-                }
-            })
+            let result = apply(version);
+            if result.is_ok() && version.is_fallback {
+                self.fallbacks.fetch_add(1, Ordering::Relaxed);
+            }
+            result
         })
     }
 
-    /// The subjects that events have used.
+    /// Returns the subjects that events have used.
     pub fn in_use(&self) -> Vec<Arc<Subject>> {
-        let is_used = |it: &&Arc<Subject>| it.last_use.load(Ordering::Relaxed) > 0;
+        let is_used = |subject: &&Arc<Subject>| subject.last_use.load(Ordering::Relaxed) > 0;
         match &self.kind {
-            SubjectsKind::Single(subject) => {
-                Some(subject).filter(is_used).cloned().into_iter().collect()
-            }
-            SubjectsKind::ByTopic(it) => {
-                it.by_topic.lock().values().filter(is_used).cloned().collect()
+            SubjectsKind::Single(subject) if is_used(&subject) => vec![Arc::clone(subject)],
+            SubjectsKind::Single(_) => Vec::new(),
+            SubjectsKind::ByTopic(topics) => {
+                topics.by_topic.lock().values().filter(is_used).cloned().collect()
             }
         }
     }
 
-    /// `added` are the new versions, newest first.
+    /// Records the result of the refresh of `subject` that began at `started_at`. `added` holds the new versions,
+    /// newest first.
     pub fn end_refresh(
         &self,
         subject: &Subject,
         started_at: Instant,
         added: Result<Vec<SchemaVersion>, Failure>,
     ) {
-        let is_extended = added.as_ref().is_ok_and(|it| !it.is_empty());
-        let is_answer = subject.end_refresh(started_at, added);
+        let has_new_versions = added.as_ref().is_ok_and(|it| !it.is_empty());
+        let registry_has_answered = subject.end_refresh(started_at, added);
         let topic = match &self.kind {
             SubjectsKind::Single(_) => None,
-            SubjectsKind::ByTopic(it) => it.part.topic(&subject.name).map(str::to_owned),
+            SubjectsKind::ByTopic(topics) => topics.part.topic(&subject.name).map(str::to_owned),
         };
         let mut changes = self.changes.lock();
-        changes.ends_wait |= is_answer;
-        if is_extended && !changes.extended.contains(&topic) {
+        if registry_has_answered {
+            changes.ends_wait = true;
+        }
+        if has_new_versions && !changes.extended.contains(&topic) {
             changes.extended.push(topic);
         }
     }
 
-    /// Ends the wait for a registry that has not answered in time.
+    /// Releases the events that wait for a refresh of `subject`, if the registry has not answered in time.
     pub fn check_timeout(&self, subject: &Subject, now: Instant) {
-        if subject.time_out(now) {
+        let has_just_timed_out = subject.time_out(now);
+        if has_just_timed_out {
             self.changes.lock().ends_wait = true;
         }
     }
@@ -152,7 +179,7 @@ impl Subjects {
         std::mem::take(&mut self.changes.lock())
     }
 
-    /// How often a fallback version was used since the last call.
+    /// Returns how often a fallback version was used since the last call.
     pub fn take_fallbacks(&self) -> u64 {
         self.fallbacks.swap(0, Ordering::Relaxed)
     }
@@ -160,31 +187,32 @@ impl Subjects {
 
 impl TopicSubjects {
     fn get_or_add(&self, topic: &str) -> Arc<Subject> {
-        let mut all = self.by_topic.lock();
-        if let Some(known) = all.get(topic) {
+        let mut by_topic = self.by_topic.lock();
+        if let Some(known) = by_topic.get(topic) {
             return Arc::clone(known);
         }
-        if all.len() >= self.limit {
-            evict(&mut all);
+        if by_topic.len() >= self.limit {
+            evict(&mut by_topic);
         }
         let subject = Subject::new(
             self.part.subject(topic),
             self.gains_versions,
             Ok(Arc::clone(&self.shared)),
         );
-        all.insert(topic.to_owned(), Arc::clone(&subject));
+        by_topic.insert(topic.to_owned(), Arc::clone(&subject));
         subject
     }
 }
 
-/// Removes a quarter: the missing subjects, and then the least recently used.
-fn evict(all: &mut HashMap<String, Arc<Subject>>) {
+/// Removes a quarter of the subjects: first those without any version, and then the least recently used.
+fn evict(by_topic: &mut HashMap<String, Arc<Subject>>) {
     let rank = |(topic, subject): (&String, &Arc<Subject>)| {
-        (!subject.versions().is_empty(), subject.last_use.load(Ordering::Relaxed), topic.clone())
+        let has_versions = !subject.versions().is_empty();
+        (has_versions, subject.last_use.load(Ordering::Relaxed), topic.clone())
     };
-    let mut ranked = Vec::from_iter(all.iter().map(rank));
+    let mut ranked = Vec::from_iter(by_topic.iter().map(rank));
     ranked.sort_unstable();
     for (.., topic) in ranked.iter().take(ranked.len() / 4) {
-        all.remove(topic);
+        by_topic.remove(topic);
     }
 }

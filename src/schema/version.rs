@@ -1,4 +1,8 @@
-//! One version of a schema, and the order in which a subject's versions are tried.
+//! Defines one compiled version of a schema, and the order in which a registry subject's versions are tried on an
+//! event.
+//!
+//! The *primary version* is the one that was pinned or the latest when the subject was first loaded. It always stays
+//! first, so a new version never changes the encoding of an event that the primary version accepts.
 
 use std::sync::Arc;
 
@@ -6,7 +10,7 @@ use bytes::Bytes;
 
 use super::{AvroSchema, Framing, JsonSchema};
 
-/// The most versions besides a subject's first.
+/// How many versions a subject keeps besides its primary version.
 pub const MAX_OTHER_VERSIONS: usize = 5;
 
 #[derive(Clone, Debug)]
@@ -18,27 +22,37 @@ pub enum Schema {
 #[derive(Clone, Debug)]
 pub struct SchemaVersion {
     pub schema: Schema,
-    /// The subject and the version number. Both are empty for a file.
+    /// The name of the registry subject. It is empty for a schema from a local file.
     pub subject: String,
+    /// The version number within the subject. It is empty for a schema from a local file.
     pub number: String,
+    /// The schema ID, by which consumers fetch the schema.
     pub id: u32,
-    /// The ID in the route's framing.
+    /// The bytes that precede the encoded data and carry the ID. They are empty if the ID is in a header or not sent.
     pub prefix: Bytes,
+    /// The values of the ID header and the encoding header, if the route sends the ID in record headers.
     pub headers: Option<[Bytes; 2]>,
-    /// It was already superseded when its subject was first loaded.
+    /// Whether this is an earlier version that was loaded only because the latest one can read its data.
     pub is_fallback: bool,
 }
 
-/// The version that was the latest when the subject was first loaded, and then the others, newest first. A new version therefore
-/// never changes the encoding of an event that the first one accepts.
+/// A subject's versions in the order in which they are tried: the primary version, and then the others, newest first.
 pub type SchemaVersions = Arc<[SchemaVersion]>;
 
 impl SchemaVersion {
+    /// Creates a version without a subject and number. `framing` says how records carry the `id`.
     pub fn new(schema: Schema, id: u32, framing: Framing) -> Self {
         let prefix = framing.prefix(id);
         let headers = framing.header_values(id);
-        let (subject, number) = Default::default();
-        Self { schema, subject, number, id, prefix, headers, is_fallback: false }
+        Self {
+            schema,
+            subject: String::new(),
+            number: String::new(),
+            id,
+            prefix,
+            headers,
+            is_fallback: false,
+        }
     }
 
     pub fn avro(&self) -> Option<&AvroSchema> {
@@ -50,14 +64,19 @@ impl SchemaVersion {
     }
 }
 
-/// `added` are newest first.
+/// Inserts `added`, which must be newest first, after the primary version. It skips IDs that are already known, and
+/// drops the oldest versions beyond the limit.
 pub(super) fn with_added(known: &[SchemaVersion], added: Vec<SchemaVersion>) -> SchemaVersions {
-    let first = known.first().cloned();
+    let primary = known.first().cloned();
     let others = known.iter().skip(1).cloned();
-    let added = added.into_iter().filter(|new| known.iter().all(|it| it.id != new.id));
-    first.into_iter().chain(added).chain(others).take(1 + MAX_OTHER_VERSIONS).collect()
+    let added = added.into_iter().filter(|new| known.iter().all(|old| old.id != new.id));
+    primary.into_iter().chain(added).chain(others).take(1 + MAX_OTHER_VERSIONS).collect()
 }
 
+/// Returns the index of the newest version. That is the primary version, unless a newer one was added right after it.
 pub(super) fn newest_index(versions: &[SchemaVersion]) -> usize {
-    versions.get(1).is_some_and(|it| !it.is_fallback).into()
+    match versions.get(1) {
+        Some(second) if !second.is_fallback => 1,
+        _ => 0,
+    }
 }

@@ -1,13 +1,14 @@
-//! The relay's own alerts.
+//! Evaluates the relay's built-in alerting rules, and sends their alerts to the configured receivers.
 //!
 //! ```text
-//!  status, slot report, metrics ─▶ readings ─▶ rules ─▶ latest alerts ─▶ a task for each receiver
-//!                                  figures     state     who fires,      Alertmanager's API (v2),
-//!                                  explanation           who is over     a webhook
+//!  status, slot report, metrics ─▶ readings ─▶ rules ─▶ latest alerts ─▶ one task per receiver
 //! ```
 //!
-//! Everything before the receivers is pure: no clock, no I/O. A receiver that cannot be reached costs
-//! nothing except its own retries.
+//! Every second, one task takes the *readings*, a snapshot of the values that rules compare with their thresholds. It
+//! evaluates the rules, which use no clock or I/O, and publishes the latest state of each alert on a watch channel.
+//! Each *receiver*, an Alertmanager or a webhook, has its own task, so an unavailable receiver delays nothing else.
+//!
+//! An alert is firing until it has an `ends_at`, and resolved from then on.
 
 mod rule;
 mod receiver;
@@ -30,10 +31,9 @@ use crate::relay::report::journal::{Journal, Tone};
 use receiver::{Latest, has_new_fix};
 use rule::{Alert, RuleState};
 
-/// How often the rules are evaluated.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// The alerts of one relay; they end when this is dropped.
+/// The tasks that evaluate and send one relay's alerts. Dropping this value stops them.
 #[derive(Debug)]
 pub struct Alerts {
     latest: watch::Receiver<Latest>,
@@ -41,15 +41,20 @@ pub struct Alerts {
 }
 
 impl Alerts {
-    /// Evaluates the rules of `config` from now on, in the current runtime. Alerts that fire in
-    /// `before`, under the previous configuration, continue, or are over if their rule has gone.
-    pub fn start(config: &Config, status: Status, before: Option<&Self>) -> Self {
+    /// Spawns the tasks for the rules and receivers of `config` on the current runtime.
+    ///
+    /// After a reload, `previous` holds the alerts of the previous configuration. Those that are firing continue, or
+    /// are resolved if their rule was removed.
+    pub fn start(config: &Config, status: Status, previous: Option<&Self>) -> Self {
         let metrics = Arc::clone(&status.metrics);
         let mut rules = RuleState::all(config);
-        let mut latest = before.map_or_else(Latest::new, |it| it.latest.borrow().clone());
+        let mut latest = previous.map_or_else(Latest::new, |alerts| alerts.latest.borrow().clone());
         latest.retain(|_, alert| alert.ends_at.is_none());
         rule::take_over(&mut rules, latest.values_mut(), Moment::now());
-        latest.values().for_each(|alert| set_gauge(alert, &metrics));
+        for alert in latest.values() {
+            set_gauge(alert, &metrics);
+        }
+
         let (sender, latest) = watch::channel(latest);
         let config = Arc::new(config.clone());
         let mut tasks = JoinSet::new();
@@ -63,18 +68,20 @@ impl Alerts {
     }
 }
 
-/// Every rule of `config`, for when no relay reports their states.
+/// Lists every rule of `config` with the state `unknown`, for when no running relay can report the real states.
 pub fn rules(config: &Config) -> Vec<AlertStatus> {
     let statuses = RuleState::all(config).into_iter().map(|rule| rule.status());
     statuses.map(|status| AlertStatus { state: "unknown".into(), ..status }).collect()
 }
 
+/// Evaluates the rules at every interval, and reports the results to the log, the status, the metrics and `latest`.
 async fn evaluate(
     mut rules: Vec<RuleState>,
     status: Status,
     metrics: Arc<Metrics>,
     latest: watch::Sender<Latest>,
 ) {
+    // The history keeps earlier samples, from which rates and durations are computed.
     let mut history = History::default();
     let mut ticks = interval(INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -86,8 +93,9 @@ async fn evaluate(
             missing_partitions: metrics.cleaning.missing_partitions.get(),
             ..history.read(status.relay(), status.slots(), is_active, metrics.failures(), now)
         };
-        // Computed for the rules, but worth a gauge too.
+        // This reading is computed for the rules, but is also exported as a metric.
         metrics.seconds_since_confirm.set(readings.since_confirm);
+
         let changed: Vec<Alert> =
             rules.iter_mut().filter_map(|rule| rule.evaluate(&readings, now)).collect();
         for alert in &changed {
@@ -96,17 +104,22 @@ async fn evaluate(
             set_gauge(alert, &metrics);
         }
         status.show_alerts(rules.iter().map(RuleState::status).collect());
+
         latest.send_if_modified(|latest| {
-            // Firing alerts have new figures every second, for which no receiver needs to wake up. A new fix is different.
+            // The values of firing alerts change every second, and are stored without waking the receivers' tasks.
+            // Those wake only if an alert has fired, was resolved or has a new fix.
             let firing: Vec<Alert> = rules.iter().filter_map(|rule| rule.alert.clone()).collect();
-            let is_news =
+            let should_wake_receivers =
                 !changed.is_empty() || firing.iter().any(|alert| has_new_fix(alert, latest));
-            latest.extend(changed.into_iter().chain(firing).map(|it| (it.labels.clone(), it)));
-            is_news
+            for alert in changed.into_iter().chain(firing) {
+                latest.insert(alert.labels.clone(), alert);
+            }
+            should_wake_receivers
         });
     }
 }
 
+/// Sets the alert's gauge to 1 if it is firing, and to 0 if it is resolved.
 fn set_gauge(alert: &Alert, metrics: &Metrics) {
     let labels = [alert.name.as_str(), alert.severity.name()];
     metrics.alerts.firing.with_label_values(&labels).set(i64::from(alert.ends_at.is_none()));
@@ -134,6 +147,7 @@ fn log(Alert { name, severity, annotations, ends_at, .. }: &Alert) {
     }
 }
 
+/// Adds the alert's firing or resolution to the journal, the relay's list of recent activity for operators.
 fn note(Alert { name, severity, annotations, ends_at, .. }: &Alert, journal: &Journal) {
     let summary = annotations.get("summary").map_or("", String::as_str);
     match severity {
@@ -166,6 +180,7 @@ fn test_alert(config: &Config) -> Alert {
     Alert {
         name: name.to_owned(),
         severity,
+        // An alert must name a metric. For the test alert, the choice is arbitrary.
         metric: AlertMetric::Halted.name(),
         value: 0.0,
         labels: rule::labels(config, name, severity),

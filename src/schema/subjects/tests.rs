@@ -1,30 +1,47 @@
-//! Selection among versions, and the schedule of refreshes.
+//! Tests which version of a registry subject an event gets, and when the subject is refreshed from the registry.
+//!
+//! An event that no version accepts waits for a refresh. The tests play both the router and the refresh task. Their
+//! events are plain numbers, and all times are milliseconds since the start of the test.
 
 use std::time::Duration;
 
 use super::*;
 use crate::schema::{Framing, JsonSchema, RejectionCause, Schema, SchemaTexts};
 
-/// It accepts the numbers from its ID to twice that.
+/// A collection with a single subject ignores the topic.
+const ANY_TOPIC: &str = "";
+/// No version accepts this event.
+const INVALID_EVENT: u32 = 0;
+
+// These say whether a subject that has a version also loads newer ones.
+const FOLLOWS_NEW_VERSIONS: bool = true;
+const PINNED: bool = false;
+
+/// Returns a version named `v{id}` that accepts the numbers from `id` to twice `id`.
 fn version(id: u32) -> SchemaVersion {
     let mut texts = SchemaTexts::default();
     texts
         .add(&format!("v{id}"), &format!(r#"{{"minimum": {id}, "maximum": {}}}"#, 2 * id))
         .unwrap();
-    let schema = Schema::Json(JsonSchema::compile(&texts, true).unwrap().into());
+    let checks_formats = true;
+    let schema = Schema::Json(JsonSchema::compile(&texts, checks_formats).unwrap().into());
     SchemaVersion::new(schema, id, Framing::None)
 }
 
+/// Returns the ID of the first version that accepts the event `number`.
 fn select(subjects: &Subjects, topic: &str, number: u32) -> Result<u32, Rejection> {
-    subjects.select(topic, |it| {
-        it.json().unwrap().validate(number.to_string().as_bytes()).map(|()| it.id)
+    subjects.select(topic, |version| {
+        version.json().unwrap().validate(number.to_string().as_bytes()).map(|()| version.id)
     })
 }
 
+/// Routes an invalid event that was read at `read_at`, which may request a refresh. Returns whether it must wait.
 fn must_wait(subjects: &Subjects, read_at: Instant) -> bool {
-    select(subjects, "", 0).unwrap_err().provisional.is_some_and(|it| it.request_refresh(read_at))
+    let rejection = select(subjects, ANY_TOPIC, INVALID_EVENT).unwrap_err();
+    rejection.provisional.is_some_and(|verdict| verdict.request_refresh(read_at))
 }
 
+/// Returns a function that converts milliseconds since the start of the test to an instant.
 fn clock() -> impl Fn(u64) -> Instant {
     let start = Instant::now();
     move |millis| start + Duration::from_millis(millis)
@@ -33,43 +50,63 @@ fn clock() -> impl Fn(u64) -> Instant {
 #[test]
 fn the_first_version_precedes_the_five_newest() {
     let fallback = SchemaVersion { is_fallback: true, ..version(2) };
-    let subjects = Subjects::single("s", [version(10), fallback].into(), true);
-    let reason = || match select(&subjects, "", 1000).unwrap_err().cause {
+    let subjects = Subjects::single("s", [version(10), fallback].into(), FOLLOWS_NEW_VERSIONS);
+    let reason = || match select(&subjects, ANY_TOPIC, 1000).unwrap_err().cause {
         RejectionCause::Violation(it) => it.to_string(),
         RejectionCause::NoVersion(_) => panic!("it has versions"),
     };
+
+    // A rejection cites the newest version. The older fallback version 2 accepts the event 3, which is counted.
     assert!(reason().contains("v10#"));
-    assert_eq!((select(&subjects, "", 3).unwrap(), subjects.take_fallbacks()), (2, 1));
+    assert_eq!((select(&subjects, ANY_TOPIC, 3).unwrap(), subjects.take_fallbacks()), (2, 1));
+
+    // Six new versions displace the fallback. Version 10 still takes the event 20, and the newest one takes 21.
     for id in 11..=16 {
-        subjects.end_refresh(&subjects.of_topic(""), Instant::now(), Ok(vec![version(id)]));
+        subjects.end_refresh(&subjects.of_topic(ANY_TOPIC), Instant::now(), Ok(vec![version(id)]));
     }
-    assert_eq!([20, 21].map(|it| select(&subjects, "", it).unwrap()), [10, 16]);
-    assert!(reason().contains("v16#") && select(&subjects, "", 3).is_err());
+    assert_eq!([20, 21].map(|it| select(&subjects, ANY_TOPIC, it).unwrap()), [10, 16]);
+    assert!(reason().contains("v16#") && select(&subjects, ANY_TOPIC, 3).is_err());
+    // `None` means that all topics have gained a version.
     assert_eq!(subjects.take_changes().extended, [None]);
 }
 
 #[test]
 fn only_a_refresh_that_begins_after_the_read_decides() {
-    let (subjects, at) = (Subjects::single("s", [version(1)].into(), true), clock());
-    let subject = subjects.of_topic("");
+    let subjects = Subjects::single("s", [version(1)].into(), FOLLOWS_NEW_VERSIONS);
+    let at = clock();
+    let subject = subjects.of_topic(ANY_TOPIC);
     let is_due = |millis| subject.refresh_rank(at(0), at(millis)).is_some();
+
+    // A routine refresh is due after 30 s, but a waiting event makes one due immediately.
     assert!(!is_due(29_000) && is_due(30_000));
     assert!(must_wait(&subjects, at(10)) && is_due(10));
+
+    // A permanent failure counts as an answer. It ends the wait, unless the event was tried before it arrived.
     subject.begin_refresh(at(20));
-    let earlier = select(&subjects, "", 0).unwrap_err().provisional.unwrap();
+    let verdict_before_answer =
+        select(&subjects, ANY_TOPIC, INVALID_EVENT).unwrap_err().provisional.unwrap();
     subjects.end_refresh(&subject, at(20), Err(Failure::fixable("forbidden")));
     assert!(subjects.take_changes().ends_wait && subject.refresh_failure().is_some());
-    assert!(earlier.request_refresh(at(10)), "it has not tried what the refresh found");
+    assert!(
+        verdict_before_answer.request_refresh(at(10)),
+        "it has not tried what the refresh found"
+    );
     assert!(!must_wait(&subjects, at(10)) && !is_due(2000));
+
+    // An event that was read after that refresh began needs another one, which is due 1 s after it.
     assert!(must_wait(&subjects, at(30)) && !is_due(1019) && is_due(1020));
-    assert_eq!(select(&subjects, "", 1).unwrap(), 1);
-    assert!(!must_wait(&Subjects::single("s", [version(1)].into(), false), at(0)));
+    assert_eq!(select(&subjects, ANY_TOPIC, 1).unwrap(), 1);
+
+    // An event never waits for a pinned subject.
+    assert!(!must_wait(&Subjects::single("s", [version(1)].into(), PINNED), at(0)));
 }
 
 #[test]
 fn nothing_waits_from_the_timeout_until_the_next_answer() {
-    let (subjects, at) = (Subjects::single("s", [version(1)].into(), true), clock());
-    let subject = subjects.of_topic("");
+    let subjects = Subjects::single("s", [version(1)].into(), FOLLOWS_NEW_VERSIONS);
+    let at = clock();
+    let subject = subjects.of_topic(ANY_TOPIC);
+    // Every refresh fails transiently, until the timeout of 5 s is reached.
     for second in 0..=5 {
         assert!(must_wait(&subjects, at(0)) && subject.refresh_failure().is_none());
         subject.begin_refresh(at(second * 1000));
@@ -78,31 +115,38 @@ fn nothing_waits_from_the_timeout_until_the_next_answer() {
     }
     assert!(subjects.take_changes().ends_wait && subject.refresh_failure().is_some());
     assert!(!must_wait(&subjects, at(6000)));
+
+    // After a successful refresh, events wait again.
     subjects.end_refresh(&subject, at(5000), Ok(Vec::new()));
     assert!(must_wait(&subjects, at(6000)) && subject.refresh_failure().is_none());
 }
 
 #[test]
 fn a_second_refresh_passes_one_that_hangs() {
-    let (subjects, at) = (Subjects::single("s", [version(1)].into(), true), clock());
-    let subject = subjects.of_topic("");
+    let subjects = Subjects::single("s", [version(1)].into(), FOLLOWS_NEW_VERSIONS);
+    let at = clock();
+    let subject = subjects.of_topic(ANY_TOPIC);
     let is_due = |millis| subject.refresh_rank(at(0), at(millis)).is_some();
     assert!(must_wait(&subjects, at(0)));
     subject.begin_refresh(at(10));
     assert!(!is_due(2000) && is_due(2010));
+
+    // The second refresh ends first, so the late failure of the first one is ignored.
     subject.begin_refresh(at(2010));
     subjects.end_refresh(&subject, at(2010), Ok(vec![version(5)]));
     subjects.end_refresh(&subject, at(10), Err(Failure::fixable("late")));
-    assert!(select(&subjects, "", 5).is_ok() && subject.refresh_failure().is_none());
+    assert!(select(&subjects, ANY_TOPIC, 5).is_ok() && subject.refresh_failure().is_none());
     assert!(!must_wait(&subjects, at(2000)));
 }
 
 #[test]
 fn each_response_restarts_the_timeout() {
-    let (subjects, at) = (Subjects::single("s", [version(1)].into(), true), clock());
-    let subject = subjects.of_topic("");
+    let subjects = Subjects::single("s", [version(1)].into(), FOLLOWS_NEW_VERSIONS);
+    let at = clock();
+    let subject = subjects.of_topic(ANY_TOPIC);
     subject.begin_refresh(at(0));
     subject.on_progress(at(4000));
+    // The timeout of 5 s now counts from the response at 4 s.
     let waits = [8999, 9000].map(|millis| {
         subjects.check_timeout(&subject, at(millis));
         must_wait(&subjects, at(0))
@@ -113,10 +157,17 @@ fn each_response_restarts_the_timeout() {
 #[test]
 fn missing_subjects_are_evicted_first_and_a_pinned_one_loads_once() {
     let preloaded = vec![("known".to_owned(), Ok([version(1)].into()))];
-    let (subjects, at) =
-        (Subjects::by_topic(RecordPart::Key, preloaded, Arc::default(), false), clock());
-    (0..3 * MAX_ADDED).for_each(|it| drop(subjects.of_topic(&it.to_string())));
+    let no_shared_versions = Arc::default();
+    let subjects = Subjects::by_topic(RecordPart::Key, preloaded, no_shared_versions, PINNED);
+    let at = clock();
+
+    // Overflow the cache with subjects that have no version. The preloaded one survives, although it is unused.
+    for topic in 0..3 * MAX_ADDED {
+        subjects.of_topic(&topic.to_string());
+    }
     assert!(subjects.in_use().len() <= MAX_ADDED && select(&subjects, "known", 1).is_ok());
+
+    // A new topic's subject is due immediately, and never again once it has a version.
     let new = subjects.of_topic("new");
     assert!(new.name == "new-key" && new.refresh_rank(at(0), at(0)).is_some());
     subjects.end_refresh(&new, at(0), Ok(vec![version(1)]));

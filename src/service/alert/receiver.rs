@@ -1,4 +1,7 @@
 //! Sends alerts to one receiver, an Alertmanager or a webhook, for as long as the relay runs.
+//!
+//! An alert is sent immediately when it fires or is resolved. In addition, all firing alerts are repeated at the
+//! interval `alerts.repeat`. An alert is firing until it has an `ends_at`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,20 +20,20 @@ use crate::primitives::failure::Failure;
 use crate::primitives::metrics::Metrics;
 use crate::primitives::timestamp::Timestamp;
 
-/// The latest state of every alert that has fired. It does not grow while a receiver is away, which
-/// then gets how things are, not how they came about.
+/// The latest state of every alert that has fired. Unlike a queue, it does not grow while a receiver is unavailable.
+/// Such a receiver later gets the current states, and misses the transitions in between.
 pub(super) type Latest = BTreeMap<Labels, Alert>;
 
-/// A firing alert is over if it has not been sent again for this many times `repeat`.
+/// Alertmanager resolves a firing alert that has not been sent again for this many repeat intervals.
 const LIFETIMES: u32 = 4;
 
 const PAUSES: Pauses = Pauses { first: Duration::from_secs(1), longest: Duration::from_secs(60) };
 
-/// How much of a receiver's answer is shown, in characters.
+/// How much of the body of a receiver's error response is shown.
 const SHOWN: usize = 300;
 
-/// Sends each change at once, and every `repeat` all alerts that fire. After a failure it pauses, and
-/// then sends the state of that moment.
+/// Sends the due alerts to `receiver` until the channel `latest` closes. After a failure it backs off, and then sends
+/// the states that are current by then.
 pub(super) async fn serve(
     config: Arc<Config>,
     receiver: ReceiverConfig,
@@ -40,14 +43,14 @@ pub(super) async fn serve(
     let kind = receiver.kind.name();
     let address = &receiver.address;
     let repeat = config.alerts.repeat;
-    let mut next_round = Instant::now() + repeat;
+    let mut next_repeat_at = Instant::now() + repeat;
     let mut sent = Latest::new();
     let mut tries = 0;
     let mut last_error = String::new();
     loop {
-        let is_round = Instant::now() >= next_round;
+        let is_repeat_due = Instant::now() >= next_repeat_at;
         let current = latest.borrow_and_update().clone();
-        let due = due(&current, &sent, is_round, receiver.kind);
+        let due = due(&current, &sent, is_repeat_due, receiver.kind);
         if !due.is_empty() {
             if let Err(failure) = send(&config, &receiver, &due).await {
                 metrics.alerts.failed.with_label_values(&[kind]).inc();
@@ -69,26 +72,29 @@ pub(super) async fn serve(
             }
             sent = current;
         }
-        if is_round {
-            next_round = Instant::now() + repeat;
+
+        if is_repeat_due {
+            next_repeat_at = Instant::now() + repeat;
         }
         tokio::select! {
             changed = latest.changed() => if changed.is_err() {
                 return;
             },
-            () = sleep_until(next_round) => {}
+            () = sleep_until(next_repeat_at) => {}
         }
     }
 }
 
-/// What has begun or ended since `sent`; in a round, also everything that fires.
+/// Returns the alerts that have fired or were resolved since the states in `sent`, and all firing alerts if
+/// `is_repeat_due` is set.
 ///
-/// Alertmanager also gets an alert whose fix has changed. It notifies with the text that it has when an inhibition ends, which would
-/// otherwise describe an outage that is over. A webhook does not, because it may notify somebody of each request.
+/// Alertmanager also gets an alert whose fix has changed. When an inhibition ends, it notifies with the last text that
+/// it received, which would otherwise describe an outage that is over. A webhook gets no such update, because it may
+/// notify somebody of each request.
 fn due<'a>(
     latest: &'a Latest,
     sent: &Latest,
-    is_round: bool,
+    is_repeat_due: bool,
     kind: ReceiverKind,
 ) -> Vec<&'a Alert> {
     let is_sent = |alert: &Alert| {
@@ -98,7 +104,7 @@ fn due<'a>(
     let is_outdated =
         |alert: &Alert| matches!(kind, ReceiverKind::Alertmanager) && has_new_fix(alert, sent);
     let is_due = |alert: &&Alert| {
-        !is_sent(alert) || is_outdated(alert) || (is_round && alert.ends_at.is_none())
+        !is_sent(alert) || is_outdated(alert) || (is_repeat_due && alert.ends_at.is_none())
     };
     latest.values().filter(is_due).collect()
 }
@@ -107,7 +113,7 @@ fn due<'a>(
 pub(super) fn has_new_fix(alert: &Alert, earlier: &Latest) -> bool {
     earlier
         .get(&alert.labels)
-        .is_some_and(|it| it.annotations.get("fix") != alert.annotations.get("fix"))
+        .is_some_and(|previous| previous.annotations.get("fix") != alert.annotations.get("fix"))
 }
 
 /// Sends `alerts` in one request.
@@ -137,7 +143,7 @@ pub(super) async fn send(
     Err(Failure::transient(format!("HTTP status {code}{}", beginning(answer.body()))))
 }
 
-/// The beginning of an answer, on one line after a colon.
+/// Returns `: ` and the start of a response body on one line, to append to an error. It is empty for a blank body.
 fn beginning(body: &[u8]) -> String {
     let text = String::from_utf8_lossy(body);
     let words = text.split_whitespace().collect::<Vec<_>>().join(" ");
@@ -145,17 +151,18 @@ fn beginning(body: &[u8]) -> String {
     if text.is_empty() { text } else { format!(": {text}") }
 }
 
-/// `postableAlerts` of Alertmanager's API, version 2. As with Prometheus, a firing alert that is not
-/// sent again ends by itself, because a relay that has gone cannot resolve it.
+/// Builds the `postableAlerts` of Alertmanager's API, version 2. As with Prometheus, a firing alert gets an end time in
+/// the future. It thus expires unless it is repeated, because a relay that has exited cannot resolve it.
 fn for_alertmanager(config: &Config, alerts: &[&Alert], now: Timestamp) -> Value {
     let lifetime = config.alerts.repeat.saturating_mul(LIFETIMES).as_micros();
-    let end = now.as_micros().saturating_add(i64::try_from(lifetime).unwrap_or(i64::MAX));
+    let expires_at_micros =
+        now.as_micros().saturating_add(i64::try_from(lifetime).unwrap_or(i64::MAX));
     let postable = alerts.iter().map(|alert| {
         let postable = json!({
             "labels": alert.labels,
             "annotations": alert.annotations,
             "startsAt": alert.starts_at,
-            "endsAt": alert.ends_at.unwrap_or(Timestamp::from_micros(end)),
+            "endsAt": alert.ends_at.unwrap_or(Timestamp::from_micros(expires_at_micros)),
         });
         match generator_url(config) {
             Some(url) => with(postable, "generatorURL", &url),
@@ -165,7 +172,7 @@ fn for_alertmanager(config: &Config, alerts: &[&Alert], now: Timestamp) -> Value
     postable.collect()
 }
 
-/// The webhook's document; docs/alerts.md describes it.
+/// Builds the JSON document for a webhook, which docs/alerts.md describes.
 fn for_webhook(config: &Config, alerts: &[&Alert], now: Timestamp) -> Value {
     let status = |is_firing| if is_firing { "firing" } else { "resolved" };
     let documents =
@@ -180,7 +187,7 @@ fn for_webhook(config: &Config, alerts: &[&Alert], now: Timestamp) -> Value {
     })
 }
 
-/// The object `document` with one more member.
+/// Adds a string member to the JSON object `document`.
 fn with(mut document: Value, name: &str, value: &str) -> Value {
     if let Value::Object(members) = &mut document {
         members.insert(name.to_owned(), value.into());
@@ -194,6 +201,11 @@ mod tests {
     use super::*;
     use crate::config::ReceiverKind::{Alertmanager, Webhook};
 
+    // These are the values of `is_repeat_due`.
+    const REPEAT: bool = true;
+    const NO_REPEAT: bool = false;
+
+    /// Returns an alert that was resolved 50 s after the epoch.
     fn over(name: &str) -> Alert {
         Alert { ends_at: Some(Timestamp::from_micros(50_000_000)), ..alert(name) }
     }
@@ -209,18 +221,24 @@ mod tests {
 
     #[test]
     fn a_change_is_sent_once_and_what_fires_in_every_round() {
-        let both = latest([alert("a"), alert("b")]);
-        assert_eq!(names(&due(&both, &Latest::new(), false, Webhook)), ["a firing", "b firing"]);
-        assert!(due(&both, &both, false, Webhook).is_empty());
+        let both_firing = latest([alert("a"), alert("b")]);
+        assert_eq!(
+            names(&due(&both_firing, &Latest::new(), NO_REPEAT, Webhook)),
+            ["a firing", "b firing"]
+        );
+        assert!(due(&both_firing, &both_firing, NO_REPEAT, Webhook).is_empty());
 
-        let one = latest([over("a"), Alert { value: 12.0, ..alert("b") }]);
-        assert_eq!(names(&due(&one, &both, false, Webhook)), ["a resolved"]);
-        assert_eq!(names(&due(&one, &both, true, Webhook)), ["a resolved", "b firing"]);
-        assert_eq!(names(&due(&one, &one, true, Webhook)), ["b firing"]);
+        let a_resolved = latest([over("a"), Alert { value: 12.0, ..alert("b") }]);
+        assert_eq!(names(&due(&a_resolved, &both_firing, NO_REPEAT, Webhook)), ["a resolved"]);
+        assert_eq!(
+            names(&due(&a_resolved, &both_firing, REPEAT, Webhook)),
+            ["a resolved", "b firing"]
+        );
+        assert_eq!(names(&due(&a_resolved, &a_resolved, REPEAT, Webhook)), ["b firing"]);
 
-        // Over, and firing again, since it was last sent.
+        // The alert was resolved and has fired again since it was last sent, so it has a new start time.
         let again = latest([Alert { starts_at: Timestamp::from_micros(60_000_000), ..alert("b") }]);
-        assert_eq!(names(&due(&again, &both, false, Webhook)), ["b firing"]);
+        assert_eq!(names(&due(&again, &both_firing, NO_REPEAT, Webhook)), ["b firing"]);
     }
 
     #[test]
@@ -231,9 +249,9 @@ mod tests {
         };
         let outage = with_fix("restore the destination");
         let catch_up = with_fix("no action is needed");
-        assert_eq!(names(&due(&catch_up, &outage, false, Alertmanager)), ["a firing"]);
-        assert!(due(&catch_up, &catch_up, false, Alertmanager).is_empty());
-        assert!(due(&catch_up, &outage, false, Webhook).is_empty());
+        assert_eq!(names(&due(&catch_up, &outage, NO_REPEAT, Alertmanager)), ["a firing"]);
+        assert!(due(&catch_up, &catch_up, NO_REPEAT, Alertmanager).is_empty());
+        assert!(due(&catch_up, &outage, NO_REPEAT, Webhook).is_empty());
     }
 
     #[test]
@@ -242,13 +260,14 @@ mod tests {
         let worse = Alert { labels, ..alert("a") };
         let both = latest([over("a"), worse]);
         assert_eq!(
-            names(&due(&both, &latest([alert("a")]), false, Webhook)),
+            names(&due(&both, &latest([alert("a")]), NO_REPEAT, Webhook)),
             ["a resolved", "a firing"]
         );
     }
 
     #[test]
     fn alertmanager_gets_a_list_in_which_what_fires_ends_by_itself() {
+        // At 00:01:00, a firing alert gets an end time that is four default repeat intervals of one minute away.
         let now = Timestamp::from_micros(60_000_000);
         let json = for_alertmanager(&config(), &[&alert("a"), &over("b")], now);
         let expected = json!([
@@ -297,6 +316,7 @@ mod tests {
     fn an_answer_is_shown_on_one_line_and_not_whole() {
         assert_eq!(beginning(b" invalid\n label set "), ": invalid label set");
         assert_eq!(beginning(b""), "");
+        // The two extra characters are the leading colon and space.
         assert_eq!(beginning("\u{e4}".repeat(1000).as_bytes()).chars().count(), SHOWN + 2);
     }
 }

@@ -1,9 +1,15 @@
-//! One rule and its state: inactive, pending or firing.
+//! Implements the state machine of one alerting rule, and builds its alerts. The alert task evaluates each rule every
+//! second with new *readings*, a snapshot of the relay's metrics.
 //!
-//! A rule is *pending* once its threshold is passed, *fires* when that has lasted for its time, and is
-//! *resolved* when the metric has been back at `clear` for another. Between the two limits nothing
-//! changes, so an alert does not flap when the metric hovers around one of them. A metric that is
-//! unknown keeps a firing alert, and makes a pending one start again.
+//! | From | To | When the rule's metric |
+//! |---|---|---|
+//! | Inactive | Pending | Is past `threshold` |
+//! | Pending | Inactive | Is no longer past `threshold`, or is unknown |
+//! | Pending | Firing | Has been past `threshold` for the duration `wait` |
+//! | Firing | Inactive (*resolved*) | Has been back at the value `clear` for the duration `clear_after` |
+//!
+//! Between `clear` and `threshold`, an alert neither fires nor is resolved, so it does not flap when the metric hovers
+//! around one of them. An unknown metric keeps an alert firing.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -24,27 +30,27 @@ pub(super) struct Alert {
     pub(super) name: String,
     pub(super) severity: Severity,
     pub(super) metric: &'static str,
-    /// The metric's value when the alert last fired.
+    /// The metric's value at the last evaluation that found the alert's condition to hold.
     pub(super) value: f64,
     /// All labels, `alertname` and `severity` included. They identify the alert.
     pub(super) labels: Labels,
     /// `summary`, `description`, and if they are known `fix` and `runbook_url`.
     pub(super) annotations: BTreeMap<&'static str, String>,
     pub(super) starts_at: Timestamp,
-    /// `None` while it fires.
+    /// When the alert was resolved. It is `None` while the alert is firing.
     pub(super) ends_at: Option<Timestamp>,
 }
 
 #[derive(Debug)]
 pub(super) struct RuleState {
-    /// With all labels of its alert.
+    /// The configured rule, whose `labels` have been extended to all labels of its alert.
     rule: AlertRule,
-
+    /// The metric's value at the last evaluation, or `None` if it was unknown.
     value: Option<f64>,
-    /// See [`AlertStatus::condition`].
+    /// A one-line description of the problem. It is `None` unless the alert is firing and its condition holds now.
     condition: Option<String>,
-    /// Since when the metric has been where the state must change: past the threshold, or while the
-    /// alert fires, back at `clear`.
+    /// Since when the metric has called for the next transition: past `threshold` for a pending rule, or back at
+    /// `clear` for a firing one.
     turning_since: Option<Moment>,
     /// The alert began before the last reload.
     is_inherited: bool,
@@ -52,19 +58,28 @@ pub(super) struct RuleState {
     pub(super) alert: Option<Alert>,
 }
 
-/// The labels of every alert. The slot is the configuration's, because labels must not change.
+/// Returns the labels that every alert has, for the rule `name`. Labels identify an alert and must not change, so
+/// `slot` is the configured name, and not that of the slot in use.
 pub(super) fn labels(config: &Config, name: &str, severity: Severity) -> Labels {
-    let own = [("alertname", name), ("severity", severity.name()), ("relay", &config.name)];
-    let slot =
-        config.source.postgres().and_then(|it| it.slot.as_deref()).map(|slot| ("slot", slot));
-    let own = own.into_iter().chain(slot).map(|(name, value)| (name.to_owned(), value.to_owned()));
-    let shard = config.source.sharding().own.label().map(|index| ("shard".to_owned(), index));
-    // First, so that a configured `instance` replaces it.
-    let instance = [("instance".to_owned(), instance(config))];
-    instance.into_iter().chain(config.alerts.labels.clone()).chain(own).chain(shard).collect()
+    let mut labels = Labels::new();
+    // Configured labels may override `instance`, but not the labels that are inserted after them.
+    labels.insert("instance".to_owned(), instance(config));
+    labels.extend(config.alerts.labels.clone());
+
+    labels.insert("alertname".to_owned(), name.to_owned());
+    labels.insert("severity".to_owned(), severity.name().to_owned());
+    labels.insert("relay".to_owned(), config.name.clone());
+    if let Some(slot) = config.source.postgres().and_then(|source| source.slot.as_deref()) {
+        labels.insert("slot".to_owned(), slot.to_owned());
+    }
+    if let Some(shard_index) = config.source.sharding().own.label() {
+        labels.insert("shard".to_owned(), shard_index);
+    }
+    labels
 }
 
-/// Distinguishes replicas. Alertmanager identifies an alert by its labels, so one replica would resolve another's.
+/// Returns the value of the label `instance`. Alertmanager identifies an alert by its labels, so without this one,
+/// an instance would resolve the alerts of the relay's other instances.
 fn instance(config: &Config) -> String {
     match config.http_listen {
         Some(listen) => format!("{}:{}", host::name(), listen.port()),
@@ -72,9 +87,10 @@ fn instance(config: &Config) -> String {
     }
 }
 
-/// Where a reader of an alert finds this relay's `/alerts`.
+/// Returns the URL of this instance's `/alerts` page, which Alertmanager links to, or `None` if HTTP is off.
 pub(super) fn generator_url(config: &Config) -> Option<String> {
     let listen = config.http_listen?;
+    // A wildcard address such as 0.0.0.0 is useless in a link, so the pod's IP or the host name replaces it.
     let authority = match config.pod_ip {
         _ if !listen.ip().is_unspecified() => listen.to_string(),
         Some(ip) => SocketAddr::new(ip, listen.port()).to_string(),
@@ -83,23 +99,26 @@ pub(super) fn generator_url(config: &Config) -> Option<String> {
     Some(format!("{}://{authority}/alerts", config.http_scheme()))
 }
 
-/// Lets alerts that have been firing under another configuration continue. Those without the same
-/// rule in `rules` are resolved `now`.
+/// Hands each alert that was firing before a reload to the new rule with the same labels. An alert without such a rule
+/// is resolved at `now`.
 pub(super) fn take_over<'a>(
     rules: &mut [RuleState],
     alerts: impl Iterator<Item = &'a mut Alert>,
     now: Moment,
 ) {
     for alert in alerts {
-        match rules.iter_mut().find(|it| it.rule.labels == alert.labels) {
-            Some(known) => (known.alert, known.is_inherited) = (Some(alert.clone()), true),
+        match rules.iter_mut().find(|state| state.rule.labels == alert.labels) {
+            Some(state) => {
+                state.alert = Some(alert.clone());
+                state.is_inherited = true;
+            }
             None => alert.ends_at = Some(now.time),
         }
     }
 }
 
 impl RuleState {
-    /// The rules of `config`, all inactive.
+    /// Returns the rules of `config`, all inactive.
     pub(super) fn all(config: &Config) -> Vec<Self> {
         let inactive = |rule: &AlertRule| {
             let mut labels = labels(config, &rule.name, rule.severity);
@@ -118,24 +137,30 @@ impl RuleState {
         config.alerts.rules.iter().map(inactive).collect()
     }
 
-    /// Evaluates the rule. Gives the alert when it begins to fire, and when it is resolved.
+    /// Evaluates the rule. Returns the alert if it has just begun to fire or has just been resolved.
     pub(super) fn evaluate(&mut self, readings: &Readings, now: Moment) -> Option<Alert> {
         let AlertRule { metric, bound, threshold, clear, wait, clear_after, .. } = self.rule;
-        let fires_since = self.alert.as_ref().map(|alert| alert.starts_at);
-        let (limit, duration) = match fires_since {
+        let firing_since = self.alert.as_ref().map(|alert| alert.starts_at);
+        let (limit, duration) = match firing_since {
             None => (threshold, wait),
             Some(_) => (clear, clear_after),
         };
         self.value = readings.rule_value(metric);
         self.condition = None;
-        let past = self.value.filter(|value| bound.is_past(*value, limit));
-        if let (Some(starts_at), Some(value)) = (fires_since, past) {
-            // As long as it is not over, it says how things are now.
+        let breaching_value = self.value.filter(|value| bound.is_past(*value, limit));
+        if let (Some(starts_at), Some(value)) = (firing_since, breaching_value) {
+            // While the condition holds, keep the alert's value and text up to date.
             self.alert = Some(self.describe(value, readings, starts_at));
         }
+
+        // A relay that is starting or stopping can look healthy although the fault persists. Such a provisional reading
+        // must not resolve an alert.
+        let is_firing = firing_since.is_some();
         let is_unknown = self.value.is_none()
-            || fires_since.is_some() && readings.is_provisional(metric, self.is_inherited);
-        if is_unknown || past.is_some() == fires_since.is_some() {
+            || (is_firing && readings.is_provisional(metric, self.is_inherited));
+        let calls_for_transition =
+            if is_firing { breaching_value.is_none() } else { breaching_value.is_some() };
+        if is_unknown || !calls_for_transition {
             self.turning_since = None;
             return None;
         }
@@ -143,31 +168,42 @@ impl RuleState {
         if now.instant.saturating_duration_since(since.instant) < duration {
             return None;
         }
+
+        // The change has lasted long enough, so resolve the firing alert, or else fire a new one.
         self.turning_since = None;
         self.is_inherited = false;
         if let Some(alert) = self.alert.take() {
             return Some(Alert { ends_at: Some(now.time), ..alert });
         }
-        self.alert = past.map(|value| self.describe(value, readings, now.time));
+        self.alert = breaching_value.map(|value| self.describe(value, readings, now.time));
         self.alert.clone()
     }
 
+    /// Builds the firing alert from the current readings, and stores its headline in `condition`.
     fn describe(&mut self, value: f64, readings: &Readings, starts_at: Timestamp) -> Alert {
         let AlertRule { name, metric, severity, labels, runbook_url, .. } = &self.rule;
         let Explanation { headline, details, fix } = readings.explain(*metric);
         let cause = details.join("; ");
         let mut summary = headline.clone();
-        summary.get_mut(..1).into_iter().for_each(str::make_ascii_uppercase);
+        if let Some(first_letter) = summary.get_mut(..1) {
+            first_letter.make_ascii_uppercase();
+        }
         let relay = labels.get("relay").map_or("", String::as_str);
         let colon = if cause.is_empty() { "" } else { ": " };
+
         let rule = format!("{} {}", metric.name(), self.rule_in_words());
         let mut annotations = BTreeMap::from([
             ("summary", format!("{summary} (relay `{relay}`)")),
             ("description", format!("{headline}{colon}{cause} (rule: {rule})")),
         ]);
         self.condition = Some(headline);
-        annotations.extend(fix.map(|fix| ("fix", fix)));
-        annotations.extend(runbook_url.clone().map(|url| ("runbook_url", url)));
+        if let Some(fix) = fix {
+            annotations.insert("fix", fix);
+        }
+        if let Some(url) = runbook_url {
+            annotations.insert("runbook_url", url.clone());
+        }
+
         Alert {
             name: name.clone(),
             severity: *severity,
@@ -180,6 +216,7 @@ impl RuleState {
         }
     }
 
+    /// Describes the rule's limits, as in "above 10s for 2s, clear at 5s".
     fn rule_in_words(&self) -> String {
         let AlertRule { metric, bound, threshold, clear, wait, .. } = &self.rule;
         let mut text = format!("{} {}", bound.name(), metric.show(*threshold));

@@ -1,4 +1,4 @@
-//! How rules go from state to state.
+//! Tests how an alerting rule moves between inactive, pending and firing, and what its alerts contain.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -17,7 +17,7 @@ pub(in crate::service::alert) fn config() -> Config {
     Config::parse(text, None, &|_| None).unwrap()
 }
 
-/// A firing alert of this name.
+/// Returns a firing alert with this name, and with arbitrary other fields.
 pub(in crate::service::alert) fn alert(name: &str) -> Alert {
     Alert {
         name: name.to_owned(),
@@ -31,7 +31,8 @@ pub(in crate::service::alert) fn alert(name: &str) -> Alert {
     }
 }
 
-/// Above 10, over at 5, after 2 s each.
+/// Returns a rule that fires once the lag has been above 10 s for 2 s, and is resolved once the lag has been at most
+/// 5 s for 2 s.
 fn rule() -> AlertRule {
     AlertRule {
         name: "Lag".to_owned(),
@@ -47,6 +48,7 @@ fn rule() -> AlertRule {
     }
 }
 
+/// One rule with a simulated clock. Each `second` parameter is the time since `start`.
 struct Story {
     rule: RuleState,
     begin: Moment,
@@ -66,7 +68,8 @@ impl Story {
         Moment { instant, time: Timestamp::from_micros(micros) }
     }
 
-    /// A look that finds this lag; `None` is one that does not find any.
+    /// Evaluates the rule with a sample of this lag, where `None` means that the lag is unknown. Returns the alert if
+    /// it has just fired or been resolved.
     fn see(&mut self, second: f64, lag_seconds: Option<f64>) -> Option<Alert> {
         let looked_at = Some(Timestamp::from_micros(1));
         self.look(
@@ -78,6 +81,7 @@ impl Story {
         )
     }
 
+    /// Evaluates the rule with this report on the slot, for a relay that is halted because it has no broker.
     fn look(&mut self, second: f64, slot: SlotReport) -> Option<Alert> {
         let fix = Some("start the broker".to_owned());
         let state = State::Halted { reason: "no broker".to_owned(), fix };
@@ -86,7 +90,8 @@ impl Story {
         self.rule.evaluate(&readings, self.moment(second))
     }
 
-    /// What became of it at each second.
+    /// Evaluates the rule with one lag value per second. Returns for each the transition, `fired` or `resolved`, or
+    /// else the rule's state.
     fn values(&mut self, values: &[f64]) -> Vec<Cow<'static, str>> {
         let step = |(second, value): (usize, &f64)| match self.see(second as f64, Some(*value)) {
             None => self.rule.status().state,
@@ -139,9 +144,9 @@ fn below_is_the_other_way_round() {
 
 #[test]
 fn an_alert_names_cause_fix_and_where_it_comes_from() {
-    let mut story = Story::of(rule());
-    story.see(0.0, Some(11.0));
-    let alert = story.see(2.0, Some(12.0)).unwrap();
+    let mut fixture = Story::of(rule());
+    fixture.see(0.0, Some(11.0));
+    let alert = fixture.see(2.0, Some(12.0)).unwrap();
     let label = |name: &str| alert.labels[name].as_str();
     let labels = ["alertname", "severity", "relay", "slot", "team", "env"].map(label);
     assert_eq!(labels, ["Lag", "critical", "orders", "orders_slot", "shop", "test"]);
@@ -157,37 +162,37 @@ fn an_alert_names_cause_fix_and_where_it_comes_from() {
     );
     assert_eq!(annotation("fix"), "start the broker");
     assert_eq!(annotation("runbook_url"), "https://runbooks/lag");
-    assert_eq!((alert.starts_at, alert.ends_at), (story.moment(2.0).time, None));
+    assert_eq!((alert.starts_at, alert.ends_at), (fixture.moment(2.0).time, None));
 }
 
 #[test]
 fn an_alert_says_how_things_are_until_it_is_over() {
-    let mut story = Story::of(AlertRule { wait: Duration::ZERO, ..rule() });
-    story.see(0.0, Some(11.0));
-    story.see(1.0, Some(20.0));
-    assert_eq!(story.summary(), "No broker: the slot is 20s behind the server (relay `orders`)");
-    story.see(2.0, Some(1.0));
-    let alert = story.see(4.0, Some(1.0)).unwrap();
+    let mut fixture = Story::of(AlertRule { wait: Duration::ZERO, ..rule() });
+    fixture.see(0.0, Some(11.0));
+    fixture.see(1.0, Some(20.0));
+    assert_eq!(fixture.summary(), "No broker: the slot is 20s behind the server (relay `orders`)");
+    fixture.see(2.0, Some(1.0));
+    let alert = fixture.see(4.0, Some(1.0)).unwrap();
     assert_eq!(
         alert.annotations["summary"],
         "No broker: the slot is 20s behind the server (relay `orders`)"
     );
-    assert_eq!(alert.ends_at, Some(story.moment(4.0).time));
+    assert_eq!(alert.ends_at, Some(fixture.moment(4.0).time));
 }
 
 #[test]
 fn what_is_not_known_keeps_an_alert_and_begins_none() {
-    let mut story = Story::of(rule());
-    story.see(0.0, Some(11.0));
-    assert_eq!(story.see(2.0, None), None);
-    assert_eq!(story.rule.status().state, "inactive");
-    story.see(3.0, Some(11.0));
-    assert!(story.see(5.0, Some(11.0)).is_some());
-    story.see(6.0, Some(1.0));
-    // It would be over now, but for the look that failed.
-    assert_eq!(story.see(7.0, None), None);
-    assert_eq!(story.see(8.0, Some(1.0)), None);
-    assert!(story.see(10.0, Some(1.0)).is_some());
+    let mut fixture = Story::of(rule());
+    fixture.see(0.0, Some(11.0));
+    assert_eq!(fixture.see(2.0, None), None);
+    assert_eq!(fixture.rule.status().state, "inactive");
+    fixture.see(3.0, Some(11.0));
+    assert!(fixture.see(5.0, Some(11.0)).is_some());
+    fixture.see(6.0, Some(1.0));
+    // The unknown sample restarts `clear_after`, so the alert is resolved at second 10 instead of 8.
+    assert_eq!(fixture.see(7.0, None), None);
+    assert_eq!(fixture.see(8.0, Some(1.0)), None);
+    assert!(fixture.see(10.0, Some(1.0)).is_some());
 }
 
 #[test]
@@ -200,16 +205,17 @@ fn a_limit_that_is_not_drawn_nearer_to_is_over() {
         wait: Duration::ZERO,
         ..rule()
     };
-    let mut story = Story::of(rule);
-    let left = |seconds_to_exhaustion| SlotReport {
+    let mut fixture = Story::of(rule);
+    // A sample without a forecast means that the time left is infinite, not that it is unknown.
+    let with_seconds_left = |seconds_to_exhaustion| SlotReport {
         lag: LagReport { looked_at: Some(Timestamp::from_micros(1)), ..LagReport::default() },
         seconds_to_exhaustion,
         ..SlotReport::default()
     };
-    assert!(story.look(0.0, left(Some(4.0))).is_some());
-    story.look(1.0, left(None));
-    assert!(story.look(3.0, left(None)).unwrap().ends_at.is_some());
-    assert_eq!(story.rule.status().value, None);
+    assert!(fixture.look(0.0, with_seconds_left(Some(4.0))).is_some());
+    fixture.look(1.0, with_seconds_left(None));
+    assert!(fixture.look(3.0, with_seconds_left(None)).unwrap().ends_at.is_some());
+    assert_eq!(fixture.rule.status().value, None);
 }
 
 #[test]
@@ -221,7 +227,7 @@ fn what_fired_before_a_reload_goes_on_or_is_over() {
     let mut alerts = [firing.clone(), alert("Gone")];
     take_over(std::slice::from_mut(&mut after.rule), alerts.iter_mut(), now);
     assert_eq!(alerts, [firing.clone(), Alert { ends_at: Some(now.time), ..alert("Gone") }]);
-    // It neither fires once more nor has it forgotten since when.
+    // The inherited alert does not fire a second time, and keeps its start time.
     assert_eq!(after.see(1.0, Some(12.0)), None);
     assert_eq!(after.rule.alert.as_ref().unwrap().starts_at, firing.starts_at);
     after.see(2.0, Some(1.0));
@@ -229,45 +235,47 @@ fn what_fired_before_a_reload_goes_on_or_is_over() {
 }
 
 fn reading() -> impl Strategy<Value = Option<f64>> {
-    // Whole numbers around both limits, and now and then a look that fails.
+    // Nine in ten samples are whole numbers around the limits 5 and 10, and the others are unknown.
     prop_oneof![9 => (0_u8..16).prop_map(|value| Some(f64::from(value))), 1 => Just(None)]
 }
 
 proptest! {
     #[test]
-    fn it_is_resolved_exactly_once_for_each_time_it_fired(
+    fn an_alert_is_resolved_exactly_once_for_each_time_it_fired(
         readings in prop::collection::vec((reading(), 0_u8..4), 0..300),
         (wait, clear_after) in (0_u64..4, 0_u64..4),
     ) {
-        let (wait, clear_after) = (Duration::from_secs(wait), Duration::from_secs(clear_after));
-        let mut story = Story::of(AlertRule { wait, clear_after, ..rule() });
-        let (mut second, mut fires) = (0.0, false);
-        for (reading, pause) in readings {
-            second += f64::from(pause);
-            if let Some(change) = story.see(second, reading) {
+        let wait = Duration::from_secs(wait);
+        let clear_after = Duration::from_secs(clear_after);
+        let mut fixture = Story::of(AlertRule { wait, clear_after, ..rule() });
+        let mut second = 0.0;
+        let mut is_firing = false;
+        for (reading, elapsed_seconds) in readings {
+            second += f64::from(elapsed_seconds);
+            if let Some(change) = fixture.see(second, reading) {
                 let fired = change.ends_at.is_none();
-                prop_assert_ne!(fired, fires, "the same change twice");
-                fires = fired;
-                // Only past the one limit it begins, and only back at the other it ends.
+                prop_assert_ne!(fired, is_firing, "the same change twice");
+                is_firing = fired;
+                // An alert fires only above the threshold of 10, and is resolved only at 5 or below.
                 let value = reading.unwrap();
                 let is_past = if fired { value > 10.0 } else { value <= 5.0 };
                 prop_assert!(is_past, "at {}", value);
             }
-            prop_assert_eq!(story.rule.alert.is_some(), fires);
+            prop_assert_eq!(fixture.rule.alert.is_some(), is_firing);
         }
     }
 
     #[test]
-    fn between_the_limits_nothing_changes(
-        fires in any::<bool>(),
+    fn a_value_between_clear_and_threshold_neither_fires_nor_resolves(
+        is_firing in any::<bool>(),
         values in prop::collection::vec(6_u8..=10, 1..100),
     ) {
-        let mut story = Story::of(AlertRule { wait: Duration::ZERO, ..rule() });
-        if fires {
-            story.see(0.0, Some(11.0));
+        let mut fixture = Story::of(AlertRule { wait: Duration::ZERO, ..rule() });
+        if is_firing {
+            fixture.see(0.0, Some(11.0));
         }
         for (second, value) in values.into_iter().enumerate() {
-            prop_assert_eq!(story.see(second as f64 + 1.0, Some(f64::from(value))), None);
+            prop_assert_eq!(fixture.see(second as f64 + 1.0, Some(f64::from(value))), None);
         }
     }
 }
