@@ -1,4 +1,8 @@
-//! Marks the rows that must not be sent when a table starts to be polled by its status column.
+//! Marks the rows that must not be sent when the poller *adopts* a status column, that is, starts to poll a table by it.
+//!
+//! From then on, the poller sends every unmarked row. The rows that are already processed, and those that an operator
+//! has excluded, must therefore be marked first. A processed row that another transaction has locked cannot be marked,
+//! so the stored state lists it until a later attempt succeeds.
 
 use super::marks::mark_where;
 use super::poller::Poller;
@@ -8,42 +12,49 @@ use crate::postgres::table::page::CHANGED;
 use crate::postgres::table::{Mark, Table};
 use crate::primitives::failure::Failure;
 
-/// Rows that one statement marks.
 const MARKED_AT_ONCE: u64 = 10_000;
-/// With more locked rows than the state can list, the table is suspended.
+/// How many locked rows the stored state may list. With more, the adoption fails and the table is retried later.
 const MAX_LOCKED: usize = 1000;
 
 impl Poller {
-    /// Makes `mark` define the table's progress. Rows that are published get the mark first.
+    /// Marks the table's processed rows, and then records that `status_column` defines which rows are processed.
     pub(super) async fn adopt_mark(
         &mut self,
         session: &SqlSession,
         table: &Table,
-        mark: Mark,
+        status_column: Mark,
     ) -> Result<(), Failure> {
         let state = &self.feed.ledger.state;
         let holder = &self.feed.ledger.owner.holder;
         let filter = state.entry(table.oid).and_then(|entry| entry.filter.as_ref());
-        if let Some(conflict) =
-            relays::mark_conflict(&Stored::all(session).await?, &holder.slot, table, filter, &mark)
-        {
+        // Two relays must not use the same status column for the same rows.
+        if let Some(conflict) = relays::mark_conflict(
+            &Stored::all(session).await?,
+            &holder.slot,
+            table,
+            filter,
+            &status_column,
+        ) {
             return Err(conflict.code(CHANGED));
         }
-        // Only the stored progress is settled. Rows that were reset to `unsent` are left for polling to send.
+
+        // Use the state as it was last written, because the ledger's state also counts events that are not settled yet.
+        // Rows that were reset from another status to `unsent` stay unmarked, so that polling sends them.
         let stored = self.feed.ledger.owner.state();
-        let published = format!(
+        let is_processed = format!(
             "{} AND {} AND NOT {}",
             stored.published(table),
             state.events(table),
             stored.reset_rows(table).as_deref().unwrap_or("false")
         );
-        self.mark_all(session, table, &mark, &published).await?;
+        self.mark_all(session, table, &status_column, &is_processed).await?;
+
         let oid = table.oid;
-        let locked = locked_rows(session, table, &mark, &published).await?;
+        let locked = locked_rows(session, table, &status_column, &is_processed).await?;
         self.feed.ledger.record(move |state| {
             let progress = state.progress(oid);
             state.edit(oid, |entry| {
-                entry.mark = Some(mark.clone());
+                entry.mark = Some(status_column.clone());
                 entry.progress = progress;
                 entry.unmarked.clone_from(&locked);
             });
@@ -51,17 +62,18 @@ impl Poller {
         Ok(())
     }
 
-    /// Marks the rows that were locked during the adoption, as far as they are free now.
+    /// Marks the rows that were locked during the adoption, and keeps only those in the stored list that are still locked.
     pub(super) async fn mark_formerly_locked(
         &mut self,
         session: &SqlSession,
         table: &Table,
-        mark: &Mark,
+        status_column: &Mark,
     ) -> Result<(), Failure> {
         let Some(condition) = self.feed.ledger.state.unmarked(table) else { return Ok(()) };
-        self.mark_all(session, table, mark, &condition).await?;
+        self.mark_all(session, table, status_column, &condition).await?;
+
         let oid = table.oid;
-        let locked = locked_rows(session, table, mark, &condition).await?;
+        let locked = locked_rows(session, table, status_column, &condition).await?;
         if self.feed.ledger.state.entry(oid).is_some_and(|it| it.unmarked != locked) {
             self.feed
                 .ledger
@@ -70,35 +82,38 @@ impl Poller {
         Ok(())
     }
 
-    /// Marks the rows that an operator has excluded. They would be read once the table's pin is gone.
+    /// Marks the rows that an operator has excluded from a backfill. Only the table's pin records the exclusion, so they
+    /// would be sent once the pin is removed.
     pub(super) async fn mark_excluded(
         &mut self,
         session: &SqlSession,
         table: &Table,
-        mark: &Mark,
+        status_column: &Mark,
     ) -> Result<(), Failure> {
         let state = self.feed.ledger.owner.state();
         if state.pin_of(table.oid).is_none_or(|pin| pin.selections.is_empty()) {
             return Ok(());
         }
+        // `is_same` guards against another table having taken this one's name.
         let excluded = format!(
             "{} AND {} AND {} IS NOT TRUE",
             table.is_same(),
             state.events(table),
             state.selected(table)
         );
-        self.mark_all(session, table, mark, &excluded).await
+        self.mark_all(session, table, status_column, &excluded).await
     }
 
+    /// Marks every unlocked row that meets the SQL `condition`. It works in batches, and renews the lease between them.
     async fn mark_all(
         &mut self,
         session: &SqlSession,
         table: &Table,
-        mark: &Mark,
+        status_column: &Mark,
         condition: &str,
     ) -> Result<(), Failure> {
         let holder = self.feed.ledger.owner.holder.clone();
-        while mark_where(session, &holder, table, mark, condition, MARKED_AT_ONCE).await?
+        while mark_where(session, &holder, table, status_column, condition, MARKED_AT_ONCE).await?
             == MARKED_AT_ONCE
         {
             self.feed.tend(session).await?;
@@ -107,11 +122,12 @@ impl Poller {
     }
 }
 
-/// The identities and event hashes of the rows that meet `condition` and are still unsent.
+/// Lists the rows that meet `condition` but are still unmarked. Each pair holds the text that identifies the row, and a
+/// hash of its event.
 async fn locked_rows(
     session: &SqlSession,
     table: &Table,
-    mark: &Mark,
+    status_column: &Mark,
     condition: &str,
 ) -> Result<Vec<(String, String)>, Failure> {
     let sql = format!(
@@ -119,13 +135,14 @@ async fn locked_rows(
         table.identity(),
         table.event_hash(),
         table.name.sql(),
-        mark.is_unsent(),
+        status_column.is_unsent(),
         MAX_LOCKED + 1
     );
-    let doing = format!("updating the status column of `{}`", table.name);
-    let rows = session.texts(&doing, Limits::SCAN, &sql).await?;
+    let error_context = format!("updating the status column of `{}`", table.name);
+    let rows = session.texts(&error_context, Limits::SCAN, &sql).await?;
+
     if rows.len() > MAX_LOCKED {
-        let message = format!("{doing}: more than {MAX_LOCKED} delivered rows are locked");
+        let message = format!("{error_context}: more than {MAX_LOCKED} delivered rows are locked");
         return Err(Failure::transient(message)
             .code(LOCKED)
             .fix("end the transaction that locks them"));

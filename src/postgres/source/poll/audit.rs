@@ -1,4 +1,12 @@
-//! Searches for the rows that polling cannot find: their `xid` is NULL or comes from a server that was further ahead.
+//! Periodically searches for the rows that polling by transaction ID cannot find. This is unrelated to the receipt audit.
+//!
+//! The poller finds new rows by their `xid` column, so it misses a row whose `xid` is NULL or *foreign*: restored from a
+//! server whose transaction IDs were further ahead. Such a row is processed if its `xmin` precedes the table's *progress
+//! horizon*, a transaction ID that only a backfill advances while the relay polls. The search handles both cases:
+//!
+//! - For an unprocessed row, it schedules a backfill.
+//! - It adds a processed row to the table's *baseline*, a stored bound on the identity values and creation times of such
+//!   rows. That keeps the row processed when an update gives it a new `xmin`.
 
 use std::time::Duration;
 
@@ -13,12 +21,15 @@ use crate::postgres::store::state::{Repair, State};
 use crate::postgres::table::{Baseline, Progress, Table};
 use crate::primitives::failure::Failure;
 
-/// Between two searches, plus 20 ms per table.
-const INTERVAL: Duration = Duration::from_secs(10);
+/// The time between two searches is this interval, plus [`EXTRA_MILLIS_PER_TABLE`] for each table.
+const BASE_SEARCH_INTERVAL: Duration = Duration::from_secs(10);
+const EXTRA_MILLIS_PER_TABLE: u64 = 20;
+/// The interval also grows by this multiple of the last search's duration, so that a slow search is repeated less often.
+const SEARCH_DURATION_FACTOR: u32 = 100;
 
 /// Decides when to search, and from when on baselines may be updated.
 pub(super) struct RowAuditSchedule {
-    /// The time of the next search, or `None` until some transaction has ended.
+    /// The time of the next search. It is `None` while the server is idle, because no new row can appear then.
     due_at: Option<Instant>,
     /// The server's next transaction ID at the session's first search.
     first_xmax: Option<u64>,
@@ -35,48 +46,60 @@ impl RowAuditSchedule {
 }
 
 impl Poller {
-    /// Schedules a backfill for those that are unpublished, and adds the others to their table's baseline.
+    /// Runs a search if one is due. `is_active` says whether rows may have changed since the previous poll.
     pub(super) async fn audit(
         &mut self,
         session: &SqlSession,
         is_active: bool,
     ) -> Result<(), Failure> {
         let began = Instant::now();
-        let next = began + INTERVAL + Duration::from_millis(20 * self.catalog.tables.len() as u64);
-        self.audit_schedule.due_at = self.audit_schedule.due_at.or(is_active.then_some(next));
+        let extra_millis = EXTRA_MILLIS_PER_TABLE * self.catalog.tables.len() as u64;
+        let next_search = began + BASE_SEARCH_INTERVAL + Duration::from_millis(extra_millis);
+        if is_active && self.audit_schedule.due_at.is_none() {
+            self.audit_schedule.due_at = Some(next_search);
+        }
         if self.audit_schedule.due_at.is_none_or(|at| began < at) {
             return Ok(());
         }
-        let now = Progress::now(session).await?;
-        let is_unsent = |state: &State, table: &Table| {
-            let (xid, _) =
-                table.transaction_columns().filter(|_| state.pin_of(table.oid).is_none())?;
-            // A backfill could not publish more recent rows yet, and would be repeated.
+
+        let current = Progress::now(session).await?;
+        let unprocessed_condition = |state: &State, table: &Table| {
+            let (xid, _) = table.transaction_columns()?;
+            if state.pin_of(table.oid).is_some() {
+                return None;
+            }
+            // A *recent* row's `xmin` is not older than the oldest running transaction. A backfill could not record such a row
+            // as processed yet, so it would be repeated.
             Some(format!(
                 "({xid} IS NULL OR {xid} >= '{}') AND {} AND NOT {}",
-                now.snapshot.xmax,
+                current.snapshot.xmax,
                 state.unsent(table),
-                now.is_recent()
+                current.is_recent()
             ))
         };
-        for oid in self.tables_with(session, is_unsent).await? {
+        for oid in self.tables_with(session, unprocessed_condition).await? {
             self.pin(oid, Repair::Backfill, "it has rows with a NULL or foreign transaction ID");
         }
-        // While polling, only a backfill advances a horizon, and it waits for the table's writers.
-        let first_xmax = *self.audit_schedule.first_xmax.get_or_insert(now.snapshot.xmax);
-        if now.horizon >= first_xmax {
-            self.update_baselines(session, now.snapshot.xmax).await?;
+
+        // A baseline may be measured only after the writers that were open when the table's progress horizon was taken have
+        // ended. A backfill waits for them itself. For a progress horizon from an earlier session, wait until the oldest
+        // running transaction (`current.horizon`) is newer than this session's first search.
+        let first_xmax = *self.audit_schedule.first_xmax.get_or_insert(current.snapshot.xmax);
+        if current.horizon >= first_xmax {
+            self.update_baselines(session, current.snapshot.xmax).await?;
         }
-        // A slow search is repeated less often.
-        self.audit_schedule.due_at = is_active.then(|| next + began.elapsed() * 100);
+
+        self.audit_schedule.due_at =
+            is_active.then(|| next_search + began.elapsed() * SEARCH_DURATION_FACTOR);
         Ok(())
     }
 
+    /// Measures and records each baseline that lacks some processed rows. `xmax` is the server's next transaction ID.
     async fn update_baselines(&mut self, session: &SqlSession, xmax: u64) -> Result<(), Failure> {
-        let is_missing = |state: &State, table: &Table| {
+        let outside_baseline = |state: &State, table: &Table| {
             Baseline::missing_rows(table, &state.progress(table.oid), xmax)
         };
-        for oid in self.tables_with(session, is_missing).await? {
+        for oid in self.tables_with(session, outside_baseline).await? {
             let Some(table) = self.catalog.tables.get(&oid) else { continue };
             let progress = self.feed.ledger.state.progress(oid);
             let baseline = match Baseline::measure(session, table, &progress, xmax).await {
@@ -87,6 +110,8 @@ impl Poller {
                 }
                 Err(failure) => return Err(failure),
             };
+
+            // After a restart or failover, the server may have reused transaction IDs, which invalidates the measurement.
             self.feed.ledger.owner.holder.incarnation.verify(session).await?;
             if baseline.is_some() && baseline != progress.baseline {
                 self.feed.ledger.record(move |state| {
@@ -97,7 +122,8 @@ impl Poller {
         Ok(())
     }
 
-    /// The tables that are polled by transaction and have a row that meets their condition.
+    /// Returns the OIDs of the tables that are polled by transaction ID and have a row that meets their SQL `condition`.
+    /// A table is skipped if it awaits a backfill, or if `condition` returns `None` for it.
     async fn tables_with(
         &self,
         session: &SqlSession,
@@ -106,7 +132,10 @@ impl Poller {
         let state = &self.feed.ledger.state;
         let probed = self.catalog.tables.values().filter_map(|table| {
             let entry = state.entry(table.oid).filter(|entry| entry.mark.is_none())?;
-            entry.pin.as_ref().is_none_or(|pin| pin.repair == Repair::Poll).then_some(())?;
+            let awaits_backfill = entry.pin.as_ref().is_some_and(|pin| pin.repair != Repair::Poll);
+            if awaits_backfill {
+                return None;
+            }
             Some((&**table, condition(state, table)?))
         });
         let probed: Vec<_> = probed.collect();

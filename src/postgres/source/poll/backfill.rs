@@ -1,4 +1,14 @@
-//! Sends a pinned table's unpublished rows up to its target. Rows without an order value come first.
+//! Reads the pages of a backfill, which the poller interleaves with its polling *rounds* through all tables.
+//!
+//! A backfill sends a pinned table's unprocessed rows up to its *target*: a snapshot and a range of the *order column*
+//! (the identity or serial column), which a background survey has measured. Rows whose order column is NULL are
+//! *unordered*, and come first. The phases are:
+//!
+//! | Phase | Rows | Sorted by |
+//! |---|---|---|
+//! | `Stable` | Unordered rows written before the oldest transaction that was running at the survey | `ctid` |
+//! | `Recent` | The other unordered rows. An update moves a row here, even from behind the cursor | Row version (`xmin`) |
+//! | `Ordered` | The rows within the target's range | The order column |
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,12 +28,16 @@ use crate::postgres::table::page::{PageLimits, RowPage};
 use crate::postgres::table::{Incarnation, Table};
 use crate::primitives::failure::Failure;
 
-/// Blocks that one statement of a physical scan reads: 4 MiB.
+/// How many blocks one statement of the `Stable` phase reads. They amount to 4 MiB.
 const BLOCKS: i128 = 512;
+/// The `Stable` phase packs a `ctid` into one sort key, with the offset in these low bits and the block above them.
+const CTID_OFFSET_BITS: u32 = 16;
+const CTID_OFFSET_MASK: i128 = 0xffff;
 
-/// What the backfills of one session keep between their pages.
+/// The state that the backfills of one session keep between their pages.
 pub(super) struct Backfills {
     surveys: Surveys,
+    /// Caches the `ctid`s of the next rows, so that a table without a suitable index is not scanned for every page.
     locations: RowLocations,
     /// Until this time, backfill pages take precedence over the next round.
     time_slice_end: Instant,
@@ -44,34 +58,38 @@ impl Backfills {
 }
 
 impl Poller {
-    /// Reads one page, if a backfill is ready. Returns whether one was.
+    /// Reads and sends one page of a backfill. Returns `false` if no backfill is ready.
     pub(super) async fn backfill(&mut self, session: &SqlSession) -> Result<bool, Failure> {
-        let polls = self.feed.ledger.state.checkpoint.source == Source::Tables;
-        if polls {
-            // A table that rejoins during a round would take that round's cursor for its own.
+        let is_polling = self.feed.ledger.state.checkpoint.source == Source::Tables;
+        if is_polling {
+            // A table whose backfill ended during a round would wrongly continue from that round's cursor.
             if self.round.is_some() {
                 return Ok(false);
             }
             self.survey();
         }
+
         let state = &self.feed.ledger.state;
-        let current = state.checkpoint.backfill.as_ref().map(|cursor| cursor.oid);
-        let ready = self
-            .pinned()
-            .filter(|table| !self.is_suspended(table) && (!polls || self.needs_backfill(table)));
+        let oid_in_progress = state.checkpoint.backfill.as_ref().map(|cursor| cursor.oid);
+        let ready = self.pinned().filter(|table| {
+            !self.is_suspended(table) && (!is_polling || self.needs_backfill(table))
+        });
         let ready =
             ready.filter_map(|table| Some((table, state.target(&self.polling.source, table)?)));
-        let Some((table, target)) = ready.min_by_key(|(table, _)| Some(table.oid) != current)
+        // Prefer the backfill that is already in progress: its key is `false`, which sorts first.
+        let Some((table, target)) =
+            ready.min_by_key(|(table, _)| Some(table.oid) != oid_in_progress)
         else {
             return Ok(false);
         };
+
         let table = Arc::clone(table);
         let target = target.clone();
         let read = self.backfill_page(session, &table, target).await;
         self.after_read(&table, read).map(|()| true)
     }
 
-    /// Whether a backfill can read its next page at once.
+    /// Whether a backfill can read its next page without waiting.
     pub(super) fn is_backfilling(&self) -> bool {
         let state = &self.feed.ledger.state;
         self.pinned().any(|table| {
@@ -81,29 +99,36 @@ impl Poller {
         })
     }
 
+    /// Keeps a survey running for each backfill that lacks a target, and records the targets that have been measured.
     fn survey(&mut self) {
         let state = &self.feed.ledger.state;
         let wanted = self.pinned().filter(|table| {
             self.needs_backfill(table) && state.target(&self.polling.source, table).is_none()
         });
         let wanted = wanted.map(|table| (Arc::clone(table), Goal::Target)).collect();
+
         let mut targets = Vec::new();
         for (table, outcome) in self.backfills.surveys.sync(state, wanted) {
             match outcome {
                 Outcome::Target(target) => targets.push((table.oid, target)),
-                other => other
-                    .failure()
-                    .into_iter()
-                    .for_each(|failure| self.note_survey_error(&table, failure)),
+                other => {
+                    if let Some(failure) = other.failure() {
+                        self.note_survey_error(&table, failure);
+                    }
+                }
             }
         }
+
         if !targets.is_empty() {
             self.feed.ledger.record(move |state| {
-                targets.iter().for_each(|(oid, target)| state.set_target(*oid, target));
+                for (oid, target) in &targets {
+                    state.set_target(*oid, target);
+                }
             });
         }
     }
 
+    /// Stores the failure in the table's pin, and logs it unless the pin already has an error.
     fn note_survey_error(&mut self, table: &Table, failure: &Failure) {
         if self.feed.ledger.state.pin_of(table.oid).is_some_and(|pin| pin.error.is_none()) {
             let grants =
@@ -114,6 +139,7 @@ impl Poller {
         self.note_error(table.oid, failure);
     }
 
+    /// Reads and sends the table's next page, and records the new cursor or the end of the backfill.
     async fn backfill_page(
         &mut self,
         session: &SqlSession,
@@ -125,6 +151,7 @@ impl Poller {
         if self.must_reopen {
             return Ok(());
         }
+
         let state = &self.feed.ledger.state;
         let incarnation = &self.feed.ledger.owner.holder.incarnation;
         let scan = Scan { session, incarnation, table, target: &target, limits, state };
@@ -132,7 +159,7 @@ impl Poller {
             Some(ReadCursor::Backfill(cursor)) => Some(cursor.clone()),
             _ => None,
         };
-        let sent = cursor.as_ref().and_then(|it| it.rows).unwrap_or(0);
+        let rows_sent = cursor.as_ref().and_then(|it| it.rows).unwrap_or(0);
         let (page, next) = match cursor {
             Some(cursor) => scan.page(cursor, &mut self.backfills.locations).await?,
             None => {
@@ -140,8 +167,12 @@ impl Poller {
                 scan.first_page(&mut self.backfills.locations).await?
             }
         };
-        let next =
-            next.map(|it| BackfillCursor { rows: Some(sent + page.rows.len() as u64), ..it });
+        let next = next.map(|cursor| BackfillCursor {
+            rows: Some(rows_sent + page.rows.len() as u64),
+            ..cursor
+        });
+
+        // Omit the rows whose events are already stored as parked, dead or skipped.
         let copies = self.tables.entry(oid).copies_to_omit();
         self.feed.dispatch(session, table, page.rows, copies).await?;
         if next.is_none() {
@@ -150,11 +181,14 @@ impl Poller {
             self.backfills.locations = RowLocations::default();
             self.audit_schedule.search_in_next_round();
         }
-        if let Some(rest) = self.after_unordered(table, &target, next.as_ref()) {
+
+        if let Some(ordered_rows) = self.after_unordered(table, &target, next.as_ref()) {
+            // Start the backfill over, with a new survey and only the ordered rows.
             self.tables.entry(oid).on_backfill_narrowed();
-            self.feed.ledger.record(move |state| state.narrow(oid, &rest));
+            self.feed.ledger.record(move |state| state.narrow(oid, &ordered_rows));
             return Ok(());
         }
+
         self.tables.entry(oid).on_page_sent(next.clone().map(ReadCursor::Backfill));
         self.feed.ledger.record(move |state| match &next {
             Some(_) => state.checkpoint.backfill.clone_from(&next),
@@ -163,7 +197,8 @@ impl Poller {
         Ok(())
     }
 
-    /// The rows to measure again, once those without an order value are read: an update may have numbered some of them.
+    /// Returns a selection of the ordered rows if the backfill has just finished the unordered ones. The range must then be
+    /// measured again, because an update may have given an order value to an unordered row that was not read yet.
     fn after_unordered(
         &self,
         table: &Table,
@@ -172,6 +207,7 @@ impl Poller {
     ) -> Option<Selection> {
         let pin = self.feed.ledger.state.pin_of(table.oid)?;
         let condition = Phase::Ordered.rows(table, target);
+        // The last test makes sure that the backfill is restarted only once for this selection.
         let is_due = target.has_unordered
             && table.order.is_some()
             && next?.phase == Phase::Ordered
@@ -180,6 +216,7 @@ impl Poller {
     }
 }
 
+/// The inputs for reading one page of a backfill.
 struct Scan<'a> {
     session: &'a SqlSession,
     incarnation: &'a Incarnation,
@@ -189,28 +226,30 @@ struct Scan<'a> {
     limits: PageLimits,
 }
 
-/// A page and the cursor after it; `None` at the end.
+/// A page with the cursor after it. The cursor is `None` at the end of the backfill.
 type Scanned = Result<(RowPage, Option<BackfillCursor>), Failure>;
 
 impl Scan<'_> {
-    /// Rows without an order value are sorted by their timestamp if they fit into one page.
+    /// Reads the first page. If all unordered rows fit into it, they are sorted by their creation time, which replaces the
+    /// phases `Stable` and `Recent`.
     async fn first_page(&self, locations: &mut RowLocations) -> Scanned {
         if !self.target.has_unordered {
             return self.page(self.start_of(Phase::Ordered), locations).await;
         }
         if let Some(created_at) = self.table.created_at_sql() {
-            let place =
+            let sort_key =
                 format!("row_number() OVER (ORDER BY {created_at}, cmin::text::bigint, ctid)");
             let order = self.table.order_sql().unwrap_or("NULL".to_owned());
-            // The limit keeps a large backlog from being sorted in vain.
-            let few = format!(
+            // Select the unordered rows only if they are fewer than a page, so that a large backlog is not sorted in vain.
+            let unordered_if_few = format!(
                 "{order} IS NULL AND (SELECT count(*) < {1} FROM (SELECT FROM {0} WHERE {order} IS NULL AND {2} LIMIT {1}) AS counted)",
                 self.table.name.sql(),
                 self.limits.rows,
                 self.state.unsent(self.table)
             );
-            let (page, rest) = self.rows(place, &few).by_scan(None).await?;
-            if !page.rows.is_empty() && rest.is_none() {
+            let (page, continue_after) =
+                self.rows(sort_key, &unordered_if_few).by_scan(None).await?;
+            if !page.rows.is_empty() && continue_after.is_none() {
                 return Ok((page, Some(self.start_of(Phase::Ordered))));
             }
         }
@@ -229,40 +268,49 @@ impl Scan<'_> {
             return Ok((RowPage::default(), None));
         };
         let order = Phase::Ordered.key(self.table, self.target);
-        // An explicit value or a cached sequence can put a late row below the range; the source delivers it.
+        // An explicit value or a cached sequence can put a later insert below the range. The slot or a polling round delivers
+        // such a row.
         let rows = self.rows(order.clone(), &format!("{order} BETWEEN {first} AND {last}"));
         let (page, after) = rows.by_order_column(cursor.after, locations).await?;
         Ok((page, after.map(|_| BackfillCursor { after, ..cursor })))
     }
 
+    /// Reads a page of the phase `Stable` or `Recent`.
     async fn unordered(&self, cursor: BackfillCursor, locations: &mut RowLocations) -> Scanned {
         let phase = cursor.phase;
         let after = cursor.after.unwrap_or(0);
         let key = phase.key(self.table, self.target);
-        let end = (after >> 16) + BLOCKS;
+        let end_block = (after >> CTID_OFFSET_BITS) + BLOCKS;
         let mut condition = phase.rows(self.table, self.target);
         if phase == Phase::Stable {
-            let block = after >> 16;
-            let offset = after & 0xffff;
-            condition += &format!(" AND ctid > '({block},{offset})' AND ctid < '({end},0)'");
+            let block = after >> CTID_OFFSET_BITS;
+            let offset = after & CTID_OFFSET_MASK;
+            condition += &format!(" AND ctid > '({block},{offset})' AND ctid < '({end_block},0)'");
         }
+
+        // Along with the page, read the table's size in blocks and a checksum of the file nodes of all its partitions.
         let extra = format!(
             "concat(({}), ' ', (SELECT sum(pg_relation_filenode(member::oid)::bigint - member) FROM unnest(ARRAY{:?}::bigint[]) AS member))",
             block_count(&self.table.name),
             self.table.members
         );
         let rows = SortedRows { extra, ..self.rows(key, &condition) };
-        let (page, rest) = match phase {
+        let (page, continue_after) = match phase {
+            // The condition already excludes the rows before the cursor.
             Phase::Stable => rows.by_scan(None).await?,
             _ => rows.by_version(cursor.after, locations).await?,
         };
+
         let (blocks, files) = page.extra.split_once(' ').unwrap_or_default();
         if cursor.after.is_some() && cursor.files != files {
+            // The table was rewritten, which moves its rows, so the phase starts over.
             return Ok((RowPage::default(), Some(self.start_of(phase))));
         }
-        let has_blocks =
-            phase == Phase::Stable && blocks.parse().is_ok_and(|blocks: i128| end < blocks);
-        let next = match rest.or(has_blocks.then_some(end << 16)) {
+
+        let has_more_blocks =
+            phase == Phase::Stable && blocks.parse().is_ok_and(|blocks: i128| end_block < blocks);
+        let next_block_start = has_more_blocks.then_some(end_block << CTID_OFFSET_BITS);
+        let next = match continue_after.or(next_block_start) {
             after @ Some(_) => BackfillCursor { after, files: files.to_owned(), ..cursor },
             None if phase == Phase::Stable => self.start_of(Phase::Recent),
             None => self.start_of(Phase::Ordered),
@@ -270,20 +318,19 @@ impl Scan<'_> {
         Ok((page, Some(next)))
     }
 
-    /// The unsent rows that meet `condition`.
+    /// Builds the query for the backfill's rows that meet `condition`, sorted by the SQL expression `key`.
     fn rows(&self, key: String, condition: &str) -> SortedRows<'_> {
         let Self { session, incarnation, state, table, target, limits } = *self;
         // The next round reads the rows that were committed after the target's snapshot.
-        let is_polled =
-            match table.transaction_columns().filter(|_| state.checkpoint.source == Source::Tables)
-            {
-                Some((xid, _)) => format!(
-                    "{} AND {xid} < '{}'",
-                    target.progress.unpublished(table),
-                    target.writers_before
-                ),
-                None => "false".to_owned(),
-            };
+        let is_polling = state.checkpoint.source == Source::Tables;
+        let is_left_to_polling = match table.transaction_columns() {
+            Some((xid, _)) if is_polling => format!(
+                "{} AND {xid} < '{}'",
+                target.progress.unpublished(table),
+                target.writers_before
+            ),
+            _ => "false".to_owned(),
+        };
         SortedRows {
             session,
             incarnation,
@@ -291,9 +338,10 @@ impl Scan<'_> {
             limits,
             key,
             condition: format!(
-                "{condition} AND {} AND ({is_polled}) IS NOT TRUE",
+                "{condition} AND {} AND ({is_left_to_polling}) IS NOT TRUE",
                 state.to_backfill(table, target)
             ),
+            // A row needs its identity only if it must be found again to be marked.
             identity: state.mark(table).map(|_| table.identity()),
             extra: "NULL".to_owned(),
         }

@@ -1,4 +1,6 @@
-//! How much of the polled tables is still to be sent.
+//! Counts the rows of the polled tables that are still to be sent, which the monitor reports as the relay's backlog.
+//!
+//! An empty result is remembered, so that the tables of an idle database are not queried again.
 
 use std::time::Duration;
 
@@ -13,17 +15,17 @@ use crate::postgres::store::state::State;
 use crate::postgres::table::{Catalog, PgSnapshot, Progress, Table};
 use crate::primitives::failure::Failure;
 
-/// More rows of a table are not counted.
 const MOST: u64 = 100_000;
-/// Probing many tables is costly, so an empty backlog is cached for a second per [`CHUNK`], up to this long.
+/// Probing many tables is costly, so an empty backlog is cached for one second per [`TABLES_PER_STATEMENT`] tables, but
+/// no longer than this.
 const MAX_CACHE_AGE: Duration = Duration::from_secs(30);
 
-/// Rows that are not known to be settled.
+/// The rows that are not known to be settled.
 #[derive(Clone, Copy, Debug)]
 pub struct Backlog {
-    /// At most 100,000 of each table.
+    /// The number of rows. At most 100,000 are counted in each table.
     pub rows: u64,
-    /// Since the oldest was written, as far as the tables say so; 0 if there is none.
+    /// The age of the oldest row, or 0 if there is no row. It is `None` if a table's rows have no creation time.
     pub oldest_seconds: Option<f64>,
 }
 
@@ -35,11 +37,12 @@ struct BacklogRow {
     oldest_seconds: Option<String>,
 }
 
-/// Counts only if something may have changed.
+/// Counts the backlog, and remembers an empty result so that the caller can skip the next count.
 #[derive(Debug, Default)]
 pub struct BacklogCounter {
-    /// A snapshot in which the backlog was empty, with the relay's epoch.
+    /// A snapshot in which the backlog was empty, and the relay's fencing epoch then, which changes with every session.
     empty_at: Option<(PgSnapshot, i64)>,
+    /// Until this time, an empty backlog is assumed to stay empty even if transactions commit.
     cached_until: Option<Instant>,
 }
 
@@ -56,12 +59,15 @@ impl BacklogCounter {
     ) -> Result<bool, Failure> {
         let Some((before, epoch)) = self.empty_at.take() else { return Ok(false) };
         let now = Progress::now(session).await?.snapshot;
+        // `stored.writer()` is the transaction that last wrote the relay's state, as a lease renewal does.
         let is_idle = epoch == stored.row.epoch
             && before.ended_until(&now).all(|xid| Some(xid) == stored.writer());
-        self.empty_at = Some((if is_idle { now } else { before }, epoch));
+        let empty_snapshot = if is_idle { now } else { before };
+        self.empty_at = Some((empty_snapshot, epoch));
         Ok(is_idle || self.cached_until.is_some_and(|until| Instant::now() < until))
     }
 
+    /// Counts the backlog of all tables in `catalog`.
     pub async fn count(
         &mut self,
         session: &SqlSession,
@@ -76,9 +82,11 @@ impl BacklogCounter {
             .map(|table| (&**table, state.pending(table).to_string()))
             .collect();
         if tables.len() > 1 {
-            let found = probe(session, &tables).await?;
-            tables.retain(|(table, _)| found.get(&table.oid) != Some(&false));
+            // Rule out the tables that certainly have no such row, which takes fewer statements than counting each.
+            let has_rows = probe(session, &tables).await?;
+            tables.retain(|(table, _)| has_rows.get(&table.oid) != Some(&false));
         }
+
         let mut backlog = Backlog::EMPTY;
         let mut is_complete = true;
         for (table, condition) in tables {
@@ -89,7 +97,8 @@ impl BacklogCounter {
                     backlog.oldest_seconds =
                         backlog.oldest_seconds.zip(oldest_seconds).map(|(a, b)| a.max(b));
                 }
-                // It is reported as a gap.
+                // Skip an unreadable table that is pinned or only matches a configured pattern. Its rows are reported as a gap
+                // instead.
                 Err(failure)
                     if is_of_table(&failure)
                         && (!table.is_named || state.pin_of(table.oid).is_some()) =>
@@ -99,23 +108,25 @@ impl BacklogCounter {
                 Err(failure) => return Err(failure),
             }
         }
+
         self.empty_at = (is_complete && backlog.rows == 0).then_some((now, stored.row.epoch));
-        let age = Duration::from_secs((catalog.tables.len() / CHUNK) as u64);
-        self.cached_until = Some(Instant::now() + age.min(MAX_CACHE_AGE));
+        let cache_duration = Duration::from_secs((catalog.tables.len() / CHUNK) as u64);
+        self.cached_until = Some(Instant::now() + cache_duration.min(MAX_CACHE_AGE));
         Ok(backlog)
     }
 }
 
+/// Counts the rows of one table that meet the SQL `condition`.
 async fn count(session: &SqlSession, table: &Table, condition: &str) -> Result<Backlog, Failure> {
     let sql = format!(
         "SELECT count(*) AS rows, extract(epoch FROM clock_timestamp() - min(created_at))::text AS oldest_seconds
          FROM (SELECT {}::timestamptz AS created_at FROM {} WHERE {condition} LIMIT {MOST}) AS unsent",
         table.created_at_sql().unwrap_or("NULL".to_owned()), table.name.sql()
     );
-    let doing = format!("counting new rows of `{}`", table.name);
+    let error_context = format!("counting new rows of `{}`", table.name);
     let limits =
         Limits::LOOKUP.with_statement(Duration::from_secs(5)).with_lock(Duration::from_secs(1));
-    let found: BacklogRow = session.fetch_one(&doing, limits, &sql).await?;
+    let found: BacklogRow = session.fetch_one(&error_context, limits, &sql).await?;
     let oldest_seconds = found.oldest_seconds.and_then(|age| age.parse().ok());
     Ok(Backlog { rows: found.rows, oldest_seconds })
 }

@@ -1,4 +1,7 @@
-//! Hands pages to the relay, and keeps the ledger while it waits.
+//! Sends the pages of rows that the poller has read to the relay, and records them in the ledger.
+//!
+//! The poller also does its waiting here, so that the ledger keeps storing settled progress and renewing the *lease*,
+//! this instance's time-limited right to poll.
 
 use std::hash::BuildHasher as _;
 use std::pin::pin;
@@ -24,25 +27,28 @@ use crate::primitives::window::{Share, Window};
 use crate::relay::source::{Batch, Change, Health, ReadFrom};
 use crate::routing::Router;
 
-/// The longest time without a sign of life.
-pub(super) const TURN: Duration = Duration::from_secs(1);
+/// While the poller waits, the ledger gets a chance to write at least this often.
+const LEDGER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The poller's channels to and from the relay, with the ledger of the pages that it has sent.
 pub(super) struct Feed {
     pub(super) ledger: Ledger,
     pub(super) window: Window,
     pub(super) router: Router,
     pub(super) batches: mpsc::Sender<Batch>,
+    /// The position up to which the relay has settled all events.
     pub(super) confirmed: watch::Receiver<Position>,
     pub(super) health: Arc<Mutex<Health>>,
 }
 
 impl Feed {
+    /// Passes the latest confirmed position to the ledger, and lets it write whatever is due.
     pub(super) async fn tend(&mut self, session: &SqlSession) -> Result<(), Failure> {
         self.ledger.confirm(*self.confirmed.borrow_and_update());
         self.ledger.tend(session).await
     }
 
-    /// Waits for `ready`, and keeps the lease meanwhile.
+    /// Waits for `ready`. Meanwhile, it performs the ledger's writes, which renew the lease.
     pub(super) async fn until<T>(
         &mut self,
         session: &SqlSession,
@@ -54,62 +60,73 @@ impl Feed {
                 biased;
                 value = &mut ready => return Ok(value),
                 Ok(()) = self.confirmed.changed() => {}
-                () = sleep_until(self.ledger.due().min(Instant::now() + TURN)) => {}
+                () = sleep_until(self.ledger.due().min(Instant::now() + LEDGER_CHECK_INTERVAL)) => {}
             }
             self.tend(session).await?;
         }
     }
 
-    /// Sends the rows, except those that `stored` omits. Nothing has changed after a failure or a cancellation.
+    /// Waits for room and sends the rows to the relay. `stored_copies` omits the rows whose events are already stored as
+    /// parked, dead or skipped. A failed or canceled call sends and records nothing.
     pub(super) async fn dispatch(
         &mut self,
         session: &SqlSession,
         table: &Arc<Table>,
         mut rows: Vec<PolledRow>,
-        stored: Option<&mut CopyFilter>,
+        stored_copies: Option<&mut CopyFilter>,
     ) -> Result<(), Failure> {
         if rows.is_empty() {
             return Ok(());
         }
+
         let window = self.window.clone();
         let batches = self.batches.clone();
         let bytes = rows.iter().map(|row| row.event.tuple.size()).sum();
-        let share = loop {
+        let reservation = loop {
             match window.try_take(bytes) {
-                Some(share) => break share,
+                Some(reservation) => break reservation,
                 None => self.until(session, window.has_room(bytes)).await?,
             }
         };
-        let Ok(permit) = self.until(session, batches.reserve_owned()).await? else {
+        let Ok(channel_slot) = self.until(session, batches.reserve_owned()).await? else {
             // The relay is about to end the session.
             return std::future::pending().await;
         };
+
+        // Flush the server's WAL, or else a crash could undo an asynchronous commit after its event was delivered.
         self.ledger.owner.flush(session).await?;
-        let marked = self.marked(table, &mut rows);
-        if let Some(stored) = stored {
+        let rows_to_mark = self.marked(table, &mut rows);
+        if let Some(stored_copies) = stored_copies {
             let ordering = table.ordering();
-            rows.retain(|row| stored.should_send(&row.event, &ordering));
+            rows.retain(|row| stored_copies.should_send(&row.event, &ordering));
         }
-        let digested = rows.iter().filter(|_| self.ledger.wants_digests());
-        let digests = digested.map(|row| digest(&row.event)).collect();
+        // If a slot may stream these events again, their hashes let the next session suppress the duplicates.
+        let digests = if self.ledger.wants_digests() {
+            rows.iter().map(|row| digest(&row.event)).collect()
+        } else {
+            Vec::new()
+        };
+
         let (changes, end) = changes_of_page(rows, self.next_place());
-        permit.send(Batch { changes, share });
+        channel_slot.send(Batch { changes, share: reservation });
         self.health.lock().heard = end;
-        self.ledger.dispatched(end, marked, digests);
+        self.ledger.dispatched(end, rows_to_mark, digests);
         Ok(())
     }
 
     /// Tells the relay that reading works, which clears an earlier session's failure.
     pub(super) fn report_position(&self) {
-        // If the channel is full, the pages in it say the same.
+        // If the channel is full, the pages in it already show that reading works.
         drop(self.batches.try_send(Batch {
             changes: vec![Change::Progress(self.ledger.position)],
             share: Share::default(),
         }));
     }
 
-    /// A backfill must stay before the slot's next commit. Polling takes the next position for each page; that never
-    /// overtakes the WAL, to which each page adds a commit.
+    /// Returns the place of the next page's first event. Rows from a table have no commit LSN, so one is made up:
+    ///
+    /// - A backfill beside a slot must stay before the slot's next commit, so it keeps its LSN and only counts rows.
+    /// - Polling adds 1 to the LSN for each page. That never overtakes the real WAL, to which each page adds a commit.
     fn next_place(&self) -> Place {
         match self.ledger.state.checkpoint.source {
             Source::Slot => self.ledger.position.next_row(),
@@ -117,10 +134,12 @@ impl Feed {
         }
     }
 
+    /// Collects what is needed to mark `rows` once they are settled, and takes their identities out of them.
+    /// Returns `None` if the table is not read by its status column.
     fn marked(&mut self, table: &Arc<Table>, rows: &mut [PolledRow]) -> Option<MarkedRows> {
         let mark = self.ledger.state.mark(table)?.clone();
         let ordering = table.ordering();
-        let row = |row: &mut PolledRow| {
+        let to_settled_row = |row: &mut PolledRow| {
             Some(SettledRow {
                 id: row.event.text(Role::Id).map(|id| String::from_utf8_lossy(id).into_owned()),
                 identity: row.identity.take()?,
@@ -132,24 +151,26 @@ impl Feed {
         Some(MarkedRows {
             table: Arc::clone(table),
             mark,
-            rows: rows.iter_mut().map(row).collect::<Option<_>>()?,
+            rows: rows.iter_mut().map(to_settled_row).collect::<Option<_>>()?,
         })
     }
 }
 
-/// The changes that carry a page of rows to the relay, and the position at their end.
+/// Converts a page of rows into changes for the relay, numbered from the given place. Also returns their end position.
 pub fn changes_of_page(
     rows: Vec<PolledRow>,
     Place { commit_lsn, mut ordinal }: Place,
 ) -> (Vec<Change>, Position) {
+    // Leave room for a `Begin` and the `Commit`.
     let mut changes = Vec::with_capacity(rows.len() + 2);
-    let mut open = None;
+    let mut current_transaction = None;
     let now = Timestamp::now().as_micros();
     for row in rows {
-        // The commit time is unknown, and a duplicate must have the same timestamp.
+        // The commit time is unknown. The creation time stands in for it, so that a duplicate gets the same timestamp.
         let commit_time_micros = row.event.created_at_micros().unwrap_or(now);
         let transaction = Transaction { xid: row.xid, commit_lsn, commit_time_micros };
-        if open.replace(transaction) != Some(transaction) {
+        if current_transaction != Some(transaction) {
+            current_transaction = Some(transaction);
             changes.push(Change::Begin(transaction, ordinal, ReadFrom::Table));
         }
         changes.push(Change::Event(row.event));

@@ -18,6 +18,7 @@ pub(super) struct KeyList<L> {
 pub(super) struct ListedPage<L> {
     pub(super) keys: Vec<i128>,
     pub(super) locators: Vec<L>,
+    /// Whether no rows follow this page in the table.
     pub(super) is_last: bool,
 }
 

@@ -1,4 +1,11 @@
-//! Holds each change of the state back until the events before it are settled, then writes it and renews the lease.
+//! Holds each change of the stored state back until the events that were sent before it are settled, and then writes it.
+//!
+//! The poller reads ahead of the broker's acknowledgements, and queues its pages and state changes here in order. The
+//! stored state therefore never counts an unsettled row as processed. Every write also renews the *lease*, this
+//! instance's time-limited right to poll.
+//!
+//! The *overlap* is the events that were read from a table, and that a slot may stream again. The ledger collects their
+//! *digests* (hashes), so that the next streaming session can suppress the duplicates.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,36 +21,43 @@ use crate::postgres::store::lease::LEASE;
 use crate::postgres::store::state::State;
 use crate::primitives::failure::Failure;
 
-/// Between two writes while events flow.
+/// The time between two writes while events flow.
 const PACE: Duration = Duration::from_millis(250);
-/// How many digests suppress the overlap with the slot. Any excess is delivered twice.
+/// How many digests of the overlap are kept. Older events of the overlap are delivered twice.
 const OVERLAP: usize = 200_000;
 
 type Change = Box<dyn Fn(&mut State) + Send + Sync>;
 
+/// An entry in the ledger's queue.
 enum Step {
     Change(Change),
-    /// A change that is not worth a write, and that the next such change subsumes.
+    /// A change that can wait for the next lease renewal, and that is replaced if another such change directly follows it.
     Idle(Change),
+    /// A page that was sent to the relay.
     Page {
+        /// This is `None` if the table is not read by its status column, or once the rows are queued for marking.
         marked: Option<MarkedRows>,
         digests: Vec<u64>,
     },
 }
 
 pub(super) struct Ledger {
+    /// The session's exclusive right to write the stored state. It also holds the state as it was last written.
     pub(super) owner: Owner,
-    /// What holds once everything dispatched is settled.
+    /// The state with all queued changes applied. It becomes true once every dispatched event is settled.
     pub(super) state: State,
-    /// The end of what was dispatched.
+    /// The position at the end of the last dispatched page.
     pub(super) position: Position,
+    /// The settled rows whose status column is still to be set.
     pub(super) marks: Marks,
-    /// Unwritten steps, each with the position that settles it.
+    /// The unwritten steps. Each may be written once the relay has confirmed its position.
     steps: VecDeque<(Position, Step)>,
     confirmed: Position,
+    /// The digests of the settled overlap, oldest first. It is `None` if no slot will stream these events.
     overlap: Option<Arc<Mutex<VecDeque<u64>>>>,
     written_at: Instant,
-    /// How often rows were released to be read again. No transaction announces those rows to the next round.
+    /// How often rows were left unmarked so that they are read again. The poller watches this count, because it would
+    /// otherwise not read the tables until another transaction commits.
     pub(super) repeats: u64,
 }
 
@@ -69,11 +83,13 @@ impl Ledger {
         }
     }
 
+    /// Applies `change` to `state` now, and to the stored state once all events dispatched so far are settled.
     pub(super) fn record(&mut self, change: impl Fn(&mut State) + Send + Sync + 'static) {
         change(&mut self.state);
         self.steps.push_back((self.position, Step::Change(Box::new(change))));
     }
 
+    /// Records a change like [`Self::record`], but as a [`Step::Idle`], which causes no write of its own.
     pub(super) fn record_idle(&mut self, change: impl Fn(&mut State) + Send + Sync + 'static) {
         change(&mut self.state);
         if matches!(self.steps.back(), Some((_, Step::Idle(_)))) {
@@ -86,7 +102,7 @@ impl Ledger {
         self.overlap.is_some()
     }
 
-    /// A page was dispatched that ends at `position`.
+    /// Records that a page that ends at `position` was sent to the relay.
     pub(super) fn dispatched(
         &mut self,
         position: Position,
@@ -100,7 +116,7 @@ impl Ledger {
         });
     }
 
-    /// The identities of the table's rows that were read but are not marked yet.
+    /// Returns the identifying texts of the table's rows that were read but are not marked yet. The next read omits them.
     pub(super) fn in_flight(&self, oid: u32) -> Vec<&str> {
         let unsettled = self.steps.iter().filter_map(|(_, step)| match step {
             Step::Page { marked, .. } => marked.as_ref(),
@@ -110,30 +126,32 @@ impl Ledger {
         all.flat_map(|marked| &marked.rows).map(|row| &*row.identity).collect()
     }
 
+    /// Whether every dispatched event is settled.
     pub(super) fn is_settled(&self) -> bool {
         self.position <= self.confirmed
     }
 
-    /// Whether another process may have taken over by now.
+    /// Whether the lease has expired, so that another instance may have taken over.
     pub(super) fn has_lapsed(&self) -> bool {
         self.written_at.elapsed() >= LEASE
     }
 
-    /// When the next write is due.
+    /// Returns when the next write is due. Without settled progress, the lease is renewed after a third of its duration.
     pub(super) fn due(&self) -> Instant {
-        let has_news = self.settled().any(|step| !matches!(step, Step::Idle(_)));
-        self.written_at + if has_news { PACE } else { LEASE / 3 }
+        let has_progress = self.settled().any(|step| !matches!(step, Step::Idle(_)));
+        self.written_at + if has_progress { PACE } else { LEASE / 3 }
     }
 
     pub(super) fn confirm(&mut self, confirmed: Position) {
         self.confirmed = confirmed;
     }
 
-    /// Writes what is due.
+    /// Writes the state if that is due, and otherwise only retries the status column updates that are due.
     pub(super) async fn tend(&mut self, session: &SqlSession) -> Result<(), Failure> {
-        match Instant::now() >= self.due() {
-            true => self.write(session).await,
-            false => self.write_marks(session).await,
+        if Instant::now() >= self.due() {
+            self.write(session).await
+        } else {
+            self.write_marks(session).await
         }
     }
 
@@ -141,10 +159,13 @@ impl Ledger {
     pub(super) async fn write(&mut self, session: &SqlSession) -> Result<(), Failure> {
         self.release_repeated_keys();
         let now = Instant::now();
-        let count = self.settled().count();
-        for (_, step) in self.steps.iter_mut().take(count) {
+        let settled_count = self.settled().count();
+
+        for (_, step) in self.steps.iter_mut().take(settled_count) {
             let Step::Page { marked, digests } = step else { continue };
-            marked.take().into_iter().for_each(|rows| self.marks.add(rows));
+            if let Some(rows) = marked.take() {
+                self.marks.add(rows);
+            }
             if let Some(mut overlap) = self.overlap.as_ref().map(|it| it.lock()) {
                 overlap.extend(digests.drain(..));
                 let excess = overlap.len().saturating_sub(OVERLAP);
@@ -152,15 +173,16 @@ impl Ledger {
             }
         }
         self.write_marks(session).await?;
+
         let apply = |state: &mut State| {
-            for (_, step) in self.steps.iter().take(count) {
+            for (_, step) in self.steps.iter().take(settled_count) {
                 if let Step::Change(change) | Step::Idle(change) = step {
                     change(state);
                 }
             }
         };
         self.owner.update(session, apply).await?;
-        self.steps.drain(..count);
+        self.steps.drain(..settled_count);
         self.written_at = now;
         Ok(())
     }
@@ -171,8 +193,10 @@ impl Ledger {
         written
     }
 
-    /// Forgets the unsettled rows of the keys that [`Marks`] has left unmarked, so that they are repeated too.
-    /// This must precede handing more rows to `marks`, also after a canceled write.
+    /// If [`MarkQueue`] has left a row unmarked to be read again, the later rows of its key must be read again too, to keep
+    /// their order. This removes those rows from the queued pages, so that they are never marked.
+    ///
+    /// It must run before more rows are added to `mark_queue`, even after a canceled write.
     fn release_repeated_keys(&mut self) {
         let keys = self.marks.take_repeated_keys();
         if keys.is_empty() {

@@ -1,7 +1,10 @@
-//! Reads the rows of a backfill or a long round in order, without scanning the table for every page.
+//! Reads the rows of a backfill or of a large poll in order, without scanning the table for every page.
 //!
 //! One scan finds the sort keys and locations (`ctid`) of many rows, and pages are then read by location. An update, a delete
 //! or a rewrite invalidates locations, so a page that differs from the list is read again by a scan.
+//!
+//! In this module, a *key* is a row's integer sort key, which a page returns as the row's `place`. Each read takes `after`,
+//! the last key of the previous page, or `None` for the first page.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,33 +15,35 @@ use crate::postgres::table::page::{CHANGED, PageLimits, PageQuery, RowPage, sele
 use crate::postgres::table::{Incarnation, Table};
 use crate::primitives::failure::Failure;
 
-/// Rows per scan; their list takes 16 MiB.
+/// How many rows one scan lists. Their list takes 16 MiB.
 const MOST: usize = 500_000;
 
-// Only `ASC NULLS LAST` and its reverse give the default order.
+/// Finds a valid, non-partial B-tree index of table `$1` that starts with column number `$2`. The `indoption` values 0 and
+/// 3 mean `ASC NULLS LAST` and its reverse, which alone give the default order.
 const HAS_BTREE: &str = "\
 SELECT FROM pg_index JOIN pg_class AS index ON index.oid = indexrelid JOIN pg_am ON pg_am.oid = index.relam
 WHERE indrelid = $1 AND indkey[0] = $2 AND indoption[0] IN (0, 3) AND indisvalid AND indpred IS NULL
   AND amname = 'btree' LIMIT 1";
 
-/// The rows that meet `condition`, ordered by `key`. All texts are SQL.
+/// A query for the rows that meet `condition`, ordered by `key`. All strings are SQL expressions.
 pub(super) struct SortedRows<'a> {
     pub(super) session: &'a SqlSession,
+    /// Every read verifies with this that the server has not restarted or failed over.
     pub(super) incarnation: &'a Incarnation,
     pub(super) table: &'a Table,
     pub(super) limits: PageLimits,
     pub(super) key: String,
     pub(super) condition: String,
-    /// See [`select`].
+    /// The text by which a row is found again to be marked. It is `None` if the rows are not marked.
     pub(super) identity: Option<String>,
-    /// See [`PageQuery::extra`].
+    /// An additional value that is evaluated once per page and returned with it, or `NULL`.
     pub(super) extra: String,
 }
 
-/// The rows that come next.
+/// The cached keys and locations of the rows that come next.
 #[derive(Debug, Default)]
 pub(super) struct RowLocations {
-    /// The table, key and condition that they belong to.
+    /// The table OID, key and condition of the query that listed them.
     query: (u32, String, String),
     rows: KeyList<Location>,
 }
@@ -53,60 +58,66 @@ struct Location {
 pub(super) type SortedPage = (RowPage, Option<i128>);
 
 impl SortedRows<'_> {
-    /// The next page by the order column, through its index if there is one.
+    /// Reads the next page if `key` is the table's identity or serial column. It uses that column's index if there is one.
     pub(super) async fn by_order_column(
         &self,
         after: Option<i128>,
-        known: &mut RowLocations,
+        locations: &mut RowLocations,
     ) -> Result<SortedPage, Failure> {
         let column = i32::from(self.table.order_number().unwrap_or_default());
-        let doing = "checking for an index";
-        match self.session.query_opt(doing, HAS_BTREE, &[&self.table.oid, &column]).await? {
+        let error_context = "checking for an index";
+        match self.session.query_opt(error_context, HAS_BTREE, &[&self.table.oid, &column]).await? {
             Some(_) => {
                 // With stale statistics, the planner would sort all remaining rows for every page.
                 let mut query = self.page_query(&self.remaining(after));
                 query.statement_limits = query.statement_limits.with(Switch::NoSort);
                 self.scan(query).await
             }
-            None => self.by_location(after, known).await,
+            None => self.by_location(after, locations).await,
         }
     }
 
-    /// The next page by row version. An update moves a row to the end, so the last page needs a current list.
+    /// Reads the next page if `key` is the row version (`xmin`). An update moves a row to the end of that order, beyond a
+    /// cached list, so only a fresh list can prove that a page is the last one.
     pub(super) async fn by_version(
         &self,
         after: Option<i128>,
-        known: &mut RowLocations,
+        locations: &mut RowLocations,
     ) -> Result<SortedPage, Failure> {
-        let is_current = !known.continues(self, after);
-        let (page, rest) = self.by_location(after, known).await?;
-        let last = page.rows.last().map(|row| row.place).filter(|_| !is_current);
-        Ok((page, rest.or(last)))
+        let is_list_cached = locations.continues(self, after);
+        let (page, continue_after) = self.by_location(after, locations).await?;
+        if is_list_cached && continue_after.is_none() {
+            let last_key = page.rows.last().map(|row| row.place);
+            return Ok((page, last_key));
+        }
+        Ok((page, continue_after))
     }
 
-    /// The next page by a statement that finds its rows itself.
+    /// Reads the next page with a plain `ORDER BY` query, without a list of locations.
     pub(super) async fn by_scan(&self, after: Option<i128>) -> Result<SortedPage, Failure> {
         self.scan(self.page_query(&self.remaining(after))).await
     }
 
     async fn scan(&self, query: PageQuery) -> Result<SortedPage, Failure> {
         let page = self.read(query).await?;
-        let rest = page.continues_after(self.limits);
-        Ok((page, rest))
+        let continue_after = page.continues_after(self.limits);
+        Ok((page, continue_after))
     }
 
-    /// The next page by the listed locations. A scan makes a new list if necessary.
+    /// Reads the next page at the listed locations. A scan first builds a new list if necessary.
     pub(super) async fn by_location(
         &self,
         after: Option<i128>,
-        known: &mut RowLocations,
+        locations: &mut RowLocations,
     ) -> Result<SortedPage, Failure> {
-        if !known.continues(self, after) {
-            *known = RowLocations::default();
-            *known = self.locate(after).await?;
+        if !locations.continues(self, after) {
+            // Free the old list before the new one is built.
+            *locations = RowLocations::default();
+            *locations = self.locate(after).await?;
         }
-        let listed = known.rows.next_page(self.limits.rows);
-        let last = listed.keys.last().copied();
+
+        let listed = locations.rows.next_page(self.limits.rows);
+        let last_key = listed.keys.last().copied();
         let tids: Vec<_> = listed
             .locators
             .iter()
@@ -119,24 +130,31 @@ impl SortedRows<'_> {
                 tids.join(","),
                 self.remaining(after),
                 self.key,
-                last.unwrap_or_default()
+                last_key.unwrap_or_default()
             )))
             .await?;
+
         if !has_keys(&page, &listed.keys) {
             let have_most_moved = page.found <= tids.len() / 2;
-            let (scanned, rest) = self.by_scan(after).await?;
-            // A row that the scan misses too may have a later key now, under which the list does not have it.
+            let (scanned, continue_after) = self.by_scan(after).await?;
+            // If the scan misses a listed row too, an update may have given it a later key. The list lacks that key, and would
+            // skip the row.
             if have_most_moved || !has_keys(&scanned, &listed.keys) {
-                *known = RowLocations::default();
+                *locations = RowLocations::default();
             }
-            return Ok((scanned, rest));
+            return Ok((scanned, continue_after));
         }
-        let rest = page.cut_at().or(last.filter(|_| !listed.is_last));
-        Ok((page, rest))
+
+        let end_if_more_follow = if listed.is_last { None } else { last_key };
+        // The byte limit may have cut the page short.
+        let continue_after = page.cut_at().or(end_if_more_follow);
+        Ok((page, continue_after))
     }
 
+    /// Scans the table for the keys and locations of the next rows.
     async fn locate(&self, after: Option<i128>) -> Result<RowLocations, Failure> {
         let Self { session, incarnation, table, key, .. } = self;
+        // The second statement returns one row, which says whether the server run and the table are still the same.
         let sql = format!(
             "SELECT {key}, ctid FROM {} WHERE {} ORDER BY 1 FETCH FIRST {MOST} ROWS WITH TIES;
              SELECT {}, {}",
@@ -145,21 +163,30 @@ impl SortedRows<'_> {
             incarnation.condition(),
             table.is_same()
         );
+
         let mut rows = VecDeque::new();
         let mut checks = Vec::new();
-        let doing = format!("finding the rows to backfill in `{}`", table.name);
+        let error_context = format!("finding the rows to backfill in `{}`", table.name);
         session
-            .each_text(&doing, Limits::SCAN, &sql, |row| {
+            .each_text(&error_context, Limits::SCAN, &sql, |row| {
                 match parse_listed_row(row.get(0), row.get(1)) {
                     Some(listed) => rows.push_back(listed),
-                    None => checks.push([0, 1].map(|column| row.get(column) == Some("t"))),
+                    None => {
+                        let is_same_server = row.get(0) == Some("t");
+                        let is_same_table = row.get(1) == Some("t");
+                        checks.push([is_same_server, is_same_table]);
+                    }
                 }
                 Ok(())
             })
             .await?;
-        Incarnation::check(checks.last().is_some_and(|[is_here, _]| *is_here))?;
+
+        Incarnation::check(checks.last().is_some_and(|[is_same_server, _]| *is_same_server))?;
+        // A listed row that could not be parsed also ends up in `checks`, and fails this test.
         if checks != [[true, true]] {
-            return Err(Failure::transient(format!("{doing}: the table has changed")).code(CHANGED));
+            return Err(
+                Failure::transient(format!("{error_context}: the table has changed")).code(CHANGED)
+            );
         }
         Ok(RowLocations { query: self.query(), rows: KeyList::new(rows, MOST) })
     }
@@ -197,7 +224,7 @@ impl RowLocations {
     }
 }
 
-/// Whether the page found one row for each of `keys`. Rows that were left out for their size are only counted.
+/// Whether the page found exactly one row for each of `keys`. Rows that its byte limit cut off are compared only by count.
 fn has_keys(page: &RowPage, keys: &[i128]) -> bool {
     page.found == keys.len() && page.rows.iter().zip(keys).all(|(row, key)| row.place == *key)
 }
