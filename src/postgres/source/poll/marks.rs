@@ -1,9 +1,11 @@
-//! Sets the status column of settled rows. A row that cannot be marked yet is retried, and is not read again meanwhile.
+//! Sets the status column of the settled rows that the poller's ledger hands over. A row that cannot be marked yet, for
+//! example because it is locked, is retried, and is not read again meanwhile.
 //!
-//! The later rows of its key stay unmarked too, so that a restart repeats them after it.
+//! The later rows of its ordering key stay unmarked too, so that a restart redelivers them after it, in order.
 //!
-//! In a table without a key, a row is identified by its version. If another client updates the row before it is marked, it
-//! is read again. The later rows of its key must then be repeated as well, or the key would end on that old event.
+//! In a table without identifying columns, a row is identified by its row version. If another client updates the row
+//! before it is marked, it is read again. The later rows of its ordering key must then be *repeated* (left unmarked and
+//! read again) as well, or that old event would be the last one that consumers see for the key.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -22,18 +24,19 @@ use crate::postgres::table::{Mark, Table};
 use crate::primitives::failure::Failure;
 use crate::primitives::sabotage::{self, Fault};
 
-/// One locked table must not delay the marks of the others.
+/// The lock timeout is short, so that one locked table does not delay the marking of the others.
 const MARK_LIMITS: Limits = Limits::INHERITED.with_lock(Duration::from_millis(100));
 
 const RETRY: Duration = Duration::from_secs(1);
-/// The retry that is logged.
+/// A batch's problem is logged and reported once it has needed this many retries.
 const LOGGED: u32 = 3;
 /// A failing batch is split to isolate the row at fault, up to this many batches.
 const MOST_BATCHES: usize = 16;
-/// With this many rows left, only a key's newest row for the same destination stays behind an unmarkable one, or one busy key would suspend its table.
+/// With more waiting rows than this, most are marked out of order; see [`MarkQueue::supersede_older_rows`]. Otherwise one
+/// locked row of a busy key would collect so many rows behind it that the poller would stop reading the table.
 const MAX_HELD: usize = 1000;
 
-/// Rows of one page.
+/// The rows of one page whose status column is still to be set.
 #[derive(Clone, Debug)]
 pub(super) struct MarkedRows {
     pub(super) table: Arc<Table>,
@@ -43,35 +46,40 @@ pub(super) struct MarkedRows {
 
 #[derive(Clone, Debug)]
 pub(super) struct SettledRow {
+    /// The event ID, which lets an index find the row. It is `None` if that column is NULL.
     pub(super) id: Option<String>,
-    /// See [`Table::identity`].
+    /// The text that identifies the row exactly: columns such as its primary key, or else its row version.
     pub(super) identity: String,
+    /// A hash of its ordering key, if it has one.
     pub(super) ordering_key: Option<u64>,
     /// A hash of its sink and destination.
     pub(super) destination: u64,
-    /// It is marked regardless of the earlier rows of its key.
+    /// Whether it may be marked before the earlier rows of its key, because a newer row of the key stays unmarked.
     pub(super) is_superseded: bool,
 }
 
+/// The settled rows that wait to be marked.
 #[derive(Debug, Default)]
 pub(super) struct Marks {
-    /// In the order of delivery.
+    /// The batches, in the order of delivery.
     batches: VecDeque<Attempt>,
     /// The ordering keys whose rows were left unmarked to be read again, until the ledger takes them.
     repeated_keys: HashSet<u64>,
 }
 
+/// Rows that one statement marks, with the state of their retries.
 #[derive(Clone, Debug)]
 struct Attempt {
     rows: MarkedRows,
     due: Instant,
     retries: u32,
+    /// The failure of the last attempt, if it is of a lasting kind.
     failure: Option<Failure>,
 }
 
 /// The result of one attempt to mark a batch.
 enum Written {
-    /// Every row that could be marked was.
+    /// All rows were marked, except those that are locked or wait behind an unmarked row.
     Done,
     /// Nothing was marked, because a row of each of these keys was updated after it was read.
     RepeatKeys(HashSet<u64>),
@@ -86,17 +94,17 @@ impl Marks {
         self.batches.iter().map(|batch| &batch.rows)
     }
 
-    /// Gives up on rows whose table has changed. They are redelivered.
+    /// Drops the batches that fail `is_valid`, for example because their table has changed. Their rows are redelivered.
     pub(super) fn retain(&mut self, is_valid: impl Fn(&MarkedRows) -> bool) {
         self.batches.retain(|batch| is_valid(&batch.rows));
     }
 
-    /// The keys whose rows in flight must be read again, because an earlier row of theirs will be.
+    /// Takes the keys whose rows in flight must be read again, because an earlier row of the key will be.
     pub(super) fn take_repeated_keys(&mut self) -> HashSet<u64> {
         std::mem::take(&mut self.repeated_keys)
     }
 
-    /// An error that keeps recurring.
+    /// Returns the failure of the first batch that keeps failing, if any.
     pub(super) fn failure(&self) -> Option<Failure> {
         self.batches
             .iter()
@@ -104,17 +112,17 @@ impl Marks {
             .find_map(|batch| batch.failure.clone())
     }
 
-    /// Writes the batches that are due. Safe to cancel.
+    /// Writes the batches that are due. `holder` has the session's fencing epoch. Safe to cancel.
     pub(super) async fn write(
         &mut self,
         session: &SqlSession,
         holder: &ParkingHolder,
     ) -> Result<(), Failure> {
-        let mut blocked = HashSet::new();
+        let mut blocked_keys = HashSet::new();
         let mut index = 0;
         while let Some(batch) = self.batches.get_mut(index) {
             if batch.due <= Instant::now() {
-                match batch.write(session, holder, &blocked).await {
+                match batch.write(session, holder, &blocked_keys).await {
                     Err(failure) if !is_of_table(&failure) => return Err(failure),
                     Err(failure) => self.on_failure(index, failure),
                     Ok(Written::Done) => {}
@@ -128,10 +136,13 @@ impl Marks {
                     }
                 }
             }
-            let left = self.batches.get(index).into_iter().flat_map(|it| &it.rows.rows);
-            blocked.extend(left.filter_map(|row| row.ordering_key));
+            if let Some(batch) = self.batches.get(index) {
+                // The rows that remain unmarked block their keys in all later batches.
+                blocked_keys.extend(batch.rows.rows.iter().filter_map(|row| row.ordering_key));
+            }
             index += 1;
         }
+
         self.batches.retain(|batch| !batch.rows.rows.is_empty());
         if self.waiting().map(|it| it.rows.len()).sum::<usize>() > MAX_HELD {
             self.supersede();
@@ -139,27 +150,35 @@ impl Marks {
         Ok(())
     }
 
-    /// Releases all rows but the newest of each key, and the newest of each destination that has an earlier row of that key.
+    /// Lets the waiting rows be marked out of order, except those that a restart must redeliver so that consumers end on the
+    /// newest event: the newest row of each key, and its newest row for each destination that has several of its rows.
     fn supersede(&mut self) {
         let mut counts = HashMap::<_, usize>::new();
-        let mut keys = HashSet::new();
+        let mut seen_keys = HashSet::new();
         for row in self.waiting().flat_map(|it| &it.rows) {
             *counts.entry((row.ordering_key, row.destination)).or_default() += 1;
         }
+
+        // Visit the newest rows first. Only the first visit of a key and destination finds its count.
         for row in self.batches.iter_mut().flat_map(|it| &mut it.rows.rows).rev() {
-            let ends_destination = counts.remove(&(row.ordering_key, row.destination)) > Some(1);
-            row.is_superseded = !keys.insert(row.ordering_key) && !ends_destination;
+            let count = counts.remove(&(row.ordering_key, row.destination));
+            let is_newest_of_several = count.is_some_and(|count| count > 1);
+            let is_newest_of_key = seen_keys.insert(row.ordering_key);
+            row.is_superseded = !is_newest_of_key && !is_newest_of_several;
         }
     }
 
+    /// Schedules a retry of the batch at `index`. After a lasting failure, it splits the batch in half.
     fn on_failure(&mut self, index: usize, failure: Failure) {
         let may_split =
             self.batches.iter().filter(|it| it.failure.is_some()).count() < MOST_BATCHES;
         let Some(batch) = self.batches.get_mut(index) else { return };
-        if batch.back_off() {
+        let should_log = batch.back_off();
+        if should_log {
             warn!(table = %batch.rows.table.name, %failure, "cannot update the status column of delivered rows; retrying");
         }
-        // A lock on the table is reported as a gap.
+
+        // A temporary failure is not kept. A lock on the table, for example, is reported separately, as a gap.
         batch.failure = Some(failure).filter(crate::postgres::client::is_lasting);
         let count = batch.rows.rows.len();
         if batch.failure.is_some() && count > 1 && may_split {
@@ -171,21 +190,25 @@ impl Marks {
 }
 
 impl Attempt {
-    /// Marks and removes the rows that are not locked, and follow no unmarked row. `blocked` has the keys of earlier batches.
+    /// Marks and removes the rows that are not locked and follow no unmarked row of their key. `blocked_keys` are the keys
+    /// that have unmarked rows in earlier batches.
     async fn write(
         &mut self,
         session: &SqlSession,
         holder: &ParkingHolder,
-        blocked: &HashSet<u64>,
+        blocked_keys: &HashSet<u64>,
     ) -> Result<Written, Failure> {
-        let is_free = |row: &&SettledRow| {
-            row.is_superseded || row.ordering_key.is_none_or(|it| !blocked.contains(&it))
+        let is_unblocked = |row: &&SettledRow| {
+            row.is_superseded || row.ordering_key.is_none_or(|key| !blocked_keys.contains(&key))
         };
-        let mut ready = Vec::from_iter(self.rows.rows.iter().filter(is_free));
+        let mut ready = Vec::from_iter(self.rows.rows.iter().filter(is_unblocked));
+        // This becomes `Some` if a row is locked. The inner value is the locker's process ID, if that is known.
         let mut locker = None;
-        let mut gone = HashSet::new();
+        let mut vanished_rows = HashSet::new();
+
+        // The statement marks all rows or none, so remove those that it cannot mark until it succeeds.
         while !ready.is_empty() {
-            let Unmarked { identities, pid, missing } =
+            let Unmarked { identities: locked_rows, pid, missing } =
                 self.rows.write(session, holder, &ready).await?;
             if !missing.is_empty() {
                 let keys = self.rows.keys_of_updated_rows(session, &missing).await?;
@@ -193,33 +216,40 @@ impl Attempt {
                     return Ok(Written::RepeatKeys(keys));
                 }
                 ready.retain(|row| !missing.contains(&row.identity));
-                gone.extend(missing);
+                vanished_rows.extend(missing);
                 continue;
             }
-            if identities.is_empty() {
+            if locked_rows.is_empty() {
                 break;
             }
-            let mut keys = HashSet::new();
+
+            // Leave out the locked rows, and the later rows of their keys.
+            let mut locked_keys = HashSet::new();
             ready.retain(|row| {
-                let is_locked = identities.contains(&row.identity);
-                keys.extend(
-                    row.ordering_key
-                        .filter(|_| is_locked && !sabotage::active(Fault::MarkPastLock)),
-                );
-                !is_locked
-                    && (row.is_superseded || row.ordering_key.is_none_or(|it| !keys.contains(&it)))
+                if locked_rows.contains(&row.identity) {
+                    if let Some(key) = row.ordering_key
+                        && !sabotage::active(Fault::MarkPastLock)
+                    {
+                        locked_keys.insert(key);
+                    }
+                    return false;
+                }
+                row.is_superseded || row.ordering_key.is_none_or(|key| !locked_keys.contains(&key))
             });
             locker = Some(pid);
         }
+
+        // Every row that is left in `ready` is marked now.
         self.failure = None;
         if ready.len() == self.rows.rows.len() {
             self.rows.rows.clear();
-        } else if !ready.is_empty() || !gone.is_empty() {
+        } else if !ready.is_empty() || !vanished_rows.is_empty() {
             let marked: HashSet<_> = ready.iter().map(|row| row.identity.clone()).collect();
-            self.rows
-                .rows
-                .retain(|row| !marked.contains(&row.identity) && !gone.contains(&row.identity));
+            self.rows.rows.retain(|row| {
+                !marked.contains(&row.identity) && !vanished_rows.contains(&row.identity)
+            });
         }
+
         if let Some(pid) = locker
             && self.back_off()
         {
@@ -229,16 +259,18 @@ impl Attempt {
         Ok(Written::Done)
     }
 
-    /// Returns whether to log this retry.
+    /// Schedules the next attempt. Returns `true` for the one retry that should be logged.
     fn back_off(&mut self) -> bool {
-        (self.due, self.retries) = (Instant::now() + RETRY, self.retries + 1);
+        self.due = Instant::now() + RETRY;
+        self.retries += 1;
         self.retries == LOGGED
     }
 }
 
+/// The rows that kept a statement from marking its batch. Both sets are empty after a success.
 #[derive(Default)]
 struct Unmarked {
-    /// The rows that are locked.
+    /// The identities of the rows that are locked.
     identities: HashSet<String>,
     /// A process that has locked one of them.
     pid: Option<String>,
@@ -252,7 +284,8 @@ impl MarkedRows {
         self.rows.retain(|row| row.ordering_key.is_none_or(|key| !keys.contains(&key)));
     }
 
-    /// The keys of the `missing` row versions whose event is still unsent. The other rows were deleted or marked.
+    /// Returns the ordering keys of the `missing` row versions whose row still exists unmarked, and so was updated. The
+    /// other rows were deleted or marked by another client.
     async fn keys_of_updated_rows(
         &self,
         session: &SqlSession,
@@ -282,7 +315,8 @@ impl MarkedRows {
 
     /// Marks all of `rows`, or none and returns those that are locked or missing.
     ///
-    /// Fenced, because a successor may have removed an event's parked copy in order to read its row.
+    /// The statement checks the fencing epoch. A later session may have deleted a parked event in order to read its row
+    /// again, and marking that row would then lose the event.
     async fn write(
         &self,
         session: &SqlSession,
@@ -299,8 +333,13 @@ impl MarkedRows {
         let name = table.name.sql();
         let identity = table.identity();
         let identities = text_array(rows.iter().map(|row| &row.identity));
+        // A row that is not found matters only if it is identified by its version, because it may have been updated.
         let required =
             if table.is_identified_by_version() { &identities } else { "ARRAY[]::text[]" };
+
+        // `wanted` finds the rows, `missing` lists the required ones that were not found, and `free` locks those that no
+        // other transaction has locked. `marked` updates them only if all are free and none is missing. The result lists
+        // the locked rows with their locker's process ID, and the missing rows. The prefix sets the search path for triggers.
         let sql = format!(
             "{TRIGGER_PATH}SET LOCAL synchronous_commit = off;
              WITH wanted AS MATERIALIZED (
@@ -323,11 +362,12 @@ impl MarkedRows {
             table.has_id_in(&ids), mark.is_unsent(), table.is_same(),
             holder.locks_epoch(), mark.assignment()
         );
-        let left = session
+        let obstacle_rows = session
             .texts(&format!("updating the status column of `{}`", table.name), MARK_LIMITS, &sql)
             .await?;
+
         let mut unmarked = Unmarked::default();
-        for row in &left {
+        for row in &obstacle_rows {
             let identity = row.get(0).unwrap_or_default().to_owned();
             let is_missing = row.get(2) == Some("t");
             if is_missing {
@@ -341,20 +381,22 @@ impl MarkedRows {
     }
 }
 
-/// Marks up to `most` unsent rows that meet `condition` and are not locked. Returns how many.
+/// Marks up to `max_rows` unmarked rows that meet the SQL `condition` and are not locked. Returns how many it marked.
 pub(super) async fn mark_where(
     session: &SqlSession,
     holder: &ParkingHolder,
     table: &Table,
     mark: &Mark,
     condition: &str,
-    most: u64,
+    max_rows: u64,
 ) -> Result<u64, Failure> {
     let name = table.name.sql();
+    // `due` locks the rows, unless the session has lost its fencing epoch. Only the rows that really have the `sent`
+    // status afterwards are counted.
     let sql = format!(
         "{TRIGGER_PATH}SET LOCAL synchronous_commit = off;
          WITH due AS MATERIALIZED (
-             SELECT tableoid AS part, ctid AS location FROM {name} WHERE {} AND {condition} AND {} LIMIT {most} FOR NO KEY UPDATE SKIP LOCKED
+             SELECT tableoid AS part, ctid AS location FROM {name} WHERE {} AND {condition} AND {} LIMIT {max_rows} FOR NO KEY UPDATE SKIP LOCKED
          ), marked AS (
              UPDATE {name} SET {}
              WHERE ctid = ANY (ARRAY(SELECT location FROM due)) AND ((tableoid, ctid) IN (SELECT part, location FROM due)) IS TRUE

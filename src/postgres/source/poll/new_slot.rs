@@ -1,7 +1,8 @@
-//! Creates the slot of a relay in WAL mode that has none.
+//! Creates the slot, in the background, for a relay in WAL mode that has none and therefore runs the poller.
 //!
-//! A slot retains WAL while a backlog is read, so the backlog comes first if every table can be polled. Logical messages
-//! cannot wait. Slot creation waits for every open transaction, and polling continues if that takes long.
+//! A slot would retain WAL for as long as the tables' backlog is read, so it is created only after the poller has caught
+//! up. It is created immediately if some table cannot be polled, or if logical messages are configured, which only a slot
+//! captures. Slot creation waits for every open transaction, and polling continues if that takes long.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,16 +21,19 @@ use crate::postgres::store::state::Source;
 use crate::primitives::failure::{Class, Failure};
 use crate::primitives::lsn::Lsn;
 
-/// How long polling pauses for the slot, which delivers in commit order.
+/// How long polling pauses after the creation has started. The slot is preferable, because it delivers in commit order.
 const PAUSE: Duration = Duration::from_secs(5);
 /// How long one attempt waits for open transactions.
 const TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY: Duration = Duration::from_secs(1);
 
+/// The progress of the slot's creation.
 #[derive(Debug, Default)]
 pub(super) struct NewSlot {
     task: JoinSet<Result<Lsn, Failure>>,
+    /// When the creation started, or `None` if it has not.
     since: Option<Instant>,
+    /// The position at which the slot begins, once it exists.
     position: Option<Lsn>,
 }
 
@@ -41,42 +45,51 @@ impl Poller {
         if source.mode == SourceMode::Table || state.checkpoint.source == Source::Slot {
             return Ok(true);
         }
+
         let mut tables = self.catalog.tables.values();
+        // Polling needs either a status column, or a transaction ID column and an identity column.
         let may_poll = source.messages.is_empty()
-            && tables.all(|it| state.mark(it).is_some() || it.transaction_columns().is_some());
+            && tables
+                .all(|table| state.mark(table).is_some() || table.transaction_columns().is_some());
+        // Finish the current round through the tables first.
         if may_poll && self.round.is_some() {
             return Ok(true);
         }
-        // A new slot would restart a backfill that has begun.
+
+        // Wait for the backfills, because a new slot would restart them. The exception is a backfill that fails before it has
+        // read a page.
         let has_cursor =
-            |oid: u32| state.checkpoint.backfill.as_ref().is_some_and(|it| it.oid == oid);
+            |oid: u32| state.checkpoint.backfill.as_ref().is_some_and(|cursor| cursor.oid == oid);
         let is_stuck =
             |oid: u32| !has_cursor(oid) && state.pin_of(oid).is_some_and(|pin| pin.error.is_some());
         let has_caught_up = self.has_polled && self.pinned().all(|table| is_stuck(table.oid));
         if self.new_slot.since.is_none() && (has_caught_up || !may_poll) {
             self.new_slot.since = Some(Instant::now());
             let polling = self.polling.clone();
-            let done = Arc::clone(&self.wakeup.heard);
+            let wake_poller = Arc::clone(&self.wakeup.heard);
             self.new_slot
                 .task
-                .spawn(async move { create(&polling).await.inspect(|_| done.notify_one()) });
+                .spawn(async move { create(&polling).await.inspect(|_| wake_poller.notify_one()) });
         }
+
         if let Some(created) = self.new_slot.task.try_join_next() {
-            self.new_slot.position =
-                Some(created.map_err(|error| {
-                    Failure::fixable("slot creation was aborted").cause(error)
-                })??);
+            let created = created
+                .map_err(|error| Failure::fixable("slot creation was aborted").cause(error))?;
+            self.new_slot.position = Some(created?);
         }
         let Some(position) = self.new_slot.position else {
             return Ok(may_poll && self.new_slot.since.is_none_or(|since| since.elapsed() >= PAUSE));
         };
+
         record_slot(session, &self.feed.ledger.owner.holder.slot, position).await?;
         self.feed.ledger.record(move |state| state.attach_slot(position));
+        // Do not wait before the next step, which reads beside the new slot.
         self.pause = Duration::ZERO;
         Ok(false)
     }
 }
 
+/// Creates the slot and returns its position. It retries after transient failures and timeouts.
 async fn create(polling: &Polling) -> Result<Lsn, Failure> {
     let name = polling.source.slot.as_deref().unwrap_or_default();
     info!(slot = name, "slot creation started");
@@ -94,12 +107,14 @@ async fn create(polling: &Polling) -> Result<Lsn, Failure> {
     }
 }
 
-/// An existing slot will do wherever it starts, because every table is backfilled afterwards.
+/// Makes one attempt to create the slot. An existing, unused slot is accepted wherever it starts, because every table is
+/// backfilled afterwards.
 async fn try_create(
     Polling { settings, application_name, .. }: &Polling,
     name: &str,
 ) -> Result<Lsn, Failure> {
     let application_name = format!("{application_name} slot");
+    // This second SQL session observes the one that creates the slot.
     let watcher = connect(settings, &application_name).await?;
     match slot::describe(&watcher, name).await? {
         None => {
@@ -108,8 +123,10 @@ async fn try_create(
                 .position)
         }
         Some(found) => {
+            let is_in_use = found.holder.is_some();
+            // The relay *tags* a confirmed position by subtracting a byte or two, which `untagged` undoes.
             let position =
-                found.confirmed_flush_lsn.filter(|_| found.holder.is_none()).map(slot::untagged);
+                if is_in_use { None } else { found.confirmed_flush_lsn.map(slot::untagged) };
             position.ok_or_else(|| {
                 Failure::transient(format!("slot `{name}` is in use or still being created"))
             })

@@ -1,4 +1,7 @@
-//! Records which partitions a round has read, if a pattern would match them once they are detached.
+//! Records which partitions the poller has read in a *round*, one pass through all tables.
+//!
+//! A partition whose name matches a configured table pattern becomes an outbox table of its own when it is detached.
+//! It then inherits the progress of the last round that read it, so that its rows are neither skipped nor sent again.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +10,8 @@ use crate::postgres::client::SqlSession;
 use crate::primitives::failure::Failure;
 
 impl Poller {
-    /// Must run after a round's last read, and before its progress is recorded.
+    /// Records which matching partitions are still attached, and so were read with their table. This must run after a
+    /// round's last read, and before its progress is recorded.
     pub(super) async fn record_partitions(&mut self, session: &SqlSession) -> Result<(), Failure> {
         let (roots, members): (Vec<u32>, Vec<u32>) = (self.catalog.tables.values())
             .flat_map(|table| table.matching_partitions.iter().map(|&member| (table.oid, member)))
@@ -25,8 +29,8 @@ impl Poller {
     }
 }
 
-/// The `members` that still belong to their `roots`. Takes no lock. Like a query of the root, it omits a partition from the start
-/// of `DETACH CONCURRENTLY`.
+/// Returns the partition OIDs in `members` that still belong to the table at the same index in `roots`. It takes no lock.
+/// Like a query of the root table, it omits a partition as soon as `DETACH CONCURRENTLY` has started.
 async fn attached(
     session: &SqlSession,
     roots: &[u32],

@@ -1,10 +1,13 @@
-//! Reads the rows that one snapshot sees and an earlier one does not, in the order of their insertion.
+//! Reads a table's rows for one polling *round*: those that one snapshot sees and an earlier one does not.
 //!
-//! The index groups rows by transaction, so each page would sort all that is left of a long round. Instead, one query
-//! sorts the places of many rows, and the pages are read by them.
+//! The `xid` column, which holds the inserting transaction's ID, selects the rows. The *order column*, an identity or
+//! serial column, sorts them. In this module, a row's *place* is its value in the order column.
 //!
-//! A table in WAL mode has no such index, but is polled until a new slot exists. Finding each page by its transactions
-//! would then scan the table every time, so those pages are read by location, like a backfill's.
+//! The index on `xid` groups rows by transaction, so each page would sort all the remaining rows of a long round. Instead,
+//! one query lists the places and transactions of many rows, and the later pages are read by that list.
+//!
+//! A table in WAL mode usually has no such index, but is polled until a new slot exists. Finding each page by its
+//! transactions would then scan the table every time, so those pages are read by location (`ctid`), like a backfill's.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -27,30 +30,37 @@ struct FoundPlaces {
     pairs: Option<String>,
 }
 
-/// Places that are found at once.
+/// How many rows one query lists.
 const MOST: usize = 50_000;
 
-/// The new rows of one table. All texts are SQL.
+/// A query for the new rows of one table. All strings are SQL.
 pub(super) struct NewRows<'a> {
     table: &'a Table,
+    /// The quoted name of the `xid` column.
     xid: String,
+    /// The quoted name of the order column.
     order: String,
-    /// Disjoint conditions on `xid`. A single one for both kinds of transactions would scan the whole table.
+    /// Disjoint conditions on `xid`: one for the transactions that began after the earlier snapshot, and one for those that
+    /// were running in it, if any have ended. They are queried separately, because an `OR` would scan the whole table.
     ranges: Vec<String>,
+    /// Excludes the rows that are processed regardless of their `xid`, and those that this relay should not send.
     filter: String,
 }
 
 /// The rows that come next in a table's round. At most one of the lists is in use.
 #[derive(Debug, Default)]
 pub(super) struct RowPlaces {
-    /// `None` until the second page, which most rounds do not have.
+    /// This is looked up for the second page, which most rounds do not have, and is `None` until then.
     has_xid_index: Option<bool>,
+    /// The places with their transaction IDs, for a table with an index on `xid`.
     transactions: KeyList<u64>,
+    /// The places with their locations, for a table without that index.
     locations: RowLocations,
 }
 
 impl<'a> NewRows<'a> {
-    /// `None` if the table lacks the columns.
+    /// Describes the rows that the snapshot `to` sees and the table's progress does not. Returns `None` if the table lacks
+    /// an `xid` or order column.
     pub(super) fn until(to: &PgSnapshot, table: &'a Table, state: &State) -> Option<Self> {
         let (xid, order) = table.transaction_columns()?;
         let from = state.progress(table.oid);
@@ -59,7 +69,9 @@ impl<'a> NewRows<'a> {
             from.snapshot.xmax, to.xmax
         )];
         let ended = from.snapshot.ended_by(to);
-        ranges.extend((!ended.is_empty()).then(|| any_of(&xid, ended)));
+        if !ended.is_empty() {
+            ranges.push(any_of(&xid, ended));
+        }
         Some(Self {
             table,
             xid,
@@ -69,22 +81,23 @@ impl<'a> NewRows<'a> {
         })
     }
 
-    /// A condition that holds for at least these rows.
+    /// Returns an SQL condition on `xid` alone. It holds for all new rows, and also for those that `filter` excludes.
     pub(super) fn candidates(&self) -> String {
         self.ranges.join(" OR ")
     }
 
-    /// The next page, and its last place if more may follow.
+    /// Reads the page that follows the place `after`, or the first page for `None`. Also returns the page's last place if
+    /// more rows may follow. Fails if the server has restarted since `server_run` was read.
     pub(super) async fn page(
         &self,
         session: &SqlSession,
-        incarnation: &Incarnation,
+        server_run: &Incarnation,
         after: Option<i64>,
         places: &mut RowPlaces,
         limits: PageLimits,
     ) -> Result<(RowPage, Option<i64>), Failure> {
-        let (page, rest) = match after {
-            None => self.first_page(session, incarnation, limits).await?,
+        let (page, continue_after) = match after {
+            None => self.first_page(session, server_run, limits).await?,
             Some(after) => {
                 if places.has_xid_index.is_none() {
                     let column = self.table.xid.as_deref().unwrap_or_default();
@@ -92,35 +105,37 @@ impl<'a> NewRows<'a> {
                 }
                 if places.has_xid_index == Some(true) {
                     let list = &mut places.transactions;
-                    self.page_by_transaction(session, incarnation, after, list, limits).await?
+                    self.page_by_transaction(session, server_run, after, list, limits).await?
                 } else {
-                    let rows = self.sorted(session, incarnation, limits);
+                    let rows = self.sorted(session, server_run, limits);
                     rows.by_location(Some(after.into()), &mut places.locations).await?
                 }
             }
         };
-        Ok((page, rest.and_then(|place| i64::try_from(place).ok())))
+        Ok((page, continue_after.and_then(|place| i64::try_from(place).ok())))
     }
 
     async fn first_page(
         &self,
         session: &SqlSession,
-        incarnation: &Incarnation,
+        server_run: &Incarnation,
         limits: PageLimits,
     ) -> Result<SortedPage, Failure> {
         let Self { table, filter, .. } = self;
         let select = self.select_sql();
-        let first = format!("ORDER BY 1 FETCH FIRST {} ROWS WITH TIES", limits.rows);
-        let rows = self.union(|range| format!("{select} WHERE {range} AND {filter}"), &first);
-        let page = PageQuery::new(rows).read(session, table, Some(incarnation), limits).await?;
-        let rest = page.continues_after(limits);
-        Ok((page, rest))
+        let order_and_limit = format!("ORDER BY 1 FETCH FIRST {} ROWS WITH TIES", limits.rows);
+        let rows =
+            self.union(|range| format!("{select} WHERE {range} AND {filter}"), &order_and_limit);
+        let page = PageQuery::new(rows).read(session, table, Some(server_run), limits).await?;
+        let continue_after = page.continues_after(limits);
+        Ok((page, continue_after))
     }
 
+    /// Reads a later page through the index on `xid`. It refills `list` when that is used up.
     async fn page_by_transaction(
         &self,
         session: &SqlSession,
-        incarnation: &Incarnation,
+        server_run: &Incarnation,
         after: i64,
         list: &mut KeyList<u64>,
         limits: PageLimits,
@@ -128,7 +143,7 @@ impl<'a> NewRows<'a> {
         let Self { table, xid, order, filter, .. } = self;
         list.remove_through(after.into());
         if list.is_empty() && !list.is_complete() {
-            *list = self.find(session, incarnation, after).await?;
+            *list = self.find(session, server_run, after).await?;
         }
 
         let listed = list.next_page(limits.rows);
@@ -138,21 +153,23 @@ impl<'a> NewRows<'a> {
             self.select_sql(),
             any_of(xid, BTreeSet::from_iter(listed.locators))
         );
-        let page = PageQuery::new(rows).read(session, table, Some(incarnation), limits).await?;
-        let rest = page.cut_at().or((!listed.is_last).then_some(last));
-        Ok((page, rest))
+        let page = PageQuery::new(rows).read(session, table, Some(server_run), limits).await?;
+        let end_if_more_follow = if listed.is_last { None } else { Some(last) };
+        // The byte limit may have cut the page short.
+        let continue_after = page.cut_at().or(end_if_more_follow);
+        Ok((page, continue_after))
     }
 
-    /// The same rows, for a read that needs no index on `xid`.
+    /// Describes the new rows for a read by location, which needs no index on `xid`.
     fn sorted(
         &self,
         session: &'a SqlSession,
-        incarnation: &'a Incarnation,
+        server_run: &'a Incarnation,
         limits: PageLimits,
     ) -> SortedRows<'a> {
         SortedRows {
             session,
-            incarnation,
+            incarnation: server_run,
             table: self.table,
             limits,
             key: format!("{}::bigint", self.order),
@@ -162,17 +179,18 @@ impl<'a> NewRows<'a> {
         }
     }
 
+    /// Returns the `SELECT … FROM` of a page, whose first column is the place.
     fn select_sql(&self) -> String {
-        // NULL comes first. As an expression, it also keeps the planner from scanning an index on the order column.
+        // A NULL sorts first. Using an expression also keeps the planner from scanning an index on the order column.
         let place = format!("coalesce({}::bigint + 0, '{}')", self.order, i64::MIN);
         select(self.table, &place, None)
     }
 
-    /// Ignores the filter, so that the index suffices.
+    /// Lists the places after `after` with their transaction IDs. It ignores `filter`, so that an index-only scan suffices.
     async fn find(
         &self,
         session: &SqlSession,
-        incarnation: &Incarnation,
+        server_run: &Incarnation,
         after: i64,
     ) -> Result<KeyList<u64>, Failure> {
         let Self { xid, order, .. } = self;
@@ -183,25 +201,30 @@ impl<'a> NewRows<'a> {
         );
         let sql = format!(
             "SELECT {} AND {} AS is_unchanged, string_agg(concat(writer, ' ', place), ',' ORDER BY place) AS pairs FROM ({next}) AS next",
-            incarnation.condition(),
+            server_run.condition(),
             self.table.is_same()
         );
-        let doing = format!("finding new rows in `{}`", self.table.name);
-        let found: FoundPlaces = session.fetch_one(&doing, Limits::PAGE, &sql).await?;
+        let error_context = format!("finding new rows in `{}`", self.table.name);
+        let found: FoundPlaces = session.fetch_one(&error_context, Limits::PAGE, &sql).await?;
         Incarnation::check(found.is_unchanged == Some(true))?;
+
         let pairs = found.pairs.unwrap_or_default();
-        let row = |text: &str| {
+        let parse_pair = |text: &str| {
             let (xid, place) = text.split_once(' ')?;
             Some((place.parse().ok()?, xid.parse().ok()?))
         };
-        let rows: VecDeque<(i128, u64)> = pairs.split(',').filter_map(row).collect();
+        let rows: VecDeque<(i128, u64)> = pairs.split(',').filter_map(parse_pair).collect();
         Ok(KeyList::new(rows, MOST))
     }
 
-    fn union(&self, query: impl Fn(&str) -> String, first: &str) -> String {
-        let parts: Vec<_> =
-            self.ranges.iter().map(|range| format!("({} {first})", query(range))).collect();
-        format!("SELECT * FROM ({}) AS parts {first}", parts.join(" UNION ALL "))
+    /// Builds the union of `query` for each of `ranges`. The clause `order_and_limit` applies to each part and to the whole.
+    fn union(&self, query: impl Fn(&str) -> String, order_and_limit: &str) -> String {
+        let parts: Vec<_> = self
+            .ranges
+            .iter()
+            .map(|range| format!("({} {order_and_limit})", query(range)))
+            .collect();
+        format!("SELECT * FROM ({}) AS parts {order_and_limit}", parts.join(" UNION ALL "))
     }
 }
 

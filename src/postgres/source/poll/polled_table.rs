@@ -1,4 +1,4 @@
-//! What the poller remembers about each table during one session: its cursor, its stored events and its failures.
+//! Holds what the poller remembers about each table during one session: its cursor, its stored events and its failures.
 //!
 //! A *read* goes through a table in pages. It belongs to a backfill, or to a polling *round*, which reads the new rows of all
 //! tables. A *copy* is an event that is stored as parked, dead or skipped, so that a read must omit its row. The two are matched
@@ -47,6 +47,7 @@ pub(super) struct PolledTable {
 /// The table's events that are stored as parked, dead or skipped. A read must omit their rows.
 #[derive(Debug, Default)]
 pub(super) enum StoredCopies {
+    /// The copies have not been looked up yet.
     #[default]
     Unlisted,
     /// The events that were parked when the session started. The poller may still add dead and skipped ones.
@@ -65,7 +66,9 @@ enum TableHealth {
     FailedOnce,
     Suspended {
         failure: Failure,
+        /// How many retries have failed in a row.
         retries: u32,
+        /// The time of the next retry.
         until: Instant,
     },
 }
@@ -127,7 +130,7 @@ impl PolledTables {
 }
 
 impl PolledTable {
-    /// `next` is `None` after the last page of a read.
+    /// Records the cursor after a page. `next` is `None` after the last page of a read.
     pub(super) fn on_page_sent(&mut self, next: Option<ReadCursor>) {
         self.cursor = next;
         // The poller lists the copies before a page unless it knows that the table has none. Record that as an empty list, so
@@ -138,7 +141,7 @@ impl PolledTable {
     }
 
     /// Records that the table was pinned. With `Repair::Poll`, as after a suspension, the read will continue at its cursor. Every
-    /// greater `Repair` is a backfill, which reads the table from its start.
+    /// other `Repair` compares as greater and is a backfill, which reads the table from its start.
     pub(super) fn on_pinned(&mut self, repair: Repair) {
         if repair > Repair::Poll || sabotage::active(Fault::DropCursor) {
             self.expect_backfill();
@@ -151,7 +154,7 @@ impl PolledTable {
         self.copies = StoredCopies::Outdated;
     }
 
-    /// Records that the backfill has read the rows whose order column is NULL. It starts over, restricted to the other rows.
+    /// Records that the backfill has read the rows whose identity column is NULL. It starts over with only the other rows.
     pub(super) fn on_backfill_narrowed(&mut self) {
         self.cursor = None;
         self.copies = StoredCopies::Unlisted;
@@ -180,7 +183,8 @@ impl PolledTable {
         self.health = TableHealth::Readable;
     }
 
-    /// `is_named` says whether the table is configured by its name rather than by a pattern.
+    /// Updates the health after a failure of the table, and returns what to do. `is_named` says whether the table is
+    /// configured by its name rather than by a pattern.
     pub(super) fn on_failed_read(
         &mut self,
         failure: &Failure,
@@ -231,11 +235,13 @@ mod tests {
     use crate::postgres::table::PgSnapshot;
 
     const DIGEST: u64 = 7;
+    const IS_NAMED: bool = true;
 
     fn locked() -> Failure {
         Failure::transient("lock timeout").code("55P03")
     }
 
+    /// Returns a table with one listed copy, whose read has reached the row with the identity value 10.
     fn partly_read() -> PolledTable {
         let mut table = PolledTable::default();
         let mut copies = CopyFilter::default();
@@ -270,7 +276,7 @@ mod tests {
         let now = Instant::now();
         for expected in [Retry, Suspend, StaySuspended, StaySuspended] {
             assert!(table.recurring_failure().is_none());
-            assert_eq!(table.on_failed_read(&locked(), true, now), expected);
+            assert_eq!(table.on_failed_read(&locked(), IS_NAMED, now), expected);
         }
         assert!(table.recurring_failure().is_some());
         assert!(!table.is_readable(now));
@@ -278,7 +284,7 @@ mod tests {
 
         table.forget_failures();
         assert!(!table.was_suspended());
-        assert_eq!(table.on_failed_read(&locked(), true, now), Retry);
+        assert_eq!(table.on_failed_read(&locked(), IS_NAMED, now), Retry);
     }
 
     #[test]

@@ -1,6 +1,10 @@
-//! The task that reads tables. It alternates between polling rounds and backfill pages.
+//! The main loop of the task that reads the outbox tables. The sibling modules implement its steps.
 //!
-//! A lost connection costs nothing while the lease lasts: the page is read again on the next one.
+//! The poller alternates between backfill pages and polling *rounds*, each of which reads the new rows of all tables.
+//! It holds a *lease*, a time-limited right to poll, which every write of the ledger renews. While the lease lasts, a lost
+//! connection does not end the session: the page is read again on a new connection.
+//!
+//! A *copy* is an event that is already stored as parked, dead or skipped, so that a read must omit its row.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -12,7 +16,7 @@ use tracing::{debug, warn};
 use super::Polling;
 use super::audit::RowAuditSchedule;
 use super::backfill::Backfills;
-use super::feed::{Feed, TURN};
+use super::feed::Feed;
 use super::new_slot::NewSlot;
 use super::polled_table::{PolledTables, StoredCopies};
 use super::prefilter::Prefilter;
@@ -28,50 +32,60 @@ use crate::postgres::table::page::PageLimits;
 use crate::postgres::table::{Catalog, Table};
 use crate::primitives::failure::{Class, Failure};
 
-/// The first pause after something was found; each one is longer than the last.
+/// The pause after a round that found rows. It grows with each round that finds none.
 pub(super) const SHORTEST: Duration = Duration::from_millis(20);
-/// Most rows of a page, and most bytes.
+/// The longest pause while the poller cannot afford a long `poll_interval`; see [`Poller::wait_for_next_round`].
+const MAX_SHORT_PAUSE: Duration = Duration::from_secs(1);
+/// How often the poller shows the liveness probe that it is running.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 const ROWS: usize = 5000;
 const BYTES: usize = 4 << 20;
-/// Before another connection.
 const RETRY: Duration = Duration::from_millis(250);
 /// After this many failures in a row, the relay reports that it is blocked.
 const REPORTED: u32 = 4;
-/// For the last write.
+/// How long the session's last write of the state may take.
 const CLOSING: Duration = Duration::from_secs(2);
 
 pub(super) struct Poller {
+    /// The session's configuration and other inputs.
     pub(super) polling: Polling,
+    /// The channels to and from the relay, and the ledger.
     pub(super) feed: Feed,
     pub(super) catalog: Arc<Catalog>,
     /// The catalog must be read and checked before the next page.
     pub(super) must_refresh: bool,
     pub(super) tables: PolledTables,
-    /// A table must be read again, and only a new session can release the parked copies of its rows.
+    /// Whether a new session is needed. Before a table is read again, its parked copies must be removed, which only a start does.
     pub(super) must_reopen: bool,
     pub(super) backfills: Backfills,
+    /// The round in progress, if any.
     pub(super) round: Option<Round>,
     /// Whether a round was completed in this session.
     pub(super) has_polled: bool,
-    /// The value of [`Ledger::repeats`](super::ledger::Ledger::repeats) when the last round began.
+    /// How often the ledger had left rows unmarked to be read again when the last round began. A change forces a read.
     pub(super) repeats_read: u64,
+    /// Schedules the search for rows whose transaction ID polling cannot find, such as NULL.
     pub(super) audit_schedule: RowAuditSchedule,
-    /// The tables that had stored events when the session began; `None` before that is known.
+    /// The tables that had copies when the session began. It is `None` until they are looked up.
     with_stored: Option<HashSet<TableName>>,
+    /// The creation of a slot, for a relay in WAL mode that has none.
     pub(super) new_slot: NewSlot,
+    /// The connection's prepared statements, which rule out idle tables.
     pub(super) prefilter: Prefilter,
+    /// How long to wait before the next round.
     pub(super) pause: Duration,
+    /// Ends a pause early, for example on a `NOTIFY`.
     pub(super) wakeup: Wakeup,
 }
 
 impl Poller {
     pub(super) fn new(mut polling: Polling, feed: Feed, catalog: Catalog) -> Self {
         let wakeup = Wakeup::default();
-        let incarnation = &feed.ledger.owner.holder.incarnation;
+        let server_run = &feed.ledger.owner.holder.incarnation;
         let surveys = Surveys::new(
             &polling.settings,
             &polling.application_name,
-            incarnation,
+            server_run,
             Arc::clone(&wakeup.heard),
         );
         let kept_copies = std::mem::take(&mut polling.kept_copies);
@@ -95,6 +109,7 @@ impl Poller {
         }
     }
 
+    /// Polls until the source is stopped or a failure ends the session, and then stores the settled progress.
     pub(super) async fn run(mut self, session: SqlSession) -> Result<(), Failure> {
         let mut session = Some(session);
         let mut confirmed = self.feed.confirmed.clone();
@@ -103,7 +118,7 @@ impl Poller {
         let heartbeat = async {
             loop {
                 health.lock().turns += 1;
-                sleep(TURN).await;
+                sleep(HEARTBEAT_INTERVAL).await;
             }
         };
         let shutdown = wait_for_shutdown(
@@ -111,38 +126,43 @@ impl Poller {
             self.polling.application_name.clone(),
             renew_after(self.polling.source.wal_sender_timeout),
         );
-        let worked = tokio::select! {
+
+        let result = tokio::select! {
             biased;
+            // This wait ends only when the sender is dropped, which is the signal to stop.
             _ = async { confirmed.wait_for(|_| false).await.map(drop) } => Ok(()),
             failure = self.work(&mut session) => Err(failure),
             failure = shutdown => Err(failure),
             () = heartbeat => Ok(()),
         };
+
         // A failing poller also stores what is settled, so that the next attempt does not send it again.
-        let closed = timeout(CLOSING, self.close(session, worked.is_err())).await;
-        worked.and(
+        let closed = timeout(CLOSING, self.close(session, result.is_err())).await;
+        result.and(
             closed.unwrap_or_else(|_| Err(Failure::transient("timed out waiting for the server"))),
         )
     }
 
+    /// Repeats the main step, and reconnects after transient failures. `session` is `None` while there is no connection.
     async fn work(&mut self, session: &mut Option<SqlSession>) -> Failure {
-        let mut failures = 0;
+        let mut consecutive_failures = 0;
         loop {
-            let turned = match &*session {
-                Some(session) => self.turn(session).await.inspect(|()| failures = 0),
+            let result = match &*session {
+                Some(session) => self.turn(session).await.inspect(|()| consecutive_failures = 0),
                 None => self.connect().await.map(|new| *session = Some(new)),
             };
-            let Err(failure) = turned else { continue };
+            let Err(failure) = result else { continue };
             if failure.class() != Class::Transient
                 || Owner::is_fenced(&failure)
                 || self.feed.ledger.has_lapsed()
             {
                 return failure;
             }
+
             debug!(%failure, "resuming polling on a new connection");
-            failures += 1;
-            // A lock timeout has already taken 10 s.
-            if failures == REPORTED || failure.peer_code() == Some(LOCKED) {
+            consecutive_failures += 1;
+            // A lock timeout is reported immediately, because it has already taken 10 s.
+            if consecutive_failures == REPORTED || failure.peer_code() == Some(LOCKED) {
                 warn!(%failure, "polling keeps failing; retrying");
                 self.feed.health.lock().stall = Some(failure);
             }
@@ -152,6 +172,7 @@ impl Poller {
         }
     }
 
+    /// Reads at most one backfill page and takes one step of a round, or pauses if there is nothing to do.
     async fn turn(&mut self, session: &SqlSession) -> Result<(), Failure> {
         self.feed.tend(session).await?;
         if self.is_over() {
@@ -161,12 +182,15 @@ impl Poller {
             self.refresh(session).await?;
             return Ok(());
         }
+
         let mut is_busy = false;
-        if self.tend_slot(session).await? {
+        let may_read = self.tend_slot(session).await?;
+        if may_read {
             is_busy = self.backfill(session).await?;
             let is_round_due = !is_busy || self.backfills.is_time_slice_over();
             if is_round_due && self.feed.ledger.state.checkpoint.source == Source::Tables {
-                is_busy |= self.poll(session).await? || self.is_backfilling();
+                let has_more = self.poll(session).await? || self.is_backfilling();
+                is_busy = is_busy || has_more;
             }
         }
         self.feed.health.lock().stall = self.stall();
@@ -181,6 +205,7 @@ impl Poller {
             || !state.renames(&self.catalog).is_empty()
     }
 
+    /// Reports that nothing more is read. Once all events are settled, it stores the progress and requests a new session.
     async fn wind_up(&mut self, session: &SqlSession) -> Result<(), Failure> {
         self.feed.health.lock().is_exhausted = true;
         if self.feed.ledger.is_settled() && !self.feed.health.lock().needs_reopen {
@@ -190,22 +215,26 @@ impl Poller {
         self.feed.until(session, sleep(SHORTEST)).await
     }
 
-    /// Waits for room, and finds the stored events that a read of `table` would repeat. Sets `must_reopen` if a backfill
-    /// must not start in this session.
+    /// Waits for room in the window, lists the table's copies, and returns the limits of its next page. Sets `must_reopen`
+    /// if a backfill must not start in this session.
     pub(super) async fn prepare_page(
         &mut self,
         session: &SqlSession,
         table: &Table,
     ) -> Result<PageLimits, Failure> {
+        // A table must not be read if its rows could not be compared with its parked events when the session started.
         if let Some(failure) = self.polling.uncompared.get(&table.name) {
             return Err(failure.clone());
         }
+
         let configured = &self.polling.source.limits;
         let limits = PageLimits {
             rows: ROWS.min(configured.window_events),
+            // A page takes at most a quarter of the window, so that several can be in flight.
             bytes: BYTES.min(configured.window_bytes / 4),
             event: configured.max_event_size,
         };
+
         let window = self.feed.window.clone();
         self.feed.until(session, window.has_room(limits.bytes)).await?;
         self.list_copies(session, table).await?;
@@ -239,6 +268,7 @@ impl Poller {
         if matches!(polled.copies(), StoredCopies::Outdated) && !copies.is_empty() {
             self.must_reopen = true;
         }
+        // Such a backfill also sends the later, processed rows of each key again, but must omit the dead and skipped ones.
         if state.target(source, table).is_some_and(|it| it.repeats_keys) {
             copies.add_discarded(&holder.discarded(session, source, &table.name).await?);
         }
@@ -248,22 +278,26 @@ impl Poller {
 
     /// Pauses, for longer each time that nothing is found, or until new rows are announced.
     async fn pause(&mut self, session: &SqlSession) -> Result<(), Failure> {
+        // Keep the pause short if a slot will take over, if the expected notifications cannot arrive, or if a table is pinned.
         let is_short = self.polling.overlap.is_some()
             || self.wakeup.is_deaf()
             || self.pinned().next().is_some();
         let interval = self.polling.source.poll_interval;
-        let longest = if is_short { interval.min(TURN) } else { interval };
+        let longest = if is_short { interval.min(MAX_SHORT_PAUSE) } else { interval };
         let pause = self.pause.min(longest);
+        // While notifications announce new rows, there is no need to back off gradually.
         self.pause = if self.wakeup.is_listening() && !is_short { longest } else { pause * 3 / 2 };
-        let heard = self.wakeup.heard();
+
+        let notified = self.wakeup.heard();
         let paused = async {
-            // However many rows are written, this much time is between two polls.
+            // A notification cannot shorten this part, which limits the rate of polls.
             sleep(pause.min(SHORTEST)).await;
-            drop(timeout(pause.saturating_sub(SHORTEST), heard).await);
+            drop(timeout(pause.saturating_sub(SHORTEST), notified).await);
         };
         self.feed.until(session, paused).await
     }
 
+    /// Stores the settled progress and gives up the lease. After a failure, it first waits briefly for the events in flight.
     async fn close(
         &mut self,
         session: Option<SqlSession>,
@@ -277,9 +311,11 @@ impl Poller {
         if has_failed {
             drop(timeout(CLOSING / 2, confirmed.wait_for(|it| *it >= ledger.position)).await);
         }
+
         ledger.confirm(*confirmed.borrow());
         ledger.owner.end_renewal();
-        // Only this process knows the overlap with the slot, so it keeps a standby out for a moment.
+        // Only this process knows which of its events the slot will stream again. If it is about to open the next session,
+        // it therefore keeps the lease for a moment, so that no standby takes over.
         ledger.owner.lease = if health.lock().needs_reopen { CLOSING } else { Duration::ZERO };
         ledger.write(&session).await
     }

@@ -1,6 +1,7 @@
-//! Rules out idle tables with prepared statements, because planning is most of the cost of a [`probe`](super::probe).
+//! Finds the tables that have no new rows, so that a poller with many tables can skip them.
 //!
-//! Not behind a pooler, where the statements would stay in sessions that other clients use.
+//! It uses prepared statements, because planning is most of the cost of the ordinary query in [`probe`](super::probe).
+//! It is disabled behind a connection pooler, where the statements would stay in SQL sessions that other clients use.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,23 +16,25 @@ use crate::postgres::table::Table;
 use crate::primitives::failure::Failure;
 
 const DOING: &str = "checking for new rows";
+/// A generic plan is reused between executions. The short lock timeout keeps a locked table from delaying the others.
 const LIMITS: Limits =
     Limits::LOOKUP.with(Switch::GenericPlan).with_lock(Duration::from_millis(20));
-/// A statement is missing or exists already, so the session is shared after all.
+/// These errors mean that a prepared statement is missing or exists already, which reveals an undetected pooler.
 const SHARED_SESSION: [SqlState; 2] =
     [SqlState::INVALID_SQL_STATEMENT_NAME, SqlState::DUPLICATE_PSTATEMENT];
 
-/// Belongs to one connection.
+/// The prepared statements of one connection. It must be reset after a reconnect.
 #[derive(Debug, Default)]
 pub(super) struct Prefilter {
-    /// `None` until it matters.
+    /// Whether the connection reaches the server without a pooler. It is `None` until that is first needed.
     is_direct: Option<bool>,
-    /// The query that is prepared for each chunk of tables.
+    /// The query that is prepared for each chunk of tables, by the chunk's index, or `None` if there is none yet.
     prepared: Vec<Option<String>>,
 }
 
 impl Prefilter {
-    /// Those of `tables` that certainly have no row of a transaction after their progress.
+    /// Returns the OIDs of those `tables` that certainly have no row from a transaction after their progress. The result is
+    /// empty behind a pooler, and if one ordinary statement can probe all tables.
     pub(super) async fn idle_tables(
         &mut self,
         session: &SqlSession,
@@ -43,7 +46,12 @@ impl Prefilter {
         if tables.len() <= CHUNK || !self.is_direct(polling).await {
             return Ok(idle);
         }
-        self.prepared.resize(tables.len().div_ceil(CHUNK).max(self.prepared.len()), None);
+
+        // The list never shrinks, because the server keeps the statements of chunks that are no longer used.
+        let chunk_count = tables.len().div_ceil(CHUNK);
+        if self.prepared.len() < chunk_count {
+            self.prepared.resize(chunk_count, None);
+        }
         for (index, (chunk, prepared)) in tables.chunks(CHUNK).zip(&mut self.prepared).enumerate() {
             match execute(session, &format!("pgoutbox_idle_{index}"), prepared, state, chunk).await
             {
@@ -52,6 +60,7 @@ impl Prefilter {
                     self.is_direct = Some(false);
                     return Ok(BTreeSet::new());
                 }
+                // One table is unreadable, so none of its chunk counts as idle.
                 Err(failure) if is_of_table(&failure) => {}
                 Err(failure) => return Err(failure),
             }
@@ -59,7 +68,7 @@ impl Prefilter {
         Ok(idle)
     }
 
-    /// A pooler fails the login of a session that asks to be direct.
+    /// Whether there is no pooler. The first call tests that with a login that does not allow for one, which a pooler fails.
     async fn is_direct(&mut self, polling: &Polling) -> bool {
         if self.is_direct.is_none() {
             let direct = Settings { may_be_pooled: false, ..polling.settings.clone() };
@@ -70,6 +79,8 @@ impl Prefilter {
     }
 }
 
+/// Runs the statement `name`, and returns the OIDs of the idle `tables`. `prepared` is the query that is currently
+/// prepared under that name. It is replaced if the tables have changed.
 async fn execute(
     session: &SqlSession,
     name: &str,
@@ -77,6 +88,7 @@ async fn execute(
     state: &State,
     tables: &[&Table],
 ) -> Result<Vec<u32>, Failure> {
+    // This expression yields the OID if the name still refers to the table, and no row is from transaction `$1` or later.
     let oid_if_idle = |table: &&Table| {
         let (xid, _) = table.transaction_columns()?;
         let name = table.name.sql();
@@ -90,14 +102,17 @@ async fn execute(
         "SELECT concat_ws(' ', {})",
         Vec::from_iter(tables.iter().filter_map(oid_if_idle)).join(", ")
     );
-    if prepared.take_if(|it| *it != query).is_some() {
+
+    let outdated = prepared.take_if(|previous| *previous != query);
+    if outdated.is_some() {
         session.batch(DOING, &format!("DEALLOCATE {name}")).await?;
     }
     if prepared.is_none() {
         session.execute(DOING, LIMITS, &format!("PREPARE {name} (xid8) AS {query}")).await?;
         *prepared = Some(query);
     }
-    // Transactions that were still open at a table's progress count too.
+
+    // Start at the snapshots' `xmin`, because the transactions that were running in them may have committed rows since.
     let oldest =
         tables.iter().map(|table| state.progress(table.oid).snapshot.xmin()).min().unwrap_or(0);
     let rows = session.texts(DOING, LIMITS, &format!("EXECUTE {name} ('{oldest}')")).await?;
