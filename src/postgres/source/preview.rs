@@ -38,11 +38,13 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub struct Preview {
     health: Arc<Mutex<Health>>,
+    /// The reader and the liveness heartbeat.
     task: JoinSet<Failure>,
 }
 
 impl Preview {
     /// Notes which rows exist, and starts to read. Every row that commits after this returns is new.
+    /// `start` selects the existing rows that are sent too.
     pub async fn start(
         config: &Config<PostgresConfig>,
         start: &PreviewStart,
@@ -72,7 +74,8 @@ impl Preview {
     }
 }
 
-/// Never returns. Every query has its own deadline, so a long scan must not fail the probe.
+/// Keeps the liveness probe passing, even during a long scan, because every query has its own
+/// deadline. It never returns, and has its return type only to share a `JoinSet` with the reader.
 async fn report_liveness(health: Arc<Mutex<Health>>) -> Failure {
     loop {
         health.lock().turns += 1;

@@ -1,4 +1,4 @@
-//! Rules out many idle tables with few statements.
+//! Tests many tables for matching rows with few statements, so that the poller and the backlog count can skip idle tables.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,10 +8,11 @@ use crate::postgres::client::{Limits, SqlSession};
 use crate::postgres::table::Table;
 use crate::primitives::failure::Failure;
 
-/// Tables per statement; each takes several locks.
+/// How many tables one statement tests. The number is limited because each table takes several locks.
 pub(super) const CHUNK: usize = 50;
 
-/// Whether each table has a row that meets its condition. A table is missing from the result if that is unknown.
+/// Returns, by table OID, whether each table has a row that meets its SQL condition. A table is missing from the result if
+/// it could not be read.
 pub(super) async fn probe(
     session: &SqlSession,
     tables: &[(&Table, String)],
@@ -19,26 +20,27 @@ pub(super) async fn probe(
     let mut found = BTreeMap::new();
     let mut chunks = tables.chunks(CHUNK).collect::<Vec<_>>();
     while let Some(chunk) = chunks.pop() {
-        let test = |(table, condition): &(&Table, String)| {
+        // The expression is NULL if the table's name now refers to another table.
+        let has_row_sql = |(table, condition): &(&Table, String)| {
             format!(
                 "CASE WHEN {} THEN EXISTS (SELECT FROM {} WHERE {condition}) END",
                 table.is_same(),
                 table.name.sql()
             )
         };
-        let sql = format!("SELECT {}", chunk.iter().map(test).collect::<Vec<_>>().join(", "));
+        let sql =
+            format!("SELECT {}", chunk.iter().map(has_row_sql).collect::<Vec<_>>().join(", "));
         let limits = Limits::LOOKUP.with_lock(Duration::from_millis(20));
         match session.texts("checking for new rows", limits, &sql).await {
             Ok(rows) => {
-                let answer = |index: usize| Some(rows.first()?.get(index)? == "t");
-                found.extend(
-                    chunk
-                        .iter()
-                        .enumerate()
-                        .filter_map(|(index, (table, _))| Some((table.oid, answer(index)?))),
-                );
+                for (index, (table, _)) in chunk.iter().enumerate() {
+                    if let Some(has_row) = rows.first().and_then(|row| row.get(index)) {
+                        found.insert(table.oid, has_row == "t");
+                    }
+                }
             }
             Err(failure) if !is_of_table(&failure) => return Err(failure),
+            // One of the tables caused the failure, for example with a lock, so test them one by one.
             Err(_) if chunk.len() > 1 => chunks.extend(chunk.chunks(1)),
             Err(_) => {}
         }

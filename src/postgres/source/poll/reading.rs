@@ -1,4 +1,9 @@
-//! Runs a [`Round`]: selects its tables, reads their pages and records the progress.
+//! Runs the poller's [`Round`]: selects the tables that may have new rows, reads their pages and records the progress.
+//!
+//! A *round* takes a snapshot, `to`, and reads each table in one of two ways: the rows whose transaction is new in that
+//! snapshot, or the rows whose status column is not set. The progress that the tables share advances to the snapshot only
+//! after every table has been read or pinned. A table whose reads fail is *suspended*: pinned and retried with backoff.
+//! It *rejoins* the shared progress once it has caught up.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -6,7 +11,6 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::feed::TURN;
 use super::places::{NewRows, RowPlaces};
 use super::poller::{Poller, SHORTEST};
 use super::probe::probe;
@@ -18,11 +22,13 @@ use crate::postgres::table::page::{CHANGED, PageLimits, PageQuery, RowPage, sele
 use crate::postgres::table::{Incarnation, PgSnapshot, Progress, Table};
 use crate::primitives::failure::Failure;
 
-/// A table is not read while this many of its settled rows wait for their mark.
+/// A table is not read while this many of its settled rows wait to be marked.
 const MOST_UNMARKED: usize = 50_000;
+/// The longest time for which backfills may delay the next round.
+const MAX_BACKFILL_TIME_SLICE: Duration = Duration::from_secs(1);
 
 impl Poller {
-    /// Takes one step. Returns whether there may be more to do at once.
+    /// Begins a round, reads its next page, or ends it. Returns `false` when the round has ended.
     pub(super) async fn poll(&mut self, session: &SqlSession) -> Result<bool, Failure> {
         if self.round.as_ref().is_some_and(|round| round.tables.is_empty()) {
             self.record_partitions(session).await?;
@@ -32,13 +38,14 @@ impl Poller {
             self.end(round);
             return Ok(false);
         };
+
         let mut read = Ok(());
         match self.catalog.tables.get(oid).filter(|table| self.is_polled(table)).cloned() {
             Some(table) => {
                 let page = self.read_page(session, &mut round, &table).await;
                 read = self.after_read(&table, page);
             }
-            // It is pinned.
+            // The table is pinned, so the shared progress may advance without it.
             None => round.next_table(),
         }
         self.round = Some(round);
@@ -50,51 +57,59 @@ impl Poller {
         !self.is_suspended(table) && !self.needs_backfill(table)
     }
 
-    /// A status column finds every unsent row, so such a table needs none.
+    /// Whether the table awaits a backfill. One that is polled by its status column does not, as that finds every unprocessed row.
     pub(super) fn needs_backfill(&self, table: &Table) -> bool {
         self.feed.ledger.state.backfills(&self.polling.source, table)
             && matches!(self.wanted_mark(table), Ok(None))
     }
 
+    /// Takes the snapshot of a new round and selects its tables. It always returns `true`, because the round continues.
     async fn begin(&mut self, session: &SqlSession) -> Result<bool, Failure> {
         let began = Some(Instant::now());
         let owner = &self.feed.ledger.owner;
-        let doing = "checking for new transactions";
+        let error_context = "checking for new transactions";
         let sql = format!(
             "SELECT {}, pg_current_snapshot()::text, now()::text",
             owner.holder.incarnation.condition()
         );
-        let row = session.query_one(doing, &sql, &[]).await?;
+        let row = session.query_one(error_context, &sql, &[]).await?;
         Incarnation::check(row.get(0))?;
         let to: PgSnapshot = row.get::<_, &str>(1).parse().map_err(Failure::transient)?;
-        let repeats = self.feed.ledger.repeats;
-        let is_active = !self.has_polled
-            || repeats != self.repeats_read
+
+        // There may be rows to read in the first round, after the ledger has left rows unmarked to be read again, and after
+        // another client's transaction has ended.
+        let reread_count = self.feed.ledger.repeats;
+        let may_have_new_rows = !self.has_polled
+            || reread_count != self.repeats_read
             || owner
                 .transactions()
                 .sees_activity(&self.feed.ledger.state.checkpoint.progress.snapshot, &to);
-        if is_active && self.catalog.is_stale(session, &self.polling.source).await? {
+        if may_have_new_rows && self.catalog.is_stale(session, &self.polling.source).await? {
             self.refresh(session).await?;
         }
-        self.audit(session, is_active).await?;
-        let tables = self.candidates(session, &to, is_active).await?;
-        self.repeats_read = repeats;
+        self.audit(session, may_have_new_rows).await?;
+
+        let tables = self.candidates(session, &to, may_have_new_rows).await?;
+        self.repeats_read = reread_count;
         self.round = Some(Round { to, at: row.get(2), tables, began, ..Round::default() });
         Ok(true)
     }
 
-    /// The tables that are pinned or may have new rows.
+    /// Returns the OIDs of the tables that are pinned or may have new rows.
     async fn candidates(
         &mut self,
         session: &SqlSession,
         to: &PgSnapshot,
-        is_active: bool,
+        may_have_new_rows: bool,
     ) -> Result<VecDeque<u32>, Failure> {
-        if !is_active {
+        if !may_have_new_rows {
             return Ok(self.pinned().map(|table| table.oid).collect());
         }
+
         let state = &self.feed.ledger.state;
         let tables = &self.catalog.tables;
+        // This returns an SQL condition for a table's new rows. It returns `None` if the round must visit the table anyway: it
+        // is pinned, has processed rows that are still to be marked, or its status column has changed.
         let condition = |table: &Table| {
             let entry = state
                 .entry(table.oid)
@@ -104,32 +119,44 @@ impl Poller {
                 None => Some(NewRows::until(to, table, state)?.candidates()),
             }
         };
-        let probed = tables.values().filter(|_| tables.len() > 1);
-        let mut probed: Vec<_> =
-            probed.filter_map(|table| Some((&**table, condition(table)?))).collect();
+        let mut probed: Vec<(&Table, String)> = Vec::new();
+        // Probing a single table would save no statement.
+        if tables.len() > 1 {
+            probed.extend(tables.values().filter_map(|table| Some((&**table, condition(table)?))));
+        }
+
+        // Prepared statements rule out idle tables first, but only among those that are polled by transaction.
         let by_xid = Vec::from_iter(
             probed.iter().map(|(table, _)| *table).filter(|table| state.mark(table).is_none()),
         );
         let idle = self.prefilter.idle_tables(session, &self.polling, state, &by_xid).await?;
         probed.retain(|(table, _)| !idle.contains(&table.oid));
-        let mut found = probe(session, &probed).await?;
-        found.extend(idle.into_iter().map(|oid| (oid, false)));
-        if !found.is_empty() {
+        let mut has_rows = probe(session, &probed).await?;
+        has_rows.extend(idle.into_iter().map(|oid| (oid, false)));
+
+        // The results are valid only if the server has not restarted or failed over since the snapshot.
+        if !has_rows.is_empty() {
             self.feed.ledger.owner.holder.incarnation.verify(session).await?;
         }
-        Ok(tables.keys().copied().filter(|oid| found.get(oid) != Some(&false)).collect())
+        Ok(tables.keys().copied().filter(|oid| has_rows.get(oid) != Some(&false)).collect())
     }
 
+    /// Records that the shared progress advances to the round's snapshot.
     fn end(&mut self, Round { to, at, has_events, began, .. }: Round) {
-        // Backfills get as much time as this round took, or each of many small tables would wait for a round of all.
-        let time_slice = began.map_or(Duration::ZERO, |it| it.elapsed().min(TURN));
+        // Backfills get as much time as this round took. With only one page per round, the backfills of many small tables
+        // would each wait for a whole round.
+        let time_slice =
+            began.map_or(Duration::ZERO, |began| began.elapsed().min(MAX_BACKFILL_TIME_SLICE));
         self.backfills.start_time_slice(time_slice);
+
         let progress = Progress::polled(to);
-        // A resumed round has skipped tables.
-        let is_whole = at.is_some();
+        // A round that was resumed from an earlier session has no snapshot time, and has not visited every table in this one.
+        let is_full_round = at.is_some();
         let advance = move |state: &mut State| {
             state.advance(&progress);
-            state.checkpoint.at = at.clone().or(state.checkpoint.at.take());
+            if at.is_some() {
+                state.checkpoint.at.clone_from(&at);
+            }
         };
         if has_events {
             self.feed.ledger.record(advance);
@@ -137,11 +164,14 @@ impl Poller {
         } else {
             self.feed.ledger.record_idle(advance);
         }
-        if is_whole && !std::mem::replace(&mut self.has_polled, true) {
+
+        if is_full_round && !self.has_polled {
+            self.has_polled = true;
             self.feed.report_position();
         }
     }
 
+    /// Reads and sends the next page of the round's current table, and moves on to the next table after its last page.
     async fn read_page(
         &mut self,
         session: &SqlSession,
@@ -149,10 +179,11 @@ impl Poller {
         table: &Arc<Table>,
     ) -> Result<(), Failure> {
         let oid = table.oid;
-        let mark = self.wanted_mark(table)?;
-        if self.feed.ledger.state.entry(oid).is_some_and(|entry| entry.mark != mark) {
-            match mark {
-                Some(mark) => self.adopt_mark(session, table, mark).await?,
+        let status_column = self.wanted_mark(table)?;
+        // If the table was last polled in another way, switch over first.
+        if self.feed.ledger.state.entry(oid).is_some_and(|entry| entry.mark != status_column) {
+            match status_column {
+                Some(status_column) => self.adopt_mark(session, table, status_column).await?,
                 None => {
                     self.pin(oid, Repair::Backfill, "it is no longer polled by its status column");
                     self.must_reopen = true;
@@ -160,17 +191,21 @@ impl Poller {
             }
             return Ok(());
         }
-        if let Some(mark) = &mark {
-            self.mark_excluded(session, table, mark).await?;
-            self.mark_formerly_locked(session, table, mark).await?;
+        if let Some(status_column) = &status_column {
+            self.mark_excluded(session, table, status_column).await?;
+            self.mark_formerly_locked(session, table, status_column).await?;
         }
+
         let limits = self.prepare_page(session, table).await?;
         let ledger = &self.feed.ledger;
-        let (to, after) = match self.tables.cursor(oid).filter(|_| mark.is_none()) {
-            Some(ReadCursor::Round(to, after)) => (to.clone(), Some(*after)),
+        // An unfinished read by transaction continues with its own snapshot, after its last identity value.
+        let (to, after) = match self.tables.cursor(oid) {
+            Some(ReadCursor::Round(to, after)) if status_column.is_none() => {
+                (to.clone(), Some(*after))
+            }
             _ => (round.to.clone(), None),
         };
-        let (page, after) = match (&mark, NewRows::until(&to, table, &ledger.state)) {
+        let (page, after) = match (&status_column, NewRows::until(&to, table, &ledger.state)) {
             (None, Some(rows)) => {
                 rows.page(
                     session,
@@ -190,16 +225,22 @@ impl Poller {
             }
             (Some(_), _) => {
                 let page = self.unmarked(session, table, limits).await?;
+                // This kind of read needs no cursor, so 0 is a placeholder which only says that more pages follow.
                 let after = page.continues_after(limits).map(|_| 0);
                 (page, after)
             }
         };
+
         let has_rows = !page.rows.is_empty();
+        // Omit the rows whose events are already stored as parked, dead or skipped.
         let copies = self.tables.entry(oid).copies_to_omit();
         self.feed.dispatch(session, table, page.rows, copies).await?;
-        round.has_events |= has_rows;
+        if has_rows {
+            round.has_events = true;
+        }
         let next = after.map(|after| ReadCursor::Round(to.clone(), after));
         self.tables.entry(oid).on_page_sent(next);
+
         // A suspended table finishes its earlier round before it joins this one.
         if to != round.to {
             if after.is_none() {
@@ -214,14 +255,18 @@ impl Poller {
             }
             return Ok(());
         }
+
         let cursor = RoundCursor { to, oid, after };
         let rejoins = after.is_none() && self.feed.ledger.state.pin_of(oid).is_some();
         if has_rows || rejoins {
             self.feed.ledger.record(move |state| {
                 if rejoins {
-                    // A status column proves nothing about the snapshot.
-                    let snapshot =
-                        if mark.is_some() { PgSnapshot::default() } else { cursor.to.clone() };
+                    // A read by status column does not prove that the snapshot's rows were read, so it records an empty snapshot.
+                    let snapshot = if status_column.is_some() {
+                        PgSnapshot::default()
+                    } else {
+                        cursor.to.clone()
+                    };
                     state.rejoin(oid, &Progress::polled(snapshot));
                 }
                 state.checkpoint.round = Some(cursor.clone());
@@ -233,6 +278,7 @@ impl Poller {
         Ok(())
     }
 
+    /// Reads a page of the rows whose status column is not set, except those that are in flight or wait to be marked.
     async fn unmarked(
         &self,
         session: &SqlSession,
@@ -249,6 +295,8 @@ impl Poller {
             ))
             .code(LOCKED));
         }
+
+        // The window function sorts and numbers the rows. `identity` is an expression that identifies a row.
         let rows = format!(
             "{} WHERE {} AND {identity} <> ALL ({}) LIMIT {}",
             select(
@@ -263,7 +311,7 @@ impl Poller {
             text_array(ledger.in_flight(table.oid)),
             limits.rows
         );
-        // Sorting stays allowed: it is cheaper than an index that also has the delivered rows.
+        // Only bitmap scans are disabled. A sort can be cheaper than an index scan that also visits the delivered rows.
         let statement_limits = Limits::PAGE.with(Switch::NoBitmapScan);
         PageQuery { statement_limits, ..PageQuery::new(rows) }
             .read(session, table, Some(&ledger.owner.holder.incarnation), limits)

@@ -1,7 +1,8 @@
-//! One round through the tables: all rows that one snapshot sees and an earlier one does not, or that lack their mark.
+//! Holds the state of a *round*, one pass of the poller through all tables.
 //!
-//! Snapshots, not numbers, say what is new: a row with a low number may be committed long after one with a high number.
-//! The shared snapshot advances once every table has been read or pinned.
+//! A round reads the rows that its snapshot sees and the previous one does not, or else those whose status column is not
+//! set. Identity values cannot tell what is new, because a row with a low value may commit long after one with a high
+//! value. The progress that the tables share advances to the snapshot once every table has been read or pinned.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -13,22 +14,28 @@ use crate::postgres::table::{Catalog, PgSnapshot};
 
 #[derive(Debug, Default)]
 pub(super) struct Round {
+    /// The snapshot up to which the round reads.
     pub(super) to: PgSnapshot,
-    /// When `to` was taken, as PostgreSQL prints it.
+    /// The server's time when `to` was taken, as PostgreSQL prints it. It is `None` for a resumed round.
     pub(super) at: Option<String>,
     /// The tables still to read, in OID order.
     pub(super) tables: VecDeque<u32>,
+    /// The cached list of the current table's next rows.
     pub(super) places: RowPlaces,
+    /// Whether the round has sent events, so that its progress should be stored promptly.
     pub(super) has_events: bool,
+    /// This is `None` for a resumed round.
     pub(super) began: Option<Instant>,
 }
 
 impl Round {
-    /// Continues the round of an earlier session.
+    /// Continues the unfinished round of an earlier session, if there is one.
     pub(super) fn resume(state: &State, catalog: &Catalog) -> Option<Self> {
         let RoundCursor { to, oid, after } = state.checkpoint.round.clone()?;
         let later = catalog.tables.keys().copied().filter(|other| *other > oid);
-        let tables = after.map(|_| oid).into_iter().chain(later).collect();
+        // `after` is `None` if the cursor's table was read completely.
+        let unfinished_table = after.is_some().then_some(oid);
+        let tables = unfinished_table.into_iter().chain(later).collect();
         Some(Self { to, tables, has_events: true, ..Self::default() })
     }
 
@@ -38,22 +45,25 @@ impl Round {
     }
 }
 
-/// Where the read of a table continues. Starting over would repeat the rows before a parked event without that event.
+/// The point at which the read of a table continues. Starting over would break a key's order: it would redeliver the
+/// key's earlier rows, but omit a later one whose event was parked.
 #[derive(Clone, Debug)]
 pub(super) enum ReadCursor {
-    /// A round's snapshot, and the last value of the order column.
+    /// A round's snapshot, and the identity value of the last row that was read.
     Round(PgSnapshot, i64),
     Backfill(BackfillCursor),
 }
 
 impl ReadCursor {
-    /// The cursors of an earlier session, by table.
+    /// Returns the cursors that an earlier session has stored, by table OID.
     pub(super) fn resume(State { checkpoint, .. }: &State) -> HashMap<u32, Self> {
-        let round =
-            checkpoint.round.clone().and_then(|it| Some((it.oid, Self::Round(it.to, it.after?))));
-        round
-            .into_iter()
-            .chain(checkpoint.backfill.clone().map(|it| (it.oid, Self::Backfill(it))))
-            .collect()
+        let mut cursors = HashMap::new();
+        if let Some(RoundCursor { to, oid, after: Some(after) }) = &checkpoint.round {
+            cursors.insert(*oid, Self::Round(to.clone(), *after));
+        }
+        if let Some(cursor) = &checkpoint.backfill {
+            cursors.insert(cursor.oid, Self::Backfill(cursor.clone()));
+        }
+        cursors
     }
 }

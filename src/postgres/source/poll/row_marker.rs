@@ -1,7 +1,11 @@
-//! Marks published rows of tables that are read from the WAL, for those who have jobs or alerts on such a column.
+//! Sets the status column of processed rows while the relay reads the WAL, for users whose jobs or alerts rely on it.
 //!
-//! `pgoutbox.relay` says which rows are published, so nothing has to be noted for each event, and what a crash has left is
-//! marked later. Parked events get their mark once they are sent. No confirmation waits for any of this.
+//! The stored state says which rows are processed, so the task keeps no list of events, and catches up after a crash.
+//! The row of a parked event is marked once that event is delivered. No confirmation waits for any of this.
+//!
+//! *Leftovers* are rows that had a third status, such as `RETRY`, when the relay first saw the column. If one is *reset*
+//! to `unsent`, it looks processed although nothing has sent it, so it must not be marked. A table is therefore marked
+//! only after its leftovers are recorded.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,29 +28,29 @@ use crate::postgres::table::{Catalog, Leftovers, Mark, Table, mark_grant_sql};
 use crate::primitives::failure::Failure;
 use crate::primitives::sabotage;
 
-/// Rows that one statement marks.
 const ROWS: u64 = 1000;
 
-/// How long the connection stays while nothing more is published.
+/// How long the connection stays open while no more rows become processed.
 const IDLE: Duration = Duration::from_secs(5);
 
-/// Parked events are sent without a word to this task.
+/// How often the task runs without a notification. It gets none when a parked event is delivered.
 const LOOK: Duration = Duration::from_secs(60);
 
-/// A task of a session that reads a slot.
+/// The background task that marks rows during a streaming session.
 #[derive(Debug)]
 pub struct RowMarker {
     connector: Connector,
     /// The relay's database role.
     user: String,
     source: PostgresConfig,
+    /// The relay's slot name and the session's fencing epoch.
     holder: ParkingHolder,
-    /// Tables that could not be marked the last time.
+    /// The quoted names of the tables whose last update failed.
     failed: BTreeSet<String>,
 }
 
 impl RowMarker {
-    /// `None` if no table has a mark.
+    /// Returns `None` if no configured table or table pattern has a status column.
     pub fn new(
         settings: &Settings,
         config: &Config<PostgresConfig>,
@@ -62,34 +66,36 @@ impl RowMarker {
         })
     }
 
-    /// Works until it is dropped; `published` tells when there may be something to do.
-    pub async fn run(mut self, published: Arc<Notify>) {
+    /// Runs until it is dropped. `rows_processed` is notified when more rows may have become processed.
+    pub async fn run(mut self, rows_processed: Arc<Notify>) {
         let mut connection = self.connector.session("marks");
         loop {
-            if let Err(failure) = self.work(&mut connection, &published).await {
+            if let Err(failure) = self.work(&mut connection, &rows_processed).await {
                 debug!(%failure, "status column updates postponed");
             }
             // A server in smart shutdown would wait for an idle connection.
             connection.close();
-            drop(timeout(LOOK.min(sabotage::max_wait()), published.notified()).await);
+            // Only tests set a lower `max_wait`.
+            drop(timeout(LOOK.min(sabotage::max_wait()), rows_processed.notified()).await);
         }
     }
 
-    /// Marks rows for as long as more of them are published.
+    /// Marks rows until none have become processed for [`IDLE_TIMEOUT`].
     async fn work(
         &mut self,
         connection: &mut RenewedSession,
-        published: &Notify,
+        rows_processed: &Notify,
     ) -> Result<(), Failure> {
         let (session, mut catalog_generation) = connection.get_with_generation().await?;
         let mut catalog = Catalog::read(session, &self.source, Vec::new()).await?;
         loop {
             let (session, generation) = connection.get_with_generation().await?;
-            // A new connection may have reached another server.
+            // The generation changes with each new connection, which may have reached another server.
             if generation != catalog_generation || catalog.is_stale(session, &self.source).await? {
                 catalog = Catalog::read(session, &self.source, Vec::new()).await?;
                 catalog_generation = generation;
             }
+
             let mut relays = Stored::all(session).await?;
             if self.record_leftovers(session, &catalog, &relays).await? {
                 relays = Stored::all(session).await?;
@@ -100,18 +106,20 @@ impl RowMarker {
                     self.report(table, marked);
                 }
             }
-            if timeout(IDLE, published.notified()).await.is_err() {
+
+            if timeout(IDLE, rows_processed.notified()).await.is_err() {
                 return Ok(());
             }
         }
     }
 
+    /// Finds this relay's state among those of all relays in the database.
     fn own<'a>(&self, relays: &'a [Stored]) -> Option<&'a State> {
         relays.iter().find(|it| it.row.slot == self.holder.slot).and_then(Stored::current)
     }
 
-    /// Records the [`Leftovers`] that `init` has not: its printed script cannot, and `mark` may be configured later.
-    /// Returns whether it found any to store.
+    /// Records the [`Leftovers`] that the state lacks, and returns whether it wrote the state. `init` normally records them,
+    /// but not if it only printed an SQL script, or if the status column was configured later.
     async fn record_leftovers(
         &mut self,
         session: &SqlSession,
@@ -123,17 +131,19 @@ impl RowMarker {
         for table in catalog.tables.values().filter(|table| state.lacks_leftovers(table)) {
             let earlier = state.entry(table.oid).map(|it| &*it.leftovers).unwrap_or_default();
             match Leftovers::read(session, table, earlier).await {
-                Ok(read) => found.extend(read.map(|leftovers| (table, leftovers))),
+                Ok(Some(leftovers)) => found.push((table, leftovers)),
+                Ok(None) => {}
                 Err(failure) => self.report(table, Err(failure)),
             }
         }
         if found.is_empty() {
             return Ok(false);
         }
+
         let record = |state: &mut State| {
             for (table, leftovers) in found {
                 state.edit(table.oid, |entry| {
-                    entry.leftovers.retain(|it| it.applies_to(table));
+                    entry.leftovers.retain(|earlier| earlier.applies_to(table));
                     leftovers.add_to(&mut entry.leftovers);
                 });
             }
@@ -141,7 +151,7 @@ impl RowMarker {
         amend(session, &self.holder.slot, self.holder.epoch, record).await.map(|()| true)
     }
 
-    /// One line for each table that begins to fail.
+    /// Logs the result of marking a table. Only the first failure in a row is a warning.
     fn report(&mut self, table: &Table, marked: Result<(), Failure>) {
         let name = &table.name;
         match marked {
@@ -165,8 +175,14 @@ impl RowMarker {
     ) -> Result<(), Failure> {
         let slot = &self.holder.slot;
         let Some(mark) = Mark::of(table)? else { return Ok(()) };
-        relays::mark_conflict(relays, slot, table, table.filter.as_ref(), &mark)
-            .map_or(Ok(()), Err)?;
+        // Two relays must not use the same status column for the same rows.
+        if let Some(conflict) =
+            relays::mark_conflict(relays, slot, table, table.filter.as_ref(), &mark)
+        {
+            return Err(conflict);
+        }
+
+        // Select this relay's processed rows, except reset leftovers and the rows of parked events.
         let is_due = format!(
             "{} AND {} AND NOT {} AND concat({}) NOT IN ({})",
             state.published(table),
@@ -175,6 +191,7 @@ impl RowMarker {
             escape_identifier(&table.id),
             parked_ids(table, slot)
         );
+
         loop {
             let began = Instant::now();
             match mark_where(session, &self.holder, table, &mark, &is_due, ROWS).await {
@@ -184,7 +201,7 @@ impl RowMarker {
                         mark_grant_sql(&table.name, &mark.column, &self.user)
                     )));
                 }
-                // Others get at least half of the server's time, however many rows there are at first.
+                // After a full batch, more rows may follow. Sleep as long as it took, to leave half of the time to other clients.
                 Ok(ROWS) => sleep(began.elapsed()).await,
                 marked => return marked.map(drop),
             }

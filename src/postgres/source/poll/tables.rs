@@ -1,4 +1,6 @@
-//! Follows changes of the tables. One that cannot be read is pinned and retried, and delays no other.
+//! Keeps the poller's description of the tables current, and handles failed reads.
+//!
+//! A table that cannot be read is *suspended*: it is pinned and retried with backoff, so that it delays no other table.
 
 use std::sync::Arc;
 
@@ -17,7 +19,7 @@ use crate::postgres::table::{Catalog, Mark, Table};
 use crate::primitives::failure::{Class, Failure};
 
 impl Poller {
-    /// Reads the catalog and registers what has changed.
+    /// Reads the catalog, and records new and changed tables in the state.
     pub(super) async fn refresh(&mut self, session: &SqlSession) -> Result<(), Failure> {
         let source = self.polling.source.clone();
         let ledger = &mut self.feed.ledger;
@@ -27,22 +29,25 @@ impl Poller {
         if source.mode == SourceMode::Table {
             self.wakeup.look(session, &self.polling).await?;
         }
+
+        // Rows that wait to be marked cannot be found again if their table was renamed or now identifies rows differently.
         ledger.marks.retain(|rows| {
-            let now = catalog.tables.get(&rows.table.oid);
-            now.is_some_and(|now| {
-                now.name == rows.table.name && now.identity() == rows.table.identity()
+            let current = catalog.tables.get(&rows.table.oid);
+            current.is_some_and(|current| {
+                current.name == rows.table.name && current.identity() == rows.table.identity()
             })
         });
+
         let mut observed = ledger.state.clone();
         observed.observe(&source, &catalog);
         self.tables.forget_removed(&observed, &catalog);
 
-        // Another order column, `xid` column or pin changes which rows a read returns, and invalidates its cursor.
+        // A different identity column (`order`), transaction ID column or pin changes what a read returns, and voids its cursor.
         let has_changed = |oid: u32| {
-            let read = |state: &State| {
+            let read_settings = |state: &State| {
                 state.entry(oid).map(|entry| (entry.order, entry.xid_column, entry.pin.clone()))
             };
-            read(&observed) != read(&ledger.state)
+            read_settings(&observed) != read_settings(&ledger.state)
         };
         if self.tables.unfinished_reads().any(has_changed) {
             self.must_reopen = true;
@@ -77,7 +82,8 @@ impl Poller {
         !self.tables.is_readable(table.oid, Instant::now())
     }
 
-    /// The status column by which rounds read the table. On the way to a slot, it stays as it was.
+    /// Returns the status column by which to poll the table, or `None` to poll it by transaction ID. A relay in WAL mode
+    /// polls only until its slot exists, so it keeps the method that the state records.
     pub(super) fn wanted_mark(&self, table: &Table) -> Result<Option<Mark>, Failure> {
         let wanted = match self.polling.source.mode {
             SourceMode::Table => table.polling_mark(),
@@ -85,10 +91,11 @@ impl Poller {
                 table.check_shape().map(|()| self.feed.ledger.state.mark(table).cloned())
             }
         };
+        // This code makes the failure count as one of the table, rather than of the connection.
         wanted.map_err(|failure| failure.code(CHANGED))
     }
 
-    /// Takes the result of a read. After a first failure the table is described again and retried at once; after
+    /// Handles the result of a read. After a first failure the table is described again and retried immediately; after
     /// another, it is suspended. A lasting failure of a table that is configured by name halts the relay.
     pub(super) fn after_read(
         &mut self,
@@ -140,6 +147,7 @@ impl Poller {
         Ok(())
     }
 
+    /// Adds the fix for an exceeded resource limit, an invalid stored row condition, or missing privileges.
     fn with_fix(&self, table: &Table, failure: Failure) -> Failure {
         if failure.peer_code() == Some(LIMIT_EXCEEDED) {
             failure.fix(
@@ -152,21 +160,26 @@ impl Poller {
         }
     }
 
+    /// Pins the table. `repair` says which kind of read removes the pin, and `reason` is shown to operators.
     pub(super) fn pin(&mut self, oid: u32, repair: Repair, reason: &'static str) {
         self.tables.entry(oid).on_pinned(repair);
         self.feed.ledger.record(move |state| state.pin(oid, repair, reason));
     }
 
+    /// Stores the failure in the table's pin, unless it has no pin or the pin already has the same message.
     pub(super) fn note_error(&mut self, oid: u32, failure: &Failure) {
-        let before = self.feed.ledger.state.pin_of(oid).cloned();
+        let current_pin = self.feed.ledger.state.pin_of(oid).cloned();
         let failure = failure.clone();
-        if before.is_some_and(|pin| pin.error.is_none_or(|(text, _)| text != failure.to_string())) {
+        if current_pin
+            .is_some_and(|pin| pin.error.is_none_or(|(text, _)| text != failure.to_string()))
+        {
             self.feed.ledger.record(move |state| state.set_error(oid, &failure));
         }
     }
 
-    /// A recurring error that stops all delivery, or the marking of delivered rows.
+    /// Returns a recurring failure that stops all delivery, or the marking of delivered rows.
     pub(super) fn stall(&self) -> Option<Failure> {
+        // During a backfill beside a slot, one failing table keeps the stream from resuming.
         let stops_all = self.feed.ledger.state.checkpoint.source == Source::Slot
             || self.tables.recurring_failures().count() == self.catalog.tables.len();
         if stops_all && let Some(failure) = self.tables.recurring_failures().next() {

@@ -1,6 +1,6 @@
-//! Wakes the poller as soon as a row is committed, where a trigger of `init --notify` tells of it.
+//! Wakes the poller as soon as a row is committed, if `init --notify` has created the triggers that send a `NOTIFY`.
 //!
-//! It only ends a pause: what is new is still found by looking, so a notification that is lost costs time and no event.
+//! A notification only ends a pause. The poller still finds the rows with a query, so a lost notification loses no event.
 //! The listening connection closes when the poller ends, which it does in a [smart shutdown](super::shutdown).
 
 use std::sync::Arc;
@@ -19,9 +19,9 @@ use crate::postgres::replication::quote::TableName;
 use crate::primitives::backoff::Pauses;
 use crate::primitives::failure::Failure;
 
-/// Before another connection.
 const RETRIES: Pauses = Pauses { first: Duration::from_secs(1), longest: Duration::from_secs(60) };
 
+/// Lists the tables with a trigger named `$1` that calls `pgoutbox.notify()`.
 const TABLES: &str = "\
 SELECT schema.nspname AS schema, class.relname AS table
 FROM pg_trigger AS trigger
@@ -34,15 +34,15 @@ WHERE trigger.tgname = $1::text::name
   AND home.nspname = 'pgoutbox'
 ORDER BY 1, 2";
 
-/// The triggers that tell one relay of new rows. Their name is also the channel's.
+/// The name of the triggers that notify one relay of new rows, which is also the name of their channel.
 #[derive(Clone, Debug)]
 pub struct WakeupTrigger(String);
 
 impl WakeupTrigger {
-    /// That of the relay `name`, or of all shards of the set `name`.
+    /// Returns the trigger of the relay `name`, or the one that all shards of the set `name` share.
     pub fn of(name: &str) -> Self {
         let mut trigger = format!("pgoutbox_{name}");
-        // PostgreSQL would do the same, but for the channel's name.
+        // Identifiers have at most 63 bytes. PostgreSQL would truncate the trigger's name itself, but not the channel's.
         trigger.truncate(63);
         Self(trigger)
     }
@@ -51,12 +51,12 @@ impl WakeupTrigger {
         &self.0
     }
 
-    /// The tables that have it.
+    /// Lists the tables that have this trigger.
     pub async fn tables(&self, session: &SqlSession) -> Result<Vec<TableName>, Failure> {
         session.read("listing triggers", TABLES, &[&self.0]).await
     }
 
-    /// `table` is SQL.
+    /// Returns the statement that creates the trigger. `table` must already be quoted for SQL.
     pub fn create_sql(&self, table: &str) -> String {
         format!(
             "CREATE OR REPLACE TRIGGER {} AFTER INSERT ON {table} FOR EACH STATEMENT EXECUTE FUNCTION pgoutbox.notify()",
@@ -69,12 +69,14 @@ impl WakeupTrigger {
     }
 }
 
+/// The signal that ends the poller's pause, and the task that listens for notifications.
 #[derive(Debug, Default)]
 pub(super) struct Wakeup {
+    /// The listener notifies this, and so do the poller's other background tasks when they have a result.
     pub(super) heard: Arc<Notify>,
-    /// Whether it would be heard now.
+    /// Whether the listener is connected now.
     is_listening: Arc<AtomicBool>,
-    /// Where there is a trigger.
+    /// The listening task. It is `None` while no table has the trigger.
     listener: Option<JoinHandle<()>>,
 }
 
@@ -87,58 +89,59 @@ impl Drop for Wakeup {
 }
 
 impl Wakeup {
-    /// Listens while there is a trigger.
+    /// Starts the listener if some table has the trigger, and stops it otherwise.
     pub(super) async fn look(
         &mut self,
         session: &SqlSession,
         polling: &Polling,
     ) -> Result<(), Failure> {
         let trigger = WakeupTrigger::of(polling.source.sharding.set.as_deref().unwrap_or_default());
-        let is_there = !trigger.tables(session).await?.is_empty();
-        if !is_there {
+        let has_trigger = !trigger.tables(session).await?.is_empty();
+        if !has_trigger {
+            // Dropping the old value aborts its listener.
             *self = Self {
                 heard: Arc::clone(&self.heard),
                 is_listening: Arc::default(),
                 listener: None,
             };
         } else if self.listener.is_none() {
-            let heard = Arc::clone(&self.heard);
+            let signal = Arc::clone(&self.heard);
             let is_listening = Arc::clone(&self.is_listening);
-            let listening = keep_listening(polling.clone(), trigger, heard, is_listening);
+            let listening = keep_listening(polling.clone(), trigger, signal, is_listening);
             self.listener = Some(tokio::spawn(listening));
         }
         Ok(())
     }
 
-    /// Waits for a notification, or takes one that has come before.
+    /// Waits for the signal. It returns immediately if one has arrived since the last wait.
     pub(super) fn heard(&self) -> impl Future<Output = ()> + use<> {
-        let heard = Arc::clone(&self.heard);
-        async move { heard.notified().await }
+        let signal = Arc::clone(&self.heard);
+        async move { signal.notified().await }
     }
 
     pub(super) fn is_listening(&self) -> bool {
         self.is_listening.load(Ordering::Relaxed)
     }
 
-    /// There is a trigger, and nobody hears of it.
+    /// Whether the trigger exists but the listener is not connected, so that notifications are lost.
     pub(super) fn is_deaf(&self) -> bool {
         self.listener.is_some() && !self.is_listening()
     }
 }
 
-/// Ends only where listening is of no use.
+/// Listens and reconnects with backoff. It returns only if a connection pooler makes listening impossible.
 async fn keep_listening(
     polling: Polling,
     trigger: WakeupTrigger,
-    heard: Arc<Notify>,
+    signal: Arc<Notify>,
     is_listening: Arc<AtomicBool>,
 ) {
     let Polling { settings, application_name, .. } = &polling;
     let name = format!("{application_name} listener");
     let channel = trigger.name();
-    let mut tries = 0;
+    let mut retries = 0;
     loop {
-        let why = match listen(settings, &name, channel, Arc::clone(&heard)).await {
+        let why = match listen(settings, &name, channel, Arc::clone(&signal)).await {
             Ok(None) => {
                 warn!(
                     channel,
@@ -150,20 +153,21 @@ async fn keep_listening(
             Ok(Some(session)) => {
                 info!(channel, "listening for new rows");
                 is_listening.store(true, Ordering::Relaxed);
-                // Rows may have come before.
-                heard.notify_one();
+                // Rows may have been committed while nobody was listening.
+                signal.notify_one();
                 let why = session.closed().await;
                 is_listening.store(false, Ordering::Relaxed);
-                heard.notify_one();
-                tries = 0;
+                // Wake the poller, so that it switches to shorter pauses.
+                signal.notify_one();
+                retries = 0;
                 why
             }
             Err(failure) => failure,
         };
-        if tries == 0 {
+        if retries == 0 {
             info!(channel, %why, "not listening; the tables are polled at least once a second");
         }
-        sleep(RETRIES.after(tries)).await;
-        tries += 1;
+        sleep(RETRIES.after(retries)).await;
+        retries += 1;
     }
 }

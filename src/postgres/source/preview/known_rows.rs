@@ -1,5 +1,5 @@
-//! The rows of one table that the preview must not show, because it has shown them already or they
-//! existed before it started.
+//! Tracks the rows of one table that the *preview*, the read-only source of `run --url` and `tail`,
+//! must not show, because it has shown them already or they existed before it started.
 //!
 //! A query by `xmin` finds every row version that a recent transaction wrote, and SQL cannot tell
 //! whether that was an `INSERT` or an `UPDATE`. So the preview remembers a digest of each row. To
@@ -22,11 +22,13 @@ const MAX_RANKED_ROWS: usize = if cfg!(test) { 4 * ROWS_ABOVE_FLOOR } else { 2_0
 pub(super) struct RowKey {
     /// `None` if the table has no column to rank by, or that column is NULL.
     pub(super) rank: Option<i64>,
+    /// A hash of columns that identify the row.
     pub(super) digest: i64,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct KnownRows {
+    /// This is `None` while every ranked row is remembered individually.
     floor: Option<i64>,
     /// The rank and the digest of each known row at or above the floor.
     ranked: BTreeSet<(i64, i64)>,
@@ -85,10 +87,12 @@ impl KnownRows {
     pub(super) fn raise_floor(&mut self, shown_before_xid: u64, next_xid: u64) {
         let is_due = |next: &mut NextFloor| next.waits_for_xids_before <= shown_before_xid;
         if let Some(NextFloor { rank, .. }) = self.next_floor.take_if(is_due) {
+            // Keep the rows from `rank` on, whatever their digest.
             self.ranked = self.ranked.split_off(&(rank, i64::MIN));
-            self.floor = self.floor.max(Some(rank));
+            self.floor = Some(self.floor.map_or(rank, |floor| floor.max(rank)));
         }
 
+        // Choose the next floor once twice as many rows are remembered as necessary.
         if self.next_floor.is_none()
             && self.ranked.len() > 2 * ROWS_ABOVE_FLOOR
             && let Some(&(rank, _)) = self.ranked.iter().nth_back(ROWS_ABOVE_FLOOR)
@@ -115,6 +119,7 @@ impl KnownRows {
 mod tests {
     use super::*;
 
+    /// A row that commits after rows with a higher rank.
     const LATE_ROW: RowKey = RowKey { rank: Some(1), digest: 1 };
 
     fn row(rank: i64) -> RowKey {
@@ -133,6 +138,7 @@ mod tests {
     #[test]
     fn the_floor_waits_for_a_transaction_that_was_open() {
         let mut known = many_rows();
+        // Transaction 7 stays open. The new floor waits for all transactions before 100.
         known.raise_floor(7, 100);
         known.raise_floor(7, 200);
         assert!(!known.contains(LATE_ROW));
@@ -144,6 +150,7 @@ mod tests {
     #[test]
     fn forgotten_rows_still_count_as_known() {
         let mut known = many_rows();
+        // No transaction is open. The first call chooses the floor, and the second applies it.
         known.raise_floor(100, 100);
         known.raise_floor(100, 100);
         assert_eq!(known.ranked.len(), ROWS_ABOVE_FLOOR + 1);

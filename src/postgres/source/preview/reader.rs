@@ -1,5 +1,8 @@
-//! The preview's task. It reads every table in rounds, and rests between them so that it uses less
-//! than a tenth of a server core, even where each round scans a large table.
+//! The task of the *preview*, the read-only source of `run --url` and `tail`.
+//!
+//! It works in *rounds*, each of which *shows* (sends to the relay) the new rows of every table. It
+//! pauses between them so that it uses less than a tenth of a server core, even where each round
+//! scans a large table.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,14 +32,15 @@ use crate::routing::Router;
 const PAUSE_PER_QUERY_TIME: u32 = 11;
 const MIN_PAUSE: Duration = Duration::from_millis(200);
 
-/// The time of a failed query may be a network timeout, so it does not extend this pause.
+/// The extra pause after a failure. It is fixed, because a failed query's duration may be a network timeout.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 const MAX_PAGE_ROWS: usize = 1000;
 const MAX_PAGE_BYTES: usize = 4 << 20;
 
-// A standby's snapshot does not list the running transactions, so there the replay position shows
-// that one has ended. `xmax + age(xmax)` is the next transaction ID.
+/// Reads the fields of [`Transactions`]. A standby server's snapshot does not list the running
+/// transactions, so there the replay position shows that one has ended. `xmax + age(xmax)` is the
+/// next transaction ID.
 const TRANSACTIONS: &str = "\
 SELECT concat(snapshot, ' ', pg_last_wal_replay_lsn()),
        pg_snapshot_xmin(snapshot)::text::bigint,
@@ -55,7 +59,7 @@ struct WatchedTables {
     role: String,
     /// `None` if the catalog must be read before the next round.
     catalog: Option<Catalog>,
-    /// `by_oid` has every table that the transactions before this one created.
+    /// `by_oid` has every table that was created before this transaction ID. It is `None` until the catalog is first read.
     catalog_current_before_xid: Option<u64>,
     by_oid: BTreeMap<u32, WatchedTable>,
     /// The [`Transactions::signature`] before the last round, if that round showed every new row.
@@ -98,6 +102,7 @@ impl PreviewReader {
             caught_up_at: None,
             query_time: Duration::ZERO,
         };
+        // There is no `wal_sender_timeout` to consider, so the default renewal interval applies.
         let mut session =
             RenewedSession::new(settings, "pgoutbox preview".to_owned(), renew_after(None));
         tables.read_catalog(session.get().await?, start).await?;
@@ -187,10 +192,13 @@ impl WatchedTables {
         let catalog = Catalog::read(session, source, Vec::new()).await?;
         let tables = catalog.readable(source)?;
         let mut backlogs = backlog_conditions(session, source, &tables, start).await?;
-        // A new tenant's table can get its first rows before the next round finds it.
+
+        // A table that newly matches a pattern, such as a new tenant's, can get its first rows before a
+        // round finds it. Show all rows that were written to it since the catalog was last read.
         if let Some(xid) = self.catalog_current_before_xid {
-            for table in
-                tables.iter().filter(|it| !it.is_named && !self.by_oid.contains_key(&it.oid))
+            for table in tables
+                .iter()
+                .filter(|table| !table.is_named && !self.by_oid.contains_key(&table.oid))
             {
                 backlogs.insert(table.oid, written_since_sql(xid));
             }
@@ -200,6 +208,7 @@ impl WatchedTables {
         for table in tables {
             self.check_readable(&table)?;
             let oid = table.oid;
+            // Keep a table's remembered rows, unless its new description identifies rows differently.
             let watched = self.by_oid.remove(&oid).and_then(|old| old.with_description(&table));
             let watched = match watched {
                 Some(watched) => watched,
@@ -231,13 +240,14 @@ impl WatchedTables {
         let limits = &self.config.source.limits;
         PageLimits {
             rows: MAX_PAGE_ROWS.min(limits.window_events),
+            // A page takes at most a quarter of the window, so that several can be in flight.
             bytes: MAX_PAGE_BYTES.min(limits.window_bytes / 4),
             event: limits.max_event_size,
         }
     }
 }
 
-/// For each table that has them, an SQL condition for the existing rows that `start` selects.
+/// Returns, by table OID, an SQL condition for the *backlog*: the existing rows that `start` asks to show.
 async fn backlog_conditions(
     session: &SqlSession,
     source: &PostgresConfig,
@@ -296,9 +306,9 @@ impl Output {
     /// Waits until the relay has room for the rows, and sends them.
     async fn send(&mut self, rows: Vec<PolledRow>) {
         let bytes = rows.iter().map(|row| row.event.tuple.size()).sum();
-        let share = loop {
+        let reservation = loop {
             match self.window.try_take(bytes) {
-                Some(share) => break share,
+                Some(reservation) => break reservation,
                 None => self.window.has_room(bytes).await,
             }
         };
@@ -317,6 +327,6 @@ impl Output {
 
         self.health.lock().heard = end;
         // If the relay has closed the channel, it is about to drop this task.
-        self.batches.send(Batch { changes, share }).await.ok();
+        self.batches.send(Batch { changes, share: reservation }).await.ok();
     }
 }
