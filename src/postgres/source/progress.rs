@@ -8,7 +8,11 @@
 //!                      ◀───── Permit ─────                ◀─ Response ─
 //! ```
 //!
-//! The tracker works in [checks](check), with at most one query in flight.
+//! The tracker works in [*checks*](check): fixed sequences of queries, with at most one in flight. A check takes a
+//! snapshot, reads the catalog, verifies that the publication covers the tables, and stores the progress. Once the stream
+//! is settled past a snapshot, that snapshot can be stored as a *checkpoint*, which makes its rows processed.
+//!
+//! A *drain* is a session that streams only up to a fixed position, after which the relay switches to polling.
 
 mod overlap;
 mod permit;
@@ -53,46 +57,53 @@ use crate::primitives::lsn::Lsn;
 const TRANSIENT_GRACE: Duration = Duration::from_secs(60);
 
 /// The steps of a clean stop. Its last write has to be confirmed too: `pg_upgrade` refuses a slot with pending changes.
+///
+/// ```text
+/// FinalCheckpoint ──▶ AwaitingStream ──▶ Verifying ──▶ done
+///                           ▲                │ the check stored a later position
+///                           └────────────────┘
+/// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Closing {
-    /// A check that takes a snapshot without delay, and then a read of the end of the WAL.
+    /// The tracker runs a check that takes a checkpoint without the usual delay, and then reads the end of the WAL.
     FinalCheckpoint,
-    AwaitingStream {
-        end: Lsn,
-    },
-    /// The stop is complete unless this check stores a later position.
-    Verifying {
-        end: Lsn,
-        stored: Lsn,
-    },
+    /// The tracker waits until the reader has reached `end`, the end of the WAL.
+    AwaitingStream { end: Lsn },
+    /// The tracker runs another check. The stop is complete at `end`, unless that check stores a later position than `stored`.
+    Verifying { end: Lsn, stored: Lsn },
 }
 
+/// The state machine that runs the checks of one streaming session, and issues the reader's permits.
 #[derive(Debug)]
 pub struct Tracker {
     config: Arc<TrackerConfig>,
     permit: Permit,
+    /// The reader's latest report.
     report: StreamReport,
     /// The position that the relay has confirmed.
     confirmed: Lsn,
-    /// As it was last written.
+    /// The stored state, as it was last written.
     state: State,
+    /// The session's own writes, which do not count as activity on the server.
     own_transactions: OwnTransactions,
     catalog: Arc<Catalog>,
     /// The catalog is current as of this snapshot.
     catalog_snapshot: PgSnapshot,
     /// `state` does not reflect the catalog yet.
     has_new_catalog: bool,
-    /// The catalog's signature when the coverage was last found complete.
+    /// The catalog's signature when the publication was last found to cover all tables. While it matches, that test is skipped.
     covered_signature: Option<String>,
     /// The end of the WAL after the last write.
     written_to: Lsn,
     checkpoints: Checkpoints,
     pinned: PinnedTables,
+    /// The periods in which the reader has fallen back from pgoutput protocol 2 to protocol 1.
     fallbacks: Fallbacks,
     schedule: Schedule,
+    /// The check in progress, if any.
     check: Option<Check>,
     closing: Option<Closing>,
-    /// Since the last complete check.
+    /// The number of failures since the last complete check.
     failures: u32,
     failing_since: Option<Instant>,
 }
@@ -105,6 +116,7 @@ impl Tracker {
             owned.unwrap_or_else(OwnedState::none);
         if permit.has_state {
             permit.stored = state.checkpoint.position;
+            // These are the events that a backfill has settled, and that the reader suppresses if the slot repeats them.
             permit.overlap = Some(Arc::new(overlap));
         }
         Self {
@@ -130,6 +142,7 @@ impl Tracker {
         }
     }
 
+    /// Handles one input, and records in `effects` what the driver must do next.
     pub fn step(&mut self, now: Instant, input: Input, effects: &mut Effects) {
         let may_change_permit =
             !matches!(input, Input::Report(_) | Input::Confirmed(_) | Input::CheckRequested(_));
@@ -149,6 +162,7 @@ impl Tracker {
             Input::Response(response) => self.on_response(now, response, effects),
             Input::Failed(failure) => self.on_failure(now, failure, effects),
         }
+
         if may_change_permit {
             effects.permit = Some(Arc::new(self.permit.clone()));
         }
@@ -160,6 +174,7 @@ impl Tracker {
         !self.schedule.has_routine_request()
     }
 
+    /// Returns when the next [`Input::Tick`] is needed, or `None` while the tracker waits for a response or a connection.
     fn wake_at(&self, now: Instant) -> Option<Instant> {
         match self.closing {
             _ if self.check.is_some() => None,
@@ -181,6 +196,7 @@ impl Tracker {
                 self.begin_check(now, effects);
             }
             Some(Closing::AwaitingStream { .. }) if self.report.blocked_since.is_some() => {
+                // The reader will not reach the end of the WAL. Zero means that there is no final position to confirm.
                 effects.final_position = Some(Lsn::ZERO);
             }
             None if self.wake_at(now).is_some_and(|at| at <= now) => self.begin_check(now, effects),
@@ -188,6 +204,7 @@ impl Tracker {
         }
     }
 
+    /// Abandons the current check, and reports the failure in the permit. The next check follows the driver's reconnect.
     fn on_failure(&mut self, now: Instant, failure: Failure, effects: &mut Effects) {
         self.check = None;
         self.schedule = Schedule::default();
@@ -196,15 +213,18 @@ impl Tracker {
             self.permit.fenced = Some(failure);
             return;
         }
+
         debug!(%failure, "the source health check failed");
         self.failures += 1;
         let since = *self.failing_since.get_or_insert(now);
         let failure = state_failure(failure, &self.config.role);
         let is_stopping = failure.peer_code() == Some(CANNOT_CONNECT_NOW);
         let is_recurring = self.failures > 1 && self.permit.has_state && !is_stopping;
+        // Warn only at the first recurrence.
         if is_recurring && self.failures == 2 {
             warn!(%failure, fix = failure.known_fix(), "cannot write `pgoutbox.relay`; rows stay unpublished, and delivery may stop");
         }
+
         let is_lasting = failure.class() != Class::Transient || now >= since + TRANSIENT_GRACE;
         self.permit.state_error = (is_recurring && is_lasting).then(|| failure.clone());
         self.permit.is_unwritable = self.failures > 1;
@@ -225,11 +245,11 @@ mod tests {
             TrackerConfig { source, role: String::new(), interval: Duration::ZERO, drain: None };
         let mut tracker = Tracker::new(config, Some(OwnedState::none()));
         let start = Instant::now();
-        let is_reported = |seconds| {
+        let is_reported_after_seconds = |seconds| {
             let input = Input::Failed(Failure::transient("too many connections"));
             tracker.step(start + Duration::from_secs(seconds), input, &mut Effects::default());
             tracker.permit.state_error.is_some()
         };
-        assert_eq!([0, 1, 59, 60].map(is_reported), [false, false, false, true]);
+        assert_eq!([0, 1, 59, 60].map(is_reported_after_seconds), [false, false, false, true]);
     }
 }

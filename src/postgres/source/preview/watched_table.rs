@@ -1,4 +1,4 @@
-//! The queries by which the preview finds and fetches the new rows of one table.
+//! Finds and fetches the new rows of one table for the *preview*, the read-only source of `run --url` and `tail`.
 //!
 //! A round first lists the locations of the new rows in one scan, and then fetches their values in
 //! pages. No transaction stays open while a page is sent, so a slow sink holds neither a lock nor a
@@ -7,6 +7,11 @@
 //! The scan selects the row versions whose `xmin` is not older than the oldest transaction that
 //! was running before the previous scan. That includes late commits. It also includes savepoints,
 //! whose IDs are higher than their parent's, but which a snapshot does not list as running.
+//!
+//! Updated rows have a new `xmin` too, so the preview remembers the *key* of each row that it has
+//! *shown* (sent to the relay) or that existed at the start. A key consists of the row's *rank*,
+//! which is its identity value or creation time, and a *digest*, a hash of its identifying columns.
+//! To bound the memory, every row whose rank is below the *floor* counts as known without a key.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -25,13 +30,14 @@ use crate::primitives::failure::Failure;
 /// How many new rows one scan keeps in memory. The next round lists the rest.
 const MAX_LISTED_ROWS: usize = 50_000;
 
-/// The digests of this many rows without a rank take about 150 MiB.
+/// The preview fails if a table has more rows without a rank. This many digests take about 150 MiB.
 const MAX_UNRANKED_ROWS: usize = 10_000_000;
 
 /// After this many new rows without a rank, the digests of deleted rows are dropped.
 const UNRANKED_ROWS_BETWEEN_CLEANUPS: usize = 1_000_000;
 
-/// The reader paces itself by the time that a query takes, which holds only for one process.
+/// Scans use no parallel workers. The preview limits its load by the time that a query takes, which
+/// reflects the server's work only if a single process does it.
 const SERIAL_SCAN: Limits = Limits::SCAN.with(Switch::NoParallelWorkers);
 
 /// An SQL expression for a row's partition and physical position.
@@ -41,11 +47,11 @@ const LOCATION: &str = "concat(tableoid, ' ', ctid)";
 pub(super) struct WatchedTable {
     table: Arc<Table>,
     known: KnownRows,
-    /// How many rows without a rank were known after the last full listing.
+    /// How many rows without a rank were known when the keys were last read from the table.
     unranked_after_cleanup: usize,
     /// Every row of the transactions before this one is known.
     shown_before_xid: u64,
-    /// `None` once the existing rows that the preview starts with have been shown.
+    /// The existing rows that the user asked to see. It is `None` if there are none, or once they are shown.
     backlog: Option<InitialRows>,
 }
 
@@ -80,7 +86,7 @@ enum RankColumn {
 }
 
 impl WatchedTable {
-    /// Notes the rows that exist, so that only later ones and those of `backlog` are shown.
+    /// Notes the rows that exist, so that only later ones and those that meet the SQL condition `backlog` are shown.
     /// `oldest_running_xid` must have been read before this call.
     pub(super) async fn open(
         session: &SqlSession,
@@ -108,7 +114,8 @@ impl WatchedTable {
         has_same_keys.then(|| Self { table: Arc::clone(table), ..self })
     }
 
-    /// Frees the memory of rows that no longer need a digest. See [`KnownRows::raise_floor`].
+    /// Frees memory by raising the floor and, occasionally, by dropping the keys of deleted rows.
+    /// `next_xid` is the server's next transaction ID, read after the last row was shown.
     pub(super) async fn forget_old_rows(
         &mut self,
         session: &SqlSession,
@@ -125,15 +132,15 @@ impl WatchedTable {
 
     /// Lists the new rows, and fetches their first page. After a failure, close the session.
     ///
-    /// Both use one snapshot. Otherwise a poller that deletes rows in order could remove the first
-    /// listed row in every round, and the preview would show nothing.
+    /// Both use one snapshot. Otherwise another consumer that deletes rows in order could remove the
+    /// first listed row in every round, and the preview would show nothing.
     pub(super) async fn begin_round(
         &mut self,
         session: &SqlSession,
         limits: PageLimits,
     ) -> Result<(Listing, Vec<PolledRow>), Failure> {
         let context = error_context(&self.table);
-        // The lock comes before the snapshot, in which a table that is rewritten would look empty.
+        // Take the lock before the snapshot. A table that is rewritten after a snapshot looks empty in it.
         let begin = format!(
             "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ, READ ONLY;
              LOCK TABLE {} IN ACCESS SHARE MODE",
@@ -152,6 +159,7 @@ impl WatchedTable {
         let table = &self.table;
         let in_backlog = self.backlog.as_ref().map_or("false", |backlog| &backlog.condition);
         let is_recent = written_since_sql(self.shown_before_xid);
+        // The columns are the rank, the digest, the location, and whether the row is in the backlog.
         let sql = format!(
             "SELECT {}, {LOCATION}, ({in_backlog}) IS TRUE FROM {}
              WHERE (({in_backlog}) OR {} AND {is_recent}) AND ({})
@@ -207,7 +215,9 @@ impl WatchedTable {
             return Ok(Vec::new());
         }
         let query = PageQuery::new(fetch_sql(&self.table, &wanted));
-        Ok(query.read(session, &self.table, None, limits).await?.rows)
+        // The preview stores nothing, so it does not check for a restart of the server.
+        let server_run = None;
+        Ok(query.read(session, &self.table, server_run, limits).await?.rows)
     }
 
     /// Keeps the rows of `page` as long as they are the listed ones, and counts those as shown.
@@ -215,6 +225,7 @@ impl WatchedTable {
         let mut rows = Vec::new();
         for (index, row) in (0..).zip(page) {
             let Some(&NewRow { key, .. }) = listing.rows.front() else { break };
+            // `fetch_sql` returns the row's index in the listing as `place`, and its digest as `identity`.
             if row.place != index || row.identity != Some(key.digest.to_string()) {
                 break;
             }
@@ -292,6 +303,7 @@ impl Listing {
 }
 
 impl RankColumn {
+    /// Prefers the identity column, unless its sequence may assign values out of order.
     fn of(table: &Table) -> Option<Self> {
         match table.order_sql() {
             Some(column) if table.unordered_sequence.is_none() => Some(Self::Identity(column)),
@@ -346,7 +358,7 @@ fn parse_key(row: &SimpleQueryRow) -> Result<RowKey, Failure> {
     Ok(RowKey { rank: number(0), digest })
 }
 
-/// An SQL expression for a row's digest, as text. It omits the payload, which a poller may clear.
+/// An SQL expression for a row's digest, as text. With an ID column, it omits the payload, which another consumer may clear.
 fn digest_sql(table: &Table) -> String {
     if !table.has_column(&table.id) {
         return table.event_hash();
@@ -356,7 +368,7 @@ fn digest_sql(table: &Table) -> String {
     format!("hashtextextended(ROW({})::text, 0)::text", columns.join(", "))
 }
 
-/// The `ORDER BY` list: the order of polling, or else that of the writing transactions.
+/// The `ORDER BY` list. Rows are sorted as in polling by status column, or else by their writing transaction.
 fn order_sql(table: &Table) -> String {
     if table.order.is_some() || table.created_at_sql().is_some() {
         table.mark_order()
@@ -373,6 +385,7 @@ fn fetch_sql(table: &Table, wanted: &[&NewRow]) -> String {
         indexes.insert(location.clone(), index.into());
         ctids.extend(location.split_once(' ').map(|(_, ctid)| ctid));
     }
+    // The query looks up each row's location in this JSON object to get its index.
     let indexes = literal(&serde_json::Value::Object(indexes).to_string());
     let place = format!("({indexes}::jsonb ->> {LOCATION})::integer");
     // Several partitions can have a row at the same position.

@@ -1,16 +1,22 @@
-//! The path of a backfill, in the order of this file:
+//! Decides what a streaming session does about pinned tables, and when it ends so that their backfill can run.
+//!
+//! The tracker treats a pinned table in one of two ways:
+//!
+//! - A *held* table awaits a backfill, so the reader stops at its next row. A background *survey* measures the backfill's
+//!   *target*: the snapshot and the range of rows to send.
+//! - A *watched* table cannot be backfilled automatically, and keeps streaming. Its survey takes an *inventory*: the
+//!   *digests* (hashes) of its unprocessed rows. If the stream brings them all, the table *rejoins*: it is unpinned.
+//!
+//! A backfill takes these steps:
 //!
 //! 1. [`State::observe`] finds a gap and pins the table.
-//! 2. [`PinnedTables::plan`] holds the table's rows at the reader's gate, and starts a [`Survey`](super::Survey).
+//! 2. [`PinnedTables::plan`] holds the table, and starts a [`Survey`](super::Survey).
 //! 3. [`PinnedTables::changes`] stores the survey's target.
 //! 4. [`PinnedTables::next_session`] ends the streaming session.
 //! 5. [`next_session`] chooses a backfill. The poller sends the target's rows from [`backfill_start`] on, and then
 //!    [`State::backfilled`] removes the pin.
-//! 6. [`next_session`] chooses to stream again, and [`StreamState::insert`](super::StreamState::insert) suppresses the overlap.
+//! 6. [`next_session`] chooses to stream again. The reader suppresses the *overlap*, the events that the backfill has sent.
 //! 7. [`State::end_overlap`] pins the table again if a row from before the gap was not suppressed.
-//!
-//! A table that cannot be backfilled automatically keeps streaming. It rejoins in step 3 if the stream has brought all
-//! its unpublished rows.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -31,28 +37,32 @@ use crate::primitives::sabotage::{self, Fault};
 
 #[derive(Debug, Default)]
 pub(super) struct PinnedTables {
+    /// The latest outcome of each table's survey.
     outcomes: Vec<(Arc<Table>, Outcome)>,
-    /// What keeps a held table from being surveyed.
+    /// The problem that keeps a held table from being surveyed, if any.
     obstacle: Option<Failure>,
-    /// The streamed rows of the watched tables.
+    /// The digests of the watched tables' rows that the stream has brought.
     witnessed: Digests,
-    /// Tables that need an operator, which was logged.
+    /// The OIDs of the watched tables whose gap needs an operator and has been logged.
     reported: BTreeSet<u32>,
-    /// The end of the WAL when the next session became ready.
+    /// The end of the WAL when a new session became necessary, or `None` while none is.
     ready_at: Option<Lsn>,
 }
 
-/// What a survey means for a table's pin.
+/// The change of a table's pin that follows from its survey.
 #[derive(Debug)]
 pub(super) enum PinChange {
+    /// The backfill can start, with this target.
     Target(Arc<Table>, Target),
+    /// The stream has brought all rows up to this progress, so the pin is removed.
     Rejoin(Progress),
     Error(Failure),
     ClearError,
 }
 
 impl PinnedTables {
-    /// Sets the reader's gate. Returns the tables to survey, unless there are none and were none before.
+    /// Sets the held and watched tables in `permit`, and returns the tables to survey. An empty list cancels the earlier
+    /// surveys, and `None` means that there is nothing to start or cancel.
     pub(super) fn plan(
         &mut self,
         config: &TrackerConfig,
@@ -63,47 +73,60 @@ impl PinnedTables {
         let source = &config.source;
         let mut held = BTreeSet::new();
         let mut watched = BTreeSet::new();
-        let mut wanted = Vec::new();
+        let mut to_survey = Vec::new();
         let mut obstacle = None;
+
+        // A table's `members` are its own OID and those of its partitions.
         for table in catalog.tables.values().filter(|table| state.pin_of(table.oid).is_some()) {
             if state.backfills(source, table) {
                 held.extend(&table.members);
-                let needs_target = state.target(source, table).is_none();
-                wanted.extend(needs_target.then(|| (Arc::clone(table), Goal::Target)));
+                if state.target(source, table).is_none() {
+                    to_survey.push((Arc::clone(table), Goal::Target));
+                }
             } else if State::awaits_backfill(source, table)
                 && !sabotage::active(Fault::StreamPastBlockedGap)
             {
+                // The backfill can start only after the publication or the table's columns are repaired.
                 held.extend(&table.members);
                 obstacle = obstacle.or_else(|| backfill_obstacle(config, state, table));
             } else if table.may_select()
                 && table.fingerprint.is_some()
                 && table.check_shape().is_ok()
             {
+                // The table is readable, and its fingerprint shows that the publication covers it.
                 watched.extend(&table.members);
-                wanted.push((Arc::clone(table), Goal::Inventory));
+                to_survey.push((Arc::clone(table), Goal::Inventory));
             }
         }
-        for table in catalog.others.values().filter(|_| !sabotage::active(Fault::StreamRenamedGap))
-        {
-            if let Some(name) = state.renamed_with_gap(source, catalog, table) {
+
+        // A table that was renamed away from its configured name still has that name in the slot's backlog.
+        for table in catalog.others.values() {
+            if !sabotage::active(Fault::StreamRenamedGap)
+                && let Some(name) = state.renamed_with_gap(source, catalog, table)
+            {
                 held.extend(&table.members);
                 obstacle.get_or_insert_with(|| no_table(name, Some(table.name.clone())));
             }
         }
-        // Parked events get the new name when the next session starts.
+
+        // Hold renamed tables until the next session, whose start gives their parked events the new name.
         let renamed = state.renames(catalog).into_iter().filter_map(|(oid, ..)| catalog.get(oid));
         held.extend(renamed.flat_map(|table| &table.members));
+
+        // While the overlap lasts, the reader must notice if it sends a backfilled table's rows again.
         permit.closed_gaps.clear();
-        for table in catalog
-            .tables
-            .values()
-            .chain(catalog.others.values())
-            .filter(|_| permit.overlap.is_some())
-        {
-            if let Some(watch) = state.entry(table.oid).and_then(|it| GapWatch::of(table.oid, it)) {
-                permit.closed_gaps.extend(table.members.iter().map(|it| (*it, watch.clone())));
+        if permit.overlap.is_some() {
+            for table in catalog.tables.values().chain(catalog.others.values()) {
+                if let Some(entry) = state.entry(table.oid)
+                    && let Some(watch) = GapWatch::of(table.oid, entry)
+                {
+                    permit
+                        .closed_gaps
+                        .extend(table.members.iter().map(|oid| (*oid, watch.clone())));
+                }
             }
         }
+
         self.reported.retain(|oid| watched.contains(oid));
         if watched.is_empty() {
             self.witnessed = Digests::default();
@@ -112,7 +135,7 @@ impl PinnedTables {
         permit.watched = watched;
         self.obstacle = obstacle;
         permit.delay = self.delay(permit);
-        (!wanted.is_empty() || !self.outcomes.is_empty()).then_some(wanted)
+        (!to_survey.is_empty() || !self.outcomes.is_empty()).then_some(to_survey)
     }
 
     pub(super) fn set_outcomes(
@@ -124,16 +147,20 @@ impl PinnedTables {
         permit.delay = self.delay(permit);
     }
 
+    /// Remembers streamed rows of the watched tables, up to a limit.
     pub(super) fn witness(&mut self, digests: Vec<u64>) {
         let room = MAX_WITNESSED.saturating_sub(self.witnessed.distinct());
-        digests.into_iter().take(room).for_each(|digest| self.witnessed.insert(digest));
+        for digest in digests.into_iter().take(room) {
+            self.witnessed.insert(digest);
+        }
     }
 
+    /// Whether a survey or a new session is pending, so that the tracker should check frequently.
     pub(super) fn is_busy(&self) -> bool {
         self.ready_at.is_some() || self.unreported().next().is_some()
     }
 
-    /// What to store of the surveys' outcomes.
+    /// Returns the pin changes to store, with each table's OID. All events before the position `settled` are settled.
     pub(super) fn changes(&self, settled: Lsn) -> Vec<(u32, PinChange)> {
         let change = |table: &Arc<Table>, outcome: &Outcome| match outcome {
             Outcome::Running => None,
@@ -153,7 +180,7 @@ impl PinnedTables {
             .collect()
     }
 
-    /// Logs the tables that need an operator, once.
+    /// Logs each watched table once if the stream has not brought all its rows, or if it has too many to compare.
     pub(super) fn report_gaps(&mut self, config: &TrackerConfig, state: &State, settled: Lsn) {
         let has_gap = |outcome: &Outcome| match outcome {
             Outcome::Inventory { end, digests, .. } => {
@@ -161,10 +188,12 @@ impl PinnedTables {
             }
             outcome => matches!(outcome, Outcome::TooManyRows),
         };
+
         let mut reported = Vec::new();
         for (table, outcome) in self.unreported() {
-            if let Some(pin) =
-                state.pin_of(table.oid).filter(|it| it.error.is_none() && has_gap(outcome))
+            if let Some(pin) = state.pin_of(table.oid)
+                && pin.error.is_none()
+                && has_gap(outcome)
             {
                 let (reason, fix) = state.explain(&config.source, table, pin, &config.role);
 
@@ -175,8 +204,8 @@ impl PinnedTables {
         self.reported.extend(reported);
     }
 
-    /// Why the session should end, and the position up to which it should stream first. It waits for running surveys,
-    /// so that one session backfills all their tables.
+    /// Returns why the session should end, and the position up to which it should stream first. It returns `None` while
+    /// surveys run, so that one session backfills all their tables. `written_to` is the WAL's end after the last state write.
     pub(super) fn next_session(
         &mut self,
         config: &TrackerConfig,
@@ -188,22 +217,29 @@ impl PinnedTables {
             Action::Backfill => Some(ReopenReason::Backfill),
             _ => (!state.renames(catalog).is_empty()).then_some(ReopenReason::Rename),
         };
-        self.ready_at = reason.map(|_| self.ready_at.unwrap_or(written_to));
+        if reason.is_none() {
+            self.ready_at = None;
+        } else if self.ready_at.is_none() {
+            self.ready_at = Some(written_to);
+        }
+
         let mut outcomes = self.outcomes.iter();
         let is_surveying =
-            outcomes.any(|(_, it)| matches!(it, Outcome::Running | Outcome::Target(_)));
-        reason.zip(self.ready_at).filter(|_| !is_surveying)
+            outcomes.any(|(_, outcome)| matches!(outcome, Outcome::Running | Outcome::Target(_)));
+        if is_surveying { None } else { reason.zip(self.ready_at) }
     }
 
     fn unreported(&self) -> impl Iterator<Item = &(Arc<Table>, Outcome)> {
         self.outcomes.iter().filter(|(table, _)| !self.reported.contains(&table.oid))
     }
 
+    /// Returns the problem that delays the backfill of a held table, if any.
     fn delay(&self, permit: &Permit) -> Option<Failure> {
         let mut held = self.outcomes.iter().filter(|(table, _)| permit.held.contains(&table.oid));
         held.find_map(|(_, outcome)| outcome.failure()).or(self.obstacle.as_ref()).cloned()
     }
 
+    /// Whether the stream has brought a row for each of `digests`. A digest that occurs twice needs two rows.
     fn has_streamed(&self, digests: &[u64]) -> bool {
         let mut witnessed = self.witnessed.clone();
         digests.iter().all(|digest| witnessed.remove(*digest))
@@ -226,7 +262,8 @@ impl PinChange {
     }
 }
 
-/// The action of the session that starts with `state`. Polling can start without a drain only if there is nothing to drain.
+/// Returns what the session that starts with `state` does. Before a relay switches to polling, it *drains* its slot by
+/// streaming the backlog. If the slot is lost, this pins all tables in `state` instead, so that they are backfilled.
 pub fn next_session(
     source: &PostgresConfig,
     state: &mut State,
@@ -240,18 +277,21 @@ pub fn next_session(
     state.action(source, catalog)
 }
 
-/// The position from which a backfill numbers its events: just before the slot's next commit, and after `last_parked`,
-/// the last stored event before that commit (rule 13).
+/// Returns the position from which a backfill numbers its events. Parked events are ordered by position, so it lies just
+/// before the slot's next commit, and after `last_parked`, the last stored event before that commit.
 pub fn backfill_start(slot_position: Lsn, last_parked: Option<Place>) -> Position {
-    let before = match sabotage::active(Fault::NumberBackfillLast) {
-        true => u64::MAX / 2,
-        false => slot_position.as_u64().saturating_sub(1),
+    let backfill_lsn = if sabotage::active(Fault::NumberBackfillLast) {
+        // This is far beyond any real position.
+        u64::MAX / 2
+    } else {
+        slot_position.as_u64().saturating_sub(1)
     };
-    let earlier = last_parked.filter(|place| place.commit_lsn.as_u64() == before);
-    Position::new(before, earlier.map_or(0, |place| u64::from(place.ordinal) + 1))
+    let parked_at_same_lsn = last_parked.filter(|place| place.commit_lsn.as_u64() == backfill_lsn);
+    let first_ordinal = parked_at_same_lsn.map_or(0, |place| u64::from(place.ordinal) + 1);
+    Position::new(backfill_lsn, first_ordinal)
 }
 
-/// What an operator must repair before the table's backfill can start.
+/// Returns what an operator must repair before the table's backfill can start.
 fn backfill_obstacle(config: &TrackerConfig, state: &State, table: &Table) -> Option<Failure> {
     let (reason, fix) =
         state.explain(&config.source, table, state.pin_of(table.oid)?, &config.role);

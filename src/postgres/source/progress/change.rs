@@ -1,4 +1,6 @@
-//! One write of the stored state.
+//! Describes one write of the stored state, which the tracker builds and its driver applies.
+//!
+//! After a backfill, the slot may stream some of the same rows again. That part of the stream is the *overlap*.
 
 use std::sync::Arc;
 
@@ -8,39 +10,53 @@ use crate::postgres::store::state::{GapStage, State};
 use crate::postgres::table::Catalog;
 use crate::primitives::lsn::Lsn;
 
-/// It is idempotent, and also holds for a state that a command has changed meanwhile.
+/// A change of the stored state. It is idempotent, and stays valid if a command has changed the state meanwhile.
 #[derive(Debug)]
 pub struct StateChange {
     pub(super) config: Arc<TrackerConfig>,
     /// A catalog that the state does not reflect yet.
     pub(super) catalog: Option<Arc<Catalog>>,
+    /// The results of the surveys of pinned tables, each with the table's OID.
     pub(super) pins: Vec<(u32, PinChange)>,
-    /// A snapshot whose rows are settled.
+    /// A snapshot whose rows are all settled. It becomes the progress of the tables that are not pinned.
     pub(super) proof: Option<WalSnapshot>,
-    /// See [`StreamReport::rewinds`](super::StreamReport::rewinds).
+    /// The OID of a table of which the reader is about to send a row of the overlap, and the stage to record for its last
+    /// backfill. The stage says whether that backfill must be repeated, so that the row's key ends on its newest event.
     pub(super) rewinds: Option<(u32, GapStage)>,
+    /// Whether the stream is settled past the overlap.
     pub(super) ends_overlap: bool,
+    /// The position before which all events are settled.
     pub(super) position: Lsn,
 }
 
 impl StateChange {
     pub fn apply(&self, state: &mut State) {
-        // First, so that the proof passes no table whose fingerprint has changed.
+        // This comes first, so that a table whose publication has changed is pinned before the progress advances.
         if let Some(catalog) = &self.catalog {
             state.observe(&self.config.source, catalog);
         }
-        self.pins.iter().for_each(|(oid, change)| change.apply(state, *oid));
+        for (oid, change) in &self.pins {
+            change.apply(state, *oid);
+        }
+
         if let Some((oid, stage)) = self.rewinds {
             state.edit(oid, |entry| {
-                entry.closed_gap.iter_mut().for_each(|it| it.stage = it.stage.max(stage));
+                if let Some(gap) = &mut entry.closed_gap {
+                    // Stages are ordered by the need for a repeat, which must not decrease here.
+                    gap.stage = gap.stage.max(stage);
+                }
             });
         }
         if self.ends_overlap {
             state.end_overlap();
         }
-        if let Some(WalSnapshot { progress, at, .. }) = &self.proof {
+
+        if let Some(WalSnapshot { progress, at: snapshot_time, .. }) = &self.proof {
             state.advance(progress);
-            state.checkpoint.at = at.clone().or(state.checkpoint.at.take());
+            if snapshot_time.is_some() {
+                state.checkpoint.at.clone_from(snapshot_time);
+            }
+            // A session that drains the slot has only one snapshot. Once that is settled, the relay switches to polling.
             if self.config.drain.is_some() {
                 state.detach_slot();
             }

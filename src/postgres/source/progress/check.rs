@@ -1,4 +1,16 @@
-//! One check of the server: its stages, each with at most one query.
+//! Runs one *check* of the tracker: a fixed sequence of [`Stage`]s, each with at most one query.
+//!
+//! A check finds out whether the slot may have missed rows, stores the progress, and updates the reader's permit.
+//!
+//! | Term | Meaning |
+//! |---|---|
+//! | Idle position | A keepalive position between transactions. It is confirmed only after a check has verified the coverage |
+//! | Coverage gap | The publication omits rows or columns that the relay needs |
+//! | Gate | The point at which the reader holds a row back until the permit admits its table |
+//! | Registry | The part of the stored state that lists the tables and their pins |
+//! | Barrier | The end of the last registry write in the WAL. An earlier position must be stored before it is confirmed |
+//! | Overlap | The part of the stream that may repeat the rows of a backfill |
+//! | Drain | A session that streams up to a fixed position, after which the relay switches to polling |
 
 use std::sync::Arc;
 
@@ -18,10 +30,10 @@ const STAGES: [Stage; 10] = [
     // The snapshot must see every write that the statistics count, because no later read reports it again.
     Stage::Statistics,
     Stage::Snapshot,
-    // The catalog is at least as new as the snapshot, so it shows every gap that the snapshot would pass.
+    // The catalog is at least as new as the snapshot, so it reveals every table to pin before the snapshot is stored.
     Stage::Catalog,
     Stage::Gate,
-    // A transaction that gets its ID after this began after the catalog was read.
+    // This reads the next transaction ID. Every transaction from that ID on began after the catalog was read.
     Stage::Slot,
     Stage::Coverage,
     Stage::Write,
@@ -30,39 +42,50 @@ const STAGES: [Stage; 10] = [
     Stage::Reopen,
 ];
 
-/// The same for a temporary slot and for state format 0, which store nothing.
+/// The order of a check in a session that stores nothing: its slot is temporary, or its state has the legacy format 0.
 const STATELESS_STAGES: [Stage; 2] = [Stage::Coverage, Stage::Format];
 
 #[derive(Clone, Copy, Debug)]
 enum Stage {
-    /// Precedes the other stages while checks fail, because it needs no state.
+    /// Verifies the coverage before the other stages while checks keep failing, because that needs no stored state.
     EarlyCoverage,
+    /// Reads the tables' write counters, which reveal writes that produce no event.
     Statistics,
+    /// Takes a snapshot together with the end of the WAL.
     Snapshot,
+    /// Reads the catalog, if another client's transaction has ended since the last read.
     Catalog,
     /// Tells the reader which tables it may stream.
     Gate,
+    /// Samples the slot, if `large_transactions: stream` needs that.
     Slot,
+    /// Verifies that the publication covers the tables.
     Coverage,
+    /// Stores the new pins and progress, if there are any.
     Write,
     /// Finds the end of the write in the WAL.
     Barrier,
     /// Applies the written state to the gate and the surveys.
     Replan,
+    /// Decides whether the next step needs a new session.
     Reopen,
+    /// Finds out whether `init` has migrated a state of format 0.
     Format,
 }
 
-/// The check in progress. Its positions were noted before its first query, so that what it reads covers them.
+/// The check in progress. The reader's positions and counts were copied before the first query, so everything that the
+/// check reads is newer than they are.
 #[derive(Debug)]
 pub(super) struct Check {
     /// The remaining stages, last first.
     stages: Vec<Stage>,
     began: Instant,
     idle: Lsn,
+    /// How often the reader had reconnected to change the pgoutput protocol.
     reconnects: u32,
-    /// `None` once a coverage gap is found: nothing is stored as settled during one.
+    /// The position before which all events are settled. It becomes `None` on a coverage gap, which stops all progress.
     pub(super) settled: Option<Lsn>,
+    /// How many transactions with events the reader had read.
     pub(super) transactions: u64,
     pub(super) snapshot: WalSnapshot,
     has_read_catalog: bool,
@@ -70,7 +93,7 @@ pub(super) struct Check {
 }
 
 impl Tracker {
-    /// Abandons any check in progress, whose query the driver has canceled.
+    /// Starts a check. It replaces any check in progress, whose query the driver has canceled.
     pub(super) fn begin_check(&mut self, now: Instant, effects: &mut Effects) {
         let mut stages =
             if self.permit.has_state { STAGES.to_vec() } else { STATELESS_STAGES.to_vec() };
@@ -81,6 +104,7 @@ impl Tracker {
         if self.permit.has_state && self.permit.is_unwritable && self.config.drain.is_none() {
             stages.push(Stage::EarlyCoverage);
         }
+
         self.schedule = Schedule::default();
         self.check = Some(Check {
             stages,
@@ -96,7 +120,7 @@ impl Tracker {
         self.advance(now, effects);
     }
 
-    /// Runs stages until one needs a query.
+    /// Runs stages until one needs a query, and completes the check after the last stage.
     fn advance(&mut self, now: Instant, effects: &mut Effects) {
         let Some(mut check) = self.check.take() else { return };
         while let Some(stage) = check.stages.pop() {
@@ -106,13 +130,16 @@ impl Tracker {
                 return;
             }
         }
+
         self.failures = 0;
         self.permit.is_unwritable = false;
         self.permit.failure = None;
         self.failing_since = None;
         self.permit.state_error = None;
         self.schedule.checked(now);
+
         match self.closing {
+            // A clean stop is complete once a check stores no later position. Otherwise the reader must reach the new WAL end.
             Some(Closing::Verifying { end, stored }) if stored == self.permit.stored => {
                 effects.final_position = Some(end);
             }
@@ -121,10 +148,12 @@ impl Tracker {
         }
     }
 
+    /// Runs one stage, and returns its query if it needs one.
     fn run_stage(&mut self, now: Instant, stage: Stage, check: &mut Check) -> Option<Query> {
         match stage {
             Stage::EarlyCoverage => Some(Query::Coverage),
             Stage::Statistics => self.checkpoints.wants_statistics(now).then(|| {
+                // The members are the OIDs of a table and its partitions.
                 let members = self.catalog.tables.values().flat_map(|table| &table.members);
                 Query::Statistics(members.copied().collect())
             }),
@@ -159,7 +188,9 @@ impl Tracker {
             Stage::Replan => {
                 self.has_new_catalog = false;
                 self.checkpoints.release(check.settled);
-                self.permit.overlap.take_if(|it| Some(it.until) <= check.settled);
+                if let Some(settled) = check.settled {
+                    self.permit.overlap.take_if(|overlap| overlap.until <= settled);
+                }
                 self.plan()
             }
             Stage::Reopen => {
@@ -171,14 +202,17 @@ impl Tracker {
         }
     }
 
+    /// Applies the response to the last query, and continues the check.
     pub(super) fn on_response(&mut self, now: Instant, response: Response, effects: &mut Effects) {
         let Some(check) = &mut self.check else {
+            // The only query outside a check is the one for the end of the WAL during a clean stop.
             if let (Some(_), Response::WalEnd(end)) = (self.closing, response) {
                 self.closing = Some(Closing::AwaitingStream { end });
                 self.on_tick(now, effects);
             }
             return;
         };
+
         match response {
             Response::Statistics(writes) => self.checkpoints.count_writes(now, writes),
             Response::Snapshot(snapshot) => check.snapshot = snapshot,
@@ -201,8 +235,9 @@ impl Tracker {
                     None => self.permit.covered = self.permit.covered.max(check.idle),
                     Some(_) => check.settled = None,
                 }
-                let is_cached = gap.is_none() && check.has_read_catalog;
-                self.covered_signature = is_cached.then(|| self.catalog.signature.clone());
+                // `EarlyCoverage` runs before the catalog is read, so its result cannot be tied to the catalog's signature.
+                let may_cache = gap.is_none() && check.has_read_catalog;
+                self.covered_signature = may_cache.then(|| self.catalog.signature.clone());
                 log_gap(self.permit.gap.as_ref(), gap.as_ref());
                 self.permit.gap = gap;
             }
@@ -224,7 +259,7 @@ impl Tracker {
         self.advance(now, effects);
     }
 
-    /// Holds the tables that await a backfill, and starts their surveys. A pin counts before it is stored.
+    /// Holds the tables that await a backfill, and starts their surveys. A new pin takes effect even before it is stored.
     fn plan(&mut self) -> Option<Query> {
         let mut state = self.state.clone();
         if self.has_new_catalog {
@@ -234,16 +269,20 @@ impl Tracker {
         Some(Query::Survey { state, tables })
     }
 
-    /// The change to store, if any. The writes of relays alone never cause another write.
+    /// Returns the change to store, if any. Writes of relay state never cause another write, so an idle server stays idle.
     fn write(&mut self, now: Instant, check: &Check) -> Option<StateChange> {
         let Check { snapshot, settled, .. } = check;
+        // Zero means that the tracker has not written yet.
         if self.written_to == Lsn::ZERO {
             self.written_to = snapshot.wal_end;
         }
-        // The session's first write, or an interrupted one, precedes this snapshot.
+        // The barrier is unknown after the write that opened the session, and after an interrupted write. Both precede this
+        // snapshot.
         self.lower_barrier(snapshot.wal_end);
-        let must_store =
-            settled.is_some_and(|it| self.permit.stored < it && it < self.permit.barrier);
+        let must_store = settled.is_some_and(|position| {
+            self.permit.stored < position && position < self.permit.barrier
+        });
+
         let is_final = self.closing == Some(Closing::FinalCheckpoint);
         let stored = &self.state.checkpoint.progress;
         let mut change = StateChange {
@@ -252,26 +291,34 @@ impl Tracker {
             pins: settled.map(|settled| self.pinned.changes(settled)).unwrap_or_default(),
             proof: self.checkpoints.proof(now, check, is_final, stored, &self.own_transactions),
             rewinds: self.report.rewinds,
-            ends_overlap: *settled >= Some(self.state.checkpoint.overlap_until)
+            ends_overlap: settled
+                .is_some_and(|position| position >= self.state.checkpoint.overlap_until)
                 && self.report.rewinds.is_none(),
+            // The position is set after the comparison below, because a new position alone is no reason to write.
             position: Lsn::ZERO,
         };
+
         let mut changed = self.state.clone();
         change.apply(&mut changed);
         if changed.registry != self.state.registry {
+            // Until the end of this write is known, every position counts as before the barrier.
             self.permit.barrier = Permit::UNKNOWN_BARRIER;
         }
         change.position = settled.unwrap_or_default();
         (must_store || changed != self.state).then_some(change)
     }
 
-    /// A drain stops reading, so its parking writes cannot wait for a later position. It confirms only stored ones.
+    /// Lowers the barrier to `position`, which is known to follow the last registry write.
+    ///
+    /// A drain keeps the barrier unknown, and so confirms only stored positions. It stops reading, so its writes of parked
+    /// events cannot wait for the stream to bring a later position.
     fn lower_barrier(&mut self, position: Lsn) {
         if self.config.drain.is_none() {
             self.permit.barrier = self.permit.barrier.min(position);
         }
     }
 
+    /// Asks for a new session if there is a reason. The first reason is kept.
     fn reopen(&mut self, reason: Option<ReopenReason>) {
         if let (None, Some(reason)) = (self.permit.reopen, reason) {
             debug!(?reason, "the next step needs a new session");
@@ -279,6 +326,7 @@ impl Tracker {
         }
     }
 
+    /// Returns why the session must end now, if it must. It also logs the gaps that need an operator.
     fn reopen_reason(&mut self, now: Instant, settled: Lsn) -> Option<ReopenReason> {
         if self.checkpoints.is_drained() {
             return Some(ReopenReason::Drained);
@@ -286,12 +334,13 @@ impl Tracker {
         let Self { config, state, catalog, pinned, .. } = self;
         pinned.report_gaps(config, state, settled);
         let (reason, ready_at) = pinned.next_session(config, state, catalog, self.written_to)?;
-        // Until the reader stops, it delivers the slot's backlog, which may have rows that no table has any more.
+        // Stream up to `ready_at` first, unless the reader is blocked: the slot may have rows that were deleted from their table.
         (ready_at <= settled || self.report.is_blocked_and_settled(now, self.confirmed))
             .then_some(reason)
     }
 }
 
+/// Logs a coverage gap when it appears, changes or ends.
 fn log_gap(before: Option<&Failure>, now: Option<&Failure>) {
     match now {
         Some(failure) if before.is_none_or(|before| before.to_string() != failure.to_string()) => {
