@@ -1,5 +1,8 @@
-//! Prepares backfills in the background, so that an open transaction on one table does not delay the others.
-//! [`Survey`](crate::postgres::source::progress::Survey) has the procedure.
+//! Runs *surveys* for the poller and the WAL guard. A survey waits for the transactions that write to a pinned table, and
+//! then measures the rows that its backfill must send.
+//!
+//! Surveys run in background tasks, so that an open transaction on one table does not delay the others.
+//! [`Survey`](crate::postgres::source::progress::Survey) decides their steps.
 
 mod measure;
 mod task;
@@ -17,16 +20,19 @@ use crate::postgres::source::progress::{Goal, Outcome, SurveyRequest};
 use crate::postgres::store::state::State;
 use crate::postgres::table::{Incarnation, Table};
 
-/// Before a failed survey is repeated.
+/// How long to wait before a failed survey is repeated.
 const RETRY: Duration = Duration::from_secs(1);
 
+/// The surveys of one session. Dropping it cancels them.
 #[derive(Debug)]
 pub struct Surveys {
     server: task::Server,
+    /// The surveys that are wanted, by table OID. A task abandons a job that is no longer in this map.
     jobs: HashMap<u32, Arc<SurveyJob>>,
     tasks: JoinSet<()>,
 }
 
+/// One survey, shared with the task that updates its outcome.
 #[derive(Debug)]
 struct SurveyJob {
     request: SurveyRequest,
@@ -34,48 +40,58 @@ struct SurveyJob {
 }
 
 impl Surveys {
-    /// `changed` is notified of new outcomes.
+    /// `changed` is notified of new outcomes. A survey fails if the server has restarted since `server_run` was read.
     pub fn new(
         settings: &Settings,
         application_name: &str,
-        incarnation: &Incarnation,
+        server_run: &Incarnation,
         changed: Arc<Notify>,
     ) -> Self {
         let name = format!("{application_name} backfill");
-        let server = task::Server {
+        let runner = task::Server {
             settings: settings.clone(),
             name,
-            incarnation: incarnation.clone(),
+            incarnation: server_run.clone(),
             changed,
         };
-        Self { server, jobs: HashMap::new(), tasks: JoinSet::new() }
+        Self { server: runner, jobs: HashMap::new(), tasks: JoinSet::new() }
     }
 
-    /// Surveys exactly these tables, and returns the outcomes so far. A survey starts over if its table has changed.
+    /// Starts or continues the `wanted` surveys, cancels all others, and returns the outcomes so far. A survey starts over if
+    /// its table has changed.
     pub fn sync(
         &mut self,
         state: &State,
         wanted: Vec<(Arc<Table>, Goal)>,
     ) -> Vec<(Arc<Table>, Outcome)> {
+        // Remove the tasks that have finished.
         while self.tasks.try_join_next().is_some() {}
-        let (mut earlier, mut new, mut outcomes) =
-            (std::mem::take(&mut self.jobs), Vec::new(), Vec::new());
+
+        let mut earlier_jobs = std::mem::take(&mut self.jobs);
+        let mut new_jobs = Vec::new();
+        let mut outcomes = Vec::new();
         for (table, goal) in wanted {
-            let fresh = SurveyRequest::new(state, table, goal);
-            let known = earlier.remove(&fresh.table.oid).filter(|job| job.request.answers(&fresh));
-            let outcome = known.as_ref().map_or(Outcome::Running, |job| job.outcome.lock().clone());
-            let is_due = matches!(&outcome, Outcome::Failed(_, at) if at.elapsed() >= RETRY);
-            let job = known.filter(|_| !is_due).unwrap_or_else(|| {
-                let job =
-                    Arc::new(SurveyJob { request: fresh, outcome: Mutex::new(Outcome::Running) });
-                new.push(Arc::clone(&job));
-                job
-            });
+            let request = SurveyRequest::new(state, table, goal);
+            let existing =
+                earlier_jobs.remove(&request.table.oid).filter(|job| job.request.answers(&request));
+            let outcome =
+                existing.as_ref().map_or(Outcome::Running, |job| job.outcome.lock().clone());
+            let is_retry_due = matches!(&outcome, Outcome::Failed(_, at) if at.elapsed() >= RETRY);
+            let job = match existing {
+                Some(job) if !is_retry_due => job,
+                _ => {
+                    let job =
+                        Arc::new(SurveyJob { request, outcome: Mutex::new(Outcome::Running) });
+                    new_jobs.push(Arc::clone(&job));
+                    job
+                }
+            };
             outcomes.push((Arc::clone(&job.request.table), outcome));
             self.jobs.insert(job.request.table.oid, job);
         }
-        if !new.is_empty() {
-            self.tasks.spawn(self.server.clone().run(new));
+
+        if !new_jobs.is_empty() {
+            self.tasks.spawn(self.server.clone().run(new_jobs));
         }
         outcomes
     }

@@ -1,4 +1,10 @@
-//! When to take a snapshot, and when it proves that its rows are published.
+//! Decides which snapshots the tracker stores as the progress of a streaming session.
+//!
+//! Each *check*, the tracker's periodic sequence of queries, takes a snapshot. If storing it would make more rows count as
+//! processed, it becomes *pending*. It may be stored once the stream is settled up to the end of the WAL at that time.
+//!
+//! A stored snapshot covers the rows whose transaction ID column (`xid`) it sees. A row without such a value is covered
+//! only if its `xmin` precedes the *progress horizon*, the oldest transaction that was running at the snapshot.
 
 use std::time::Duration;
 
@@ -11,15 +17,15 @@ use crate::postgres::table::Progress;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::sabotage::{self, Fault};
 
-/// The least time between two snapshots.
+/// The least time between two snapshots that become pending.
 const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(1);
 /// The least time between two reads of the tables' statistics.
 const STATISTICS_INTERVAL: Duration = Duration::from_secs(5);
-/// A relay without events advances after this many transactions in any case.
+/// Even a relay without events stores a new snapshot after this many transactions.
 const MAX_XID_AGE: u64 = 100_000;
 
 /// A snapshot, and a later end of the WAL. Once the stream is settled up to there, every row that the snapshot sees is
-/// published, in each table whose fingerprint has not changed.
+/// processed, in each table whose publication has not changed.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub struct WalSnapshot {
     pub progress: Progress,
@@ -28,22 +34,26 @@ pub struct WalSnapshot {
     pub at: Option<String>,
 }
 
+/// The pending snapshot, and the evidence by which the next one is chosen.
 #[derive(Debug, Default)]
 pub(super) struct Checkpoints {
-    /// The session takes no snapshot but the one that it started with.
+    /// Whether the session drains the slot before a switch to polling. It then stores only the snapshot that it started with.
     is_drain: bool,
     /// The snapshot that waits for the stream, or for its write.
     pending: Option<WalSnapshot>,
+    /// When a snapshot last became pending.
     taken_at: Option<Instant>,
-    /// Transactions with events as of the last snapshot.
+    /// How many transactions with events the reader had read at that time.
     transactions: u64,
-    /// Until the horizon gets here, rows without an `xid` may count as unpublished.
+    /// Further snapshots are stored until the progress horizon reaches this ID, and so covers the latest rows without an `xid`.
     wanted_horizon: u64,
+    /// The server's count of the rows inserted and updated in the tables, and when it was read.
     statistics: Option<(i64, Instant)>,
     /// Rows were written since a snapshot was last considered. Filtered rows and updates produce no event, but stay
-    /// unpublished until the snapshot advances.
+    /// unprocessed until the snapshot advances.
     has_writes: bool,
-    /// The catalog is read after the snapshot, so only the next snapshot is sure to see a rewrite that it shows.
+    /// Whether `has_writes` must also hold for the following snapshot. A check reads the catalog after its snapshot, so
+    /// only the next snapshot is sure to see a table rewrite that the catalog shows.
     has_later_writes: bool,
 }
 
@@ -52,6 +62,7 @@ impl Checkpoints {
         Self { is_drain: drain.is_some(), pending: drain, ..Self::default() }
     }
 
+    /// Whether there will soon be a snapshot to store. `transactions` is the reader's count of transactions with events.
     pub(super) fn is_busy(&self, transactions: u64) -> bool {
         self.pending.is_some() || transactions != self.transactions
     }
@@ -64,67 +75,86 @@ impl Checkpoints {
         self.statistics.is_none_or(|(_, at)| now >= at + STATISTICS_INTERVAL)
     }
 
+    /// Records the server's cumulative count of written rows.
     pub(super) fn count_writes(&mut self, now: Instant, writes: i64) {
         let before = self.statistics.replace((writes, now));
-        self.has_writes |= before.is_none_or(|(before, _)| before != writes);
+        if before.is_none_or(|(earlier_writes, _)| earlier_writes != writes) {
+            self.has_writes = true;
+        }
     }
 
+    /// Records that the catalog has changed, so that a rewrite may have given all rows a new `xmin`.
     pub(super) fn note_writes(&mut self) {
         self.has_writes = true;
         self.has_later_writes = true;
     }
 
-    /// The latest snapshot whose rows are settled. The check's own becomes the pending one if it would publish more rows,
-    /// unless an earlier one still waits: under load, a snapshot that is always replaced would never be reached.
+    /// Returns the latest snapshot whose rows are settled, if there is one to store.
+    ///
+    /// The check's snapshot becomes pending if it covers more rows, unless an earlier one still waits: under load, the stream
+    /// would never reach a snapshot that is always replaced. `is_final` waives [`SNAPSHOT_INTERVAL`] for a clean stop.
     pub(super) fn proof(
         &mut self,
         now: Instant,
         check: &Check,
         is_final: bool,
         stored: &Progress,
-        own: &OwnTransactions,
+        own_transactions: &OwnTransactions,
     ) -> Option<WalSnapshot> {
-        let is_settled = |snapshot: &WalSnapshot| Some(snapshot.wal_end) <= check.settled;
-        let proof = self.pending.clone().filter(is_settled);
+        let is_settled = |snapshot: &WalSnapshot| {
+            check.settled.is_some_and(|settled| snapshot.wal_end <= settled)
+        };
+        let settled_snapshot = self.pending.clone().filter(is_settled);
         let is_due = is_final || self.taken_at.is_none_or(|at| now >= at + SNAPSHOT_INTERVAL);
-        let is_waiting = self.pending.is_some() && proof.is_none();
+        let is_waiting = self.pending.is_some() && settled_snapshot.is_none();
         let has_events = check.transactions != self.transactions;
-        if self.is_drain || is_waiting || !is_due || !self.is_useful(check, has_events, stored, own)
+        if self.is_drain
+            || is_waiting
+            || !is_due
+            || !self.is_useful(check, has_events, stored, own_transactions)
         {
-            return proof;
+            return settled_snapshot;
         }
+
         self.transactions = check.transactions;
         self.taken_at = Some(now);
-        // The new snapshot may replace the proof at once, and must then report its events.
-        let earlier = proof.as_ref().and_then(|it| it.at.clone());
-        let earlier = earlier.filter(|_| !sabotage::active(Fault::DropEventTime));
-        let at = check.snapshot.at.clone().filter(|_| has_events).or(earlier);
+        // If the new snapshot is already settled, it is stored in place of the earlier one, whose time it must then carry.
+        let mut earlier_time = settled_snapshot.as_ref().and_then(|snapshot| snapshot.at.clone());
+        if earlier_time.is_some() && sabotage::active(Fault::DropEventTime) {
+            earlier_time = None;
+        }
+        let at = if has_events { check.snapshot.at.clone().or(earlier_time) } else { earlier_time };
         self.pending = Some(WalSnapshot { at, ..check.snapshot.clone() });
-        self.pending.clone().filter(is_settled).or(proof)
+        self.pending.clone().filter(is_settled).or(settled_snapshot)
     }
 
-    /// Forgets the pending snapshot if it is stored, or if a coverage gap has made it useless.
+    /// Forgets the pending snapshot if it is settled, and so has been stored. `settled` is `None` if the publication does
+    /// not cover the tables, which makes the snapshot useless.
     pub(super) fn release(&mut self, settled: Option<Lsn>) {
-        self.pending.take_if(|it| settled.is_none_or(|settled| it.wal_end <= settled));
+        self.pending.take_if(|pending| settled.is_none_or(|settled| pending.wal_end <= settled));
     }
 
-    /// Whether storing the check's snapshot would publish more rows.
+    /// Whether storing the check's snapshot would make more rows count as processed. This consumes `has_writes`.
     fn is_useful(
         &mut self,
         check: &Check,
         has_events: bool,
         stored: &Progress,
-        own: &OwnTransactions,
+        own_transactions: &OwnTransactions,
     ) -> bool {
-        let has_writes =
-            std::mem::replace(&mut self.has_writes, std::mem::take(&mut self.has_later_writes));
+        let has_writes = self.has_writes;
+        self.has_writes = self.has_later_writes;
+        self.has_later_writes = false;
+
         let last = self.pending.as_ref().map_or(stored, |it| &it.progress);
         let Progress { snapshot, horizon, .. } = &check.snapshot.progress;
-        if has_events || has_writes && own.sees_activity(&last.snapshot, snapshot) {
+        // Rows can have been written only if another client's transaction has ended between the two snapshots.
+        if has_events || (has_writes && own_transactions.sees_activity(&last.snapshot, snapshot)) {
             self.wanted_horizon = snapshot.xmax;
             return true;
         }
-        last.horizon < self.wanted_horizon.min(*horizon)
-            || last.snapshot.xmax + MAX_XID_AGE < snapshot.xmax
+
+        let advances_lagging_horizon = last.horizon < self.wanted_horizon.min(*horizon);
+        advances_lagging_horizon || last.snapshot.xmax + MAX_XID_AGE < snapshot.xmax
     }
 }

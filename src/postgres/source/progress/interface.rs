@@ -1,4 +1,7 @@
-//! What the tracker and its driver exchange.
+//! Defines the inputs, effects and queries that the tracker exchanges with its driver: the WAL guard or the simulation.
+//!
+//! The tracker works in *checks*, which are fixed sequences of queries. It issues one [`Query`] at a time, and the driver
+//! answers with the corresponding [`Response`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +24,7 @@ pub struct TrackerConfig {
     pub role: String,
     /// The time between checks while nothing requires one.
     pub interval: Duration,
-    /// Set if the relay switches to polling once it has streamed up to here.
+    /// If this is set, the session streams only up to this snapshot, and the relay then switches to polling.
     pub drain: Option<WalSnapshot>,
 }
 
@@ -29,6 +32,7 @@ pub struct TrackerConfig {
 #[derive(Debug)]
 pub struct OwnedState {
     pub state: State,
+    /// The session's own writes, which do not count as activity on the server.
     pub own_transactions: OwnTransactions,
     /// The catalog that `state` reflects.
     pub catalog: Catalog,
@@ -39,6 +43,7 @@ pub struct OwnedState {
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "inputs are never stored")]
 pub enum Input {
+    /// The reader's latest positions.
     Report(StreamReport),
     /// The relay has settled every event before this position.
     Confirmed(Lsn),
@@ -47,66 +52,74 @@ pub enum Input {
     Tick,
     /// The driver has a new connection.
     Connected,
-    /// The relay is stopping. [`Effects::final_position`] answers.
+    /// The relay is stopping. The tracker stores its last progress, and then sets [`Effects::final_position`].
     Close,
     Response(Response),
     /// A query or a connection attempt has failed. A write may have committed nevertheless.
     Failed(Failure),
 }
 
+/// The actions that the driver must take after a step.
 #[derive(Debug, Default)]
 pub struct Effects {
-    /// Publish this before running `query`: it may raise the barrier for a write.
+    /// Pass this to the reader before running `query`, because it may restrict what can be confirmed during a write.
     pub permit: Option<Arc<Permit>>,
-    /// Answer with [`Input::Response`] or [`Input::Failed`].
+    /// Run this query, and answer with [`Input::Response`] or [`Input::Failed`].
     pub query: Option<Query>,
+    /// Send [`Input::Tick`] at this time.
     pub wake_at: Option<Instant>,
-    /// More rows may count as published.
+    /// The state was written, so more rows may count as processed.
     pub has_published: bool,
-    /// The last position to confirm before a clean stop; zero if the reader will not get there.
+    /// The last position to confirm before a clean stop. It is zero if the reader is blocked and cannot reach the WAL's end.
     pub final_position: Option<Lsn>,
 }
 
 #[derive(Debug)]
 pub enum Query {
-    /// Count the rows inserted into or updated in these relations.
+    /// Count the rows inserted into or updated in the relations with these OIDs.
     Statistics(Vec<u32>),
-    /// Fails if the session has lost its epoch or its server.
+    /// Take a snapshot and read the end of the WAL. Fail if another session has taken over, or the server has restarted.
     Snapshot,
-    /// Describe the configured tables and the `known` ones, unless `current` is up to date.
-    Catalog {
-        current: Arc<Catalog>,
-        known: Vec<u32>,
-    },
-    /// Survey exactly these tables in the background, and return the outcomes so far.
-    Survey {
-        state: State,
-        tables: Vec<(Arc<Table>, Goal)>,
-    },
+    /// Describe the configured tables and those with the `known` OIDs, unless `current` is up to date.
+    Catalog { current: Arc<Catalog>, known: Vec<u32> },
+    /// Measure the unprocessed rows of these tables in the background, cancel all other surveys, and return the outcomes so far.
+    Survey { state: State, tables: Vec<(Arc<Table>, Goal)> },
+    /// Read the slot's positions and the server's next transaction ID.
     Slot,
     /// Find out what the publication omits.
     Coverage,
+    /// Apply this change to the stored state.
     Write(StateChange),
+    /// Read the current end of the WAL.
     WalEnd,
-    /// Find out whether `init` has migrated a state of format 0.
+    /// Find out whether `init` has migrated a state of the legacy format 0, in which the relay stores no progress.
     Format,
 }
 
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "one value at a time, never stored")]
 pub enum Response {
+    /// The cumulative number of inserted and updated rows.
     Statistics(i64),
     Snapshot(WalSnapshot),
+    /// The new catalog, or `None` if the current one is up to date.
     Catalog(Option<Catalog>),
     Surveys(Vec<(Arc<Table>, Outcome)>),
     Slot(SlotSample),
+    /// The first omission of the publication, or `None` if it covers all tables.
     Coverage(Option<Failure>),
-    Written { state: State, own_transactions: OwnTransactions },
+    Written {
+        state: State,
+        own_transactions: OwnTransactions,
+    },
     WalEnd(Lsn),
-    Format { is_migrated: bool },
+    Format {
+        is_migrated: bool,
+    },
 }
 
 impl OwnedState {
+    /// Returns the placeholder for a session that stores nothing.
     pub(super) fn none() -> Self {
         Self {
             state: State::default(),

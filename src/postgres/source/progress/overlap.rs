@@ -1,4 +1,7 @@
-//! Recognizes the streamed events that a backfill has already settled (rule 10).
+//! Recognizes the *overlap*: the streamed events that a backfill has already settled.
+//!
+//! The slot retains its WAL during a backfill, so it may stream the same rows afterwards. The reader matches them by their
+//! *digest*, a hash of the event. An event is suppressed only if the backfill settled that very event.
 
 use std::collections::HashSet;
 
@@ -11,16 +14,17 @@ use crate::relay::parked::{Fate, ParkedEvent};
 use crate::relay::source::Change;
 use crate::routing::ordering_hash;
 
-/// WAL records are aligned, whereas a backfill numbers its events just below one.
+/// WAL records are aligned to this many bytes, whereas a backfill gives its events an LSN one byte below a record.
+/// An aligned commit LSN therefore shows that an event came from the stream.
 const RECORD_ALIGNMENT: u64 = 8;
 
 #[derive(Clone, Debug, Default)]
 pub struct BackfillOverlap {
-    /// Delivered or parked.
+    /// The events that were delivered or parked.
     settled: Digests,
-    /// Skipped or dead-lettered.
+    /// The events that were skipped or became dead letters.
     discarded: Digests,
-    /// From this position on, the slot has none of them.
+    /// The overlap ends at this position. It is zero if there is no overlap.
     pub(super) until: Lsn,
 }
 
@@ -29,18 +33,24 @@ impl BackfillOverlap {
         Self { settled, discarded: Digests::default(), until }
     }
 
-    /// Takes each stored event that precedes the stream, in order. `repeated_keys` collects the keys whose last parked event
-    /// was streamed.
+    /// Adds an event from the parking table. Call this in order for each stored event that precedes the stream.
+    ///
+    /// `repeated_keys` collects the hashes of the keys whose last parked event came from the stream rather than a backfill.
+    /// The later events of such a key must be sent again instead of being suppressed.
     pub fn add_stored(&mut self, stored: &ParkedEvent, repeated_keys: &mut HashSet<u64>) {
         let digest = digest(&stored.event);
         let shape = &stored.event.shape;
+        // The backfill may have recorded this event too, and it must not count twice.
         self.settled.remove(digest);
-        if stored.fate != Fate::Parked || stored.letter().is_some() {
-            return self.discarded.insert(digest);
+        let is_skipped_or_dead = stored.fate != Fate::Parked || stored.letter().is_some();
+        if is_skipped_or_dead {
+            self.discarded.insert(digest);
+            return;
         }
         self.settled.insert(digest);
-        let Some(parts) = &stored.key else { return };
-        let key = ordering_hash(&shape.schema, &shape.table, parts);
+
+        let Some(key_parts) = &stored.key else { return };
+        let key = ordering_hash(&shape.schema, &shape.table, key_parts);
         if stored.place.commit_lsn.as_u64().is_multiple_of(RECORD_ALIGNMENT) {
             repeated_keys.insert(key);
         } else {
@@ -52,11 +62,14 @@ impl BackfillOverlap {
         self.settled.contains(event) || self.discarded.contains(event)
     }
 
-    /// `None` for an event that must never be sent. That the backfill's snapshot saw the transaction would not do: the row may
-    /// have been deleted before the scan.
+    /// Returns the change that the core gets for a streamed event, or `None` if the event was discarded and must never be
+    /// sent. For a `Change::Overlap`, the core decides whether it can suppress the event without breaking its key's order.
+    ///
+    /// Digests are needed even if the backfill's snapshot saw the transaction: the row may have been deleted before the scan.
     pub(super) fn classify(&mut self, event: OutboxEvent, commit_lsn: Lsn) -> Option<Change> {
         if commit_lsn >= self.until {
             if self.until != Lsn::ZERO {
+                // The overlap has ended, so free its digests.
                 *self = Self::default();
             }
             return Some(Change::Event(event));
@@ -64,24 +77,34 @@ impl BackfillOverlap {
         if self.discarded.take(&event) || sabotage::active(Fault::DiscardOverlap) {
             return None;
         }
-        Some(match self.settled.distinct() {
-            0 => Change::Event(event),
-            _ => Change::Overlap { is_backfilled: self.settled.take(&event), event },
-        })
+        if self.settled.distinct() == 0 {
+            return Some(Change::Event(event));
+        }
+        let is_backfilled = self.settled.take(&event);
+        Some(Change::Overlap { is_backfilled, event })
     }
 }
 
-/// What the reader needs of a table's [`Entry::closed_gap`] (rule 16).
+/// The reader's view of a table's latest backfill. If the reader sends an old row that it could not suppress, that row's
+/// key is *rewound* to an old event. The stored state must record that first, as one of these stages:
+///
+/// - `Rewound`: the slot will also bring the later rows of the key.
+/// - `MustRepeat`: the row predates a gap in the publication, so the slot may lack them, and the backfill is repeated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct GapWatch {
     pub(super) oid: u32,
+    /// Whether the backfill began within the overlap of another, so that even rows with a known digest may be sent.
     pub(super) is_nested: bool,
+    /// The ID of the transaction that published the table again, if a change of the publication caused the gap.
     closed_by: Option<u64>,
+    /// The snapshot up to which the table was backfilled.
     backfilled: PgSnapshot,
+    /// The stage that is stored. Stages are ordered by the need for a repeat.
     stage: GapStage,
 }
 
 impl GapWatch {
+    /// Returns `None` if the table's stored entry records no backfill.
     pub(super) fn of(oid: u32, entry: &Entry) -> Option<Self> {
         let gap = entry.closed_gap.as_ref()?;
         let backfilled = entry.progress.snapshot.clone();
@@ -94,13 +117,16 @@ impl GapWatch {
         })
     }
 
-    /// The stage after a row of this transaction is sent, if that changes it.
+    /// Returns the stage to store before a row of transaction `xid` is sent, or `None` if the stored stage suffices.
     pub(super) fn next_stage(&self, xid: u64) -> Option<GapStage> {
-        let stage =
-            match Some(xid) <= self.closed_by && !sabotage::active(Fault::NeverRepeatBackfill) {
-                true => Some(GapStage::MustRepeat),
-                false => self.backfilled.sees(xid).then_some(GapStage::Rewound),
-            };
-        stage.filter(|it| *it > self.stage)
+        let predates_gap = self.closed_by.is_some_and(|closed_by| xid <= closed_by);
+        let stage = if predates_gap && !sabotage::active(Fault::NeverRepeatBackfill) {
+            GapStage::MustRepeat
+        } else if self.backfilled.sees(xid) {
+            GapStage::Rewound
+        } else {
+            return None;
+        };
+        (stage > self.stage).then_some(stage)
     }
 }

@@ -1,4 +1,12 @@
-//! The two messages between the reader and the tracker. Each has one author and is replaced whole.
+//! Defines the two messages between the WAL reader and the tracker. The reader writes the [`StreamReport`], the tracker
+//! writes the [`Permit`], and each new message replaces the previous one.
+//!
+//! | Term | Meaning |
+//! |---|---|
+//! | Check | One run of the tracker's queries, which read the catalog, verify the publication and store the progress |
+//! | Gate | The point at which the reader holds a row back until the permit admits it |
+//! | Drain | A session that streams up to a fixed position, after which the relay switches to polling |
+//! | Tagged position | A position that is not stored, and is confirmed a byte or two short. WAL records are aligned, so the next session can tell that no other client has moved the slot |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,21 +28,23 @@ const STALLED: Duration = Duration::from_secs(2);
 /// How many streamed rows of pinned tables are remembered.
 pub(super) const MAX_WITNESSED: usize = 100_000;
 
-/// How far the reader has come.
+/// The reader's progress through the stream.
 #[derive(Clone, Debug, Default)]
 pub struct StreamReport {
     /// The latest position received from the server.
     pub received: Lsn,
     /// The latest keepalive position received while no transaction was open.
     pub idle: Lsn,
-    /// The end of the latest transaction with events, and the number of such transactions.
+    /// The end of the latest transaction with events.
     pub last_event_end: Lsn,
+    /// How many transactions with events the reader has read.
     pub transactions: u64,
     /// Since when the reader has been waiting at the gate, or at the end of a drain.
     pub blocked_since: Option<Instant>,
-    /// The digests of the rows of [`Permit::watched`] that the tracker has not taken yet.
+    /// The hashes of the streamed rows of [`Permit::watched`] that the tracker has not taken yet.
     pub witnessed: Vec<u64>,
-    /// The table and the stage to store before the row that waits at the gate.
+    /// This is set while a row waits at the gate because sending it after its table's backfill would *rewind* its key to an
+    /// old event. It has the table's OID and the stage to store first, which says whether the backfill must be repeated.
     pub rewinds: Option<(u32, GapStage)>,
     pub protocol: Protocol,
     /// How often the reader has reconnected to change the protocol.
@@ -46,71 +56,77 @@ pub struct StreamReport {
 pub enum Protocol {
     #[default]
     V1,
-    /// With streaming of large transactions.
+    /// This version streams large transactions before they commit.
     V2,
 }
 
 /// A period in which every check has found the same tables and publication.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct StableCatalog {
-    /// Transactions from this ID on began within it.
+    /// The transactions from this ID on began within the period.
     pub(super) first_xid: u64,
-    /// A partition or a matching table could come and go between two checks.
+    /// Whether a partition, or a table that matches a pattern, could be created and dropped unnoticed between two checks.
     pub(super) can_hide_changes: bool,
 }
 
-/// What the reader may pass to the relay and report to the slot.
+/// The limits on what the reader may pass to the relay and report to the slot.
 #[derive(Clone, Debug, Default)]
 pub struct Permit {
-    /// False for a temporary slot and for state format 0, which have no gate and no barrier.
+    /// Whether the session stores its progress. It does not with a temporary slot or the legacy state format 0, and then
+    /// neither the gate nor `barrier` applies.
     pub(super) has_state: bool,
-    /// Transactions that commit from here on are left to polling.
+    /// In a drain, the transactions that commit from this position on are left to polling.
     pub(super) drain_end: Option<Lsn>,
-    /// The publication is known to cover the idle positions up to here (guarantee 2).
+    /// Idle positions up to here may be confirmed, because a later check found that the publication covers all tables.
     pub(super) covered: Lsn,
-    /// What the publication omits. No position is reported meanwhile.
+    /// Describes what the publication omits, if anything. No new position is reported meanwhile.
     pub gap: Option<Failure>,
-    /// The position in the checkpoint. Later ones are [tagged](slot::tagged).
+    /// The position in the stored state. Later ones are reported in tagged form.
     pub stored: Lsn,
-    /// The end of the last write of the registry. Earlier positions are reported only once they are stored: a standby
-    /// could otherwise have the slot's position without the pins that justify it.
+    /// The end of the last write of the tables' entries and pins. Earlier positions are reported only once they are stored.
+    /// After a failover, a standby server could otherwise have the slot's position, but not the pins of the skipped tables.
     pub(super) barrier: Lsn,
     /// The state cannot be written. Only a confirmation frees WAL, so the barrier does not apply.
     pub(super) is_unwritable: bool,
-    /// The snapshot and the start of the last catalog check.
+    /// The snapshot and the start time of the last check that verified the catalog.
     pub(super) catalog_check: Option<(PgSnapshot, Instant)>,
     /// The catalog as of that check.
     pub(super) catalog: Option<Arc<Catalog>>,
-    /// The period up to that check. Only with `large_transactions: stream`.
+    /// The period without catalog changes up to that check. It is tracked only with `large_transactions: stream`.
     pub(super) stable_catalog: Option<StableCatalog>,
     /// The slot was found unchanged after this many [reconnects](StreamReport::reconnects).
     pub(super) verified_reconnects: u32,
-    /// The connection after this many reconnects may be replaced by one with protocol 2.
+    /// The reader may return from protocol 1 to protocol 2 while its count of reconnects equals this value.
     pub(super) ends_fallback: Option<u32>,
-    /// Relations whose rows wait for the next session.
+    /// The OIDs of the relations whose rows wait at the gate until the session ends, for example for a backfill.
     pub(super) held: BTreeSet<u32>,
-    /// Relations that are pinned but keep streaming.
+    /// The OIDs of the relations that are pinned but keep streaming, because they cannot be backfilled automatically.
     pub(super) watched: BTreeSet<u32>,
-    /// By relation, until the slot has passed the backfills.
+    /// The latest backfill of each relation, by OID, for as long as the slot may stream its rows again.
     pub(super) closed_gaps: BTreeMap<u32, GapWatch>,
-    /// What delays the backfill.
+    /// The problem that delays the backfill of a held relation.
     pub(super) delay: Option<Failure>,
-    /// Why the last check did not complete.
+    /// The reason why the last check did not complete.
     pub failure: Option<Failure>,
-    /// The same, once it has proved to be lasting.
+    /// A copy of `failure`, once it has recurred and proved to be lasting.
     pub state_error: Option<Failure>,
+    /// The events that a backfill has settled, which are suppressed if the slot streams them again.
     pub(super) overlap: Option<Arc<BackfillOverlap>>,
     pub reopen: Option<ReopenReason>,
-    /// The session has lost its epoch or its server.
+    /// This is set if another session has taken over or the server has restarted, so that this session must end.
     pub fenced: Option<Failure>,
 }
 
 /// Why the next step needs a new session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReopenReason {
+    /// A backfill is ready to start.
     Backfill,
+    /// A table was renamed, and its parked events need the new name.
     Rename,
+    /// The drain is complete, so polling can start.
     Drained,
+    /// `init` has migrated the stored state from format 0.
     Migration,
 }
 
@@ -123,20 +139,20 @@ pub enum Urgency {
 }
 
 impl StreamReport {
-    /// A copy for the tracker, which takes the witnessed rows along.
+    /// Returns a copy for the tracker, and moves `watched_digests` into it.
     pub fn take(&mut self) -> Self {
         Self { witnessed: std::mem::take(&mut self.witnessed), ..*self }
     }
 
     /// The position before which every event is settled. Idle positions count before the relay has confirmed them.
     pub(super) fn settled(&self, confirmed: Lsn) -> Lsn {
-        // A later position could include witnessed rows that this report lacks.
+        // Do not go beyond this report, which lacks the digests of later rows.
         let confirmed = confirmed.min(self.received);
         if self.last_event_end <= confirmed { confirmed.max(self.idle) } else { confirmed }
     }
 
-    /// Whether the reader is blocked, and the earlier transactions have had time to settle. Parked ones cannot: they wait
-    /// for a later position.
+    /// Whether the reader is blocked, and the earlier transactions are confirmed or have had time to be. The time limit is
+    /// for parked events, whose confirmation waits for a later position that a blocked reader never receives.
     pub(super) fn is_blocked_and_settled(&self, now: Instant, confirmed: Lsn) -> bool {
         self.blocked_since
             .is_some_and(|since| self.last_event_end <= confirmed || now >= since + STALLED)
@@ -144,11 +160,12 @@ impl StreamReport {
 }
 
 impl Permit {
-    /// The barrier while a write of the registry may be in flight.
+    /// The barrier while such a write may be in flight. Every position precedes it.
     pub(super) const UNKNOWN_BARRIER: Lsn = Lsn::new(u64::MAX);
 
     /// The permit before the first check. With stored state, it lets no row pass.
     pub fn new(has_state: bool, drain_end: Option<Lsn>) -> Self {
+        // Without stored state, every position counts as stored, and so is reported as it is.
         let stored = if has_state { Lsn::ZERO } else { Lsn::new(u64::MAX) };
         Self { has_state, drain_end, stored, barrier: Self::UNKNOWN_BARRIER, ..Self::default() }
     }
@@ -163,23 +180,24 @@ impl Permit {
         self.drain_end.is_some_and(|end| report.idle >= end)
     }
 
-    /// What has kept the reader blocked for some time.
+    /// Returns the problem that has kept the reader blocked for [`STALL_THRESHOLD`] or longer, if any.
     pub fn stall(&self, now: Instant, report: &StreamReport) -> Option<Failure> {
-        report
-            .blocked_since
-            .filter(|since| now >= *since + STALLED)
-            .and(self.failure.as_ref().or(self.delay.as_ref()))
-            .cloned()
+        let blocked_since = report.blocked_since?;
+        if now < blocked_since + STALLED {
+            return None;
+        }
+        self.failure.as_ref().or(self.delay.as_ref()).cloned()
     }
 
-    /// The position that stands for `confirmed` in the slot; `None` until the tracker has stored it (rule 7).
+    /// Returns the position to report to the slot for `confirmed`, or `None` if the tracker must store it first.
+    /// `lacks_receipts` selects a tag which tells the next session that receipts were discarded without a stored record.
     pub(super) fn slot_position(&self, confirmed: Lsn, lacks_receipts: bool) -> Option<Lsn> {
         if confirmed <= self.stored {
             return Some(confirmed);
         }
-        let is_free =
+        let may_report_unstored =
             confirmed >= self.barrier || self.is_unwritable || sabotage::active(Fault::SkipBarrier);
         let tag = if lacks_receipts { slot::tagged_without_receipts } else { slot::tagged };
-        is_free.then(|| tag(confirmed))
+        may_report_unstored.then(|| tag(confirmed))
     }
 }

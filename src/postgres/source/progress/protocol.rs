@@ -1,5 +1,11 @@
-//! The tracker's rules for `large_transactions: stream`: since when the catalog is unchanged, whether the slot survived a
-//! reconnect, and when to return to protocol 2.
+//! Implements the tracker's rules for `large_transactions: stream`.
+//!
+//! With that setting, the reader uses pgoutput protocol 2 to discard large transactions without events. If it is unsure
+//! about one, it *falls back*: it reconnects with protocol 1. In its periodic *checks*, the tracker determines:
+//!
+//! - The *stable period*, in which the catalog has not changed. Only transactions within it may be discarded.
+//! - Whether another client moved the slot during a reconnect.
+//! - When the reader may return to protocol 2.
 
 use std::time::Duration;
 
@@ -14,29 +20,32 @@ use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::sabotage::{self, Fault};
 
-/// The least time on protocol 1, by the number of fallbacks. The longest of these times on protocol 2 resets that number.
+/// The minimum duration of a fallback, which doubles with each repeated one. It is reset after the reader has stayed on
+/// protocol 2 for the longest of these durations.
 const BACKOFF: Pauses =
     Pauses { first: Duration::from_secs(10), longest: Duration::from_secs(3600) };
-/// On an idle server, `restart_lsn` stays a few records before the end of the WAL.
+/// How far `restart_lsn` may fall short of a position. On an idle server, it stays a few records before the WAL's end.
 const RESTART_TOLERANCE: u64 = 8192;
-/// A check that is later than this may have missed a short-lived table.
+/// A check that is overdue by more than this may have missed a short-lived table.
 const MAX_CHECK_DELAY: Duration = Duration::from_secs(10);
 
-/// The slot, and the server just after a catalog check.
+/// The state of the slot and the server, read just after the catalog.
 #[derive(Clone, Copy, Debug, Deserialize)]
 pub struct SlotSample {
     /// No transaction has this ID or a later one yet.
     pub next_xid: u64,
     pub wal_end: Lsn,
-    /// `None` if the slot does not exist.
+    /// The slot's `confirmed_flush_lsn`, or `None` if the slot does not exist.
     pub confirmed: Option<Lsn>,
+    /// The slot's `restart_lsn`.
     pub restart: Option<Lsn>,
-    /// How often it has spilled to disk.
+    /// How often the slot's decoding has spilled a transaction to disk.
     pub spills: Option<u64>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Fallbacks {
+    /// How often a fallback has recurred since the backoff was reset.
     count: u32,
     current: Option<FallbackPeriod>,
     last_ended: Option<Instant>,
@@ -45,8 +54,10 @@ pub(super) struct Fallbacks {
 #[derive(Debug)]
 struct FallbackPeriod {
     earliest_end: Instant,
+    /// The slot's spill count in the latest sample.
     spills: Option<u64>,
-    /// A reconnect would decode a large transaction again until `restart_lsn` gets here.
+    /// The end of the WAL at the start of the fallback, or at its last spill. Until `restart_lsn` gets here, a reconnect would
+    /// decode the large transaction again.
     until: Lsn,
 }
 
@@ -55,14 +66,16 @@ impl Tracker {
     pub(super) fn compare_catalogs(&mut self, began: Instant) {
         let Self { permit, catalog, config, .. } = self;
         let has_changed =
-            permit.catalog.as_ref().is_none_or(|it| it.signature != catalog.signature);
+            permit.catalog.as_ref().is_none_or(|previous| previous.signature != catalog.signature);
         let is_late = permit
             .catalog_check
             .as_ref()
             .is_some_and(|(_, at)| began > *at + config.interval + MAX_CHECK_DELAY);
-        permit.stable_catalog.take_if(|it| has_changed || is_late && it.can_hide_changes);
+        // With partitions or table patterns, a table can be created and dropped between two checks without leaving a trace.
+        permit.stable_catalog.take_if(|period| has_changed || (is_late && period.can_hide_changes));
     }
 
+    /// Returns the query for a [`SlotSample`] if one is needed to start a stable period, verify a reconnect or end a fallback.
     pub(super) fn slot_query(&self) -> Option<Query> {
         let is_needed = self.permit.stable_catalog.is_none()
             || self.permit.verified_reconnects != self.report.reconnects
@@ -70,22 +83,32 @@ impl Tracker {
         (self.config.source.streams_large_transactions && is_needed).then_some(Query::Slot)
     }
 
-    /// `reconnects` is the reader's count when the check began, and so before the check verified the epoch.
+    /// Applies the three rules to a sample. `reconnects` is the reader's count when the check began. The check has verified
+    /// since then that no other session has taken over, which is not known for any later reconnect.
     pub(super) fn on_slot_sample(&mut self, now: Instant, sample: SlotSample, reconnects: u32) {
+        // A table has several members if it has partitions or inheritance children.
         let can_hide_changes = !self.config.source.patterns.is_empty()
-            || self.catalog.tables.values().any(|it| it.is_partitioned || it.members.len() > 1);
+            || self
+                .catalog
+                .tables
+                .values()
+                .any(|table| table.is_partitioned || table.members.len() > 1);
         self.permit
             .stable_catalog
             .get_or_insert(StableCatalog { first_xid: sample.next_xid, can_hide_changes });
+
         if self.permit.verified_reconnects != reconnects {
-            let read = self.report.received.max(self.permit.stored);
-            let is_unchanged = sample.confirmed.is_some_and(|it| slot::untagged(it) <= read);
+            let furthest_read = self.report.received.max(self.permit.stored);
+            // The relay may confirm a position a byte or two short, which `untagged` undoes.
+            let is_unchanged =
+                sample.confirmed.is_some_and(|position| slot::untagged(position) <= furthest_read);
             if is_unchanged || sabotage::active(Fault::TrustReconnect) {
                 self.permit.verified_reconnects = reconnects;
             } else {
                 self.permit.fenced = Some(Failure::transient("the slot moved during a reconnect"));
             }
         }
+
         if self.report.protocol == Protocol::V1
             && self.permit.ends_fallback != Some(reconnects)
             && self.fallbacks.may_end(now, sample, self.report.received)
@@ -96,7 +119,7 @@ impl Tracker {
 }
 
 impl Fallbacks {
-    /// Takes a sample on protocol 1, and returns whether the reader should return to protocol 2.
+    /// Records a sample that was taken on protocol 1, and returns `true` if the fallback ends with it.
     fn may_end(&mut self, now: Instant, sample: SlotSample, received: Lsn) -> bool {
         let SlotSample { wal_end, restart, spills, .. } = sample;
         let fallback = self.current.get_or_insert_with(|| {
@@ -108,9 +131,11 @@ impl Fallbacks {
             fallback.spills = spills;
             fallback.until = wal_end;
         }
+
         let may_end = now >= fallback.earliest_end
             && received >= fallback.until
-            && restart.is_some_and(|it| fallback.until.bytes_since(it) <= RESTART_TOLERANCE);
+            && restart
+                .is_some_and(|restart| fallback.until.bytes_since(restart) <= RESTART_TOLERANCE);
         if may_end {
             self.current = None;
             self.last_ended = Some(now);
@@ -123,6 +148,7 @@ impl Fallbacks {
 mod tests {
     use super::*;
 
+    /// Returns the times of the samples that end a fallback.
     /// Each sample is the time in seconds, the end of the WAL and `restart_lsn` in MiB, and the number of spills.
     fn ends(samples: impl IntoIterator<Item = (u64, u64, u64, u64)>) -> Vec<u64> {
         let mut fallbacks = Fallbacks::default();
@@ -144,6 +170,7 @@ mod tests {
 
     #[test]
     fn a_fallback_lasts_until_the_slot_restarts_after_its_last_spill() {
+        // The slot spills at 30 s, when the WAL ends at 9 MiB. `restart_lsn` gets there at 50 s.
         assert_eq!(
             ends([(0, 5, 1, 0), (20, 6, 1, 0), (30, 9, 6, 1), (40, 10, 6, 1), (50, 11, 9, 1)]),
             [50]
@@ -152,6 +179,8 @@ mod tests {
 
     #[test]
     fn repeated_fallbacks_last_longer_until_an_hour_passes_without_one() {
-        assert_eq!(ends((0..73).chain(4000..4011).map(|it| (it, 1, 1, 0))), [10, 31, 72, 4010]);
+        // Each fallback starts a second after the previous one. They last 10, 20 and 40 s, and 10 s again after the break.
+        let samples = (0..73).chain(4000..4011).map(|seconds| (seconds, 1, 1, 0));
+        assert_eq!(ends(samples), [10, 31, 72, 4010]);
     }
 }

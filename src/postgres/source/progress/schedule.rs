@@ -1,4 +1,7 @@
-//! When the next check is due.
+//! Decides when the tracker runs its next *check*, the queries that verify the catalog and store the progress.
+//!
+//! Checks run periodically, and sooner on request. Routine requests are batched, whereas an immediate one, such as that
+//! of a waiting reader, is served almost without delay.
 
 use std::time::Duration;
 
@@ -11,10 +14,12 @@ pub(super) const MIN_PAUSE: Duration = Duration::from_millis(5);
 /// The least time between two routine checks.
 const ROUTINE_PAUSE: Duration = Duration::from_millis(300);
 
-/// The default has no check due: one is in progress, or the driver is reconnecting.
+/// The timing of the next check. The tracker resets it when a check begins or fails.
 #[derive(Debug, Default)]
 pub(super) struct Schedule {
+    /// When the last check completed. It is `None` while one is in progress or the driver is reconnecting.
     checked_at: Option<Instant>,
+    /// When the first routine request since the reset arrived.
     routine_request: Option<Instant>,
     has_immediate_request: bool,
 }
@@ -35,16 +40,17 @@ impl Schedule {
         self.routine_request.is_some()
     }
 
-    /// `is_busy` if there will be something to write soon.
+    /// Returns when the next check is due, or `None` while `checked_at` is unset. `interval` applies to an idle relay.
+    /// `is_busy` says that there will soon be something to store, which calls for the pace of routine checks.
     pub(super) fn next_check(
         &self,
         interval: Duration,
-        tables: usize,
+        table_count: usize,
         is_busy: bool,
     ) -> Option<Instant> {
         let checked_at = self.checked_at?;
-        // A millisecond per table keeps the cost of checks independent of their number.
-        let pause = Duration::from_millis(tables as u64).max(ROUTINE_PAUSE);
+        // A check costs more with more tables. Pausing a millisecond per table keeps the load on the server constant.
+        let pause = Duration::from_millis(table_count as u64).max(ROUTINE_PAUSE);
         let periodic = checked_at + if is_busy { pause } else { interval };
         let routine = self.routine_request.map(|at| at.max(checked_at) + pause);
         let immediate = self.has_immediate_request.then(|| checked_at + MIN_PAUSE);

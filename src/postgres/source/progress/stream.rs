@@ -1,4 +1,14 @@
-//! The reader's side: notes the positions of a replication stream, and applies the tracker's permit to it.
+//! Tracks the positions of a replication stream for the WAL reader, and applies the tracker's permit to each message.
+//!
+//! | Term | Meaning |
+//! |---|---|
+//! | Check | One run of the tracker's queries, which read the catalog, verify the publication and update the permit |
+//! | Gate | The point at which a row waits for a permit, so that it cannot overtake rows that the slot has missed |
+//! | Held, watched | A held table's rows wait for a backfill. A watched table is pinned, but keeps streaming |
+//! | Idle position | The position of a keepalive that arrived between transactions |
+//! | Overlap | The events that a backfill has settled, and that the slot may stream again |
+//! | Rewind | Sending an old row after its table's backfill. The state must first store a *stage*, which says whether to repeat the backfill |
+//! | Drain | A session that streams up to a fixed position, after which the relay switches to polling |
 
 mod streamed;
 
@@ -25,14 +35,16 @@ const VISIBILITY: Duration = Duration::from_secs(1);
 pub struct StreamState {
     permit: Arc<Permit>,
     report: StreamReport,
+    /// The most urgent check that was requested since the last report.
     request: Option<Urgency>,
     /// The latest position that the relay was given, by a commit or as an idle position.
     forwarded: Lsn,
     /// The latest position that was reported to the server.
     flushed: Lsn,
-    /// Relations without a row since their last Relation message.
+    /// The OIDs of the relations of which no row has passed the gate since their last Relation message.
     unchecked: BTreeSet<u32>,
     overlap: BackfillOverlap,
+    /// The state of the large transactions that protocol 2 streams in blocks.
     blocks: Blocks,
 }
 
@@ -55,18 +67,20 @@ impl StreamState {
     }
 
     pub fn set_permit(&mut self, permit: Arc<Permit>) {
+        // Copy the overlap only when it first appears, because the reader removes the events that it has matched.
         if let (None, Some(overlap)) = (&self.permit.overlap, &permit.overlap) {
             self.overlap.clone_from(overlap);
         }
         self.permit = permit;
     }
 
-    /// Replaces `shared`, and returns the check that the tracker must then be asked for.
+    /// Copies the report into `shared`, which the tracker reads, and keeps the digests that it has not taken yet.
+    /// Returns the urgency of the check that the caller must request, if any.
     pub fn publish(&mut self, shared: &mut StreamReport) -> Option<Urgency> {
-        let mut witnessed = std::mem::take(&mut shared.witnessed);
-        witnessed.append(&mut self.report.witnessed);
-        witnessed.truncate(MAX_WITNESSED);
-        *shared = StreamReport { witnessed, ..self.report };
+        let mut digests = std::mem::take(&mut shared.witnessed);
+        digests.append(&mut self.report.witnessed);
+        digests.truncate(MAX_WITNESSED);
+        *shared = StreamReport { witnessed: digests, ..self.report };
         self.request.take()
     }
 
@@ -75,7 +89,7 @@ impl StreamState {
     }
 
     pub fn request_check(&mut self, urgency: Urgency) {
-        self.request = self.request.max(Some(urgency));
+        self.request = Some(self.request.map_or(urgency, |earlier| earlier.max(urgency)));
     }
 
     pub fn keepalive(&mut self, wal_end: Lsn, in_transaction: bool) {
@@ -85,7 +99,7 @@ impl StreamState {
         }
     }
 
-    /// Whether to read the transaction. If not, a drain has reached its end, and nothing further may be read.
+    /// Handles a Begin message. Returns `false` if a drain has reached its end, so that nothing further may be read.
     pub fn begin(&mut self, commit_lsn: Lsn, now: impl FnOnce() -> Instant) -> bool {
         let is_drained = self.permit.drain_end.is_some_and(|end| commit_lsn >= end);
         if is_drained {
@@ -104,7 +118,7 @@ impl StreamState {
         }
     }
 
-    /// A Relation message. PostgreSQL repeats it when the table or its publication has changed.
+    /// Handles a Relation message. PostgreSQL repeats it when the table or its publication has changed, so a check is needed.
     pub fn relation(&mut self, relation: u32) {
         if self.permit.has_state && !sabotage::active(Fault::SkipGate) {
             self.unchecked.insert(relation);
@@ -121,7 +135,7 @@ impl StreamState {
             || self.rewound_table(relation, event, transaction).is_some()
     }
 
-    /// The table and its new stage, if this row would be sent after its backfill, and the state does not say so yet (rule 16).
+    /// Returns the table's OID and the stage to store, if this row would cause a rewind that the state does not record yet.
     fn rewound_table(
         &self,
         relation: u32,
@@ -131,14 +145,15 @@ impl StreamState {
         let gap = self.permit.closed_gaps.get(&relation)?;
         let (snapshot, _) = self.permit.catalog_check.as_ref()?;
         let stage = gap.next_stage(snapshot.whole(transaction.xid))?;
+        // If the backfill was nested in the overlap of another, even a row with a known digest may be sent.
         let is_sent = !self.permit.held.contains(&relation)
             && transaction.commit_lsn < self.overlap.until
             && (gap.is_nested || !self.overlap.contains(event));
         is_sent.then_some((gap.oid, stage))
     }
 
-    /// Whether the catalog was checked after the open transaction, and the relation has no backfill ahead (rule 9).
-    /// If not, the reader is blocked, and asks again with the next permit.
+    /// Returns whether a row passes the gate: the catalog was checked after its transaction, its relation is not held, and
+    /// no rewind remains to be stored. Otherwise the reader is blocked, and must ask again with the next permit.
     pub fn admit(
         &mut self,
         now: Instant,
@@ -146,15 +161,20 @@ impl StreamState {
         event: &OutboxEvent,
         transaction: &Transaction,
     ) -> bool {
-        let since = *self.report.blocked_since.get_or_insert(now);
-        let is_checked = self.permit.catalog_check.as_ref().is_some_and(|(snapshot, began)| {
-            snapshot.sees(snapshot.whole(transaction.xid)) || *began > since + VISIBILITY
-        });
+        let blocked_since = *self.report.blocked_since.get_or_insert(now);
+        let is_checked =
+            self.permit.catalog_check.as_ref().is_some_and(|(snapshot, check_began)| {
+                snapshot.sees(snapshot.whole(transaction.xid))
+                    || *check_began > blocked_since + VISIBILITY
+            });
+
         let rewound = self.rewound_table(relation, event, transaction);
-        let is_new = std::mem::replace(&mut self.report.rewinds, rewound) != rewound;
-        if !is_checked || is_new {
+        let has_rewind_changed = self.report.rewinds != rewound;
+        self.report.rewinds = rewound;
+        if !is_checked || has_rewind_changed {
             self.request_check(Urgency::Immediate);
         }
+
         let is_admitted = is_checked && rewound.is_none() && !self.permit.held.contains(&relation);
         if is_admitted {
             self.report.blocked_since = None;
@@ -166,10 +186,12 @@ impl StreamState {
     /// Whether an admitted row has another table name than the catalog. The name is part of its ordering key.
     pub fn has_stale_name(&self, relation: u32, shape: &Shape) -> bool {
         let table = self.permit.catalog.as_ref().and_then(|catalog| catalog.tables.get(&relation));
-        table.is_some_and(|it| (&it.name.schema, &it.name.table) != (&shape.schema, &shape.table))
+        table.is_some_and(|table| {
+            (&table.name.schema, &table.name.table) != (&shape.schema, &shape.table)
+        })
     }
 
-    /// Notes a row, and returns what the core gets for it.
+    /// Handles an admitted row, and returns the change for the core. Returns `None` if its event is already skipped or dead.
     pub fn insert(&mut self, relation: u32, event: OutboxEvent, commit_lsn: Lsn) -> Option<Change> {
         if self.permit.watched.contains(&relation) {
             self.report.witnessed.push(digest(&event));
@@ -177,8 +199,8 @@ impl StreamState {
         self.overlap.classify(event, commit_lsn)
     }
 
-    /// The next idle position for the relay, once a later check has found the publication complete (guarantee 2). Newer
-    /// positions wait: in a busy cluster they arrive faster than any check.
+    /// Returns the next idle position for the relay, up to the point at which a check has verified the publication.
+    /// It does not wait for the newest position to be verified: on a busy server, positions arrive faster than any check.
     pub fn take_idle(&mut self) -> Option<Lsn> {
         let position = self.report.idle.min(self.permit.covered);
         let is_new = position > self.forwarded;
@@ -188,18 +210,21 @@ impl StreamState {
 
     /// The position to report to the slot if the relay has confirmed `confirmed`. It never goes back, and never passes
     /// what this connection has received, since the server would believe it and skip events.
-    /// `lacks_receipts` while the state does not record some discarded receipts.
+    /// `lacks_receipts` says that receipts were discarded, and that the stored state does not record that yet.
     pub fn flush_position(&mut self, confirmed: Lsn, lacks_receipts: bool) -> Lsn {
-        // The server ignores zero. Any other position could move a replaced slot back, and so hide the replacement.
+        // Until a check has verified the slot after a reconnect, report zero, which the server ignores. Any other position
+        // could move a replaced slot back, and so hide the replacement.
         if !self.is_verified() {
             return Lsn::ZERO;
         }
         if self.permit.gap.is_some() {
             return self.flushed;
         }
+
         let allowed =
             self.permit.slot_position(confirmed.min(self.report.received), lacks_receipts);
         if allowed.is_none() {
+            // The tracker must store the position first.
             self.request_check(Urgency::Routine);
         }
         allowed.unwrap_or(self.permit.stored).max(self.flushed)
@@ -224,6 +249,10 @@ mod tests {
     use super::*;
     use crate::primitives::failure::Failure;
 
+    const IN_TRANSACTION: bool = true;
+    const BETWEEN_TRANSACTIONS: bool = false;
+
+    /// Returns the stream of a session that stores its state and is not a drain.
     fn stream() -> StreamState {
         StreamState::new(Lsn::ZERO, Protocol::V1, Arc::new(Permit::new(true, None)))
     }
@@ -234,19 +263,31 @@ mod tests {
 
     #[test]
     fn a_reported_position_is_stored_or_tagged_and_never_goes_back() {
-        let flush =
-            |stream: &mut StreamState, at| stream.flush_position(Lsn::new(at), false).as_u64();
+        let lacks_receipts = false;
+        let flush = |stream: &mut StreamState, confirmed| {
+            stream.flush_position(Lsn::new(confirmed), lacks_receipts).as_u64()
+        };
         let stream = &mut stream();
-        stream.keepalive(Lsn::new(50), true);
+        stream.keepalive(Lsn::new(50), IN_TRANSACTION);
+
+        // Before the barrier, only stored positions are reported. From there on, others are *tagged*: reported a byte short.
         permit(stream).barrier = Lsn::new(48);
         permit(stream).stored = Lsn::new(32);
         assert_eq!([24, 40, 48].map(|at| flush(stream, at)), [24, 32, 47]);
+
+        // The barrier does not apply if the state cannot be written.
         permit(stream).is_unwritable = true;
         assert_eq!(flush(stream, 40), 39);
+
+        // The position never passes the received one.
         permit(stream).stored = Lsn::new(100);
         assert_eq!(flush(stream, 60), 50);
+
+        // It never goes back.
         stream.set_flushed(Lsn::new(40));
         assert_eq!(flush(stream, 20), 40);
+
+        // It stands still while the publication omits a table.
         permit(stream).gap = Some(Failure::fixable("a table is missing"));
         assert_eq!(flush(stream, 50), 40);
         permit(stream).gap = None;
@@ -256,11 +297,11 @@ mod tests {
     #[test]
     fn an_idle_position_waits_until_it_is_covered_and_is_forwarded_once() {
         let stream = &mut stream();
-        stream.keepalive(Lsn::new(10), false);
+        stream.keepalive(Lsn::new(10), BETWEEN_TRANSACTIONS);
         assert_eq!(stream.take_idle(), None);
         permit(stream).covered = Lsn::new(10);
         assert_eq!(stream.take_idle(), Some(Lsn::new(10)));
-        stream.keepalive(Lsn::new(10), false);
+        stream.keepalive(Lsn::new(10), BETWEEN_TRANSACTIONS);
         permit(stream).covered = Lsn::new(99);
         assert_eq!(stream.take_idle(), None);
     }
@@ -268,8 +309,8 @@ mod tests {
     #[test]
     fn a_newer_position_does_not_delay_an_older_one() {
         let stream = &mut stream();
-        stream.keepalive(Lsn::new(10), false);
-        stream.keepalive(Lsn::new(20), false);
+        stream.keepalive(Lsn::new(10), BETWEEN_TRANSACTIONS);
+        stream.keepalive(Lsn::new(20), BETWEEN_TRANSACTIONS);
         permit(stream).covered = Lsn::new(10);
         assert_eq!(stream.take_idle(), Some(Lsn::new(10)));
         assert_eq!(stream.take_idle(), None);
@@ -280,8 +321,9 @@ mod tests {
     #[test]
     fn a_commit_replaces_an_earlier_idle_position() {
         let stream = &mut stream();
-        stream.keepalive(Lsn::new(10), false);
-        stream.commit(Lsn::new(15), false);
+        stream.keepalive(Lsn::new(10), BETWEEN_TRANSACTIONS);
+        let has_events = false;
+        stream.commit(Lsn::new(15), has_events);
         permit(stream).covered = Lsn::new(10);
         assert_eq!(stream.take_idle(), None);
     }

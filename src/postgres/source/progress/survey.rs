@@ -1,4 +1,7 @@
-//! Measures the backfill of one table (rule 8).
+//! Decides the steps of a *survey*, which measures the unprocessed rows of one pinned table. Its driver runs the queries.
+//!
+//! The usual result is the *target* of a backfill: a snapshot, and a range of the *order column*, which is the table's
+//! identity or serial column. It takes three steps:
 //!
 //! 1. Wait for the table's current writers. A row inserted before the publication covered it reaches no slot.
 //! 2. Take a snapshot and the range of the order column.
@@ -16,30 +19,35 @@ use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::sabotage::{self, Fault};
 
-/// An open transaction is reported after this time.
+/// An open transaction is reported once it has delayed the survey for this long.
 const REPORT_AFTER: Duration = Duration::from_secs(2);
 
-/// What to find out about a table's unpublished rows.
+/// The result that a survey should produce.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Goal {
+    /// Measure the target of a backfill.
     Target,
-    /// For a table that cannot be backfilled automatically.
+    /// List the hashes (*digests*) of the unprocessed rows after step 1, for a table that cannot be backfilled automatically.
     Inventory,
 }
 
+/// The state or result of a survey.
 #[derive(Clone, Debug)]
 pub enum Outcome {
     Running,
-    /// An open transaction has delayed it for some time.
+    /// An open transaction has delayed the survey for [`BLOCKED_THRESHOLD`] or longer.
     Blocked(Failure),
+    /// A query failed at the given time.
     Failed(Failure, Instant),
     Target(Target),
-    /// If the slot streams all these rows, which it does before `end`, then `progress` holds without a backfill.
+    /// The unprocessed rows have these `digests`, and were committed before `end`. If the slot streams them all, the table
+    /// reaches `progress` without a backfill.
     Inventory {
         progress: Progress,
         end: Lsn,
         digests: Arc<[u64]>,
     },
+    /// The table has too many unprocessed rows for an inventory.
     TooManyRows,
 }
 
@@ -47,17 +55,17 @@ pub enum Outcome {
 pub struct SurveyRequest {
     pub table: Arc<Table>,
     pub goal: Goal,
-    /// The state's condition for the rows.
+    /// An SQL condition for the table's unprocessed rows.
     pub unsent: String,
-    /// A status column selects them.
+    /// Whether a status column, rather than a snapshot, defines which rows are processed.
     pub is_by_mark: bool,
 }
 
 #[derive(Debug, Default)]
 pub struct Survey {
-    /// `None` until a wait begins.
+    /// The writers that the survey waits for, and since when. It is `None` until a wait begins.
     writers: Option<(Writers, Instant)>,
-    /// Set during the second wait.
+    /// The measurement of step 2, which is kept during the second wait.
     target: Option<Target>,
 }
 
@@ -65,10 +73,11 @@ pub struct Survey {
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "one value at a time, never stored")]
 pub enum SurveyStep {
+    /// Report this outcome, and call [`Survey::step`] again later.
     Wait(Outcome),
-    /// Measure the unsent rows, and pass the result to [`Survey::measured`].
+    /// Measure the unprocessed rows, and pass the result to [`Survey::on_measured`].
     Measure,
-    /// List the unsent rows, which ends the survey.
+    /// List the unprocessed rows, which ends the survey.
     Inventory,
 }
 
@@ -77,17 +86,18 @@ pub enum SurveyStep {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct Writer {
     pub relation: u32,
+    /// The virtual transaction ID.
     pub transaction: String,
     /// `None` for a prepared transaction.
     pub pid: Option<i32>,
 }
 
-/// The writers of one table at one moment, as far as they are still open.
+/// The transactions that were writing to a table when a wait began, and are still open.
 #[derive(Debug)]
 struct Writers(Vec<Writer>);
 
 impl Outcome {
-    /// What delays the survey.
+    /// Returns the problem that delays the survey, if any.
     pub fn failure(&self) -> Option<&Failure> {
         match self {
             Self::Blocked(failure) | Self::Failed(failure, _) => Some(failure),
@@ -110,7 +120,8 @@ impl SurveyRequest {
         }
     }
 
-    /// See [`Target::repeats_keys`]. It needs a reliable order.
+    /// Whether the backfill may also send the later, processed rows of each key. It does so if an update may have made an
+    /// old row look unprocessed, so that the key still ends on its newest event. That needs a reliable order column.
     pub fn may_repeat_keys(&self) -> bool {
         !self.is_by_mark
             && self.table.order.is_some()
@@ -122,6 +133,7 @@ impl SurveyRequest {
     pub fn answers(&self, other: &Self) -> bool {
         let ours = &self.table;
         let theirs = &other.table;
+        // The fingerprint changes with the table's publication, and the column number when the order column is replaced.
         (self.goal, &self.unsent) == (other.goal, &other.unsent)
             && (&ours.name, &ours.fingerprint, ours.order_number())
                 == (&theirs.name, &theirs.fingerprint, theirs.order_number())
@@ -129,7 +141,7 @@ impl SurveyRequest {
 }
 
 impl Survey {
-    /// `current` lists the writers of all tables.
+    /// Returns what the driver must do next. `current` lists the current writers of all tables.
     pub fn step(
         &mut self,
         now: Instant,
@@ -140,8 +152,14 @@ impl Survey {
         let (writers, since) =
             self.writers.get_or_insert_with(|| (Writers::of(table, current), now));
         writers.update(table, current);
-        let skip = if self.target.is_some() { Fault::SkipSecondWait } else { Fault::SkipFirstWait };
-        match (writers.blocker(table).filter(|_| !sabotage::active(skip)), request.goal) {
+
+        let mut blocker = writers.blocker(table);
+        let skip_wait =
+            if self.target.is_some() { Fault::SkipSecondWait } else { Fault::SkipFirstWait };
+        if blocker.is_some() && sabotage::active(skip_wait) {
+            blocker = None;
+        }
+        match (blocker, request.goal) {
             (Some(_), _) if now < *since + REPORT_AFTER => SurveyStep::Wait(Outcome::Running),
             (Some(blocker), _) => SurveyStep::Wait(Outcome::Blocked(blocker)),
             (None, Goal::Target) => SurveyStep::Measure,
@@ -149,6 +167,7 @@ impl Survey {
         }
     }
 
+    /// Handles a measurement. The first starts the second wait, unless it found no rows. The second completes the target.
     pub fn measured(&mut self, found: Target) -> Outcome {
         let Some(target) = self.target.take() else {
             if found.is_empty() {
@@ -158,7 +177,8 @@ impl Survey {
             self.writers = None;
             return Outcome::Running;
         };
-        // The writers that have just ended may also have rows before the range.
+
+        // The writers that have just ended may have rows below the range, so extend it downwards if any rows were found.
         let lowest = found.range.map_or(i64::MAX, |(first, _)| first);
         Outcome::Target(Target {
             range: target.range.map(|(first, last)| (first.min(lowest), last)),
@@ -171,18 +191,26 @@ impl Survey {
 
 impl Writers {
     fn of(table: &Table, current: &[Writer]) -> Self {
-        Self(current.iter().filter(|it| table.members.contains(&it.relation)).cloned().collect())
+        Self(
+            current
+                .iter()
+                .filter(|writer| table.members.contains(&writer.relation))
+                .cloned()
+                .collect(),
+        )
     }
 
-    /// Forgets those that have ended. A transaction that has left its session may have been prepared.
+    /// Forgets the writers that have ended. One that has disappeared may have run `PREPARE TRANSACTION` instead, so the
+    /// table's prepared transactions are then waited for too.
     fn update(&mut self, table: &Table, current: &[Writer]) {
-        let may_be_prepared = self.0.iter().any(|it| it.pid.is_some() && !current.contains(it));
+        let may_be_prepared =
+            self.0.iter().any(|writer| writer.pid.is_some() && !current.contains(writer));
         let mut open = Self::of(table, current).0;
-        open.retain(|it| self.0.contains(it) || may_be_prepared && it.pid.is_none());
+        open.retain(|writer| self.0.contains(writer) || (may_be_prepared && writer.pid.is_none()));
         self.0 = open;
     }
 
-    /// Names one of them; `None` if all have ended.
+    /// Returns a failure that names one open writer, or `None` if all have ended.
     fn blocker(&self, table: &Table) -> Option<Failure> {
         let (who, fix) = match self.0.first()?.pid {
             Some(pid) => (

@@ -1,7 +1,11 @@
-//! The reader's rules for `large_transactions: stream` (docs/internals/design.md, "Large transactions").
+//! Implements the WAL reader's rules for `large_transactions: stream` (docs/internals/design.md, "Large transactions").
 //!
-//! Protocol 2 can omit committed rows and include rolled-back ones, so it serves only to discard a transaction that
-//! provably has no events. Any other is read again with protocol 1.
+//! With pgoutput protocol 2, the server sends a large transaction before its commit, in *blocks* between Stream Start and
+//! Stream Stop. The blocks can omit committed rows and include rolled-back ones, so they serve only to discard a
+//! transaction that provably has no events. For any other, the reader *falls back*: it reconnects with protocol 1.
+//!
+//! The proof needs empty blocks and a *stable* catalog: the tracker's periodic *checks* must have found the same tables
+//! and publication from before the transaction until after its commit.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,23 +18,26 @@ use super::{StreamState, VISIBILITY};
 use crate::postgres::replication::pgoutput::Streamed;
 use crate::primitives::sabotage::{self, Fault};
 
-/// How long a commit may stay invisible. A synchronous standby can be seconds behind after a bulk job.
+/// How long to wait until a check's snapshot sees a commit. A synchronous standby can delay that by seconds after a bulk job.
 const MAX_INVISIBLE: Duration = Duration::from_secs(30);
-/// A transaction that the origin filter excludes may end without a message, so its entry stays.
+/// Bounds `rolled_back`. A transaction that `origin: none` excludes may end without a message, which leaks its entry.
 const MAX_ROLLED_BACK: usize = 1000;
 
-/// The state of one connection.
+/// The state of the blocks on one replication connection.
 #[derive(Debug, Default)]
 pub(super) struct Blocks {
+    /// Whether the reader is within a block.
     is_open: bool,
-    /// Open transactions that have rolled back a streamed savepoint.
+    /// The IDs of the open transactions that have rolled back a streamed savepoint.
     rolled_back: BTreeSet<u32>,
     needs_fallback: bool,
 }
 
+/// The decision about one message of a streamed transaction.
 enum Verdict {
     Discard,
     AwaitCheck,
+    /// The reader falls back, and logs this reason.
     Reread(&'static str),
 }
 
@@ -43,20 +50,22 @@ impl StreamState {
         self.blocks.is_open
     }
 
-    /// Nothing more may be read from this connection.
+    /// Whether the reader must reconnect with protocol 1, and may read nothing more from this connection.
     pub fn needs_fallback(&self) -> bool {
         self.blocks.needs_fallback
     }
 
-    /// Returns false if the reader is blocked, and must pass the message again with the next permit.
+    /// Handles a message of a streamed transaction. Returns `false` if the reader is blocked, and must pass the message again
+    /// with the next permit.
     pub fn on_streamed(&mut self, now: Instant, message: Streamed) -> bool {
-        let since = self.report.blocked_since.take().unwrap_or(now);
-        match self.judge(message, since) {
+        let blocked_since = self.report.blocked_since.take().unwrap_or(now);
+        match self.judge(message, blocked_since) {
             Verdict::Discard => self.discard(message),
             Verdict::Reread(reason) => self.fall_back(reason),
             Verdict::AwaitCheck => {
-                self.report.blocked_since = Some(since);
-                self.request_check(if now < since + VISIBILITY {
+                self.report.blocked_since = Some(blocked_since);
+                // A commit usually becomes visible quickly. If it does not, check less often.
+                self.request_check(if now < blocked_since + VISIBILITY {
                     Urgency::Immediate
                 } else {
                     Urgency::Routine
@@ -72,15 +81,16 @@ impl StreamState {
         self.report.protocol = Protocol::V1;
     }
 
-    /// The protocol with which to reconnect at [`StreamState::received`]. Ask only between transactions.
+    /// Returns the protocol with which to reconnect, or `None` to keep the connection. Call this only between transactions.
     pub fn next_protocol(&self) -> Option<Protocol> {
         if self.blocks.needs_fallback {
             return Some(Protocol::V1);
         }
+        // The tracker's permission to end a fallback names the connection by its count of reconnects.
         (self.permit.ends_fallback == Some(self.report.reconnects)).then_some(Protocol::V2)
     }
 
-    /// The new walsender has acquired the slot.
+    /// Records that the new connection's walsender has acquired the slot.
     pub fn on_reconnected(&mut self, protocol: Protocol) {
         self.blocks = Blocks::default();
         self.report.protocol = protocol;
@@ -89,9 +99,9 @@ impl StreamState {
 
     /// Whether the tracker has verified that nobody used the slot between two connections. If not, the reader is blocked.
     pub fn admit_connection(&mut self, now: Instant) -> bool {
-        let since = self.report.blocked_since.take().unwrap_or(now);
+        let blocked_since = self.report.blocked_since.take().unwrap_or(now);
         if !self.is_verified() {
-            self.report.blocked_since = Some(since);
+            self.report.blocked_since = Some(blocked_since);
             self.request_check(Urgency::Immediate);
         }
         self.is_verified()
@@ -101,7 +111,8 @@ impl StreamState {
         self.permit.verified_reconnects == self.report.reconnects
     }
 
-    fn judge(&self, message: Streamed, since: Instant) -> Verdict {
+    /// Decides about a message that has been waiting since `blocked_since`.
+    fn judge(&self, message: Streamed, blocked_since: Instant) -> Verdict {
         let (xid, is_commit) = match message {
             Streamed::Content if sabotage::active(Fault::DiscardStreamedRows) => {
                 return Verdict::Discard;
@@ -116,11 +127,13 @@ impl StreamState {
             Streamed::Start { xid } => (xid, false),
             Streamed::Commit { xid, .. } => (xid, true),
         };
+
         let (Some(stable), Some((snapshot, checked_at))) =
             (self.permit.stable_catalog, &self.permit.catalog_check)
         else {
             return Verdict::AwaitCheck;
         };
+
         let full_xid = snapshot.whole(xid);
         if sabotage::active(Fault::IgnoreCatalogChange) {
             Verdict::Discard
@@ -129,17 +142,19 @@ impl StreamState {
                 "the outbox tables or the publication may have changed during a large transaction",
             )
         } else if stable.can_hide_changes && self.blocks.rolled_back.contains(&xid) {
+            // If a partition or table was added unnoticed during that savepoint, protocol 2 may omit its later rows.
             Verdict::Reread("a large transaction has rolled back a savepoint")
         } else if !is_commit || snapshot.sees(full_xid) || sabotage::active(Fault::SkipCommitCheck)
         {
             Verdict::Discard
-        } else if *checked_at < since + MAX_INVISIBLE {
+        } else if *checked_at < blocked_since + MAX_INVISIBLE {
             Verdict::AwaitCheck
         } else {
             Verdict::Reread("a large transaction has committed but is not visible")
         }
     }
 
+    /// Drops a message, and only tracks the block, the rollback or the position that it carries.
     fn discard(&mut self, message: Streamed) {
         match message {
             Streamed::Start { .. } => {
@@ -149,12 +164,16 @@ impl StreamState {
             Streamed::Content => {}
             Streamed::Stop => self.blocks.is_open = false,
             Streamed::Abort { xid, subxid } if xid != subxid => {
-                _ = self.blocks.rolled_back.insert(xid);
+                self.blocks.rolled_back.insert(xid);
             }
-            Streamed::Abort { xid, .. } => _ = self.blocks.rolled_back.remove(&xid),
+            Streamed::Abort { xid, .. } => {
+                self.blocks.rolled_back.remove(&xid);
+            }
             Streamed::Commit { xid, end_lsn } => {
                 self.blocks.rolled_back.remove(&xid);
-                self.keepalive(end_lsn, false);
+                // A commit without events advances the position like a keepalive.
+                let in_transaction = false;
+                self.keepalive(end_lsn, in_transaction);
             }
         }
     }
