@@ -1,4 +1,4 @@
-//! The WAL source: a replication slot as a source of changes.
+//! Reads a replication slot as a source of changes. The backend starts a [`Wal`], its handle to the reader and the guard.
 //!
 //! ```text
 //!  reader (OS thread; owns the replication socket) ══ batches ══▶ relay
@@ -7,8 +7,8 @@
 //!     └── report ▶, ◀ permit ── guard (task; ordinary connection; drives `progress::Tracker`)
 //! ```
 //!
-//! The reader never waits for the relay without its timer running: a broker's outage does not cost
-//! the replication connection.
+//! The reader keeps sending status updates while it waits for the relay, so a broker's outage does not make the
+//! replication connection time out.
 
 mod feedback;
 mod contact;
@@ -52,37 +52,38 @@ use crate::primitives::metrics::Metrics;
 use crate::primitives::window::Window;
 use crate::relay::source::{Batch, Health};
 
-/// Batches on their way to the relay. A few, since the window bounds what they hold; more would only
-/// let the reader run ahead of a relay that is busy.
+/// How many batches may wait for the relay. The window already bounds their size, and more would only let the reader run
+/// ahead of a busy relay.
 const BATCHES: usize = 32;
 
 /// If the reader has not run for this long, nothing is sent until it has checked its connection.
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 
-/// What is read, and where.
+/// The inputs of a streaming session: the server, the slot and the tables to read.
 #[derive(Clone, Debug)]
 pub struct Subscription {
     pub settings: Settings,
-    /// `pgoutbox:<relay>`.
+    /// The name of the replication connection, `pgoutbox:<relay>`.
     pub application_name: String,
-    /// Without a slot, a temporary one is made.
+    /// If this names no slot, a temporary one is created.
     pub source: PostgresConfig,
-    /// The slot whose position the temporary one begins at; without it, that is the end of the WAL.
+    /// The slot at whose position a temporary slot begins. With `None`, it begins at the end of the WAL.
     pub copied: Option<String>,
-    /// The columns that must stay published of each table that there was at the start. A later one shows by its rows
-    /// what it lacks.
+    /// The columns that must stay published, for each table that existed at the start. A missing column of a newer table is
+    /// noticed when its rows arrive.
     pub needed: HashMap<TableName, Vec<String>>,
-    /// Partitions of the configured tables, with their table.
+    /// Maps each partition of a configured table to that table.
     pub partitions: HashMap<TableName, TableName>,
-    /// The current names of the configured tables, by OID. Empty unless a rename ends the session.
+    /// The names of the configured tables at the start, by OID. It is filled only in sessions that end when a table is renamed.
     pub names: HashMap<u32, TableName>,
-    /// How often the catalogue is looked at while nothing requires it.
+    /// How often the guard checks the catalog while nothing else requires a check.
     pub interval: Duration,
+    /// The version of the stored state. With the legacy `V0`, no progress is stored.
     pub format: StateFormat,
     pub budget: SlotBudget,
-    /// Set if the relay switches to polling once it has streamed up to here.
+    /// If this is set, the session streams only up to this snapshot, and the relay then switches to polling.
     pub drain: Option<WalSnapshot>,
-    /// The reply timeouts of the preceding sessions.
+    /// How often the preceding sessions timed out waiting for the walsender, which extends this session's timeout.
     pub timeouts: Timeouts,
     /// The protocol of the session's first connection.
     pub protocol: Protocol,
@@ -91,7 +92,7 @@ pub struct Subscription {
 impl Subscription {
     /// The slot, if its progress is stored in `pgoutbox.relay`.
     fn checkpointed_slot(&self) -> Option<&str> {
-        self.source.slot.as_deref().filter(|_| self.format != StateFormat::V0)
+        if self.format == StateFormat::V0 { None } else { self.source.slot.as_deref() }
     }
 
     /// Opens an ordinary connection. Its name must differ from that of the one that holds the slot.
@@ -100,54 +101,57 @@ impl Subscription {
     }
 }
 
-/// How the reader ends.
+/// The way in which the reader is asked to stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Ending {
     /// Report the confirmed position for the last time, end the stream, and close.
     Finish,
-    /// Let the connection go as it is.
+    /// Drop the connection without a last report.
     Abandon,
 }
 
-/// What a session leaves to the next one.
+/// The facts about an ended session that the next one needs, to resume or to explain a failure.
 #[derive(Clone, Debug, Default)]
 pub struct Remains {
     /// The server that it read from.
     pub server: Identity,
-    /// Its epoch, and the last position that it stored.
+    /// Its fencing epoch and the last position that it stored. It is `None` if the session stored no state.
     pub written: Option<(i64, Lsn)>,
-    /// The newest position that it had heard of.
+    /// The newest position that it received from the server.
     pub heard: Lsn,
-    /// End of the newest transaction with events that it read.
+    /// The end of the newest transaction with events that it read.
     pub eventful: Lsn,
-    /// Commit of the transaction with a row that the server cannot send, if that ended it.
+    /// The commit LSN of the transaction with a row that the server cannot send, if that ended the session.
     pub unsendable: Option<Lsn>,
     pub timeouts: Timeouts,
-    /// It had fallen back to protocol 1, or was about to.
+    /// Whether it was using pgoutput protocol 1, or was about to fall back to it.
     pub has_fallen_back: bool,
 }
 
-/// A slot that is being read. Its changes come through a channel of their own.
+/// The handle to a slot that is being read. The changes arrive on the channel that [`Wal::start`] returns.
 #[derive(Debug)]
 pub struct Wal {
-    /// Where the stream began.
+    /// The position that was requested at the start. Zero stands for the slot's own position.
     pub start: Position,
     subscription: Arc<Subscription>,
     server: Identity,
+    /// The state that is shared with the reader and the guard.
     link: Arc<Link>,
-    /// And what accompanies it. Empty before [`Wal::watch`], and once that has ended.
+    /// The guard and the background tasks. The set is empty before [`Wal::start_guard`] and after [`Wal::close`].
     guard: JoinSet<()>,
+    /// Asks the guard for a clean stop, and passes it the channel on which it returns the final position.
     close: Option<oneshot::Sender<oneshot::Sender<Position>>>,
+    /// The session's fencing epoch, if it owns stored state.
     epoch: Option<i64>,
     confirmed: watch::Sender<Position>,
     ending: watch::Sender<Option<Ending>>,
-    /// `None` once the outcome was taken.
+    /// Receives the reader's result. It is `None` once that was received.
     ended: Option<oneshot::Receiver<Result<(), Failure>>>,
 }
 
 impl Wal {
     /// Connects and starts streaming from `resume`, or from the slot's own position if that is later or
-    /// `resume` is of another server. A failure with 55006 means that another client holds the slot.
+    /// `resume` is from another server. A failure with SQLSTATE 55006 means that another client holds the slot.
     pub async fn start(
         subscription: Subscription,
         resume: Option<(Identity, Position)>,
@@ -155,40 +159,56 @@ impl Wal {
         metrics: Arc<Metrics>,
     ) -> Result<(Self, mpsc::Receiver<Batch>), Failure> {
         let subscription = Arc::new(subscription);
-        let (changes_to, changes) = mpsc::channel(BATCHES);
-        let (confirmed, confirmed_seen) = watch::channel(Position::default());
-        let (ending, ending_seen) = watch::channel(None);
-        let (started_to, started) = oneshot::channel();
-        let (ended_to, ended) = oneshot::channel();
+        let (changes_sender, changes) = mpsc::channel(BATCHES);
+        let (confirmed, confirmed_receiver) = watch::channel(Position::default());
+        let (stop_sender, stop_receiver) = watch::channel(None);
+        let (started_sender, started) = oneshot::channel();
+        let (ended_sender, ended) = oneshot::channel();
         let drain_end = subscription.drain.as_ref().map(|drain| drain.wal_end);
         let link =
             Arc::new(Link::new(Permit::new(subscription.checkpointed_slot().is_some(), drain_end)));
         let channels = Channels {
-            changes: changes_to,
-            confirmed: confirmed_seen,
-            ending: ending_seen,
+            changes: changes_sender,
+            confirmed: confirmed_receiver,
+            ending: stop_receiver,
             permit: link.permit.subscribe(),
             link: Arc::clone(&link),
             runtime: tokio::runtime::Handle::current(),
         };
-        let ours = Arc::clone(&subscription);
-        let read = move || {
+
+        let reader_subscription = Arc::clone(&subscription);
+        let run_reader = move || {
             let (server, start, stream) =
-                match start::start(&ours, resume, &window, &channels.runtime) {
+                match start::start(&reader_subscription, resume, &window, &channels.runtime) {
                     Ok(started) => started,
-                    Err(failure) => return drop(started_to.send(Err(failure))),
+                    Err(failure) => {
+                        drop(started_sender.send(Err(failure)));
+                        return;
+                    }
                 };
-            let mut progress =
-                StreamState::new(start.lsn(), ours.protocol, Arc::clone(&channels.permit.borrow()));
+            let mut progress = StreamState::new(
+                start.lsn(),
+                reader_subscription.protocol,
+                Arc::clone(&channels.permit.borrow()),
+            );
             channels.link.publish_report(&mut progress);
-            // If the start was given up, there is nothing to read for.
-            if started_to.send(Ok((server.clone(), start))).is_ok() {
-                let reader = Reader::new(stream, progress, ours, server, window, metrics, channels);
-                drop(ended_to.send(reader.run()));
+            // The send fails if the caller has stopped waiting, and then nobody needs the changes.
+            if started_sender.send(Ok((server.clone(), start))).is_ok() {
+                let reader = Reader::new(
+                    stream,
+                    progress,
+                    reader_subscription,
+                    server,
+                    window,
+                    metrics,
+                    channels,
+                );
+                drop(ended_sender.send(reader.run()));
             }
         };
-        let thread = thread::Builder::new().name("replication".to_owned()).spawn(read);
+        let thread = thread::Builder::new().name("replication".to_owned()).spawn(run_reader);
         thread.map_err(|error| Failure::transient("cannot start a thread").cause(error))?;
+
         let stopped = |_| Failure::transient("the replication thread stopped");
         let (server, start) = started.await.map_err(stopped)??;
         confirmed.send_replace(start);
@@ -201,19 +221,22 @@ impl Wal {
             close: None,
             epoch: None,
             confirmed,
-            ending,
+            ending: stop_sender,
             ended: Some(ended),
         };
         Ok((source, changes))
     }
 
-    /// Watches the publication and the server on `session`, and keeps the state of `owner`. Until then, a session with
-    /// stored state passes on no row.
+    /// Starts the guard on `session`. Until then, the reader of a session with stored state passes on no row.
+    ///
+    /// `owned` is `None` if the session stores no state. It has the right to write the state, the catalog that the state
+    /// reflects, and the events of an earlier backfill that the slot may stream again.
     pub fn watch(&mut self, session: SqlSession, owned: Option<(Owner, Catalog, BackfillOverlap)>) {
         self.epoch = owned.as_ref().map(|(owner, ..)| owner.holder.epoch);
         if let Some((owner, ..)) = &owned {
             self.link.discarded.get_or_init(|| owner.discarded.clone());
         }
+
         let subscription = Arc::clone(&self.subscription);
         let link = Arc::clone(&self.link);
         let guard = Guard::new(subscription, link, self.confirmed.subscribe(), owned);
@@ -222,7 +245,7 @@ impl Wal {
         self.guard.spawn(guard.run(session, closing));
     }
 
-    /// Runs a task for as long as the slot is read, and tells it whenever more rows are known to be published.
+    /// Runs a task for as long as the slot is read, and notifies it whenever more rows may have become processed.
     pub fn accompany<T>(&mut self, task: impl FnOnce(Arc<Notify>) -> T)
     where
         T: Future<Output = ()> + Send + 'static,
@@ -230,30 +253,34 @@ impl Wal {
         self.guard.spawn(task(Arc::clone(&self.link.published)));
     }
 
-    /// The server that it reads from.
+    /// Returns the server that the slot is read from.
     pub fn server(&self) -> &Identity {
         &self.server
     }
 
+    /// Tells the reader and the guard that all events up to `position` are settled. The position never moves backwards.
     pub fn confirm(&self, position: Position) {
         self.confirmed.send_if_modified(|confirmed| {
-            let is_news = *confirmed < position;
+            let has_advanced = *confirmed < position;
             *confirmed = position.max(*confirmed);
-            is_news
+            has_advanced
         });
     }
 
     pub fn health(&self) -> Health {
         let permit = Arc::clone(&self.link.permit.borrow());
-        let silence = self.contact_deadline().filter(|it| Instant::now() >= *it).map(|_| {
-            let cause = permit.failure.as_ref().map(|it| format!(": {it}")).unwrap_or_default();
+        let is_server_silent =
+            self.contact_deadline().is_some_and(|deadline| Instant::now() >= deadline);
+        let silence = is_server_silent.then(|| {
+            let cause = permit.failure.as_ref().map(|failure| format!(": {failure}")).unwrap_or_default();
             Failure::transient(format!("sending is paused until a query succeeds, because a standby may have taken the slot{cause}"))
         });
+
         let report = self.link.report.lock();
         Health {
             heard: report.received.into(),
-            // No position is reported during a gap, so parking would release nothing.
-            log: self.link.log.lock().filter(|_| permit.gap.is_none()),
+            // No position is reported while the publication omits a table, so parking events would free no WAL.
+            log: if permit.gap.is_none() { *self.link.log.lock() } else { None },
             gap: permit.gap.clone(),
             stall: permit.stall(Instant::now(), &report).or(silence),
             state_error: permit.state_error.clone(),
@@ -263,20 +290,27 @@ impl Wal {
         }
     }
 
+    /// Returns the time from which the core must stop sending, because another instance may hold the slot by then.
+    /// Returns `None` until the reader has first checked its connection.
     pub fn owned_until(&self) -> Option<Now> {
         let until = (*self.link.alive_at.lock())? + MAX_PAUSE;
-        let instant = self.contact_deadline().map_or(until.instant, |it| it.min(until.instant));
+        let instant =
+            self.contact_deadline().map_or(until.instant, |deadline| deadline.min(until.instant));
         Some(Now { instant, ..until })
     }
 
+    /// Returns when the server will have been silent for so long that it may give the slot to a standby instance.
     fn contact_deadline(&self) -> Option<Instant> {
-        self.link.contact.lock().deadlines(self.server.wal_sender_timeout).map(|[_, stop]| stop)
+        let deadlines = self.link.contact.lock().deadlines(self.server.wal_sender_timeout)?;
+        Some(deadlines.stop_sending_at)
     }
 
+    /// Waits until the server has been shutting down for `grace`.
     pub async fn server_stops(&self, grace: Duration) {
         self.link.server_stops(grace).await;
     }
 
+    /// Waits until the reader exits, and returns the reason.
     pub async fn ended(&mut self) -> Failure {
         match self.outcome().await {
             Err(failure) => failure,
@@ -284,36 +318,41 @@ impl Wal {
         }
     }
 
+    /// Has the guard store its final progress, and stops the tasks. Returns the last position to confirm, if there is one.
     pub async fn close(&mut self) -> Option<Position> {
-        let (answer, last) = oneshot::channel();
-        self.close.take()?.send(answer).ok()?;
-        let last = last.await.ok();
+        let (reply_sender, final_position) = oneshot::channel();
+        self.close.take()?.send(reply_sender).ok()?;
+        let final_position = final_position.await.ok();
         self.guard.shutdown().await;
-        last
+        final_position
     }
 
+    /// Has the reader report the confirmed position and end the stream, and waits for its result.
     pub async fn finish(mut self) -> Result<(), Failure> {
         self.ending.send_replace(Some(Ending::Finish));
         self.outcome().await
     }
 
+    /// Stops the reader without a last report, and returns what the next session needs to know.
     pub async fn abandon(mut self) -> Remains {
         self.ending.send_replace(Some(Ending::Abandon));
-        // It was given up: how it ended changes nothing.
+        // The session is abandoned, so the reader's result does not matter.
         drop(self.outcome().await);
-        let written = self.epoch.zip(Some(self.link.permit.borrow().stored));
+
+        let stored_position = self.link.permit.borrow().stored;
+        let written = self.epoch.map(|epoch| (epoch, stored_position));
         let report = self.link.report.lock().take();
-        let heard = report.received;
-        let eventful = report.last_event_end;
+        let received = report.received;
+        let last_event_end = report.last_event_end;
         Remains {
             server: self.server,
             written,
-            heard,
-            eventful,
+            heard: received,
+            eventful: last_event_end,
             timeouts: self
                 .subscription
                 .timeouts
-                .after(heard, self.link.has_timed_out.load(Ordering::Relaxed)),
+                .after(received, self.link.has_timed_out.load(Ordering::Relaxed)),
             has_fallen_back: report.protocol == Protocol::V1,
             unsendable: self.link.unsendable.get().copied(),
         }

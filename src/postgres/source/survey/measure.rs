@@ -1,4 +1,7 @@
-//! The reads of a survey.
+//! Runs the queries with which a background *survey* measures a pinned table's unprocessed rows. It produces one of:
+//!
+//! - The *target* of a backfill: a snapshot, and a range of the *order column*, the table's identity or serial column.
+//! - An *inventory*, for a table that cannot be backfilled: the hashes of the rows, to compare with those that the slot streams.
 
 use std::time::Duration;
 
@@ -11,30 +14,40 @@ use crate::postgres::table::page::{KEPT_VALUE, PageLimits, PageQuery, select};
 use crate::postgres::table::{Incarnation, Leftovers, Progress, digest};
 use crate::primitives::failure::Failure;
 
-/// What one snapshot shows of a table's unsent rows.
+/// The summary of a table's unprocessed rows in one snapshot.
 #[derive(Deserialize)]
 struct UnsentRange {
+    /// Whether the server has neither restarted nor failed over.
     is_same_server: bool,
+    /// Whether the table's name still refers to the same OID.
     is_same_table: bool,
+    /// The statement's snapshot, which becomes the table's progress after the backfill.
     progress: Progress,
+    /// The rows whose status is neither `unsent` nor `sent`, if the table was read by its status column.
     leftovers: Option<Leftovers>,
+    /// The lowest value of the order column to send.
     first: Option<i64>,
+    /// The highest value of the order column to send.
     last: Option<i64>,
+    /// Whether the order column is NULL in some row.
     has_unordered: bool,
     count: u64,
+    /// Whether the backfill also sends the later, processed rows of each key. An update can make an old row without a
+    /// transaction ID (`xid`) look unprocessed, and its key must still end on its newest event.
     repeats_keys: bool,
 }
 
-/// Each page of a backfill that repeats keys can aggregate all its unsent rows.
+/// A backfill with more unprocessed rows does not repeat keys, because each of its pages could aggregate all those rows.
 const MAX_REPEATING_ROWS: u32 = 200_000;
+/// An inventory must fit into one page of this size. The large values of an event are not read.
 const INVENTORY: PageLimits = PageLimits { rows: 5000, bytes: 8 << 20, event: KEPT_VALUE };
 
 impl SurveyRequest {
-    /// One statement, so that the range holds every row that the snapshot sees.
+    /// Measures the target. It uses one statement, so that the range includes every row that the snapshot sees.
     pub(super) async fn target(
         &self,
         session: &SqlSession,
-        incarnation: &Incarnation,
+        server_run: &Incarnation,
     ) -> Result<Target, Failure> {
         let table = &self.table;
         let order = self.table.order_sql().unwrap_or("NULL::bigint".to_owned());
@@ -44,20 +57,25 @@ impl SurveyRequest {
             "({} AND count(*) <= {MAX_REPEATING_ROWS} AND bool_or({xid} IS NULL AND {order} IS NOT NULL)) IS TRUE",
             self.may_repeat_keys()
         );
+
         let name = table.name.sql();
+        // If keys are repeated, the range extends to the table's last row, whether or not that is processed.
         let sql = format!(
             "SELECT {} AS is_same_server, {} AS is_same_table, {} AS progress, {leftovers} AS leftovers, min({order})::bigint AS first,
                     CASE WHEN {repeats_keys} THEN (SELECT max({order}) FROM {name}) ELSE max({order}) END::bigint AS last,
                     count(*) > count({order}) AS has_unordered, count(*) AS count, {repeats_keys} AS repeats_keys
              FROM {name} WHERE {}",
-            incarnation.condition(), table.is_same(), Progress::NOW, self.unsent
+            server_run.condition(), table.is_same(), Progress::NOW, self.unsent
         );
-        let doing = format!("finding the rows to backfill in `{}`", table.name);
-        let found: UnsentRange = session.fetch_one(&doing, Limits::SCAN, &sql).await?;
+
+        let error_context = format!("finding the rows to backfill in `{}`", table.name);
+        let found: UnsentRange = session.fetch_one(&error_context, Limits::SCAN, &sql).await?;
         Incarnation::check(found.is_same_server)?;
         if !found.is_same_table {
-            return Err(Failure::transient(format!("{doing}: the table was renamed")));
+            return Err(Failure::transient(format!("{error_context}: the table was renamed")));
         }
+
+        // Every transaction that wrote one of these rows has a lower ID.
         let writers_before = found.progress.snapshot.xmax;
         Ok(Target {
             progress: found.progress,
@@ -73,9 +91,10 @@ impl SurveyRequest {
     pub(super) async fn inventory(
         &self,
         session: &SqlSession,
-        incarnation: &Incarnation,
+        server_run: &Incarnation,
     ) -> Result<Outcome, Failure> {
         let progress = Progress::now(session).await?;
+        // The order does not matter, and the rows need no identity because they are not marked.
         let rows = format!(
             "{} WHERE {} LIMIT {}",
             select(&self.table, "row_number() OVER ()", None),
@@ -84,10 +103,12 @@ impl SurveyRequest {
         );
         let statement_limits = Limits::PAGE.with_statement(Duration::from_secs(10 * 60));
         let query = PageQuery { statement_limits, ..PageQuery::new(rows) };
-        let page = query.read(session, &self.table, Some(incarnation), INVENTORY).await?;
+        let page = query.read(session, &self.table, Some(server_run), INVENTORY).await?;
         if page.continues_after(INVENTORY).is_some() {
             return Ok(Outcome::TooManyRows);
         }
+
+        // The slot streams these rows before `end`, if at all. Without rows, there is nothing to wait for, so it is zero.
         let end = if page.rows.is_empty() {
             Default::default()
         } else {

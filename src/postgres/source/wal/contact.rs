@@ -1,17 +1,28 @@
-//! When the server was last reachable. Behind a hanging proxy, it gives the slot to a standby while the connection stays open.
+//! Tracks when the WAL reader or the guard last had contact with the server.
+//!
+//! Behind a hanging proxy, the replication connection stays open although the server times it out and gives the slot to
+//! a standby instance. The relay therefore stops sending after half of `wal_sender_timeout` without contact.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// A shorter `wal_sender_timeout` does not pause the relay sooner.
+/// The relay tolerates at least this much silence, however short `wal_sender_timeout` is.
 const MIN_SILENCE: Duration = Duration::from_secs(3);
+
+/// The times at which the relay reacts if the server stays silent.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ContactDeadlines {
+    /// When to query the server, in order to renew the contact.
+    pub(super) query_at: Instant,
+    pub(super) stop_sending_at: Instant,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct ServerContact {
-    /// The last response on the SQL connection.
+    /// When the last response arrived on the SQL connection.
     response: Option<Instant>,
-    /// When the server sent the last data that was read, by our clock and by its own.
+    /// When the server sent the last replication data that was read: estimated by our clock, and in microseconds by its own.
     data: Option<(Instant, i64)>,
 }
 
@@ -20,20 +31,32 @@ impl ServerContact {
         self.response = Some(now);
     }
 
-    /// Data can wait in socket buffers for minutes, so it counts only as far as the server's clock has advanced.
+    /// Records replication data with the server's timestamp `sent_micros`. Data can wait in socket buffers for minutes, so
+    /// the time of contact advances only as much as that timestamp has, and never beyond `now`.
     pub(super) fn on_data(&mut self, sent_micros: i64, now: Instant) {
-        let sent_at = self.data.map(|(at, earlier)| {
-            at + Duration::from_micros(sent_micros.saturating_sub(earlier).try_into().unwrap_or(0))
-        });
-        self.data = Some((sent_at.map_or(now, |at| at.min(now)), sent_micros));
+        let sent_at = match self.data {
+            Some((previous_at, previous_micros)) => {
+                let elapsed_micros =
+                    sent_micros.saturating_sub(previous_micros).try_into().unwrap_or(0);
+                (previous_at + Duration::from_micros(elapsed_micros)).min(now)
+            }
+            None => now,
+        };
+        self.data = Some((sent_at, sent_micros));
     }
 
-    /// When to query the server, and when to stop sending. `None` if it cannot time out the connection, or no query has run.
-    pub(super) fn deadlines(&self, wal_sender_timeout: Duration) -> Option<[Instant; 2]> {
-        let response = self.response.filter(|_| !wal_sender_timeout.is_zero())?;
-        let last = self.data.map_or(response, |(at, _)| at.max(response));
-        let silence = (wal_sender_timeout / 2).max(MIN_SILENCE);
-        Some([last + silence / 2, last + silence])
+    /// Returns `None` if the server never times the connection out, or if no query has run yet.
+    pub(super) fn deadlines(&self, wal_sender_timeout: Duration) -> Option<ContactDeadlines> {
+        if wal_sender_timeout.is_zero() {
+            return None;
+        }
+        let response = self.response?;
+        let last_contact = self.data.map_or(response, |(sent_at, _)| sent_at.max(response));
+        let max_silence = (wal_sender_timeout / 2).max(MIN_SILENCE);
+        Some(ContactDeadlines {
+            query_at: last_contact + max_silence / 2,
+            stop_sending_at: last_contact + max_silence,
+        })
     }
 }
 
@@ -46,8 +69,13 @@ mod tests {
         let start = Instant::now();
         let mut contact = ServerContact::default();
         let at = |seconds| start + Duration::from_secs(seconds);
-        let deadline = |it: &ServerContact| it.deadlines(Duration::from_secs(60)).unwrap()[1];
+        let deadline = |contact: &ServerContact| {
+            contact.deadlines(Duration::from_secs(60)).unwrap().stop_sending_at
+        };
         contact.on_response(start);
+
+        // All times are seconds, and `sent` is by the server's clock. The deadline is 30 s after the last contact. The second
+        // message was buffered: it is read 19 s after the first, but counts as only 2 s later.
         for (sent, read, expected) in [(500, 1, 31), (502, 20, 33), (524, 25, 55), (900, 26, 56)] {
             contact.on_data(sent * 1_000_000, at(read));
             assert_eq!(deadline(&contact), at(expected));

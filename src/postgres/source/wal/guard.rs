@@ -1,8 +1,10 @@
-//! Drives the [`Tracker`] on an ordinary connection, which shows what the replication connection cannot.
+//! The *guard* is the task that drives the [`Tracker`]. It runs the tracker's *checks*, the queries that verify the catalog
+//! and store the progress, on an ordinary SQL connection, and passes the resulting permits to the WAL reader.
 //!
-//! It also detects a shutdown. A server in fast shutdown waits for its walsenders to be confirmed up to the end, which a
-//! relay with a full window cannot see. An ordinary connection is ended with 57P01, and a new one is refused (57P03). A smart
-//! shutdown silently waits for ordinary connections too, so this one is renewed at least every minute.
+//! It also detects a shutdown. A server in fast shutdown waits until its walsenders' clients have confirmed everything, and
+//! a relay with a full window does not notice, because it is not reading. However, the server ends the guard's connection
+//! (SQLSTATE 57P01) and refuses a new one (57P03). A smart shutdown silently waits for ordinary connections too, so the
+//! guard renews its connection at least every minute.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -28,13 +30,14 @@ use crate::postgres::table::Catalog;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 
-/// Between two connection attempts, and after a failed query.
+/// How long to wait after a failed connection attempt or query.
 const RETRY: Duration = Duration::from_millis(500);
-/// A stop does not wait longer for the last checkpoint.
+/// How long a clean stop waits for the final progress to be stored.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) struct Guard {
     subscription: Arc<Subscription>,
+    /// The state that is shared with the reader.
     link: Arc<Link>,
     confirmed: watch::Receiver<Position>,
     tracker: Tracker,
@@ -43,6 +46,8 @@ pub(super) struct Guard {
 }
 
 impl Guard {
+    /// `owned` is `None` if the session stores no state. It has the right to write the state, the catalog that the state
+    /// reflects, and the events of an earlier backfill that the slot may stream again.
     pub(super) fn new(
         subscription: Arc<Subscription>,
         link: Arc<Link>,
@@ -57,6 +62,8 @@ impl Guard {
             interval: *interval,
             drain: drain.clone(),
         };
+
+        // The tracker gets a copy of the state, and the query runner gets the right to write it.
         let split = |(owner, catalog, overlap): (Owner, Catalog, BackfillOverlap)| {
             let state = owner.state().clone();
             let own_transactions = owner.transactions().clone();
@@ -66,6 +73,7 @@ impl Guard {
             (OwnedState { state, own_transactions, catalog, overlap }, (owner, surveys))
         };
         let (state, owned) = owned.map(split).unzip();
+
         let mut guard = Self {
             queries: Queries { subscription: Arc::clone(&subscription), owned },
             subscription,
@@ -74,30 +82,34 @@ impl Guard {
             tracker: Tracker::new(config, state),
             effects: Effects::default(),
         };
-        // Publishes the stored position.
+        // The first step issues a permit, which tells the reader the stored position.
         guard.step(Input::Tick);
         guard
     }
 
-    /// Works until a clean stop is requested, and answers with the last idle position.
+    /// Runs checks until `close` requests a clean stop. It then stores the final progress, and replies with the position to confirm.
     pub(super) async fn run(
         mut self,
         session: SqlSession,
         close: oneshot::Receiver<oneshot::Sender<Position>>,
     ) {
-        let answer = tokio::select! {
-            answer = close => answer,
+        let reply_sender = tokio::select! {
+            reply_sender = close => reply_sender,
             () = self.work(session) => return,
         };
-        let (Ok(answer), Some(_)) = (answer, &self.queries.owned) else { return };
+        let Ok(reply_sender) = reply_sender else { return };
+        if self.queries.owned.is_none() {
+            // The session has no state to store.
+            return;
+        }
         match timeout(CLOSE_TIMEOUT, self.close()).await {
-            Ok(Ok(end)) => answer.send(end.into()).unwrap_or_default(),
+            Ok(Ok(end)) => reply_sender.send(end.into()).unwrap_or_default(),
             Ok(Err(failure)) => debug!(%failure, "cannot store the final checkpoint"),
             Err(_) => debug!("timed out storing the final checkpoint"),
         }
     }
 
-    /// Ends only if the session is fenced.
+    /// Runs checks, and renews or replaces the connection as needed. It returns only if the session has lost its right to write.
     async fn work(&mut self, mut session: SqlSession) {
         loop {
             match self.watch(&session).await {
@@ -112,12 +124,12 @@ impl Guard {
                         session = renewed;
                         continue;
                     }
-                    // The reader depends on this session, and a full server would not provide another.
+                    // Keep the old connection: the reader depends on the checks, and a full server would not provide another.
                     Err(failure) if failure.peer_code() != Some(CANNOT_CONNECT_NOW) => continue,
                     Err(_) => {}
                 },
             }
-            // A server in smart shutdown waits for the old one.
+            // Close the old connection first, because a server in smart shutdown waits for it.
             drop(session);
             session = self.reconnect().await;
         }
@@ -126,16 +138,17 @@ impl Guard {
     /// Runs checks until `session` is due for renewal.
     async fn watch(&mut self, session: &SqlSession) -> Result<(), Failure> {
         let renew_at = Instant::now() + renew_after(self.subscription.source.wal_sender_timeout);
-        // The reader may be waiting for the next check.
+        // Keep lock waits short, because the reader may be waiting for the next check.
         let limits = Limits::INHERITED.with_lock(Duration::from_millis(500));
         session.set_limits("setting `lock_timeout`", limits).await?;
+
         let mut input = Input::Connected;
         while Instant::now() < renew_at {
             self.step(input);
             tokio::select! {
                 failure = session.closed() => return Err(failure),
                 result = self.check(session) => if let Err(failure) = result {
-                    // What fails on this connection will fail on the next one too.
+                    // The query would probably fail on the next connection too, so pause before the retry.
                     sleep(if Owner::is_fenced(&failure) { Duration::ZERO } else { RETRY }).await;
                     return Err(failure);
                 },
@@ -144,7 +157,7 @@ impl Guard {
                 failure = session.closed() => return Err(failure),
                 () = sleep_until(self.effects.wake_at.map_or(renew_at, |at| at.min(renew_at))) => Input::Tick,
                 () = self.link.immediate_check.notified() => Input::CheckRequested(Urgency::Immediate),
-                // A busy stream asks with every keepalive.
+                // A busy stream requests a check with every keepalive, so ignore the requests that change nothing.
                 () = self.link.routine_check.notified(), if self.tracker.accepts_routine_request() => {
                     Input::CheckRequested(Urgency::Routine)
                 }
@@ -153,6 +166,7 @@ impl Guard {
         Ok(())
     }
 
+    /// Runs the tracker's clean stop on a new connection, and returns the last position to confirm.
     async fn close(&mut self) -> Result<Lsn, Failure> {
         let session = self.subscription.connect().await?;
         self.step(Input::Close);
@@ -166,7 +180,8 @@ impl Guard {
         }
     }
 
-    /// Runs the check that is due, if any. A probe of the walsender precedes it in the same round trip.
+    /// Runs the check that is due, if any. In the same round trip, it first probes whether the walsender counts as a
+    /// synchronous standby, whether it is busy if it owes a reply, and where the WAL ends.
     async fn check(&mut self, session: &SqlSession) -> Result<(), Failure> {
         if self.effects.query.is_none() {
             return Ok(());
@@ -174,7 +189,8 @@ impl Guard {
         let link = Arc::clone(&self.link);
         let subscription = Arc::clone(&self.subscription);
         let probe = async {
-            let (pid, now) = (*link.silent_walsender.lock(), Instant::now());
+            let pid = *link.silent_walsender.lock();
+            let now = Instant::now();
             let probe = WalsenderProbe::read(session, &subscription.application_name, pid).await?;
             link.is_synchronous.store(probe.is_synchronous, Ordering::Relaxed);
             *link.log.lock() = subscription.budget.log(probe);
@@ -192,22 +208,26 @@ impl Guard {
         Ok(())
     }
 
-    /// Gives the tracker the current positions, and then `input`.
+    /// Gives the tracker the current positions and then `input`, and passes its permit on to the reader.
     fn step(&mut self, input: Input) {
         let now = Instant::now();
         let confirmed = self.confirmed.borrow().lsn();
-        // A full server refuses this relay, but may serve a standby. One that is shutting down serves neither.
-        let is_response = match &input {
+        // The relay sends events only while it has recent contact with the server, because a standby instance could otherwise
+        // have the slot. A refusal during a shutdown counts as contact, as no standby can connect either. That of a full
+        // server does not.
+        let is_contact = match &input {
             Input::Failed(failure) => failure.peer_code() == Some(CANNOT_CONNECT_NOW),
             input => matches!(input, Input::Connected | Input::Response(_)),
         };
-        if is_response && self.queries.owned.is_some() {
+        if is_contact && self.queries.owned.is_some() {
             self.link.contact.lock().on_response(now);
         }
+
         let report = self.link.report.lock().take();
         for input in [Input::Confirmed(confirmed), Input::Report(report), input] {
             self.tracker.step(now, input, &mut self.effects);
         }
+
         if let Some(permit) = self.effects.permit.take() {
             self.link.permit.send_replace(permit);
         }
@@ -225,7 +245,7 @@ impl Guard {
                     return session;
                 }
                 Err(failure) => {
-                    // The replication connection stands, so the server is not starting up.
+                    // A server that is starting up refuses with the same code, but it would not have our replication connection.
                     let is_new = self.link.stopping.borrow().is_none();
                     if is_new && failure.peer_code() == Some(CANNOT_CONNECT_NOW) {
                         warn!("the server is shutting down");

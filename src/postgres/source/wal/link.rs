@@ -1,4 +1,4 @@
-//! What the reader's thread, the guard and the relay share. It carries messages and decides nothing.
+//! Holds the state that the WAL reader's thread, the guard and the relay share. It only carries messages between them.
 
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
@@ -16,34 +16,40 @@ use crate::relay::source::RetainedLog;
 
 #[derive(Debug, Default)]
 pub(super) struct Link {
-    /// From the reader.
+    // The reader writes the following fields.
+    /// The reader's latest positions.
     pub(super) report: Mutex<StreamReport>,
+    /// Asks the guard to check the catalog and store the progress soon.
     pub(super) routine_check: Notify,
+    /// Asks the guard to do so without delay. Backfill surveys also use it to announce their results.
     pub(super) immediate_check: Arc<Notify>,
-    /// How often the reader's loop has turned.
+    /// The iteration count of the reader's loop, for the liveness probe.
     pub(super) turns: AtomicU64,
     /// When the reader last knew that it holds the slot.
     pub(super) alive_at: Mutex<Option<Now>>,
-    /// Commit of the transaction with a row that the server cannot send, if that ended the stream.
+    /// The commit LSN of the transaction with a row that the server cannot send, if that ended the stream.
     pub(super) unsendable: OnceLock<Lsn>,
     /// The walsender's process ID while it owes a reply.
     pub(super) silent_walsender: Mutex<Option<i32>>,
-    /// The reader gave up waiting for a reply.
+    /// Whether the reader timed out waiting for a reply.
     pub(super) has_timed_out: AtomicBool,
-    /// From the guard.
+
+    // The guard writes the following fields.
     pub(super) permit: watch::Sender<Arc<Permit>>,
+    /// The end of the WAL and the WAL budget. It is `None` if there is no budget, or no sample yet.
     pub(super) log: Mutex<Option<RetainedLog>>,
-    /// When the silent walsender was last seen at work.
+    /// When a query last showed that `silent_walsender` was busy.
     pub(super) busy_at: Mutex<Option<Instant>>,
-    /// `synchronous_standby_names` matches the walsender, so any confirmation could release a commit.
+    /// Whether `synchronous_standby_names` matches the relay, whose confirmations would then pass for those of a replica.
     pub(super) is_synchronous: AtomicBool,
     /// Since when the server has been shutting down, if it is.
     pub(super) stopping: watch::Sender<Option<Instant>>,
-    /// More rows may count as published.
+    /// This is notified when more rows may count as processed.
     pub(super) published: Arc<Notify>,
-    /// From both.
+
+    /// When the server was last reachable. Both the reader and the guard update it.
     pub(super) contact: Mutex<ServerContact>,
-    /// From the store, once the session owns the state.
+    /// The receipts that the store has discarded, and that the state does not record yet. It is set once the session owns the state.
     pub(super) discarded: OnceLock<DiscardedReceipts>,
 }
 
@@ -52,6 +58,7 @@ impl Link {
         Self { permit: watch::Sender::new(Arc::new(permit)), ..Self::default() }
     }
 
+    /// Updates `report` from the reader's state, and wakes the guard if the reader has requested a check.
     pub(super) fn publish_report(&self, stream: &mut StreamState) {
         let request = stream.publish(&mut self.report.lock());
         match request {
@@ -66,13 +73,17 @@ impl Link {
         let mut stopping = self.stopping.subscribe();
         loop {
             let since = *stopping.borrow_and_update();
-            // That fails only without a sender, and there is one here.
+            // `changed` fails only without a sender, and `self` holds the sender.
             let changed = async { drop(stopping.changed().await) };
             match since {
                 None => changed.await,
-                // It may turn out that only the guard's connection was ended.
-                Some(since) if timeout_at(since + grace, changed).await.is_err() => return,
-                Some(_) => {}
+                Some(since) => {
+                    // The guard withdraws its report if it can connect again.
+                    let has_grace_expired = timeout_at(since + grace, changed).await.is_err();
+                    if has_grace_expired {
+                        return;
+                    }
+                }
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Runs the tracker's queries.
+//! Runs the tracker's queries on the WAL guard's SQL session, and converts their results into the tracker's responses.
 
 use std::sync::Arc;
 
@@ -14,11 +14,13 @@ use crate::postgres::store::{Owner, StateFormat, relays};
 use crate::postgres::table::{Catalog, Progress};
 use crate::primitives::failure::Failure;
 
+/// Sums the statistics counters of inserted and updated rows over the relations with the OIDs in `$1`.
 const WRITES: &str = "\
 SELECT coalesce(sum(pg_stat_get_tuples_inserted(it) + pg_stat_get_tuples_updated(it)), 0)::bigint
 FROM unnest($1::bigint[]::oid[]) AS it";
 
-// Running transactions can have IDs beyond the snapshot's `xmax`. `age` counts up to the next ID, without assigning one.
+/// Samples the slot `$1` and the server's next transaction ID. Running transactions can have IDs beyond the snapshot's
+/// `xmax`, so the query adds `age`, which counts up to the next ID without assigning one.
 const SLOT: &str = "\
 SELECT ended::text::bigint + age(xid(ended)) AS next_xid, pg_current_wal_lsn() AS wal_end,
        confirmed_flush_lsn AS confirmed, restart_lsn AS restart,
@@ -29,7 +31,8 @@ LEFT JOIN pg_replication_slots ON slot_name = $1::text::name";
 #[derive(Debug)]
 pub(super) struct Queries {
     pub(super) subscription: Arc<Subscription>,
-    /// `None` for a temporary slot and under state format 0.
+    /// The right to write the stored state, and the background surveys that measure backfills. It is `None` if the session
+    /// stores nothing, because its slot is temporary or its state has the legacy format 0.
     pub(super) owned: Option<(Owner, Surveys)>,
 }
 
@@ -37,17 +40,19 @@ pub(super) struct Queries {
 struct SnapshotRow {
     #[serde(flatten)]
     snapshot: WalSnapshot,
+    /// The value of the caller's SQL condition.
     holds: bool,
 }
 
 impl Queries {
-    /// Safe to cancel.
+    /// Runs one query. Safe to cancel.
     pub(super) async fn run(
         &mut self,
         session: &SqlSession,
         query: Query,
     ) -> Result<Response, Failure> {
         let source = &self.subscription.source;
+        // Only the queries that need the stored state return this error.
         let owned =
             self.owned.as_mut().ok_or_else(|| Failure::definite("the relay has no stored state"));
         Ok(match query {
@@ -58,25 +63,33 @@ impl Queries {
             }
             Query::Snapshot => {
                 let (owner, _) = owned?;
-                match read_snapshot(session, &owner.holder.has_epoch()).await? {
-                    (snapshot, true) => Response::Snapshot(snapshot),
-                    (_, false) => return Err(owner.fenced(session).await),
+                let (snapshot, is_still_owner) =
+                    read_snapshot(session, &owner.holder.has_epoch()).await?;
+                if !is_still_owner {
+                    return Err(owner.fenced(session).await);
+                }
+                Response::Snapshot(snapshot)
+            }
+            Query::Catalog { current, known } => {
+                if current.is_stale(session, source).await? {
+                    Response::Catalog(Some(Catalog::read(session, source, known).await?))
+                } else {
+                    Response::Catalog(None)
                 }
             }
-            Query::Catalog { current, known } => match current.is_stale(session, source).await? {
-                true => Response::Catalog(Some(Catalog::read(session, source, known).await?)),
-                false => Response::Catalog(None),
-            },
-            Query::Survey { state, tables } => Response::Surveys(owned?.1.sync(&state, tables)),
+            Query::Survey { state, tables } => {
+                let (_, surveys) = owned?;
+                Response::Surveys(surveys.sync(&state, tables))
+            }
             Query::Slot => {
-                let doing = "reading the slot";
+                let error_context = "reading the slot";
                 let slot = source.slot.as_deref().unwrap_or_default();
                 Response::Slot(
                     session
-                        .read(doing, SLOT, &[&slot])
+                        .read(error_context, SLOT, &[&slot])
                         .await?
                         .pop()
-                        .ok_or_else(|| Failure::transient(doing))?,
+                        .ok_or_else(|| Failure::transient(error_context))?,
                 )
             }
             Query::Coverage => Response::Coverage(
@@ -100,21 +113,23 @@ impl Queries {
     }
 }
 
-/// Also evaluates the SQL `condition`. The snapshot is the statement's own, and so older than the end of the WAL.
+/// Reads a snapshot and the end of the WAL, and returns them with the value of the SQL `condition`. The snapshot is the
+/// statement's own, so every commit that it sees precedes that end.
 pub async fn read_snapshot(
     session: &SqlSession,
     condition: &str,
 ) -> Result<(WalSnapshot, bool), Failure> {
-    let doing = "reading the server's position";
+    let error_context = "reading the server's position";
     let sql = format!(
         "SELECT {} AS progress, pg_current_wal_insert_lsn() AS wal_end, now()::text AS at, {condition} AS holds",
         Progress::NOW
     );
-    let row: Option<SnapshotRow> = session.read(doing, &sql, &[]).await?.pop();
-    row.map(|row| (row.snapshot, row.holds)).ok_or_else(|| Failure::transient(doing))
+    let row: Option<SnapshotRow> = session.read(error_context, &sql, &[]).await?.pop();
+    row.map(|row| (row.snapshot, row.holds)).ok_or_else(|| Failure::transient(error_context))
 }
 
-/// Tables come and go between two statements, so only what is missing twice is missing.
+/// Finds out what the publication omits. A table that is created or dropped between two statements can look like an
+/// omission, so any omission is verified with a second read.
 async fn covered(subscription: &Subscription, session: &SqlSession) -> Result<Coverage, Failure> {
     let found = covered_now(subscription, session).await?;
     if found.gaps.is_empty() { Ok(found) } else { covered_now(subscription, session).await }
@@ -126,10 +141,12 @@ async fn covered_now(
 ) -> Result<Coverage, Failure> {
     let source = &subscription.source;
     let tables = publication::tables(session, source).await?;
-    let needed = tables.iter().map(|table| subscription.needed.get(&TableName::from(table)));
-    let needed: Vec<_> = needed.map(|columns| columns.cloned().unwrap_or_default()).collect();
+    let required_columns =
+        tables.iter().map(|table| subscription.needed.get(&TableName::from(table)));
+    let required_columns: Vec<_> =
+        required_columns.map(|columns| columns.cloned().unwrap_or_default()).collect();
     let filters = Catalog::shard_filters(session, source).await?;
-    let mut found = coverage(session, source, &tables, &needed, &filters).await?;
+    let mut found = coverage(session, source, &tables, &required_columns, &filters).await?;
     relays::explain_missing(session, &mut found).await?;
     Ok(found)
 }

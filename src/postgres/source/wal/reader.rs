@@ -1,8 +1,8 @@
-//! The thread that owns the replication socket.
+//! Runs the thread that owns the replication socket.
 //!
-//! It reads frames, decodes them, and hands batches of changes to the relay. Wherever it has to wait
-//! (for bytes, for room in the window, for the relay to take a batch) it wakes for its timer, which
-//! reports the confirmed position and so keeps the connection.
+//! It reads frames, decodes them, and hands batches of changes to the relay. No wait for bytes, for room in the window or
+//! for the relay lasts longer than a [`TICK`]. Between the waits, the reader sends the status updates that report the
+//! confirmed position and keep the connection alive. It also shares its positions with the guard, and obeys its permit.
 
 mod commit_rate;
 mod messages;
@@ -35,15 +35,15 @@ use crate::primitives::metrics::Metrics;
 use crate::primitives::window::Window;
 use crate::relay::source::{Batch, Change};
 
-/// The timer's grain: how late a report can be, and how soon an ending is seen.
+/// The longest single wait. It bounds the delay of a status update, and of the reaction to a stop request.
 const TICK: Duration = Duration::from_millis(100);
 /// How long the server may take to answer the end of the stream.
 const FINISH_BOUND: Duration = Duration::from_secs(5);
-/// The walsender is behind while it sends a transaction this long after its commit.
+/// The walsender counts as behind if it sends a transaction more than this long after its commit.
 const BEHIND_MICROS: i64 = 50_000;
-/// So many changes of a transaction do not wait for its commit.
+/// Once this many changes are buffered, they are sent to the relay without waiting for their commit.
 const WAITING: usize = 16;
-/// For how many ticks the relay is offered changes that were read before the stream broke.
+/// How often the reader tries to send the changes that it had read before the stream broke. Each try takes up to a tick.
 const LAST_OFFERS: u32 = 10;
 
 /// The reader's ends of its channels.
@@ -51,8 +51,10 @@ const LAST_OFFERS: u32 = 10;
 pub(super) struct Channels {
     pub(super) changes: mpsc::Sender<Batch>,
     pub(super) confirmed: watch::Receiver<Position>,
+    /// This is `None` until the source asks the reader to stop.
     pub(super) ending: watch::Receiver<Option<Ending>>,
     pub(super) permit: watch::Receiver<Arc<Permit>>,
+    /// The state that is shared with the guard and the relay.
     pub(super) link: Arc<Link>,
     pub(super) runtime: Handle,
 }
@@ -64,36 +66,40 @@ pub(super) struct Reader {
     server: Identity,
     relations: Relations,
     progress: StreamState,
+    /// Converts logical messages into events.
     logical: LogicalMessages,
     window: Window,
     metrics: Arc<Metrics>,
     /// The protocol that the metrics show.
     protocol: Protocol,
     channels: Channels,
+    /// The timers for status updates and for the server's replies.
     feedback: Feedback,
-    /// Commit time of the last transaction, if no keepalive has come since.
+    /// The commit time of the last transaction. A keepalive between transactions clears it.
     last_commit_micros: Option<i64>,
     commit_rate: CommitRate,
-    /// The server has asked for a report since the last one.
+    /// Whether the server has asked for a status update since the last one.
     asked: bool,
     transaction: Option<Open>,
+    /// The changes that are decoded, but not yet sent to the relay.
     changes: Vec<Change>,
-    /// For what is no event, by relation (0 for logical messages) and operation.
+    /// Rate limits for the warnings about ignored changes, by relation OID (0 for logical messages) and operation.
     warnings: HashMap<(u32, &'static str), LogLimit>,
-    /// Set once what comes next cannot be read.
+    /// Whether the reader must read nothing more in this session. It still keeps the connection alive.
     halted: bool,
-    /// Since when nothing is read, for lack of room or because of a halt.
+    /// While reading is paused, this is when the pause began or the connection was last tested.
     deaf_since: Option<Instant>,
 }
 
-/// The transaction whose rows are coming.
+/// The transaction between whose Begin and Commit messages the reader is.
 #[derive(Clone, Copy, Debug)]
 struct Open {
     transaction: Transaction,
-    /// Whether the relay knows of it: it hears only of those that have events.
+    /// Whether a `Begin` was queued for the relay, which happens only at the transaction's first event.
     announced: bool,
-    /// The number of its next event, and whether events before that were suppressed.
+    /// The number of its next event.
     ordinal: u32,
+    /// Whether the previous event was suppressed, so that the relay must be told the next event's number.
     has_skipped: bool,
 }
 
@@ -134,6 +140,7 @@ impl Reader {
     pub(super) fn run(mut self) -> Result<(), Failure> {
         let ended = self.read();
         self.publish_report();
+        // Zero means that no stream is open.
         self.metrics.pgoutput_protocol.set(0);
         match ended {
             Ok(Ending::Finish) => {
@@ -149,8 +156,8 @@ impl Reader {
         }
     }
 
-    /// What the server's own error means depends on where it came. Within a transaction it is about one of its rows,
-    /// and the next session would fail there too; between two of them the server cannot decode its WAL.
+    /// Explains an error that the server sent in the stream. A lasting error within a transaction is about one of its rows,
+    /// and the next session would fail there too. An internal error between transactions means that the WAL cannot be decoded.
     fn explain(&self, failure: Failure) -> Failure {
         let is_internal = failure.peer_code().is_some_and(|code| code.starts_with(INTERNAL));
         match self.transaction {
@@ -172,16 +179,17 @@ impl Reader {
 
     fn read(&mut self) -> Result<Ending, Failure> {
         self.stream.set_read_timeout(TICK)?;
-        // The first messages may have come in one piece with the server's consent to stream.
+        // The first messages may have arrived together with the response to `START_REPLICATION`.
         self.read_frames()?;
-        let mut waits_for_more = false;
+        let mut is_awaiting_commit = false;
         loop {
-            if let Some(ending) = self.ending()? {
-                return Ok(ending);
+            if let Some(stop) = self.ending()? {
+                return Ok(stop);
             }
             self.report_if_due()?;
             self.progress_if_covered();
-            if !self.changes.is_empty() && !waits_for_more && !self.hand_over() {
+
+            if !self.changes.is_empty() && !is_awaiting_commit && !self.hand_over() {
                 self.deaf()?;
                 continue;
             }
@@ -190,7 +198,8 @@ impl Reader {
                 self.stand_still();
                 continue;
             }
-            waits_for_more = false;
+
+            is_awaiting_commit = false;
             if let (None, Some(protocol)) = (self.transaction, self.progress.next_protocol()) {
                 self.reconnect(protocol)?;
                 continue;
@@ -200,7 +209,7 @@ impl Reader {
                     // A table may have become held while the read was waiting.
                     self.take_permit();
                     self.read_frames()?;
-                    waits_for_more = self.waits_for_more();
+                    is_awaiting_commit = self.waits_for_more();
                 }
                 Filled::Nothing => {}
                 Filled::NoRoom(bytes) => {
@@ -212,7 +221,7 @@ impl Reader {
         }
     }
 
-    /// Exchanges the report and the permit, and returns how the session ends, if it does.
+    /// Shares the reader's positions and takes the latest permit. Returns the stop request, if any, or fails if reading must end.
     fn ending(&mut self) -> Result<Option<Ending>, Failure> {
         self.publish_report();
         self.take_permit();
@@ -223,12 +232,17 @@ impl Reader {
                 "disconnected because `synchronous_standby_names` matches the relay",
             ));
         }
-        // A source that was dropped as it was can no longer say how to end.
-        let ending =
+
+        // A closed channel means that the source was dropped without a stop request.
+        let stop =
             if ending.has_changed().is_err() { Some(Ending::Abandon) } else { *ending.borrow() };
-        self.progress.permit().fenced.clone().map_or(Ok(ending), Err)
+        match &self.progress.permit().fenced {
+            Some(failure) => Err(failure.clone()),
+            None => Ok(stop),
+        }
     }
 
+    /// Shares the reader's positions with the guard, and updates the protocol metrics.
     fn publish_report(&mut self) {
         self.channels.link.publish_report(&mut self.progress);
         self.publish_protocol();
@@ -240,17 +254,18 @@ impl Reader {
         }
     }
 
-    /// Waits until the permit admits what comes next. Halts the reader if the session ends first.
+    /// Waits until `admit` returns `true` under the latest permit. Sets `halted` if a stop is requested first.
     fn wait_for_permit(
         &mut self,
         mut admit: impl FnMut(&mut StreamState, Instant) -> bool,
     ) -> Result<(), Failure> {
         while self.ending()?.is_none() {
-            // A receiver of its own also sees the permits that arrive during the calls below.
+            // The calls below may consume a new permit. A separate receiver still sees it as a change, and ends the wait.
             let mut permit = self.channels.permit.clone();
             if admit(&mut self.progress, Instant::now()) {
                 return Ok(());
             }
+
             self.publish_report();
             if !self.changes.is_empty() {
                 self.hand_over();
@@ -263,13 +278,15 @@ impl Reader {
         Ok(())
     }
 
-    /// Whether what was read is better handed over with what follows it at once: the server sends a
-    /// small transaction's commit by itself, right after its rows, and each batch wakes the relay.
+    /// Whether to read once more before sending the buffered changes. The server sends a small transaction's commit
+    /// separately, right after its rows, and each batch wakes the relay. A batch has one window reservation, so the next
+    /// read must go into the same buffer chunk.
     fn waits_for_more(&self) -> bool {
         let is_open = self.transaction.is_some() && !self.halted;
         is_open && self.changes.len() < WAITING && self.stream.keeps_chunk()
     }
 
+    /// Handles the frames that have arrived, and chooses how long the next read may wait to batch more data.
     fn read_frames(&mut self) -> Result<(), Failure> {
         self.feedback.heard(Instant::now());
         self.deaf_since = None;
@@ -280,16 +297,18 @@ impl Reader {
                 Err(failure) => self.on_decoding_error(failure)?,
             }
         }
-        let gathering = match self.transaction {
+
+        let pacing = match self.transaction {
             _ if self.is_behind() => Gathering::Backlog,
             Some(_) => Gathering::Rest,
             None => self.commit_rate.next_read(),
         };
-        self.stream.set_gathering(gathering);
+        self.stream.set_gathering(pacing);
         Ok(())
     }
 
     fn frame(&mut self, frame: Frame) -> Result<(), Failure> {
+        // Protocol 2 sends a large transaction in *blocks*, whose messages have a different format.
         let is_in_block = self.progress.is_in_block();
         let decoded = match frame {
             Frame::Data(bytes) if is_in_block => Message::decode_in_block(bytes),
@@ -298,7 +317,7 @@ impl Reader {
                 self.keepalive(wal_end, reply_requested);
                 return Ok(());
             }
-            // An oversized message, or a warning that rows were skipped.
+            // An oversized message, or a warning that rows were skipped, may hide events, so it counts as content.
             Frame::Other | Frame::Notice(_) if is_in_block => {
                 Ok(Message::Streamed(Streamed::Content))
             }
@@ -314,6 +333,7 @@ impl Reader {
         }
     }
 
+    /// Queues a keepalive's position for the relay, once the guard has verified the publication up to there.
     fn progress_if_covered(&mut self) {
         if self.transaction.is_none()
             && !self.halted
@@ -323,11 +343,11 @@ impl Reader {
         }
     }
 
-    /// Gives the gathered changes to the relay; `false` if it has no room within a tick, or no longer takes
-    /// anything, in which case the ending is on its way.
+    /// Sends the buffered changes to the relay. Returns `false` if the channel has no room within a tick, or if it is closed,
+    /// in which case a stop request follows.
     fn hand_over(&mut self) -> bool {
-        let permit = match self.channels.changes.try_reserve() {
-            Ok(permit) => Some(permit),
+        let channel_slot = match self.channels.changes.try_reserve() {
+            Ok(channel_slot) => Some(channel_slot),
             Err(mpsc::error::TrySendError::Closed(())) => None,
             Err(mpsc::error::TrySendError::Full(())) => {
                 let reserve = self.channels.changes.reserve();
@@ -335,14 +355,15 @@ impl Reader {
                 self.channels.runtime.block_on(timed).ok().and_then(Result::ok)
             }
         };
-        let Some(permit) = permit else { return false };
+
+        let Some(channel_slot) = channel_slot else { return false };
         let changes = std::mem::take(&mut self.changes);
-        permit.send(Batch { changes, share: self.stream.share.clone() });
+        channel_slot.send(Batch { changes, share: self.stream.share.clone() });
         true
     }
 
-    /// Changes from before the end of the stream are as good as any. Were they dropped, a stream that
-    /// always breaks soon after them would never deliver them.
+    /// Sends the changes that were read before the stream broke. If they were dropped, a stream that always breaks soon after
+    /// them would never deliver them.
     fn hand_over_the_rest(&mut self) {
         for _ in 0..LAST_OFFERS {
             if self.changes.is_empty() || self.channels.ending.borrow().is_some() {
@@ -352,20 +373,21 @@ impl Reader {
         }
     }
 
-    /// Waits for `ready`, a tick at most.
+    /// Blocks until `ready` completes or a tick has passed.
     fn wait(&self, ready: impl Future<Output = ()>) {
         let timed = async { tokio::time::timeout(TICK, ready).await };
-        // Whether it was ready or not, the loop looks again.
+        // The caller checks its condition again in either case.
         drop(self.channels.runtime.block_on(timed));
     }
 
-    /// Reads nothing more, and keeps the connection.
+    /// Waits up to a tick for a stop request.
     fn stand_still(&mut self) {
-        let mut ending = self.channels.ending.clone();
-        self.wait(async move { drop(ending.changed().await) });
+        let mut stop_request = self.channels.ending.clone();
+        self.wait(async move { drop(stop_request.changed().await) });
     }
 
-    /// Both times are the server's, so clock skew cannot make live traffic look like a backlog.
+    /// Whether the walsender is working through a backlog. The commit time and the send time are both the server's, so clock
+    /// skew cannot make live traffic look like one.
     fn is_behind(&self) -> bool {
         self.last_commit_micros
             .is_some_and(|at| self.stream.sent_micros.saturating_sub(at) > BEHIND_MICROS)
