@@ -1,4 +1,24 @@
-//! The only module that reads or writes the tables in the schema `pgoutbox` (docs/internals/design.md).
+//! Reads and writes the tables in the schema `pgoutbox`, which no other module accesses (docs/internals/design.md).
+//!
+//! The running relay and the commands both go through this module. Each session takes a new *epoch*, a fencing token that
+//! its writes check, so an instance that has been replaced cannot change the state.
+//!
+//! | Modules | Responsibility |
+//! |---|---|
+//! | `state` | The progress per table and its transitions, without I/O |
+//! | `stored`, `write`, `view` | Reading and writing that state, and reading it together with the tables and the slot |
+//! | `format`, `import`, `mirror` | The state's versions, upgrades from older ones, and the copy that allows a rollback |
+//! | `schema`, `access` | Which state tables exist, and the fixes for missing tables or privileges |
+//! | `owner`, `own_transactions` | The session that holds the epoch, and telling its writes from those of others |
+//! | `lease`, `process` | The time-limited right to poll, and the process that has it |
+//! | `decision`, `deployment` | Whether a relay may start with its slot and state, and whether a trial may use them |
+//! | `parked`, `receipts`, `worker` | Parked events, receipts, and the task that writes both |
+//! | `durability`, `budget` | When parked events would survive a failover, and how much WAL may wait before events are parked |
+//! | `resend_job`, `incomplete` | A resend's request and progress, and its incomplete keys |
+//! | `unsent`, `skipped`, `committed` | Counting unprocessed and skipped rows, and whether the rows of one moment are settled |
+//! | `gap`, `gaps` | The report of a gap, and its derivation from the pinned tables |
+//! | `relays`, `inactive` | Queries about all relays of a database, and about those whose slots have no reader |
+//! | `shards`, `members` | The consistency of a set of shards, and its stored members |
 
 pub mod format;
 pub mod state;

@@ -1,4 +1,6 @@
-//! The `wal_budget` that applies to a slot.
+//! Computes a slot's *WAL budget* from the setting `wal_budget`, for the WAL source and the monitor.
+//!
+//! The budget is the lag in bytes beyond which the relay parks waiting events, so that PostgreSQL can free the WAL.
 
 use crate::config::{Config, PostgresConfig, WalBudget, WalVolume};
 use crate::postgres::client::SqlSession;
@@ -7,19 +9,23 @@ use crate::postgres::store::{Stored, View};
 use crate::primitives::failure::Failure;
 use crate::relay::source::RetainedLog;
 
+/// The budget under `WalBudget::Auto`, unless a limit calls for less.
 const DEFAULT_BYTES: u64 = 1 << 30;
-/// The default is at most this fraction of the slot limit and of the volume.
+/// The automatic budget is at most a quarter of `max_slot_wal_keep_size`, and of the WAL volume's size.
 const LIMIT_DIVISOR: u64 = 4;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SlotBudget {
     setting: WalBudget,
+    /// The size of the disk volume with the WAL in bytes, if it is configured.
     volume_size: Option<u64>,
 }
 
 impl SlotBudget {
-    /// An adopted slot has no default, because its previous reader would miss parked events after a rollback.
+    /// `stored` is the relay's state, if it has one. An *adopted* slot, which another client created, gets no automatic
+    /// budget: if the user went back to that client, it would miss the parked events.
     pub fn new(config: &Config<PostgresConfig>, stored: Option<&Stored>) -> Self {
+        // The state has a creation time only if the relay created the slot.
         let is_adopted = stored.is_none_or(|it| it.row.created_at.is_none());
         let setting = match config.source.wal_budget {
             WalBudget::Auto if is_adopted => WalBudget::Off,
@@ -32,33 +38,37 @@ impl SlotBudget {
         Self { setting, volume_size }
     }
 
-    /// `slot_limit` is `max_slot_wal_keep_size`.
+    /// Returns the budget, or `None` if it is disabled. `slot_limit` is `max_slot_wal_keep_size` in bytes, if that is set.
     pub fn bytes(self, slot_limit: Option<u64>) -> Option<u64> {
-        let shares =
-            [slot_limit, self.volume_size].into_iter().flatten().map(|it| it / LIMIT_DIVISOR);
+        let caps =
+            [slot_limit, self.volume_size].into_iter().flatten().map(|limit| limit / LIMIT_DIVISOR);
         match self.setting {
             WalBudget::Off => None,
-            WalBudget::Auto => Some(shares.fold(DEFAULT_BYTES, u64::min)),
+            WalBudget::Auto => Some(caps.fold(DEFAULT_BYTES, u64::min)),
             WalBudget::Bytes(bytes) => Some(bytes),
         }
     }
 
+    /// Returns the probed end of the WAL together with the budget, or `None` if the budget is disabled.
     pub(in crate::postgres) fn log(self, probe: WalsenderProbe) -> Option<RetainedLog> {
         Some(RetainedLog { end: probe.wal_end.into(), budget: self.bytes(probe.slot_limit)? })
     }
 }
 
-/// Whether the slot is free, and its confirmed lag exceeds the budget.
+/// Whether no client is reading the slot, and its confirmed position lags behind the WAL by more than the budget.
 pub async fn is_exceeded(
     session: &SqlSession,
     config: &Config<PostgresConfig>,
 ) -> Result<bool, Failure> {
     let view = View::read(session, &config.source).await?;
-    let slot = view.as_ref().and_then(|it| it.slot.as_ref()).filter(|it| it.holder.is_none());
+    let slot =
+        view.as_ref().and_then(|view| view.slot.as_ref()).filter(|slot| slot.holder.is_none());
     let Some(confirmed) = slot.and_then(|it| it.confirmed_flush_lsn) else { return Ok(false) };
-    let log = SlotBudget::new(config, view.as_ref().map(|it| &it.stored))
-        .log(WalsenderProbe::read(session, "", None).await?);
-    Ok(log.is_some_and(|it| it.end.distance_from(confirmed.into()) > it.budget))
+
+    let budget = SlotBudget::new(config, view.as_ref().map(|view| &view.stored));
+    // Only the WAL's end and limit are needed, so the probe gets no walsender's application name or process ID.
+    let probe = WalsenderProbe::read(session, "", None).await?;
+    Ok(budget.log(probe).is_some_and(|wal| wal.end.distance_from(confirmed.into()) > wal.budget))
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
-//! Tells whether the rows that were committed at one moment are settled.
+//! Tells whether all rows that were committed before a given moment, the *cutoff*, are settled. `wait` and resends use it.
 //!
 //! An update or a rewrite gives a row a later `xmin`, so that alone cannot date it. The first check of a table therefore
-//! records its pending rows by values that do not change. Every doubt errs towards waiting.
+//! records its *pending* (unsettled) rows by values that do not change: the *order column*, which is an identity or serial
+//! column, or else the event ID. In case of doubt, a row counts as pending.
 
 use std::collections::HashMap;
 
@@ -16,75 +17,86 @@ const DOING: &str = "checking for undelivered rows";
 /// Without an order column, the rows are recorded once the backlog has at most this many.
 const MAX_IDS: usize = 10_000;
 
-/// For one relay or shard.
+/// The rows that one relay or shard must settle to reach the cutoff.
 #[derive(Debug)]
 pub struct CommittedRows {
+    /// The server's snapshot at the cutoff.
     then: Progress,
-    /// SQL conditions, by the table's OID and the number of its order column.
+    /// An SQL condition for each table's recorded rows. The key is the table's OID and the `attnum` of its order column.
     recorded: HashMap<(u32, Option<i16>), String>,
 }
 
 impl CommittedRows {
-    pub fn new(then: Progress) -> Self {
-        Self { then, recorded: HashMap::new() }
+    pub fn new(cutoff: Progress) -> Self {
+        Self { then: cutoff, recorded: HashMap::new() }
     }
 
-    /// Whether one of the rows is not settled yet.
+    /// Whether `table` may have a row from before the cutoff that is not settled yet.
     pub async fn has_pending(
         &mut self,
         session: &SqlSession,
         state: &State,
         table: &Table,
     ) -> Result<bool, Failure> {
+        // The table's last backfill may have to be repeated, which would send old rows again.
         if state.pending_repeat(table.oid).is_some() {
             return Ok(true);
         }
+
         let progress = state.progress(table.oid);
-        let then = &self.then;
-        // Only the horizon covers rows with a NULL `xid`.
+        let cutoff = &self.then;
+        // Unless a status column defines what is processed, progress beyond the cutoff needs no query. Its snapshot covers
+        // the rows with a transaction ID column, and its progress horizon, a bound on `xmin`, covers the others.
         if state.mark(table).is_none()
-            && progress.snapshot.covers(&then.snapshot)
-            && progress.horizon >= then.horizon
+            && progress.snapshot.covers(&cutoff.snapshot)
+            && progress.horizon >= cutoff.horizon
         {
             return Ok(false);
         }
-        let pending = format!("FROM {} WHERE {}", table.name.sql(), state.pending(table));
+
+        let from_pending = format!("FROM {} WHERE {}", table.name.sql(), state.pending(table));
         let key = (table.oid, table.order_number());
         let Some(is_recorded) = self.recorded.get(&key) else {
             let (has_rows, condition) = match table.order_sql() {
-                Some(order) => by_order(session, &order, &pending).await?,
-                None => by_id(session, table, &pending).await?,
+                Some(order) => by_order(session, &order, &from_pending).await?,
+                None => by_id(session, table, &from_pending).await?,
             };
-            self.recorded.extend(condition.map(|it| (key, it)));
+            if let Some(condition) = condition {
+                self.recorded.insert(key, condition);
+            }
             return Ok(has_rows);
         };
-        // A gap or a recovery can make further rows pending.
-        let is_later = Progress { horizon: then.snapshot.xmax, ..then.clone() }.is_recent();
-        let sql = format!("SELECT {pending} AND ({is_recorded} OR NOT {is_later}) LIMIT 1");
+
+        // A gap or a recovery can make further rows pending, so also count any row whose `xmin` precedes the cutoff.
+        // `is_later` is an SQL condition for an `xmin` from the cutoff's `xmax` on.
+        let is_later = Progress { horizon: cutoff.snapshot.xmax, ..cutoff.clone() }.is_recent();
+        let sql = format!("SELECT {from_pending} AND ({is_recorded} OR NOT {is_later}) LIMIT 1");
         session.has_rows(DOING, Limits::SCAN, &sql).await
     }
 }
 
-/// Whether `pending` selects any row, and an SQL condition that includes all of them.
+/// Returns whether the `FROM … WHERE` clause `from_pending` selects any row, and an SQL condition on the column `order`
+/// that includes all those rows.
 async fn by_order(
     session: &SqlSession,
     order: &str,
-    pending: &str,
+    from_pending: &str,
 ) -> Result<(bool, Option<String>), Failure> {
-    let sql = format!("SELECT max({order}) {pending} HAVING count(*) > 0");
+    let sql = format!("SELECT max({order}) {from_pending} HAVING count(*) > 0");
     let found = session.texts(DOING, Limits::SCAN, &sql).await?.pop();
     let last = found.as_ref().and_then(|row| row.get(0)).unwrap_or("NULL");
     Ok((found.is_some(), Some(format!("{order} IS NULL OR {order} <= {last}"))))
 }
 
-/// The same, but without a condition if there are too many.
+/// Returns whether `from_pending` selects any row, and an SQL condition for their event IDs. The condition is `None` if
+/// there are more than [`MAX_RECORDED_IDS`].
 async fn by_id(
     session: &SqlSession,
     table: &Table,
-    pending: &str,
+    from_pending: &str,
 ) -> Result<(bool, Option<String>), Failure> {
     let id = escape_identifier(&table.id);
-    let sql = format!("SELECT {id} {pending} LIMIT {}", MAX_IDS + 1);
+    let sql = format!("SELECT {id} {from_pending} LIMIT {}", MAX_IDS + 1);
     let rows = session.texts(DOING, Limits::SCAN, &sql).await?;
     let ids: Vec<_> = rows.iter().filter_map(|row| row.get(0).map(str::to_owned)).collect();
     let condition =

@@ -1,4 +1,7 @@
-//! Whether a relay may run with its slot and its stored state (docs/internals/guarantees.md, 12 and 13).
+//! Decides, for the preflight checks, whether a relay may start with its slot and its stored state.
+//!
+//! A relay never silently replaces a lost slot or trusts state that was copied from another database, because either could
+//! skip events (docs/internals/guarantees.md, 12 and 13).
 
 use super::state::Source;
 use super::{Stored, Unsent, View};
@@ -9,6 +12,7 @@ use crate::primitives::failure::Failure;
 
 #[derive(Clone, Debug)]
 pub enum Decision {
+    /// The relay continues from its stored state.
     Run,
     /// Another client created the slot; the relay creates state for it.
     Adopt,
@@ -16,9 +20,11 @@ pub enum Decision {
     RunFromTables,
     /// There is neither a slot nor state.
     NeverMade(Failure),
+    /// The slot is lost or the state cannot be trusted, so an operator must recover the relay.
     Stop(Failure),
 }
 
+/// Decides how the relay starts. `view` is its stored state with its tables, or `None` if it has no state.
 pub async fn judge(
     session: &SqlSession,
     source: &PostgresConfig,
@@ -41,30 +47,36 @@ pub async fn judge(
             ),
         });
     };
-    let unsent = Unsent::count(session, source, Some(view));
+
+    // This future is awaited only for a failure message, so a normal start counts no rows.
+    let unprocessed = Unsent::count(session, source, Some(view));
     Ok(match view.state.checkpoint.source {
         _ if !view.stored.is_trusted => {
+            // Also count the rows that would remain if the operator accepted the stored progress.
             let mut accepted = view.clone();
             accepted.accept(source);
             let accepted = Unsent::count(session, source, Some(&accepted)).await?;
-            Decision::Stop(copied(&view.stored, &unsent.await?, &accepted))
+            Decision::Stop(copied(&view.stored, &unprocessed.await?, &accepted))
         }
         Source::Tables => Decision::RunFromTables,
         Source::Slot if has_slot || source.mode == SourceMode::Table => Decision::Run,
-        Source::Slot => {
-            Decision::Stop(gone(&view.stored, functions::timeline(session).await?, &unsent.await?))
-        }
+        Source::Slot => Decision::Stop(gone(
+            &view.stored,
+            functions::timeline(session).await?,
+            &unprocessed.await?,
+        )),
     })
 }
 
-/// `accepted` are the rows that `recover --accept` would leave to send.
-fn copied(stored: &Stored, unsent: &Unsent, accepted: &Unsent) -> Failure {
+/// Builds the failure for state that was copied or edited. `unprocessed` are the rows that `recover` would send, and
+/// `accepted` those that `recover --accept` would send.
+fn copied(stored: &Stored, unprocessed: &Unsent, accepted: &Unsent) -> Failure {
     let name = &stored.row.slot;
-    let theirs = &stored.row.system_identifier;
-    let ours = &stored.system;
-    let (cause, harmless) = match stored.has_moved() {
+    let stored_system = &stored.row.system_identifier;
+    let current_system = &stored.system;
+    let (cause, harmless_cause) = match stored.has_moved() {
         true => (
-            format!("was created on system {theirs}, but this is system {ours}: a copy of the database or a different server"),
+            format!("was created on system {stored_system}, but this is system {current_system}: a copy of the database or a different server"),
             "the server was only upgraded with `pg_upgrade`",
         ),
         false => (
@@ -72,30 +84,31 @@ fn copied(stored: &Stored, unsent: &Unsent, accepted: &Unsent) -> Failure {
             "`pgoutbox.relay` was only edited",
         ),
     };
-    Failure::definite(format!("slot `{name}` {cause}; {unsent}")).fix(format!(
-        "connect to the original server; to continue on this one and send {}: {}; if {harmless}, add `--accept` to keep the \
+    Failure::definite(format!("slot `{name}` {cause}; {unprocessed}")).fix(format!(
+        "connect to the original server; to continue on this one and send {}: {}; if {harmless_cause}, add `--accept` to keep the \
          stored progress and send {}",
-        unsent.rows(),
-        unsent.fix(),
+        unprocessed.rows(),
+        unprocessed.fix(),
         accepted.rows()
     ))
 }
 
-fn gone(Stored { row, .. }: &Stored, timeline: u32, unsent: &Unsent) -> Failure {
-    let made = match &row.created_at {
+/// Builds the failure for a slot that no longer exists. `timeline` is the server's current one.
+fn gone(Stored { row, .. }: &Stored, timeline: u32, unprocessed: &Unsent) -> Failure {
+    let origin = match &row.created_at {
         Some(time) => format!("created at {time}, position {},", row.created_lsn),
         None => format!("adopted at position {}", row.created_lsn),
     };
-    // Version 0.2 stored 0.
-    let last = if row.timeline == 0 { timeline } else { row.timeline };
-    let now = if last == timeline {
+    // pgoutbox 0.2 stored 0 in place of the timeline, so assume the current one.
+    let slot_timeline = if row.timeline == 0 { timeline } else { row.timeline };
+    let timeline_change = if slot_timeline == timeline {
         String::new()
     } else {
         format!(", and the current timeline is {timeline}")
     };
     Failure::definite(format!(
-        "slot `{}` no longer exists: it was {made} on timeline {last} of system {}{now}; {unsent}",
+        "slot `{}` no longer exists: it was {origin} on timeline {slot_timeline} of system {}{timeline_change}; {unprocessed}",
         row.slot, row.system_identifier
     ))
-    .fix(unsent.fix())
+    .fix(unprocessed.fix())
 }

@@ -1,7 +1,7 @@
-//! What is known of a relation, by the Relation message in force.
+//! Classifies the relations in a replication stream, so that the WAL reader knows which rows are events.
 //!
-//! A row is read by the message that came before it in the stream, never by today's catalogue: old
-//! WAL has old columns.
+//! A row is decoded by the latest Relation message before it, never by the current catalog, because the table's columns
+//! may have changed since the row was written.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,30 +17,31 @@ use crate::postgres::replication::publication::Stranger;
 use crate::postgres::replication::quote::TableName;
 use crate::primitives::failure::Failure;
 
-/// What the rows of a relation are.
+/// The way in which the reader treats the rows of a relation.
 #[derive(Clone, Debug)]
 pub(super) enum TableKind {
-    /// Events of a configured table.
+    /// The table is configured, and its rows are events of this shape.
     Outbox(Arc<Shape>),
-    /// The same, but converters need the declarations of its columns first.
+    /// The table is configured, but Kafka Connect's encodings first need its columns' declarations from the catalog.
     Undeclared(Arc<Shape>),
-    /// Of a configured table, but no events can be made of them.
+    /// The rows should be events but cannot be, for example because a column is missing. They halt the relay.
     Unusable(Failure),
-    /// Of a table that is published and not configured.
+    /// The table is published but not configured, so its rows are ignored.
     Other,
-    /// The same, but by its columns it could be an outbox: the catalogue must be asked what it is.
+    /// The name is not configured, but the relation could be a new partition or a renamed outbox. It needs a catalog lookup.
     Stranger(Relation),
 }
 
 #[derive(Debug)]
 pub(super) struct Relations {
     subscription: Arc<Subscription>,
-    /// With their table.
+    /// Maps each partition to its configured table.
     partitions: HashMap<TableName, TableName>,
+    /// The classification of each relation, by OID.
     known: HashMap<u32, TableKind>,
-    /// The configured tables whose rows these relations have.
+    /// The configured table to which each relation belongs, by OID.
     configured: HashMap<u32, TableConfig>,
-    /// Built-in types behind domains.
+    /// Maps the OID of each domain to that of its built-in base type.
     domains: HashMap<u32, u32>,
 }
 
@@ -55,29 +56,34 @@ impl Relations {
         }
     }
 
-    /// `None` if no Relation message came before the row.
+    /// Returns `None` if no Relation message has arrived for this OID.
     pub(super) fn get(&self, id: u32) -> Option<&TableKind> {
         self.known.get(&id)
     }
 
-    /// The outbox table whose rows this relation has, if it is one.
+    /// Returns the outbox table to which this relation belongs, if any.
     pub(super) fn table(&self, id: u32) -> Option<&TableConfig> {
         self.configured.get(&id)
     }
 
-    /// A Type message: of a domain, pgoutput gives the name of the type behind it
+    /// Handles a Type message. For a domain, pgoutput sends the name of its base type
     /// (`logicalrep_write_typ` in PostgreSQL's `proto.c`).
     pub(super) fn set_type(&mut self, id: u32, schema: &str, name: &str) {
-        if let Some(base) = types::by_name(name).filter(|_| ["", "pg_catalog"].contains(&schema)) {
+        // pgoutput abbreviates `pg_catalog` as an empty string.
+        let is_built_in = ["", "pg_catalog"].contains(&schema);
+        if let Some(base) = types::by_name(name)
+            && is_built_in
+        {
             self.domains.insert(id, base);
         }
     }
 
-    /// From here on, rows of this relation have this form.
+    /// Classifies the relation by a Relation message, which applies to all its later rows.
     pub(super) fn set(&mut self, relation: Relation) {
         debug!(schema = relation.schema, table = relation.name, "relation");
         let table = self.configured(&relation);
-        let known = match &table {
+        let kind = match &table {
+            // A table of scheduled events has an outbox's columns, but its rows are not events until they are moved there.
             None if is_schedule_table(&relation.schema, &relation.name) => TableKind::Other,
             None if self.may_be_outbox(&relation) => TableKind::Stranger(relation.clone()),
             None => TableKind::Other,
@@ -96,53 +102,64 @@ impl Relations {
                 }
             }
         };
-        self.known.insert(relation.id, known);
+
+        self.known.insert(relation.id, kind);
         match table {
             Some(table) => self.configured.insert(relation.id, table),
             None => self.configured.remove(&relation.id),
         };
     }
 
-    /// Completes a [`TableKind::Undeclared`].
+    /// Stores the completed shape of a relation that was [`TableKind::NeedsDeclarations`].
     pub(super) fn declare(&mut self, id: u32, shape: Arc<Shape>) {
         self.known.insert(id, TableKind::Outbox(shape));
     }
 
-    /// What the catalogue says of a [`TableKind::Stranger`].
-    pub(super) fn settle(&mut self, relation: Relation, stranger: Stranger) {
-        let known = match stranger {
+    /// Classifies a [`TableKind::Unidentified`] relation by the result of its catalog lookup.
+    pub(super) fn settle(&mut self, relation: Relation, lookup_result: Stranger) {
+        let kind = match lookup_result {
             Stranger::Partition(root) => {
                 self.partitions.insert(table_name(&relation), root);
-                return self.set(relation);
+                self.set(relation);
+                return;
             }
             Stranger::Unrelated => TableKind::Other,
             Stranger::Gone(failure) => TableKind::Unusable(failure),
         };
-        self.known.insert(relation.id, known);
+        self.known.insert(relation.id, kind);
     }
 
+    /// Whether the relation has the OID of a configured table, or the columns that some configured table or pattern requires.
     fn may_be_outbox(&self, relation: &Relation) -> bool {
-        // Logical messages are in no table.
+        // A configuration with an empty schema describes logical messages, not a table.
         let mut tables = self.subscription.source.kinds().filter(|kind| !kind.schema.is_empty());
-        // Old rows of a configured table can have neither its current name nor its current columns.
+        // The OID is needed because old rows of a configured table may have neither its current name nor its current columns.
         self.subscription.names.contains_key(&relation.id)
             || tables.any(|table| Shape::resolve(table, relation.columns.clone()).is_ok())
     }
 
-    /// The configured table whose rows these are. Those of a partition come under its own name if they
+    /// Returns the configured table to which the relation belongs. A partition's rows arrive under its own name if they
     /// were written before the publication got `publish_via_partition_root`.
     fn configured(&self, relation: &Relation) -> Option<TableConfig> {
         let name = table_name(relation);
-        let table = |name: &TableName| self.subscription.source.table(&name.schema, &name.table);
-        let written = self.partitions.get(&name).and_then(table).or_else(|| table(&name))?;
-        // The name is part of the ordering key, so rows from before a rename get the new one, unless another table has theirs.
+        let config_of =
+            |name: &TableName| self.subscription.source.table(&name.schema, &name.table);
+        let config_when_written =
+            self.partitions.get(&name).and_then(config_of).or_else(|| config_of(&name))?;
+
+        // The name is part of the ordering key, so rows from before a rename get the table's current name. The exception is
+        // when a configured table now has the name under which they were written.
         let names = &self.subscription.names;
-        let renamed = names.get(&relation.id).filter(|_| names.values().all(|it| *it != name));
-        renamed.and_then(table).or(Some(written))
+        if let Some(current_name) = names.get(&relation.id)
+            && names.values().all(|other| *other != name)
+        {
+            return config_of(current_name).or(Some(config_when_written));
+        }
+        Some(config_when_written)
     }
 }
 
-/// Rows in the WAL have the column names of the time when they were written.
+/// Extends the fix for a missing column, because rows in the WAL keep the column names with which they were written.
 fn with_rename_fix(failure: Failure) -> Failure {
     let fix = format!(
         "{}; if the column was renamed after these rows were written, map its former name until \

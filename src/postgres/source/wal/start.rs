@@ -1,4 +1,7 @@
-//! From a connection to a stream of the slot's changes.
+//! Opens a replication connection and starts to stream the slot, or a temporary slot if none is configured.
+//!
+//! The functions block, and run on the WAL reader's thread. They resume at a remembered position only on the same server
+//! and timeline, because it could skip events anywhere else.
 
 use std::time::Duration;
 
@@ -18,13 +21,14 @@ use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 use crate::primitives::window::Window;
 
-/// A server may have much WAL to read before it answers START_REPLICATION.
+/// How long to wait for the response to `START_REPLICATION`. The server may have much WAL to read first.
 const START_BOUND: Duration = Duration::from_secs(60);
-/// How long a disconnected walsender may take to release the slot, and how often that is checked.
+/// How long a disconnected walsender may take to release the slot.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 const RELEASE_POLL: Duration = Duration::from_millis(10);
 
-/// Blocks until the server streams. Gives the position from which it does.
+/// Starts a session's stream. `resume` is the previous session's server and settled position, if there was one.
+/// The returned position is the requested one, where zero stands for the slot's own position.
 pub(super) fn start(
     subscription: &Subscription,
     resume: Option<(Identity, Position)>,
@@ -45,6 +49,7 @@ pub(super) fn start(
             create_temporary_slot(&mut connection, subscription, runtime)?
         }
     };
+
     let start = resume_at(resume, &server);
     let from = start.lsn().max(confirmed(&mut connection, &slot)?);
     let sql = start_replication(&slot, start, source, subscription.protocol);
@@ -54,14 +59,16 @@ pub(super) fn start(
     Ok((server, start, stream))
 }
 
-/// The slot's own position, before which the server sends nothing.
+/// Reads the slot's own position, before which the server sends nothing. Returns zero if the slot has none.
 fn confirmed(connection: &mut Connection, slot: &str) -> Result<Lsn, Failure> {
     let sql = format!(
         "SELECT confirmed_flush_lsn FROM pg_catalog.pg_replication_slots WHERE slot_name = {}",
         literal(slot)
     );
-    let text = connection.query("read the slot", &sql)?.concat().pop().flatten();
-    Ok(text.and_then(|it| it.parse().ok()).map(untagged).unwrap_or_default())
+    let rows = connection.query("read the slot", &sql)?;
+    let only_value = rows.concat().pop().flatten();
+    // The relay may confirm a position a byte or two short, which `untagged` undoes.
+    Ok(only_value.and_then(|text| text.parse().ok()).map(untagged).unwrap_or_default())
 }
 
 fn connect(subscription: &Subscription) -> Result<(Connection, Identity), Failure> {
@@ -69,11 +76,12 @@ fn connect(subscription: &Subscription) -> Result<(Connection, Identity), Failur
     let mut connection =
         Connection::connect(settings, application_name, source.wal_sender_timeout)?;
     let server = connection.identify()?;
+    // Measure the round-trip time, which determines how reads are paced.
     connection.tune()?;
     Ok((connection, server))
 }
 
-/// Ends the stream that `previous` has served up to `position`, and continues it with another walsender.
+/// Ends `stream`, which the server `previous` has sent up to `position`, and continues from there with a new walsender.
 pub(super) fn reconnect(
     subscription: &Subscription,
     (stream, previous, position): (&mut Stream, &Identity, Position),
@@ -81,7 +89,8 @@ pub(super) fn reconnect(
     window: &Window,
     runtime: &Handle,
 ) -> Result<(Identity, Stream), Failure> {
-    // Connecting first leaves a standby relay the least time to take the slot, but needs a spare WAL sender.
+    // Connecting first leaves a standby relay the least time to take the slot. That needs a spare walsender, so a failed
+    // attempt is repeated after the old stream has ended.
     let source = &subscription.source;
     let connected = connect(subscription);
     stream.terminate();
@@ -89,14 +98,18 @@ pub(super) fn reconnect(
     if resume_at(Some((previous.clone(), position)), &server) != position {
         return Err(Failure::transient("the primary has changed"));
     }
-    let is_held = format!(
+
+    // Wait until the old walsender has released the slot.
+    let is_held_sql = format!(
         "SELECT 1 FROM pg_catalog.pg_replication_slots WHERE active_pid = {}",
         previous.walsender
     );
     let deadline = Instant::now() + RELEASE_TIMEOUT;
-    while Instant::now() < deadline && !connection.query("read the slot", &is_held)?.is_empty() {
+    while Instant::now() < deadline && !connection.query("read the slot", &is_held_sql)?.is_empty()
+    {
         runtime.block_on(async { sleep(RELEASE_POLL).await });
     }
+
     let sql =
         start_replication(source.slot.as_deref().unwrap_or_default(), position, source, protocol);
     let stream =
@@ -104,9 +117,9 @@ pub(super) fn reconnect(
     Ok((server, stream))
 }
 
-/// Where to go on: what this process knows to be settled, if it knows that of this very server.
-/// The server takes any position and skips what is before it in silence, so a position beyond its
-/// own WAL (after a failover that lost some) must not be sent.
+/// Returns the position in `resume` if it is valid on `server`, or else zero, which selects the slot's own position.
+/// The server accepts any position and silently skips everything before it, so a position beyond its own WAL, as after a
+/// failover that lost some, must not be sent.
 fn resume_at(resume: Option<(Identity, Position)>, server: &Identity) -> Position {
     resume
         .filter(|(known, position)| {
@@ -125,9 +138,9 @@ fn start_replication(
     protocol: Protocol,
 ) -> String {
     let version = if protocol == Protocol::V2 { "'2', streaming 'on'" } else { "'1'" };
-    // A list of identifiers inside a literal.
+    // The option is a list of identifiers inside a string literal, so the name is quoted twice.
     let publications = replication_literal(&escape_identifier(&source.publication));
-    // Options that a server of an earlier version would refuse are left out.
+    // These options are sent only if needed, because older servers reject them.
     let origin = if source.origin == Origin::None { ", origin 'none'" } else { "" };
     let messages = if source.messages.is_empty() { "" } else { ", messages 'true'" };
     format!(
@@ -137,7 +150,7 @@ fn start_replication(
     )
 }
 
-/// Makes a slot that ends with the connection. It begins now, or where the slot `copied` is.
+/// Creates a slot that ends with the connection, and returns its name. It begins now, or at the position of `slot_to_copy`.
 fn create_temporary_slot(
     connection: &mut Connection,
     subscription: &Subscription,
@@ -177,10 +190,10 @@ mod tests {
 
     #[test]
     fn a_position_of_another_server_or_beyond_its_wal_is_not_used() {
-        let identity = |timeline, xlogpos| Identity {
+        let identity = |timeline, wal_end| Identity {
             system_identifier: "7".to_owned(),
             timeline,
-            xlogpos: Lsn::new(xlogpos),
+            xlogpos: Lsn::new(wal_end),
             ..Identity::default()
         };
         let position = Position::from(Lsn::new(50));

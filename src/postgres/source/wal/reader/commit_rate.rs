@@ -1,16 +1,18 @@
-//! Whether transactions commit often enough that a pause before the next read would batch several.
+//! Tells the WAL reader whether transactions commit often enough that a pause before the next read would batch several.
 
 use std::time::Duration;
 
 use crate::postgres::replication::Gathering;
 
-/// Uses commit times, because the times of reads also reflect keepalives and the pauses themselves.
+/// Estimates the rate from commit timestamps, because the times of reads also reflect keepalives and the pauses themselves.
 #[derive(Debug)]
 pub(super) struct CommitRate {
+    /// The configured length of the pause.
     pause: Duration,
     last_micros: i64,
-    /// Exponential moving average of the time between commits.
+    /// The exponential moving average of the time between commits. The newest sample has a weight of one quarter.
     mean_gap: Duration,
+    /// Whether a commit was recorded since the last call of [`Self::next_read_pacing`].
     has_new_commit: bool,
 }
 
@@ -20,7 +22,7 @@ impl CommitRate {
     }
 
     pub(super) fn record(&mut self, commit_micros: i64) {
-        // Capped, so that a burst after a long silence is soon batched.
+        // The sample is capped at four pauses, so that a burst after a long silence is soon batched.
         let gap =
             Duration::from_micros(commit_micros.abs_diff(self.last_micros)).min(self.pause * 4);
         self.mean_gap = (self.mean_gap * 3 + gap) / 4;
@@ -28,7 +30,7 @@ impl CommitRate {
         self.has_new_commit = true;
     }
 
-    /// How to read next, between transactions.
+    /// Chooses the pacing of a read between transactions. It pauses only after a new commit, and if commits are frequent.
     pub(super) fn next_read(&mut self) -> Gathering {
         if std::mem::take(&mut self.has_new_commit) && self.mean_gap < self.pause {
             Gathering::Often(self.pause)
@@ -46,12 +48,15 @@ mod tests {
     fn only_frequent_commits_cause_a_pause() {
         let mut rate = CommitRate::new(Duration::from_millis(8));
         let mut now = 0;
-        for (gap_ms, pauses) in [(1, true), (10, false), (60_000, false), (2, true), (-1, true)] {
+        // Eight commits let the average adapt to each gap. A gap is negative if commit timestamps are out of order.
+        for (gap_ms, should_pause) in
+            [(1, true), (10, false), (60_000, false), (2, true), (-1, true)]
+        {
             for _ in 0..8 {
                 now += gap_ms * 1000;
                 rate.record(now);
             }
-            assert_eq!(rate.next_read() != Gathering::Nothing, pauses, "{gap_ms} ms");
+            assert_eq!(rate.next_read() != Gathering::Nothing, should_pause, "{gap_ms} ms");
             assert_eq!(rate.next_read(), Gathering::Nothing, "after a keepalive");
         }
     }

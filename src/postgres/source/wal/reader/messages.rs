@@ -1,4 +1,8 @@
-//! What the server's messages do.
+//! Handles each decoded pgoutput message for the WAL reader.
+//!
+//! Inserts into outbox tables and transactional logical messages become events, which are queued for the relay. Updates,
+//! deletes and truncations are ignored or halt the relay, as configured. A row of an unknown table that could be an outbox
+//! is never skipped without a catalog lookup.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,10 +26,12 @@ use crate::primitives::log_limit::LogLimit;
 use crate::primitives::lsn::Lsn;
 use crate::relay::source::{Change, ReadFrom};
 
-/// For a question about an unknown table.
+/// How long a catalog lookup may block the reader.
 const ASKING: Duration = Duration::from_secs(5);
-/// Between two warnings about the same kind of change of the same table.
+/// The least time between two warnings about the same operation on the same table.
 const WARNING_EVERY: Duration = Duration::from_secs(60);
+/// Stands in for the relation OID in the rate limit of warnings about logical messages.
+const NO_RELATION: u32 = 0;
 
 impl Reader {
     pub(super) fn message(&mut self, message: Message) -> Result<(), Failure> {
@@ -45,7 +51,9 @@ impl Reader {
             Message::Update { relation_id } => self.no_event(Operation::Update, relation_id),
             Message::Delete { relation_id } => self.no_event(Operation::Delete, relation_id),
             Message::Truncate { relation_ids } => {
-                relation_ids.into_iter().for_each(|id| self.no_event(Operation::Truncate, id));
+                for relation_id in relation_ids {
+                    self.no_event(Operation::Truncate, relation_id);
+                }
             }
             Message::Logical(message) => self.logical(&message)?,
             Message::Streamed(_)
@@ -63,6 +71,7 @@ impl Reader {
         Ok(())
     }
 
+    /// Opens the transaction, or stops reading if the relay switches to polling before it.
     fn begin(&mut self, transaction: Transaction) {
         self.halted = !self.progress.begin(transaction.commit_lsn, Instant::now);
         if !self.halted {
@@ -72,7 +81,8 @@ impl Reader {
         }
     }
 
-    fn insert(&mut self, relation_id: u32, columns: u16, row: Bytes) -> Result<(), Failure> {
+    /// Queues an outbox row as an event, once the tracker's permit admits it.
+    fn insert(&mut self, relation_id: u32, column_count: u16, row: Bytes) -> Result<(), Failure> {
         let shape = match self.relations.get(relation_id) {
             Some(TableKind::Outbox(shape)) => Arc::clone(shape),
             Some(TableKind::Undeclared(shape)) => {
@@ -83,9 +93,9 @@ impl Reader {
             Some(TableKind::Other) => return Ok(()),
             Some(TableKind::Stranger(relation)) => {
                 let relation = relation.clone();
-                let stranger = self.ask_about(&relation)?;
-                self.relations.settle(relation, stranger);
-                return self.insert(relation_id, columns, row);
+                let lookup_result = self.ask_about(&relation)?;
+                self.relations.settle(relation, lookup_result);
+                return self.insert(relation_id, column_count, row);
             }
             Some(TableKind::Unusable(failure)) => {
                 self.changes.push(Change::Halt(failure.clone()));
@@ -94,16 +104,19 @@ impl Reader {
             }
             None => return Err(Failure::transient("received a row before its Relation message")),
         };
-        let tuple = Tuple::parse(row, usize::from(columns)).map_err(|error| {
+
+        let tuple = Tuple::parse(row, usize::from(column_count)).map_err(|error| {
             Failure::transient("cannot decode a row from the server").cause(error)
         })?;
-        if usize::from(columns) != shape.columns.len() {
+        if usize::from(column_count) != shape.columns.len() {
             return Err(Failure::transient(
                 "a row's column count does not match its Relation message",
             ));
         }
         let event = OutboxEvent { shape, tuple };
+
         let transaction = self.transaction.ok_or_else(outside_transaction)?.transaction;
+        // A row may have to wait for a catalog check or a backfill, so that it cannot overtake rows that the slot has missed.
         if self.progress.is_gated(relation_id, &event, &transaction) {
             self.wait_for_permit(|progress, now| {
                 progress.admit(now, relation_id, &event, &transaction)
@@ -111,7 +124,8 @@ impl Reader {
             if self.halted {
                 return Ok(());
             }
-            // Only the tables that a session starts with are read under their current names.
+            // The table name is part of the ordering key. Old rows are mapped to the current name only for the tables that the
+            // session started with, so any other table needs a new session.
             let is_new = !self.subscription.names.contains_key(&relation_id);
             if is_new && self.progress.has_stale_name(relation_id, &event.shape) {
                 return Err(Failure::transient(
@@ -119,10 +133,12 @@ impl Reader {
                 ));
             }
         }
+
         let open = self.transaction.ok_or_else(outside_transaction)?;
         match self.progress.insert(relation_id, event, open.transaction.commit_lsn) {
             Some(change) => self.event(change)?,
             None => {
+                // The event is already skipped or a dead letter. It keeps its number, so that the later events keep theirs.
                 self.transaction =
                     Some(Open { ordinal: open.ordinal + 1, has_skipped: true, ..open });
             }
@@ -130,16 +146,18 @@ impl Reader {
         Ok(())
     }
 
-    /// Messages of other prefixes come too, and are nobody's concern.
+    /// Queues a logical message as an event. The server also sends those with unconfigured prefixes, which are ignored.
     fn logical(&mut self, message: &LogicalMessage) -> Result<(), Failure> {
         let transaction = self.transaction.map(|open| open.transaction).unwrap_or_default();
         let Some(event) = self.logical.event(message, &transaction) else { return Ok(()) };
         if message.is_transactional {
             return self.event(Change::Event(event));
         }
-        // It comes even if its transaction is rolled back, and no commit could confirm it.
+
+        // A non-transactional message arrives even if its transaction is rolled back, and no commit could confirm it.
         self.metrics.changes_ignored.with_label_values(&["message"]).inc();
-        if let Some(held_back) = self.warn_limit(0, "message").admit(Instant::now()) {
+        // `held_back` counts the warnings that the rate limit has suppressed.
+        if let Some(held_back) = self.warn_limit(NO_RELATION, "message").admit(Instant::now()) {
             let prefix = &event.shape.table;
             warn!(
                 prefix,
@@ -151,50 +169,58 @@ impl Reader {
         Ok(())
     }
 
+    /// Queues an event. A `Begin` with its number precedes the transaction's first event, and any event after a suppressed one.
     fn event(&mut self, event: Change) -> Result<(), Failure> {
         let open = self.transaction.as_mut().ok_or_else(outside_transaction)?;
         if !open.announced || open.has_skipped {
             self.changes.push(Change::Begin(open.transaction, open.ordinal, ReadFrom::Stream));
         }
-        (open.announced, open.has_skipped, open.ordinal) = (true, false, open.ordinal + 1);
+        open.announced = true;
+        open.has_skipped = false;
+        open.ordinal += 1;
         self.changes.push(event);
         Ok(())
     }
 
-    /// Waits for the catalogue's answer: a partition that is newer than the stream must not be skipped.
-    /// This happens once for a table, and the server waits longer than that.
+    /// Looks up whether an unconfigured relation belongs to an outbox table, because a partition that was created after the
+    /// stream started must not be skipped. This blocks once per table, and the server's timeout allows for that.
     fn ask_about(&self, relation: &Relation) -> Result<Stranger, Failure> {
         let name = table_name(relation);
-        let asked = async {
+        let lookup = async {
             let session = self.subscription.connect().await?;
             let source = &self.subscription.source;
             let stored = match self.subscription.checkpointed_slot() {
                 Some(slot) => Stored::read(&session, slot).await?,
                 None => None,
             };
-            let known = stored.iter().flat_map(Stored::tables).find(|(oid, _)| *oid == relation.id);
+
+            let stored_table =
+                stored.iter().flat_map(Stored::tables).find(|(oid, _)| *oid == relation.id);
             let state = stored.as_ref().and_then(Stored::current);
             let table = StreamedTable {
                 oid: relation.id,
                 name: name.clone(),
                 xid: self.transaction.map_or(0, |open| open.transaction.xid),
-                is_renamed: known
-                    .as_ref()
-                    .is_some_and(|(_, it)| source.kind(&it.schema, &it.table).is_some()),
-                is_known: known.is_some()
+                // The relation was renamed if the stored state has it under a configured name.
+                is_renamed: stored_table.as_ref().is_some_and(|(_, stored_name)| {
+                    source.kind(&stored_name.schema, &stored_name.table).is_some()
+                }),
+                is_known: stored_table.is_some()
                     || self.subscription.names.contains_key(&relation.id)
                     || state.is_some_and(|state| state.registry.matches(&name)),
             };
-            let stranger = publication::stranger(&session, source, &table).await?;
-            if known.is_some() && matches!(stranger, Stranger::Unrelated) {
+
+            let lookup_result = publication::stranger(&session, source, &table).await?;
+            if stored_table.is_some() && matches!(lookup_result, Stranger::Unrelated) {
                 warn!(table = %name, "a table of this relay is not in this configuration; its rows stay unpublished");
             }
-            Ok(stranger)
+            Ok(lookup_result)
         };
-        self.look_up(&name, asked)
+        self.look_up(&name, lookup)
     }
 
-    /// Waits for the declarations of the table's columns. This happens once for each Relation message.
+    /// Adds the columns' declarations from the catalog to `shape`, which Kafka Connect's encodings need. This blocks once for
+    /// each Relation message.
     fn declare(&self, shape: &Shape) -> Result<Arc<Shape>, Failure> {
         let name = TableName { schema: shape.schema.clone(), table: shape.table.clone() };
         self.look_up(&name, async {
@@ -203,42 +229,45 @@ impl Reader {
         })
     }
 
+    /// Blocks on `lookup` for at most [`LOOKUP_TIMEOUT`]. `name` is the table for the error message.
     fn look_up<T>(
         &self,
         name: &TableName,
-        asked: impl Future<Output = Result<T, Failure>>,
+        lookup: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, Failure> {
-        let asked = async { tokio::time::timeout(ASKING, asked).await };
-        self.channels.runtime.block_on(asked).unwrap_or_else(|_| {
+        let lookup = async { tokio::time::timeout(ASKING, lookup).await };
+        self.channels.runtime.block_on(lookup).unwrap_or_else(|_| {
             Err(Failure::transient(format!("timed out looking up table `{name}`")))
         })
     }
 
     fn commit(&mut self, end: Lsn) {
-        self.progress.commit(end, self.transaction.is_some_and(|open| open.announced));
+        let has_events = self.transaction.is_some_and(|open| open.announced);
+        self.progress.commit(end, has_events);
         if let Some(open) = self.transaction.take() {
             self.commit_rate.record(open.transaction.commit_time_micros);
         }
         self.changes.push(Change::Commit(Position::from(end)));
     }
 
-    /// A change of an outbox table that is no insert. A publication may have other tables too, of which nothing is
-    /// expected.
+    /// Applies the configured policy to an update, delete or truncation of an outbox table. Changes of the publication's other
+    /// tables are ignored silently.
     fn no_event(&mut self, operation: Operation, relation_id: u32) {
         let Some(config) = self.relations.table(relation_id) else { return };
         let table = TableName::from(config);
-        let on = config.on(operation);
+        let policy = config.on(operation);
         let operation = operation.name();
-        if on == OnOperation::Halt {
+        if policy == OnOperation::Halt {
             self.changes.push(Change::Halt(halted_by(operation, &table)));
             self.halted = true;
             return;
         }
+
         let counter = self.metrics.changes_ignored.with_label_values(&[operation]);
         counter.inc();
-        // Rows that are deleted once they are old are as they should be; updates are a mistake.
+        // Deleting old rows is normal, but an update suggests a mistake, so the first one is logged even under `ignore`.
         let is_first_update = operation == "update" && counter.get() == 1;
-        if on == OnOperation::Ignore && !is_first_update {
+        if policy == OnOperation::Ignore && !is_first_update {
             return;
         }
         if let Some(held_back) = self.warn_limit(relation_id, operation).admit(Instant::now()) {
@@ -246,8 +275,8 @@ impl Reader {
         }
     }
 
-    fn warn_limit(&mut self, relation_id: u32, what: &'static str) -> &mut LogLimit {
-        self.warnings.entry((relation_id, what)).or_insert(LogLimit::new(WARNING_EVERY))
+    fn warn_limit(&mut self, relation_id: u32, operation: &'static str) -> &mut LogLimit {
+        self.warnings.entry((relation_id, operation)).or_insert(LogLimit::new(WARNING_EVERY))
     }
 
     pub(super) fn keepalive(&mut self, wal_end: Lsn, reply_requested: bool) {
@@ -255,12 +284,14 @@ impl Reader {
         if self.transaction.is_none() {
             self.last_commit_micros = None;
         }
-        // Left to the timer's pace: a server that shuts down asks again as soon as it is answered.
-        self.asked |= reply_requested;
+        // The timer sends the reply. A server that is shutting down asks again as soon as it is answered, which would loop.
+        if reply_requested {
+            self.asked = true;
+        }
     }
 
-    /// PostgreSQL 18's warning that it skips a publication ends the stream, as an error does on older servers:
-    /// nothing that comes after it is read, and so nothing confirmed.
+    /// Logs a warning from the server. PostgreSQL 18 only warns when it skips a publication, where older servers fail.
+    /// That warning ends the stream, so that nothing after it is read or confirmed.
     pub(super) fn notice(&mut self, failure: Failure) -> Result<(), Failure> {
         warn!(%failure, "warning from PostgreSQL");
         self.progress.request_check(Urgency::Routine);
@@ -268,7 +299,7 @@ impl Reader {
     }
 }
 
-/// Nothing that comes after the change is read before an operator has decided.
+/// Builds the failure for an operation whose policy is `halt`. Nothing after that change is read until an operator decides.
 fn halted_by(operation: &str, table: &TableName) -> Failure {
     Failure::fixable(format!(
         "unexpected {operation} on table `{table}`, and `on_{operation}` is `halt`"

@@ -1,4 +1,7 @@
-//! Sends status updates, and detects a dead connection.
+//! Sends the WAL reader's status updates, which confirm its position to the slot, and detects a dead connection.
+//!
+//! Unread data in the socket hides that the server has closed the connection. A write reveals it, because the server's
+//! operating system answers with a TCP reset. The reader uses that test whenever it has not been reading.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -15,13 +18,16 @@ use crate::primitives::clock::Now;
 use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 
-/// What was sent before the end of a connection is still read, if there is room for it so soon; and how often
-/// that end is looked for.
+/// How often the connection is tested while reading is paused. The first test waits this long too, so that after a short
+/// pause, the data that preceded the end of the connection is still read.
 const DEAF: Duration = Duration::from_secs(1);
 
+/// The `request_reply` argument for a status update that the server need not answer.
+pub(super) const NO_REPLY: bool = false;
+
 impl Reader {
-    /// Nothing is read for now, so no answer can be heard, nor the end of the connection: that is looked for
-    /// once this lasts.
+    /// Suspends the reply timeout, and periodically tests the connection. Call this repeatedly while the socket is not read,
+    /// for example because the window is full.
     pub(super) fn deaf(&mut self) -> Result<(), Failure> {
         self.feedback.deaf();
         let since = *self.deaf_since.get_or_insert_with(Instant::now);
@@ -29,14 +35,16 @@ impl Reader {
             return Ok(());
         }
         self.require_open()?;
-        // The end waits behind what is not read; the server's system answers a write at once.
+        // If the connection is closed, this write provokes the reset that the next test finds.
         self.deaf_since = Some(Instant::now());
-        self.report(false)
+        self.report(NO_REPLY)
     }
 
-    /// After a pause of the process, another relay may hold the slot, although unread data hides the end of the connection.
+    /// Records that the reader still holds the slot. If the process was suspended, another instance may have taken the slot
+    /// meanwhile, so the connection is tested first.
     fn check_ownership(&mut self) -> Result<(), Failure> {
-        let (now, alive_at) = (Now::read(), *self.channels.link.alive_at.lock());
+        let now = Now::read();
+        let alive_at = *self.channels.link.alive_at.lock();
         if let Some(at) = alive_at.filter(|at| now.has_reached(*at + MAX_PAUSE)) {
             let timeout = self.server.wal_sender_timeout;
             if !timeout.is_zero() && now.has_reached(at + timeout / 2) {
@@ -44,17 +52,19 @@ impl Reader {
                     "the relay was paused for half of `wal_sender_timeout`, and may have lost the slot",
                 ));
             }
-            // If the walsender was terminated, the server's system answers with a reset.
-            self.report(false)?;
+            // If the walsender was terminated, this write provokes a reset. Wait one full timer tick for it to arrive.
+            self.report(NO_REPLY)?;
             self.wait(std::future::pending());
             self.require_open()?;
         }
         *self.channels.link.alive_at.lock() = Some(now);
+
+        // If the server has been silent for a while, ask the guard to query it, before the relay has to stop sending.
         let mut contact = self.channels.link.contact.lock();
         contact.on_data(self.stream.sent_micros, now.instant);
         if contact
             .deadlines(self.server.wal_sender_timeout)
-            .is_some_and(|[query, _]| now.instant >= query)
+            .is_some_and(|deadlines| now.instant >= deadlines.query_at)
         {
             self.channels.link.routine_check.notify_one();
         }
@@ -62,17 +72,19 @@ impl Reader {
     }
 
     fn require_open(&mut self) -> Result<(), Failure> {
-        match self.stream.is_closed()? {
-            true => Err(Failure::transient("the server closed the replication connection")),
-            false => Ok(()),
+        if self.stream.is_closed()? {
+            return Err(Failure::transient("the server closed the replication connection"));
         }
+        Ok(())
     }
 
+    /// Sends a status update if one is due. Fails if the slot may be lost, or if the server's reply is overdue.
     pub(super) fn report_if_due(&mut self) -> Result<(), Failure> {
         self.check_ownership()?;
-        let news = self.asked || self.confirmable() > self.progress.flushed();
+        let has_update = self.asked || self.confirmable() > self.progress.flushed();
         let now = Instant::now();
         let link = &self.channels.link;
+
         if self.feedback.awaits_reply()
             && let Some(at) = *link.busy_at.lock()
         {
@@ -82,22 +94,29 @@ impl Reader {
             link.has_timed_out.store(true, Ordering::Relaxed);
             return Err(Failure::transient("the server stopped responding"));
         }
-        let Due::Report(ask) = self.feedback.due(news, now) else { return Ok(()) };
+
+        let Due::Report { request_reply } = self.feedback.due(has_update, now) else {
+            return Ok(());
+        };
+        // While a reply is outstanding, the guard checks whether the walsender is busy, which extends the timeout.
         *link.silent_walsender.lock() =
             self.feedback.awaits_reply().then_some(self.server.walsender);
         if self.feedback.awaits_reply() {
             self.progress.request_check(Urgency::Routine);
         }
-        self.report(ask)
+        self.report(request_reply)
     }
 
-    pub(super) fn report(&mut self, ask: bool) -> Result<(), Failure> {
+    pub(super) fn report(&mut self, request_reply: bool) -> Result<(), Failure> {
         let confirmed = self.confirmable();
-        self.stream.send_status(confirmed, ask)?;
+        self.stream.send_status(confirmed, request_reply)?;
         self.progress.set_flushed(confirmed);
-        self.feedback.reported(ask, Instant::now());
-        // A stopping server waits for an exact position, which can no longer be stored.
-        if std::mem::take(&mut self.asked)
+        self.feedback.reported(request_reply, Instant::now());
+
+        // A position that is not stored is *tagged*: confirmed a byte or two short. A server that is shutting down waits for
+        // the exact position, which can no longer be stored, so disconnect once everything else is confirmed.
+        let was_requested = std::mem::take(&mut self.asked);
+        if was_requested
             && self.channels.link.stopping.borrow().is_some()
             && slot::is_tagged(confirmed)
             && slot::untagged(confirmed) >= self.progress.received()
@@ -107,10 +126,11 @@ impl Reader {
         Ok(())
     }
 
+    /// Returns the position to report to the slot: the relay's confirmed position, as far as the latest permit allows.
     pub(super) fn confirmable(&mut self) -> Lsn {
         let confirmed = self.channels.confirmed.borrow().lsn();
         self.take_permit();
-        // Read after the position, which passes an event only once its receipt is stored or noted as discarded.
+        // Read this after `confirmed`, which passes an event only once its receipt is stored or noted as discarded.
         let lacks_receipts = self.channels.link.discarded.get().is_some_and(|it| !it.is_empty());
         self.progress.flush_position(confirmed, lacks_receipts)
     }

@@ -1,9 +1,13 @@
-//! Changes between pgoutput's protocols. The session continues across the reconnect, so no event is sent twice.
+//! Switches the WAL reader between pgoutput's protocols, for `large_transactions: stream`.
+//!
+//! Protocol 2 lets the reader discard large transactions without events. For anything doubtful, it *falls back* to
+//! protocol 1, and returns later. Each switch needs a reconnect, but the session continues, so no event is sent twice.
 
 use tokio::time::Instant;
 use tracing::info;
 
 use super::super::start;
+use super::status::NO_REPLY;
 use super::{Reader, TICK};
 use crate::postgres::source::progress::{Protocol, StreamState};
 use crate::primitives::clock::Now;
@@ -13,7 +17,8 @@ use crate::primitives::failure::Failure;
 const OPERATOR_INTERVENTION: &str = "57";
 
 impl Reader {
-    /// Protocol 2 has decoding errors of its own, so only protocol 1 may halt the relay.
+    /// Handles an error in the stream. Some errors occur only with protocol 2, so there it schedules a fallback, and only an
+    /// error on protocol 1 may halt the relay. `Ok` means that the session continues after a reconnect.
     pub(super) fn on_decoding_error(&mut self, failure: Failure) -> Result<(), Failure> {
         let is_terminated =
             failure.peer_code().is_some_and(|it| it.starts_with(OPERATOR_INTERVENTION));
@@ -21,7 +26,8 @@ impl Reader {
             return Err(self.explain(failure));
         }
         self.progress.fall_back(&failure.to_string());
-        // Only a new session can reread a transaction that the core has begun, and one that is starting relies on its walsender.
+        // A reconnect is not enough in two cases. Only a new session can reread a transaction that the core has begun. And until
+        // the guard's first check, the session is still starting, and relies on its walsender to hold the slot.
         if self.transaction.is_some() || !self.progress.permit().has_checked() {
             return Err(Failure::transient("cannot read with pgoutput protocol 2").cause(failure));
         }
@@ -36,22 +42,26 @@ impl Reader {
         self.metrics.pgoutput_protocol.set(if self.protocol == Protocol::V2 { 2 } else { 1 });
     }
 
-    /// Call this between transactions, with all changes handed over.
+    /// Continues the stream on a new connection with `protocol`. Call this between transactions, after all buffered changes
+    /// were sent to the relay.
     pub(super) fn reconnect(&mut self, protocol: Protocol) -> Result<(), Failure> {
-        // If the reconnect fails, another process may resume from this position.
-        drop(self.report(false));
+        // Report the confirmed position first, because another instance may resume from it if the reconnect fails.
+        drop(self.report(NO_REPLY));
         let previous = (&mut self.stream, &self.server, self.progress.received().into());
-        (self.server, self.stream) = start::reconnect(
+        let (server, stream) = start::reconnect(
             &self.subscription,
             previous,
             protocol,
             &self.window,
             &self.channels.runtime,
         )
-        // The next session finds and explains a lasting cause.
+        // Every failure is transient here. If its cause is lasting, the next session finds and explains it.
         .map_err(|failure| {
             Failure::transient("cannot change the pgoutput protocol").cause(failure)
         })?;
+        self.server = server;
+        self.stream = stream;
+
         self.stream.set_read_timeout(TICK)?;
         self.feedback.heard(Instant::now());
         *self.channels.link.alive_at.lock() = Some(Now::read());
@@ -59,6 +69,8 @@ impl Reader {
         if protocol == Protocol::V2 {
             info!("returned to pgoutput protocol 2");
         }
+
+        // The slot was free for a moment, so wait until the guard has verified that no other client used it.
         self.wait_for_permit(StreamState::admit_connection)?;
         self.read_frames()
     }
