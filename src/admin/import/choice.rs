@@ -1,4 +1,5 @@
-//! Chooses the connector and the worker among those of a file.
+//! Chooses which connector `pgoutbox import` converts, and which Kafka Connect worker it runs on, when a file has several.
+//! An ambiguous choice is an error that tells the user which flag resolves it.
 
 use std::collections::HashMap;
 
@@ -8,30 +9,36 @@ use super::options::{CLASS, Options};
 use super::worker::Worker;
 use crate::config::ConfigError;
 
-/// The most connectors that an error lists.
+/// How many connectors an error lists, and how many skipped parts of the file the summary lists.
 const MAX_LISTED: usize = 20;
 
 const EXPORT: &str = "import the output of `curl HOST:8083/connectors/NAME`";
 
-/// The connector that is `wanted`, by name or number; otherwise the only outbox connector for PostgreSQL.
+/// Removes the connectors from `contents`, which was parsed from `text`, and returns the one to import.
+///
+/// `wanted` is the value of `--connector`: a name, or a number that counts from 1. Without it, the file must have only one
+/// connector, or only one outbox connector for PostgreSQL.
 pub(super) fn connector(
-    found: &mut Contents,
+    contents: &mut Contents,
     text: &str,
     wanted: Option<&str>,
 ) -> Result<Candidate, ConfigError> {
-    let mut all = distinct(std::mem::take(&mut found.connectors));
+    let mut all = distinct(std::mem::take(&mut contents.connectors));
     if all.is_empty() {
-        let unreadable = found.unreadable.drain(..).next();
-        return Err(unreadable.unwrap_or_else(|| missing(found, text)));
+        let unreadable = contents.unreadable.drain(..).next();
+        return Err(unreadable.unwrap_or_else(|| missing(contents, text)));
     }
-    let fits = |(index, candidate): &(usize, &Candidate)| match wanted {
+
+    let is_match = |(index, candidate): &(usize, &Candidate)| match wanted {
         Some(wanted) => name(candidate) == Some(wanted) || wanted.parse() == Ok(index + 1),
         None => all.len() == 1 || class::is_outbox(&candidate.options),
     };
-    let fitting: Vec<usize> = all.iter().enumerate().filter(fits).map(|(index, _)| index).collect();
-    let [index] = fitting[..] else { return Err(ambiguous(&all, wanted, fitting.len())) };
+    let matching: Vec<usize> =
+        all.iter().enumerate().filter(is_match).map(|(index, _)| index).collect();
+    let [index] = matching[..] else { return Err(ambiguous(&all, wanted, matching.len())) };
     let count = all.len();
     let mut chosen = all.swap_remove(index);
+
     if wanted.is_none() {
         if count > 1 {
             chosen.assumptions.push(format!(
@@ -39,7 +46,7 @@ pub(super) fn connector(
                 name(&chosen).unwrap_or("unnamed")
             ));
         }
-        let skipped = found.unreadable.iter().take(MAX_LISTED);
+        let skipped = contents.unreadable.iter().take(MAX_LISTED);
         chosen
             .assumptions
             .extend(skipped.map(|it| format!("A part of the file was skipped: {it}.")));
@@ -47,7 +54,8 @@ pub(super) fn connector(
     Ok(chosen)
 }
 
-/// The worker of a connector in `cluster`; `None` if the file has none.
+/// Returns the connector's worker, or `None` if there is none. `cluster` is the name of the Strimzi `KafkaConnect` that
+/// the connector refers to, if any. Fails if several workers would give the connector different options.
 pub(super) fn worker(
     mut all: Vec<Worker>,
     cluster: Option<&str>,
@@ -55,12 +63,14 @@ pub(super) fn worker(
     if cluster.is_some() {
         all.retain(|worker| worker.name.is_none() || worker.name.as_deref() == cluster);
     }
+
     // Workers of one cluster differ in their addresses, which no connector inherits.
     let inherited = |worker: &Worker| {
         let mut options = Options::default();
         worker.bequeath(&mut options);
         options
     };
+
     let Some(last) = all.pop() else { return Ok(None) };
     let settings = inherited(&last);
     if all.iter().any(|other| inherited(other).essence() != settings.essence()) {
@@ -71,36 +81,42 @@ pub(super) fn worker(
     Ok(Some(last))
 }
 
-/// Without repetitions: a script often has a connector once to create it and once to update it.
+/// Removes duplicate connectors, and keeps the file's order. A script often has a connector once to create it and once
+/// to update it. Connectors with equal options are distinct only if they have different names.
 fn distinct(all: Vec<Candidate>) -> Vec<Candidate> {
+    // Named connectors come first, so that an unnamed duplicate is the one that is removed.
     let mut order: Vec<(usize, &Candidate)> = all.iter().enumerate().collect();
     order.sort_by_key(|(_, candidate)| name(candidate).is_none());
-    let mut names: HashMap<_, Vec<Option<&str>>> = HashMap::new();
-    let mut kept = Vec::new();
+    let mut names_by_options: HashMap<_, Vec<Option<&str>>> = HashMap::new();
+    let mut kept_indices = Vec::new();
     for (index, candidate) in order {
-        let known = names.entry(candidate.options.essence()).or_default();
-        if known.is_empty() || (name(candidate).is_some() && !known.contains(&name(candidate))) {
-            known.push(name(candidate));
-            kept.push(index);
+        let kept_names = names_by_options.entry(candidate.options.essence()).or_default();
+        let has_new_name = name(candidate).is_some() && !kept_names.contains(&name(candidate));
+        if kept_names.is_empty() || has_new_name {
+            kept_names.push(name(candidate));
+            kept_indices.push(index);
         }
     }
+
     let all = all.into_iter().enumerate();
-    all.filter(|(index, _)| kept.contains(index)).map(|(_, candidate)| candidate).collect()
+    all.filter(|(index, _)| kept_indices.contains(index)).map(|(_, candidate)| candidate).collect()
 }
 
 fn name(candidate: &Candidate) -> Option<&str> {
     candidate.options.value("name")
 }
 
-fn ambiguous(all: &[Candidate], wanted: Option<&str>, fitting: usize) -> ConfigError {
-    let cause = match (wanted, fitting) {
+/// Builds the error for a choice that matches no connector or several. It lists the file's connectors.
+fn ambiguous(all: &[Candidate], wanted: Option<&str>, match_count: usize) -> ConfigError {
+    let cause = match (wanted, match_count) {
         (Some(wanted), 0) => format!("the file has no connector `{wanted}`"),
-        (Some(wanted), _) => format!("the file has {fitting} connectors named `{wanted}`"),
+        (Some(wanted), _) => format!("the file has {match_count} connectors named `{wanted}`"),
         (None, 0) => {
             format!("none of the {} connectors is a PostgreSQL outbox connector", all.len())
         }
-        (None, _) => format!("the file has {fitting} PostgreSQL outbox connectors"),
+        (None, _) => format!("the file has {match_count} PostgreSQL outbox connectors"),
     };
+
     let entry = |(index, candidate): (usize, &Candidate)| {
         let class = candidate.options.value(CLASS).and_then(|class| class.rsplit('.').next());
         let kind = if class::is_outbox(&candidate.options) { Some("outbox") } else { class };
@@ -111,6 +127,7 @@ fn ambiguous(all: &[Candidate], wanted: Option<&str>, fitting: usize) -> ConfigE
     if all.len() > MAX_LISTED {
         entries.push(format!("and {} more", all.len() - MAX_LISTED));
     }
+
     let entries = entries.join(", ");
     ConfigError::invalid(
         NOWHERE,
@@ -118,11 +135,12 @@ fn ambiguous(all: &[Candidate], wanted: Option<&str>, fitting: usize) -> ConfigE
     )
 }
 
-/// Why a readable file has no connector.
-fn missing(found: &Contents, text: &str) -> ConfigError {
+/// Builds the error for a readable file without a connector, with the most likely cause.
+fn missing(contents: &Contents, text: &str) -> ConfigError {
     let mut mentions = text.lines().filter(|line| line.contains(CLASS)).peekable();
     let is_commented = mentions.peek().is_some()
         && mentions.all(|line| line.trim_start().starts_with(['#', ';', '!']));
+
     let cause = if text.trim().is_empty() {
         "the input is empty".to_owned()
     } else if text.contains("\"error_code\"") {
@@ -135,11 +153,11 @@ fn missing(found: &Contents, text: &str) -> ConfigError {
         format!(
             "the connector is in a form that cannot be read, such as source code or Terraform: {EXPORT}"
         )
-    } else if !found.workers.is_empty() {
+    } else if !contents.workers.is_empty() {
         "the file has a Kafka Connect worker but no connector: pass it to `--worker`, and import \
          the connector's file"
             .to_owned()
-    } else if !found.overrides.is_empty() {
+    } else if !contents.overrides.is_empty() {
         "`debezium.source.connector.class` is missing: import Debezium Server's \
          `application.properties`, and pass this file's settings to `--set`"
             .to_owned()

@@ -1,4 +1,7 @@
-//! The other names of Debezium's classes: Kafka Connect's aliases, and those of Confluent Cloud.
+//! Recognizes the Java classes that a connector names, for `pgoutbox import`.
+//!
+//! Kafka Connect accepts short aliases for a class, and Confluent Cloud has names of its own. This module replaces them
+//! with the full class names, which the rest of the import compares against.
 
 use super::options::{CLASS, Options, Setting};
 use super::worker::{CONVERTERS, JSON_CONVERTER};
@@ -9,10 +12,12 @@ const STRING_CONVERTER: &str = "org.apache.kafka.connect.storage.StringConverter
 
 const CLOUD: [&str; 2] = ["PostgresCdcSource", "PostgresCdcSourceV2"];
 
+/// The transforms whose aliases are recognized.
 const TRANSFORMS: [&str; 2] =
     [ROUTER, "io.debezium.connector.postgresql.transforms.DecodeLogicalDecodingMessageContent"];
 
-/// Converters by the short names of our flags and of Confluent Cloud, and their `schemas.enable`.
+/// Each entry has a converter's short name, its class, and the value of `schemas.enable` that the name implies. Flags
+/// such as `--key-converter` and Confluent Cloud's format options use these names.
 const SHORT: [(&str, &str, Option<&str>); 8] = [
     ("string", STRING_CONVERTER, None),
     ("json", JSON_CONVERTER, Some("false")),
@@ -24,15 +29,16 @@ const SHORT: [(&str, &str, Option<&str>); 8] = [
     ("json_sr", "io.confluent.connect.json.JsonSchemaConverter", None),
 ];
 
-/// A converter as a flag names it.
+/// The converter that a flag such as `--key-converter` selects.
 #[derive(Clone, Debug)]
 pub(crate) struct ConverterChoice {
     class: String,
+    /// The value for the converter's `schemas.enable` option, or `None` to leave it unset.
     has_schemas: Option<&'static str>,
 }
 
 impl ConverterChoice {
-    /// From a short name or a class.
+    /// Parses a short name, such as `json`, or a class name.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         match SHORT.iter().find(|(short, ..)| short.eq_ignore_ascii_case(text)) {
             Some(&(_, class, has_schemas)) => Ok(Self { class: class.to_owned(), has_schemas }),
@@ -45,7 +51,7 @@ impl ConverterChoice {
         }
     }
 
-    /// Makes it the converter `name`, such as `key.converter`.
+    /// Sets the option `name`, such as `key.converter`, to this converter.
     pub(super) fn set(&self, name: &str, options: &mut Options) {
         options.set(Setting::implied(name, &self.class));
         if let Some(value) = self.has_schemas {
@@ -56,7 +62,8 @@ impl ConverterChoice {
 
 /// Whether the connector reads PostgreSQL and has an EventRouter.
 pub(super) fn is_outbox(options: &Options) -> bool {
-    let is_router = |it: &Setting| it.name.ends_with(".type") && is_alias(&it.value, ROUTER, "");
+    let is_router =
+        |setting: &Setting| setting.name.ends_with(".type") && is_alias(&setting.value, ROUTER, "");
     options.value(CLASS).is_some_and(is_postgres) && options.settings.iter().any(is_router)
 }
 
@@ -72,7 +79,8 @@ pub(super) fn normalize(options: &mut Options) {
         let class = if name == CLASS {
             is_postgres(value).then_some(CONNECTOR)
         } else if CONVERTERS.contains(&name) {
-            SHORT.iter().map(|it| it.1).find(|class| is_alias(value, class, "Converter"))
+            let mut classes = SHORT.iter().map(|&(_, class, _)| class);
+            classes.find(|class| is_alias(value, class, "Converter"))
         } else if name.starts_with("transforms.") && name.ends_with(".type") {
             TRANSFORMS.into_iter().find(|class| is_alias(value, class, ""))
         } else {
@@ -86,6 +94,7 @@ pub(super) fn normalize(options: &mut Options) {
 
 /// Adds the options of Debezium that a Confluent Cloud connector implies.
 pub(super) fn add_cloud_options(options: &mut Options) {
+    // An option that is flagged as read is not reported as unused.
     let read = |options: &Options, name: &str| {
         options.find(name).inspect(|it| it.is_read.set(true)).map(|it| it.value.clone())
     };
@@ -93,22 +102,30 @@ pub(super) fn add_cloud_options(options: &mut Options) {
         [("output.key.format", "key.converter"), ("output.data.format", "value.converter")]
     {
         let format = read(options, format).unwrap_or_else(|| "JSON".to_owned());
-        let unknown = |_| ConverterChoice { class: format.clone(), has_schemas: None };
+        let as_class_name = |_| ConverterChoice { class: format.clone(), has_schemas: None };
+        let converter = ConverterChoice::parse(&format).unwrap_or_else(as_class_name);
         let mut implied = Options::default();
-        ConverterChoice::parse(&format).unwrap_or_else(unknown).set(name, &mut implied);
-        implied.settings.into_iter().for_each(|setting| options.set_default(setting));
+        converter.set(name, &mut implied);
+        for setting in implied.settings {
+            options.set_default(setting);
+        }
     }
+
     let user = read(options, "kafka.api.key").map(|key| format!("username=\"{key}\""));
+    // The secret is only flagged as read, and is never copied.
     read(options, "kafka.api.secret");
     let producer = [
         ("bootstrap.servers", read(options, "kafka.endpoint")),
         ("security.protocol", Some("SASL_SSL".to_owned())),
         ("sasl.mechanism", Some("PLAIN".to_owned())),
+        // Asterisks mean that the API key was redacted.
         ("sasl.jaas.config", user.filter(|user| !user.contains('*'))),
     ];
     for (name, value) in producer {
         let name = format!("producer.override.{name}");
-        value.into_iter().for_each(|value| options.set_default(Setting::implied(&name, &value)));
+        if let Some(value) = value {
+            options.set_default(Setting::implied(&name, &value));
+        }
     }
     options.set_default(Setting::implied("plugin.name", "pgoutput"));
 }
@@ -117,7 +134,8 @@ fn is_postgres(class: &str) -> bool {
     is_alias(class, CONNECTOR, "Connector") || CLOUD.contains(&class)
 }
 
-/// Kafka Connect accepts a class without its package, and then also without the `suffix` of its kind.
+/// Whether `name` refers to `class`. Kafka Connect accepts a class without its package, and then also without the
+/// `suffix` of its kind, such as `Converter`. The suffix is empty for transforms.
 fn is_alias(name: &str, class: &str, suffix: &str) -> bool {
     let simple = class.rsplit('.').next().unwrap_or(class);
     name == class || name == simple || simple.strip_suffix(suffix) == Some(name)

@@ -1,4 +1,7 @@
-//! A connector's effective options, and what the import notes about them.
+//! Gives the steps of `pgoutbox import` access to a connector's options, and collects their notes for the summary.
+//!
+//! Every lookup flags the options that it finds as *read*. The import finally reports the unread options as having no
+//! pgoutbox equivalent.
 
 use std::cell::RefCell;
 
@@ -7,6 +10,7 @@ use super::options::Options;
 pub(super) use super::options::Setting;
 use super::summary::Summary;
 
+/// A connector's effective options, which include those from its Kafka Connect worker and from command-line flags.
 #[derive(Debug)]
 pub(super) struct DebeziumConnector {
     options: Options,
@@ -29,8 +33,8 @@ impl DebeziumConnector {
     }
 
     /// Records something that consumers will see differently, as full sentences.
-    pub(super) fn differs(&self, name: DifferenceKind, text: String) {
-        self.summary.borrow_mut().differs(name, text);
+    pub(super) fn differs(&self, kind: DifferenceKind, text: String) {
+        self.summary.borrow_mut().differs(kind, text);
     }
 
     /// The assumptions and differences recorded so far.
@@ -38,30 +42,31 @@ impl DebeziumConnector {
         self.summary.borrow().clone()
     }
 
-    /// The option, even if it is empty; it counts as read from now on.
+    /// Returns the option, even if its value is empty.
     pub(super) fn find(&self, name: &str) -> Option<&Setting> {
         self.options.find(name).inspect(|setting| setting.is_read.set(true))
     }
 
-    /// The option, unless it is missing or empty; it counts as read from now on.
+    /// Returns the option, unless it is missing or empty.
     pub(super) fn get(&self, name: &str) -> Option<&Setting> {
         self.find(name).filter(|setting| !setting.value.is_empty())
     }
 
-    /// The first of these that is there: an option and its old names.
+    /// Returns the first of these options that has a value. `names` are alternative names of one option.
     pub(super) fn first(&self, names: &[&str]) -> Option<&Setting> {
+        // Every name is looked up, so that all of them are flagged as read.
         let found: Vec<&Setting> = names.iter().filter_map(|name| self.get(name)).collect();
         found.first().copied()
     }
 
-    /// The options that begin with `prefix`, each with the rest of its name; they count as read.
+    /// Returns the options whose names begin with `prefix`, each with the rest of its name.
     pub(super) fn below(&self, prefix: &str) -> Vec<(&str, &Setting)> {
         let settings = self.options.settings.iter();
         let found = settings.filter_map(|it| Some((it.name.strip_prefix(prefix)?, it)));
         found.inspect(|(_, setting)| setting.is_read.set(true)).collect()
     }
 
-    /// The names of all options that nothing has read.
+    /// Returns the names of the options that no lookup has found.
     pub(super) fn unread(&self) -> Vec<&str> {
         let unread = self.options.settings.iter().filter(|setting| !setting.is_read.get());
         unread.map(|setting| setting.name.as_str()).collect()

@@ -1,4 +1,8 @@
-//! The route's `converters`, from the connector's converters and type modes.
+//! Builds a route's `converters` setting from the connector's converters and type handling modes, for `pgoutbox import`.
+//!
+//! A *part* of a record is `key`, `value` or `header`, and each has its own converter. The *envelope* is the object that
+//! the EventRouter wraps around the payload to add further columns. Encodings that pgoutbox cannot reproduce are
+//! recorded as differences for the import's summary.
 
 use super::connector::{DebeziumConnector, Setting};
 use super::difference::DifferenceKind;
@@ -13,13 +17,14 @@ use crate::outbox::Role;
 pub(super) enum Encoding {
     Supported(Converter),
     CloudEvents,
-    /// With the option that names the converter.
+    /// Holds the name of the option that selects the Avro converter, such as `value.converter`.
     Avro(String),
-    /// By its class name.
+    /// Holds the converter's class name, without its package.
     Unsupported(String),
 }
 
-/// Debezium's options that change values, with the values that need no remark.
+/// Debezium's options that change how column values are encoded, each with the modes that pgoutbox supports. The first
+/// mode is the default.
 const MODES: [(&str, &[&str]); 6] = [
     ("time.precision.mode", &["adaptive", "adaptive_time_microseconds", "connect"]),
     ("decimal.handling.mode", &["precise", "double", "string"]),
@@ -29,8 +34,9 @@ const MODES: [(&str, &[&str]); 6] = [
     ("value.converter.decimal.format", &["base64"]),
 ];
 
-/// The option that names the converter of `part`: `key`, `value` or `header`.
+/// Returns the name of the option that selects the converter of `part`.
 fn option(connector: &DebeziumConnector, part: &str) -> String {
+    // Only Debezium Server has a `sink.type`.
     if connector.get("sink.type").is_some() {
         format!("format.{part}")
     } else {
@@ -38,23 +44,27 @@ fn option(connector: &DebeziumConnector, part: &str) -> String {
     }
 }
 
-/// The option that names the converter to which a binary converter passes everything but bytes.
+/// Returns the name of the option that selects the *delegate* of `part`, or `None` if it has no delegate. A binary
+/// converter sends bytes unchanged, and passes all other values to its delegate converter.
 fn delegate(connector: &DebeziumConnector, part: &str) -> Option<String> {
     let option = option(connector, part);
     let class = &connector.get(&option)?.value;
-    let delegates = class == "binary"
+    // The prefix matches both BinaryDataConverter and ByteBufferConverter.
+    let is_binary = class == "binary"
         || class.starts_with("io.debezium.converters.B")
         || class == "BinaryDataConverter";
-    Some(format!("{option}.delegate.converter.type"))
-        .filter(|it| delegates && connector.get(it).is_some())
+    let name = format!("{option}.delegate.converter.type");
+    let has_delegate = is_binary && connector.get(&name).is_some();
+    has_delegate.then_some(name)
 }
 
+/// Returns how Debezium encodes `part`, taking a delegate converter into account.
 pub(super) fn encoding(connector: &DebeziumConnector, part: &str) -> Encoding {
     let Some(delegate) = delegate(connector, part) else {
         return encoding_of(connector, part, option(connector, part));
     };
     match encoding_of(connector, part, delegate.clone()) {
-        // The usual reason for this pair is a payload that the application has serialized.
+        // A binary converter with such a delegate usually means that the application has serialized the payload.
         Encoding::Avro(_) | Encoding::Unsupported(_) if part == "value" => {
             connector.assume_encoding(format!(
                 "Assumed a `bytea` payload, which bypasses the delegate converter. To confirm that, pass `--set {delegate}=`. \
@@ -66,25 +76,30 @@ pub(super) fn encoding(connector: &DebeziumConnector, part: &str) -> Encoding {
     }
 }
 
+/// Returns the encoding of the converter that `option` selects, or of the default converter if it is not set.
 fn encoding_of(connector: &DebeziumConnector, part: &str, option: String) -> Encoding {
-    let is_server = connector.get("sink.type").is_some();
-    let own = connector.below(&format!("{option}."));
-    let is_utf8 = |it: &Setting| it.value.replace('-', "").eq_ignore_ascii_case("utf8");
-    for (name, _) in own
-        .iter()
-        .filter(|(name, it)| name.ends_with("encoding") && !name.contains("avro") && !is_utf8(it))
-    {
-        connector.differs(
-            DifferenceKind::Encoding,
-            format!("`{option}.{name}` is ignored: pgoutbox sends UTF-8."),
-        );
+    let is_debezium_server = connector.get("sink.type").is_some();
+    let converter_options = connector.below(&format!("{option}."));
+    let is_utf8 = |setting: &Setting| setting.value.replace('-', "").eq_ignore_ascii_case("utf8");
+    for (name, setting) in &converter_options {
+        let selects_charset = name.ends_with("encoding") && !name.contains("avro");
+        if selects_charset && !is_utf8(setting) {
+            connector.differs(
+                DifferenceKind::Encoding,
+                format!("`{option}.{name}` is ignored: pgoutbox sends UTF-8."),
+            );
+        }
     }
-    let schemas = own.iter().find(|(name, _)| *name == "schemas.enable").map(|(_, it)| *it);
+
+    let schemas_enable = converter_options
+        .iter()
+        .find(|(name, _)| *name == "schemas.enable")
+        .map(|(_, setting)| *setting);
     let has_schema =
-        schemas.or(connector.get("format.schemas.enable")).is_none_or(Setting::is_true);
+        schemas_enable.or(connector.get("format.schemas.enable")).is_none_or(Setting::is_true);
     let name = match connector.get(&option) {
         Some(setting) => setting.value.trim(),
-        None if is_server => "json",
+        None if is_debezium_server => "json",
         None if part == "header" => "SimpleHeaderConverter",
         None => {
             let schemas = if has_schema { "with" } else { "without" };
@@ -95,6 +110,7 @@ fn encoding_of(connector: &DebeziumConnector, part: &str, option: String) -> Enc
             "JsonConverter"
         }
     };
+
     Encoding::Supported(match name.rsplit('.').next().unwrap_or(name) {
         "SimpleHeaderConverter" if part == "header" => Converter::Simple,
         "StringConverter" | "simplestring" | "binary" => Converter::String,
@@ -107,13 +123,14 @@ fn encoding_of(connector: &DebeziumConnector, part: &str, option: String) -> Enc
     })
 }
 
-/// The setting. Differences that it leaves are reported to the connector.
+/// Returns the route's `converters` setting, and records where its output differs from Debezium's.
 pub(super) fn converters(
     connector: &DebeziumConnector,
     router: &EventRouter<'_>,
     is_kafka: bool,
 ) -> Mapping {
     let mut converters = Mapping::default();
+    // Each entry has the part, its key in `converters`, and the warning for an unsupported converter.
     let parts = [
         (
             "key",
@@ -123,11 +140,15 @@ pub(super) fn converters(
         ("value", "value", " Consumers must change their deserializer."),
         ("header", "headers", ""),
     ];
-    for (part, key, consequence) in parts.into_iter().skip(usize::from(!is_kafka)) {
+    for (part, key, consequence) in parts {
+        // Only Kafka records have a key.
+        if part == "key" && !is_kafka {
+            continue;
+        }
         match encoding(connector, part) {
             Encoding::Supported(converter) => converters.set(key, converter.name()),
             Encoding::CloudEvents => {}
-            // It supplies Connect's types and column defaults to the Avro encoder.
+            // The JSON converter supplies Connect's types and column defaults to the Avro encoder.
             Encoding::Avro(_) if part == "value" && router.makes_struct() => converters.set(key, "json"),
             Encoding::Avro(_) => converters.set(key, "string"),
             Encoding::Unsupported(name) => connector.differs(DifferenceKind::Encoding, format!(
@@ -135,6 +156,8 @@ pub(super) fn converters(
             )),
         }
     }
+
+    // `raw_bytes` lists the parts in which a `bytea` bypasses the JSON converter, as it bypasses a delegate.
     let is_raw = |part: &&str| {
         delegate(connector, part).is_some()
             && matches!(encoding(connector, part), Encoding::Supported(it) if it.is_json())
@@ -143,22 +166,28 @@ pub(super) fn converters(
     if !raw.is_empty() {
         converters.set("raw_bytes", raw);
     }
+
     match encoding(connector, "value") {
         Encoding::Supported(converter) => value(connector, router, converter, &mut converters),
         Encoding::Avro(_) if router.makes_struct() => {
             value(connector, router, Converter::Json, &mut converters);
-            if connector
-                .get("decimal.handling.mode")
-                .is_none_or(|it| !["double", "string"].contains(&&*it.value.to_ascii_lowercase()))
-            {
+            let has_precise_decimals = connector.get("decimal.handling.mode").is_none_or(|mode| {
+                !["double", "string"].contains(&&*mode.value.to_ascii_lowercase())
+            });
+            if has_precise_decimals {
                 converters.set("decimals", "string");
             }
         }
         _ => {}
     }
     modes(connector, &mut converters);
-    // Debezium's own column `type` is text.
-    if router.placements.iter().any(|it| it.place != FieldPlace::Partition && it.column != "type") {
+
+    // The import cannot see column types. It only knows that Debezium's standard column `type` is text.
+    let sends_column_of_unknown_type = router
+        .placements
+        .iter()
+        .any(|placement| placement.place != FieldPlace::Partition && placement.column != "type");
+    if sends_column_of_unknown_type {
         connector.differs(
             DifferenceKind::ColumnTypes,
             "If an additional column is an array, an interval or of another uncommon type, it is \
@@ -177,7 +206,7 @@ pub(super) fn converters(
     converters
 }
 
-/// The settings for an expanded payload and an envelope.
+/// Adds the settings for an envelope and for an expanded payload, which is sent as a JSON structure instead of a string.
 fn value(
     connector: &DebeziumConnector,
     router: &EventRouter<'_>,
@@ -193,11 +222,13 @@ fn value(
         }
         return;
     }
+
     if is_expanded {
         converters.set("expand_payload", "true");
         for (option, key) in [("null", "keep_nulls"), ("empty.array", "keep_empty_arrays")] {
             let behavior = router.get(&format!("table.json.payload.{option}.behavior"));
-            let keeps = behavior.is_some_and(|it| !it.value.trim().eq_ignore_ascii_case("ignore"));
+            let keeps = behavior
+                .is_some_and(|setting| !setting.value.trim().eq_ignore_ascii_case("ignore"));
             if keeps || router.takes_messages {
                 converters.set(key, "true");
             }
@@ -215,12 +246,13 @@ fn value(
                 .to_owned(),
         );
     }
+
     if is_enveloped && converter == Converter::JsonWithSchema {
         let prefix = connector.first(&["topic.prefix", "database.server.name"]);
         let prefix =
             reference::template(prefix.map_or("", |it| it.value.trim()), "TOPIC_PREFIX").text;
-        let kind = router.template_of(Role::AggregateType);
-        converters.set("schema_name", format!("{prefix}.${{@table}}.{kind}.Value"));
+        let aggregate_type = router.template_of(Role::AggregateType);
+        converters.set("schema_name", format!("{prefix}.${{@table}}.{aggregate_type}.Value"));
         if router.get("table.field.event.schema.version").is_some() {
             connector.differs(
                 DifferenceKind::Envelope,
@@ -230,6 +262,7 @@ fn value(
     }
 }
 
+/// Adds the time and decimal modes that differ from the default, and records each unsupported mode as a difference.
 fn modes(connector: &DebeziumConnector, converters: &mut Mapping) {
     for (option, supported) in MODES {
         let Some(setting) = connector.get(option) else { continue };
@@ -241,6 +274,7 @@ fn modes(connector: &DebeziumConnector, converters: &mut Mapping) {
                 "`{option}` is `{mode}`, but pgoutbox encodes the affected values as for `{default}`."
             )),
             "time.precision.mode" => converters.set("time_precision", mode),
+            // Only `decimal.handling.mode` remains, because the other options support just their default.
             _ => converters.set("decimals", mode),
         }
     }

@@ -1,9 +1,9 @@
-//! `source.postgres.url`, from the connector's JDBC settings.
+//! Builds `source.postgres.url` from the connector's JDBC settings, for `pgoutbox import`. No password is copied into it.
 
 use super::connector::{DebeziumConnector, Setting};
 use super::reference::{Ours, in_url, secret, variable_for};
 
-/// The JDBC driver's parameters that libpq has too, with libpq's names.
+/// The parameters that both the JDBC driver and libpq have, as pairs of the JDBC name and the libpq name.
 const PARAMETERS: [(&str, &str); 5] = [
     ("sslrootcert", "sslrootcert"),
     ("sslcert", "sslcert"),
@@ -12,9 +12,10 @@ const PARAMETERS: [(&str, &str); 5] = [
     ("sslNegotiation", "sslnegotiation"),
 ];
 
-/// `postgres://USER@HOST:PORT/DATABASE?…`, without the password.
+/// Returns a URL of the form `postgres://USER@HOST:PORT/DATABASE?…`, with the comments to write above it.
 pub(super) fn url(connector: &DebeziumConnector) -> Ours {
     let mut notes = Vec::new();
+    // Translates one option. The environment variable `variable` replaces a value that cannot be translated.
     let mut part = |option: &str, variable: &str, default: &str| {
         let Some(setting) = connector.get(option) else {
             if option != "database.port" {
@@ -29,20 +30,23 @@ pub(super) fn url(connector: &DebeziumConnector) -> Ours {
                 .assume(format!("`{option}` is not a host name. The URL has a variable instead."));
             return format!("${{env:{variable}}}");
         }
-        let mut ours =
-            in_url(&setting.value, variable, if variable == "PGHOST" { ":[]," } else { "" });
-        notes.append(&mut ours.notes);
-        ours.text
+        let unescaped_chars = if variable == "PGHOST" { ":[]," } else { "" };
+        let mut value = in_url(&setting.value, variable, unescaped_chars);
+        notes.append(&mut value.notes);
+        value.text
     };
     let user = part("database.user", "PGUSER", "postgres");
     let host = part("database.hostname", "PGHOST", "localhost");
     let port = part("database.port", "PGPORT", "5432");
     let database = part("database.dbname", "PGDATABASE", "postgres");
+
     let mut text = format!("postgres://{user}@{host}:{port}/{database}");
     for (index, (name, mut value)) in parameters(connector).into_iter().enumerate() {
-        text.push_str(&format!("{}{name}={}", if index == 0 { '?' } else { '&' }, value.text));
+        let separator = if index == 0 { '?' } else { '&' };
+        text.push_str(&format!("{separator}{name}={}", value.text));
         notes.append(&mut value.notes);
     }
+
     for option in ["database.sslfactory", "database.connection.factory.class"] {
         if connector.get(option).is_some() {
             connector.assume(format!(
@@ -54,33 +58,42 @@ pub(super) fn url(connector: &DebeziumConnector) -> Ours {
     Ours { text, notes }
 }
 
+/// Returns the URL's query parameters, as pairs of the libpq name and the value.
 fn parameters(connector: &DebeziumConnector) -> Vec<(&'static str, Ours)> {
     // Debezium passes options with either prefix to the driver.
     let get =
         |name: &str| connector.first(&[&format!("database.{name}"), &format!("driver.{name}")]);
     let wants_tls = get("ssl").is_some_and(Setting::is_true);
     let mode = get("sslmode").map(|it| it.value.as_str()).or(wants_tls.then_some("verify-full"));
+    // `prefer` is the default, so the URL omits it.
     let mode = mode.filter(|mode| !mode.eq_ignore_ascii_case("prefer"));
     let mut parameters = Vec::new();
     if let Some(mode) = mode {
+        // A variable reference must keep its case.
         let mode = if mode.contains('$') { mode.to_owned() } else { mode.to_ascii_lowercase() };
         parameters.push(("sslmode", in_url(&mode, "PGSSLMODE", "")));
     }
-    for (java, ours) in PARAMETERS {
-        let Some(setting) = get(java) else { continue };
-        // The driver ignores it in these modes, whereas libpq would verify the server.
-        if java == "sslrootcert" && mode.is_none_or(|mode| mode == "allow") {
+
+    for (jdbc_name, libpq_name) in PARAMETERS {
+        let Some(setting) = get(jdbc_name) else { continue };
+        // The JDBC driver ignores the root certificate with `prefer` and `allow`, whereas libpq would verify the server.
+        if jdbc_name == "sslrootcert" && mode.is_none_or(|mode| mode == "allow") {
             continue;
         }
-        let mut value = in_url(&setting.value, &variable_for("PG", ours).replacen('_', "", 1), "/");
-        if java == "sslkey" && [".p12", ".pfx"].iter().any(|end| setting.value.ends_with(end)) {
+        // libpq's variables have no underscore after the prefix, as in `PGSSLCERT`.
+        let variable = variable_for("PG", libpq_name).replacen('_', "", 1);
+        let unescaped_chars = "/";
+        let mut value = in_url(&setting.value, &variable, unescaped_chars);
+        if jdbc_name == "sslkey" && [".p12", ".pfx"].iter().any(|end| setting.value.ends_with(end))
+        {
             let note = "`database.sslkey` is a PKCS#12 file. Export its key and certificate as \
                         PEM, and set `sslkey` and `sslcert` in the URL.";
             connector.assume(note.to_owned());
             value.notes.push(note.to_owned());
         }
-        parameters.push((ours, value));
+        parameters.push((libpq_name, value));
     }
+
     if let Some(setting) = get("sslpassword") {
         let mut value = secret(&setting.value, "PGSSLPASSWORD");
         value.notes.push("The value of `sslpassword` must be percent-encoded.".to_owned());

@@ -1,4 +1,5 @@
-//! The EventRouter of a connector: which columns it reads, and where it puts them.
+//! Reads the settings of a connector's outbox EventRouter transform, for `pgoutbox import`: which columns it uses, and
+//! where in the record it puts them.
 
 use super::connector::{DebeziumConnector, Setting};
 use super::regex_router::RegexRouter;
@@ -10,7 +11,7 @@ const ROUTER: &str = "io.debezium.transforms.outbox.EventRouter";
 const DECODER: &str =
     "io.debezium.connector.postgresql.transforms.DecodeLogicalDecodingMessageContent";
 
-/// The options that name a role's column, with their old names.
+/// The EventRouter option that names each role's column, followed by its name in older Debezium versions, if any.
 const COLUMNS: [(Role, &[&str]); 4] = [
     (Role::Id, &["table.field.event.id"]),
     (Role::AggregateType, &["route.by.field"]),
@@ -24,17 +25,20 @@ const PLACES: [(&str, FieldPlace); 3] = [
     ("partition", FieldPlace::Partition),
 ];
 
-/// An entry of `table.fields.additional.placement`.
+/// An entry of `table.fields.additional.placement`, which adds a column to the record.
 #[derive(Debug)]
 pub(super) struct Placement {
     pub(super) column: String,
     pub(super) place: FieldPlace,
+    /// The name of the header or envelope field. It defaults to the column's name.
     pub(super) alias: String,
 }
 
+/// The part of a record that receives an additional column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FieldPlace {
     Header,
+    /// A field beside the payload, in an object that wraps both.
     Envelope,
     Partition,
 }
@@ -42,82 +46,89 @@ pub(super) enum FieldPlace {
 #[derive(Debug)]
 pub(super) struct EventRouter<'a> {
     connector: &'a DebeziumConnector,
-    /// What its options begin with: `transforms.outbox.`.
+    /// The prefix of the EventRouter's options, such as `transforms.outbox.`.
     prefix: String,
-    /// The columns of roles, unless they have the role's name.
+    /// The column of each role. A role whose column has the role's own name is omitted.
     pub(super) columns: Vec<(Role, String)>,
     pub(super) placements: Vec<Placement>,
-    /// Whether logical messages are events.
+    /// Whether the connector also decodes logical messages (`pg_logical_emit_message`) into events.
     pub(super) takes_messages: bool,
-    /// The other transforms of the chain, which nothing is made of.
+    /// Describes each transform that the import cannot convert, by its name and class.
     pub(super) strangers: Vec<String>,
     /// The first RegexRouter after the EventRouter.
     pub(super) rename: Option<RegexRouter<'a>>,
 }
 
 impl<'a> EventRouter<'a> {
-    /// Fails where the connector is not one that sends an outbox of PostgreSQL.
+    /// Finds the EventRouter among the connector's transforms. Fails unless the connector reads PostgreSQL and has exactly one.
     pub(super) fn of(connector: &'a DebeziumConnector) -> Result<Self, ConfigError> {
         if let Some(class) = connector.get("connector.class")
             && class.value != CONNECTOR
         {
-            let must = format!(
+            let problem = format!(
                 "is `{}`: only the PostgreSQL connector `{CONNECTOR}` is supported",
                 class.value
             );
-            return Err(class.invalid(&must));
+            return Err(class.invalid(&problem));
         }
-        let chain = connector.get("transforms");
-        let names: Vec<&str> = chain.into_iter().flat_map(Setting::items).collect();
+
+        let transforms = connector.get("transforms");
+        let names: Vec<&str> = transforms.into_iter().flat_map(Setting::items).collect();
+        // This is set once the loop has passed the EventRouter.
         let mut prefix = None;
-        let mut takes_messages = false;
-        let mut strangers = Vec::new();
-        let mut rename = None;
+        let mut reads_logical_messages = false;
+        let mut unsupported_transforms = Vec::new();
+        let mut regex_router = None;
         for name in names {
-            if prefix.is_some() && rename.is_none() {
-                rename = RegexRouter::of(connector, name);
-                if rename.is_some() {
+            if prefix.is_some() && regex_router.is_none() {
+                regex_router = RegexRouter::of(connector, name);
+                if regex_router.is_some() {
                     continue;
                 }
             }
-            let options = format!("transforms.{name}.");
-            match connector.get(&format!("{options}type")).map(|class| class.value.as_str()) {
-                Some(ROUTER) if prefix.is_some() => return Err(several_routers(chain)),
-                Some(ROUTER) => prefix = Some(options),
-                Some(DECODER) => takes_messages = true,
+            let option_prefix = format!("transforms.{name}.");
+            match connector.get(&format!("{option_prefix}type")).map(|class| class.value.as_str()) {
+                Some(ROUTER) if prefix.is_some() => return Err(several_routers(transforms)),
+                Some(ROUTER) => prefix = Some(option_prefix),
+                Some(DECODER) => reads_logical_messages = true,
                 class => {
-                    connector.below(&options);
+                    // Reading the transform's options keeps them from also being reported as unknown.
+                    connector.below(&option_prefix);
                     let class = class.and_then(|class| class.rsplit('.').next());
-                    strangers.push(format!("`{name}` ({})", class.unwrap_or("no type")));
+                    unsupported_transforms
+                        .push(format!("`{name}` ({})", class.unwrap_or("no type")));
                 }
             }
         }
-        let Some(prefix) = prefix else { return Err(no_router(chain)) };
+
+        let Some(prefix) = prefix else { return Err(no_router(transforms)) };
         let mut router = Self {
             connector,
             prefix,
             columns: Vec::new(),
             placements: Vec::new(),
-            takes_messages,
-            strangers,
-            rename,
+            takes_messages: reads_logical_messages,
+            strangers: unsupported_transforms,
+            rename: regex_router,
         };
         router.columns = router.columns();
         router.placements = router.placements()?;
         Ok(router)
     }
 
+    /// Returns an EventRouter option, unless it is missing or empty. `name` omits the prefix.
     pub(super) fn get(&self, name: &str) -> Option<&'a Setting> {
         self.connector.get(&format!("{}{name}", self.prefix))
     }
 
-    /// The first of these that is there: an option and its old names.
+    /// Returns the first of these options that has a value. `names` are alternative names of one option.
     pub(super) fn first(&self, names: &[&str]) -> Option<&'a Setting> {
+        // Every name is looked up, so that none of them is reported as unknown.
         let found: Vec<&Setting> = names.iter().filter_map(|name| self.get(name)).collect();
         found.first().copied()
     }
 
-    /// Whether the value is a structure rather than the payload column itself.
+    /// Whether the record's value is a Kafka Connect struct rather than the payload column itself.
     pub(super) fn makes_struct(&self) -> bool {
         self.is_true("table.expand.json.payload")
             || self.placements.iter().any(|it| it.place == FieldPlace::Envelope)
@@ -127,36 +138,45 @@ impl<'a> EventRouter<'a> {
         self.get(name).is_some_and(Setting::is_true)
     }
 
-    /// The name of an option of its own, without what stands before it.
+    /// Returns `option` without the EventRouter's prefix, or `None` if it is not one of the EventRouter's options.
     pub(super) fn own<'n>(&self, option: &'n str) -> Option<&'n str> {
         option.strip_prefix(&self.prefix)
     }
 
-    /// How a route refers to the column: in quotes if a role of that name is mapped to another column.
+    /// Returns how a route refers to `column`. The name is quoted if it would otherwise mean a role with another column.
     pub(super) fn name(&self, column: &str) -> String {
-        let is_taken = |(role, of): &(Role, String)| role.name() == column && of != column;
-        if self.columns.iter().any(is_taken) { format!("\"{column}\"") } else { column.to_owned() }
+        let shadows_column =
+            |(role, role_column): &(Role, String)| role.name() == column && role_column != column;
+        if self.columns.iter().any(shadows_column) {
+            format!("\"{column}\"")
+        } else {
+            column.to_owned()
+        }
     }
 
+    /// Returns the route template `${column}`, which inserts the column's value.
     pub(super) fn template(&self, column: &str) -> String {
         format!("${{{}}}", self.name(column))
     }
 
-    /// The role's value as a template, under the name of its column if that is not a default one.
+    /// Returns the route template that inserts the role's value. It names a custom column, and otherwise the role.
     pub(super) fn template_of(&self, role: Role) -> String {
-        let is_own = |(known, column): &&(Role, String)| {
+        let is_custom_column = |(known, column): &&(Role, String)| {
             *known == role && !role.default_columns().contains(&column.as_str())
         };
-        let column = self.columns.iter().find(is_own).map(|(_, column)| self.template(column));
+        let column =
+            self.columns.iter().find(is_custom_column).map(|(_, column)| self.template(column));
         column.unwrap_or_else(|| format!("${{{}}}", role.name()))
     }
 
-    /// Debezium's default columns are named too, because a table may also have one with the role's name.
+    /// Computes the field `columns`. It includes Debezium's defaults, such as `aggregateid`, because a table may also have a
+    /// column with the role's name, such as `aggregate_id`.
     fn columns(&self) -> Vec<(Role, String)> {
         let named = COLUMNS.iter().filter_map(|(role, options)| {
-            let [own, debezium] = role.default_columns();
-            let column = self.first(options).map_or(debezium, |setting| setting.value.trim());
-            (column != own).then(|| (*role, column.to_owned()))
+            let [role_name, debezium_default] = role.default_columns();
+            let column =
+                self.first(options).map_or(debezium_default, |setting| setting.value.trim());
+            (column != role_name).then(|| (*role, column.to_owned()))
         });
         named.collect()
     }
@@ -169,37 +189,38 @@ impl<'a> EventRouter<'a> {
     }
 }
 
-/// `column:place` or `column:place:alias`.
+/// Parses an item of the form `column:target` or `column:target:alias`.
 fn placement(setting: &Setting, item: &str) -> Result<Placement, ConfigError> {
     let parts: Vec<&str> = item.split(':').map(str::trim).collect();
-    let (column, word, alias) = match parts[..] {
-        [column, word] => (column, word, column),
-        [column, word, alias] => (column, word, alias),
+    let (column, target_name, alias) = match parts[..] {
+        [column, target_name] => (column, target_name, column),
+        [column, target_name, alias] => (column, target_name, alias),
         _ => {
-            let must = format!("must list entries such as `type:header:eventType`, not `{item}`");
-            return Err(setting.invalid(&must));
+            let problem =
+                format!("must list entries such as `type:header:eventType`, not `{item}`");
+            return Err(setting.invalid(&problem));
         }
     };
-    let place = PLACES.iter().find(|(known, _)| known.eq_ignore_ascii_case(word));
-    let Some((_, place)) = place else {
-        return Err(setting.unknown("placement", word, &PLACES.map(|(known, _)| known)));
+    let target = PLACES.iter().find(|(known, _)| known.eq_ignore_ascii_case(target_name));
+    let Some((_, target)) = target else {
+        return Err(setting.unknown("placement", target_name, &PLACES.map(|(known, _)| known)));
     };
-    Ok(Placement { column: column.to_owned(), place: *place, alias: alias.to_owned() })
+    Ok(Placement { column: column.to_owned(), place: *target, alias: alias.to_owned() })
 }
 
-fn several_routers(chain: Option<&Setting>) -> ConfigError {
+fn several_routers(transforms: Option<&Setting>) -> ConfigError {
     let message = "`transforms` has several EventRouters: import each with `--set transforms=NAME`, \
                    then merge their `tables` and `routes` into one configuration";
-    ConfigError::invalid(chain.map(|it| it.location).unwrap_or_default(), message)
+    ConfigError::invalid(transforms.map(|it| it.location).unwrap_or_default(), message)
 }
 
-fn no_router(chain: Option<&Setting>) -> ConfigError {
+fn no_router(transforms: Option<&Setting>) -> ConfigError {
     let why = format!(
         "has no `{ROUTER}`: the connector does general change data capture (CDC), but pgoutbox \
          publishes only outbox events"
     );
-    match chain {
-        Some(chain) => chain.invalid(&why),
+    match transforms {
+        Some(transforms) => transforms.invalid(&why),
         None => {
             ConfigError::invalid(Location { line: 1, column: 1 }, format!("`transforms` {why}"))
         }

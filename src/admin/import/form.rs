@@ -1,7 +1,8 @@
-//! Finds connectors and workers in a file, whatever form it has.
+//! Finds Debezium connectors and Kafka Connect workers in a file, for `pgoutbox import`.
 //!
-//! Forms nest: a compose file holds a script, which holds JSON. Each reader passes the texts that it finds back to
-//! [`Contents::nested`]. Nothing is executed, and no other file is opened.
+//! A *form* is a file format, such as JSON, YAML or a shell script, and the submodules read them. Forms nest: a Compose
+//! file can hold a script, which holds JSON. Each reader passes the texts that it finds back to
+//! [`Contents::read_embedded`]. Nothing is executed, and no other file is opened.
 
 mod properties;
 mod flat;
@@ -21,16 +22,19 @@ use super::options::Options;
 use super::worker::Worker;
 use crate::config::{ConfigError, Location};
 
-/// The most forms within each other.
+/// How deeply forms may be nested. Deeper text is ignored.
 const MAX_DEPTH: usize = 5;
 
-/// The most values, words and lines that are read of one file, over all levels.
+/// The limit on the values, words and lines that are read from one file, including its embedded texts.
 const MAX_ITEMS: usize = 200_000;
 
-/// The most bytes of embedded text in one file, over all levels.
+/// How many items an unreadable embedded text counts as, at most.
+const MAX_ITEMS_PER_UNREADABLE_TEXT: usize = MAX_ITEMS / 20;
+
+/// The limit on the total size of the embedded texts in one file.
 const MAX_NESTED_BYTES: usize = 8 << 20;
 
-/// The most connectors, or workers, in one file.
+/// The limit on the connectors in one file, and separately on its workers.
 const MAX_FOUND: usize = 1_000;
 
 /// A text without one of these holds neither a connector nor a worker.
@@ -43,7 +47,7 @@ const MARKERS: [&str; 6] = [
     "_CONVERTER",
 ];
 
-/// Everything of interest in one file.
+/// The connectors and workers that were found in one file.
 #[derive(Debug, Default)]
 pub(super) struct Contents {
     pub(super) connectors: Vec<Candidate>,
@@ -52,29 +56,34 @@ pub(super) struct Contents {
     pub(super) overrides: Vec<Options>,
     /// Why parts that seem to hold a connector could not be read.
     pub(super) unreadable: Vec<ConfigError>,
+    /// How deeply the text that is being read is nested. It is 0 for the file itself.
     depth: usize,
+    /// How many values, words and lines have been read.
     items: usize,
+    /// How many bytes of embedded text have been read.
     nested_bytes: usize,
 }
 
-/// One connector of a file.
+/// A connector that was found in the file, and may be chosen for the import.
 #[derive(Debug, Default)]
 pub(super) struct Candidate {
     pub(super) options: Options,
     /// The name of its Strimzi `KafkaConnect`.
     pub(super) cluster: Option<String>,
-    /// What was assumed in reading it.
+    /// The assumptions that were made while reading the connector, as sentences for the import's summary.
     pub(super) assumptions: Vec<String>,
 }
 
 impl Contents {
     pub(super) fn of(text: &str) -> Result<Self, ConfigError> {
-        let mut found = Self::default();
-        found.read(&text.replace("\r\n", "\n").replace('\r', "\n"), 1)?;
-        Ok(found)
+        let mut contents = Self::default();
+        let normalized = text.replace("\r\n", "\n").replace('\r', "\n");
+        let first_line = 1;
+        contents.read(&normalized, first_line)?;
+        Ok(contents)
     }
 
-    /// Reads `text`, which begins on `line` of the file.
+    /// Detects the form of `text`, which begins on `line` of the file, and reads it. An unknown form is ignored.
     fn read(&mut self, text: &str, line: u32) -> Result<(), ConfigError> {
         let is_comment =
             |line: &&str| line.is_empty() || line.starts_with(['#', '!']) || line.starts_with("//");
@@ -101,7 +110,8 @@ impl Contents {
         }
     }
 
-    /// Reads a text within another form. A mistake in it does not hide the file's other connectors.
+    /// Reads a text that is embedded in another form, and begins on `line` of the file. A syntax error is stored in
+    /// `unreadable`, so that it does not hide the file's other connectors.
     fn nested(&mut self, text: &str, line: u32) -> Result<(), ConfigError> {
         if self.depth >= MAX_DEPTH || !MARKERS.iter().any(|marker| text.contains(marker)) {
             return Ok(());
@@ -112,8 +122,8 @@ impl Contents {
         let read = self.read(text, line);
         self.depth -= 1;
         if let Err(error) = read {
-            // It may have built as many values as a document can have.
-            self.count(text.len().min(MAX_ITEMS / 20))?;
+            // The parser may have built many values before it failed, so each byte counts as one.
+            self.count(text.len().min(MAX_ITEMS_PER_UNREADABLE_TEXT))?;
             self.unreadable.push(error);
         }
         Ok(())
@@ -122,6 +132,11 @@ impl Contents {
     /// Counts `items` towards the limits, and fails once any limit is exceeded.
     fn count(&mut self, items: usize) -> Result<(), ConfigError> {
         self.items = self.items.saturating_add(items);
+        self.check_limits()
+    }
+
+    /// Fails if the file has exceeded one of the size limits.
+    fn check_limits(&self) -> Result<(), ConfigError> {
         let excess = if self.items > MAX_ITEMS {
             format!("{MAX_ITEMS} values")
         } else if self.nested_bytes > MAX_NESTED_BYTES {
@@ -139,7 +154,7 @@ impl Contents {
     }
 }
 
-/// The location of what concerns a whole file, or comes from elsewhere.
+/// The location of an error about the whole file, or of an option that does not come from the file.
 pub(super) const NOWHERE: Location = Location { line: 0, column: 0 };
 
 /// Whether the first line is a key, a list item, or the start of a document or of a Helm template.
@@ -149,12 +164,12 @@ fn is_yaml(first: &str) -> bool {
     START.is_match(first)
 }
 
-/// The line of the file on which `before` ends, if it begins on `line`.
-fn line_after(before: &str, line: u32) -> u32 {
-    line.saturating_add(u32::try_from(before.matches('\n').count()).unwrap_or(u32::MAX))
+/// Returns the number of the line on which `text` ends, given that it begins on `line`.
+fn line_after(text: &str, line: u32) -> u32 {
+    line.saturating_add(u32::try_from(text.matches('\n').count()).unwrap_or(u32::MAX))
 }
 
-/// A regular expression of our own.
+/// Compiles a regular expression that is a literal in the source code, and panics if it is invalid.
 pub(super) fn pattern(text: &str) -> Regex {
     Regex::new(text).expect("a valid regular expression")
 }

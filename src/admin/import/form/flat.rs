@@ -1,4 +1,6 @@
-//! Lists of names and values: a properties file, or environment variables from any form.
+//! Finds a connector or a Kafka Connect worker in a flat list of names and values, for `pgoutbox import`.
+//!
+//! The list is a properties file or a set of environment variables. Each entry is a `Scalar`, whose `path` is the name.
 
 use std::sync::LazyLock;
 
@@ -9,7 +11,7 @@ use crate::admin::import::options::{CLASS, Options, Setting, without_server_pref
 use crate::admin::import::worker::Worker;
 use crate::config::{ConfigError, Location, Scalar};
 
-/// Options whose capitals are lost in a variable's name.
+/// The camel-case words in option names, whose case an uppercase variable name does not preserve.
 const MIXED_CASE: [&str; 8] = [
     "routingKeyFromTopicName",
     "routingKeyDurable",
@@ -23,41 +25,50 @@ const MIXED_CASE: [&str; 8] = [
 
 const PROFILE: &str = "%prod.";
 
-/// A properties file, a `.env` file or the output of `env`.
-pub(super) fn read(found: &mut Contents, text: &str, line: u32) -> Result<(), ConfigError> {
-    found.count(text.lines().count())?;
+/// Reads a properties file, a `.env` file or the output of `env`. `text` begins on `line` of the imported file.
+pub(super) fn read(contents: &mut Contents, text: &str, line: u32) -> Result<(), ConfigError> {
+    contents.count(text.lines().count())?;
     let variables = variables(text, line);
     let mut properties = properties::parse(text, line);
     // Debezium Server runs with this Quarkus profile, whose entries take precedence.
     properties.sort_by_key(|entry| entry.path.starts_with(PROFILE));
+    // The text is an environment if more than half of its entries look like variables.
     let is_environment = variables.len() * 2 > properties.len();
-    classify(found, if is_environment { &variables } else { &properties }, None)
+    let entries = if is_environment { &variables } else { &properties };
+    let container_image = None;
+    classify(contents, entries, container_image)
 }
 
-/// Takes `entries` for a connector, a worker, or neither. `image` is that of their container.
+/// Adds `entries` to `contents` if they configure a connector, a Debezium Server or a worker. `image` is the image of the
+/// container whose environment they are, if it is known.
 pub(super) fn classify(
-    found: &mut Contents,
+    contents: &mut Contents,
     entries: &[Scalar],
     image: Option<&str>,
 ) -> Result<(), ConfigError> {
     let names: Vec<String> = entries.iter().map(|entry| dotted(&entry.path)).collect();
+    // Builds options from the entries for which `rename` returns a name.
     let options = |rename: &dyn Fn(&str) -> Option<&str>| {
         let named = names.iter().zip(entries);
         let settings = named.filter_map(|(name, entry)| Some(Setting::of(rename(name)?, entry)));
         Options::of(settings).map(respelled)
     };
-    let of_server =
+    let server_options =
         || options(&|name| name.starts_with("debezium.").then(|| without_server_prefix(name)));
+
+    // Whatever precedes `connector.class` is the prefix of all of the connector's options.
     let prefix = names.iter().filter_map(|name| name.strip_suffix(CLASS)).min_by_key(|it| it.len());
     match prefix {
-        Some("debezium.source.") => found.connector(of_server()?),
+        Some("debezium.source.") => contents.connector(server_options()?),
         Some(prefix) if prefix.is_empty() || prefix.ends_with('.') => {
-            found.connector(options(&|name| name.strip_prefix(prefix))?);
+            contents.connector(options(&|name| name.strip_prefix(prefix))?);
         }
-        _ if names.iter().any(|name| is_of_server(name)) => found.overrides.push(of_server()?),
-        _ => found.workers.extend(Worker::of(entries, image)?),
+        _ if names.iter().any(|name| is_of_server(name)) => {
+            contents.overrides.push(server_options()?)
+        }
+        _ => contents.workers.extend(Worker::of(entries, image)?),
     }
-    found.count(0)
+    contents.check_limits()
 }
 
 fn is_of_server(name: &str) -> bool {
@@ -65,7 +76,7 @@ fn is_of_server(name: &str) -> bool {
     name.strip_prefix("debezium.").is_some_and(|rest| parts.iter().any(|it| rest.starts_with(it)))
 }
 
-/// The lines that set a variable, as Docker, Compose and a shell read them.
+/// Parses the lines that set an environment variable, as Docker, Compose and a shell read them.
 fn variables(text: &str, line: u32) -> Vec<Scalar> {
     static LINE: LazyLock<Regex> =
         LazyLock::new(|| pattern(r"^[ \t]*(?:export +|ENV +)?([A-Z][A-Z0-9_]*)=(.*)$"));
@@ -77,6 +88,7 @@ fn variables(text: &str, line: u32) -> Vec<Scalar> {
     (line..).zip(text.lines()).filter_map(variable).collect()
 }
 
+/// Removes the quotes around a variable's value, or the comment after an unquoted one.
 fn unquoted(value: &str) -> String {
     let within = |quote: char| Some(value.strip_prefix(quote)?.rsplit_once(quote)?.0);
     match (within('\''), within('"')) {
@@ -86,7 +98,8 @@ fn unquoted(value: &str) -> String {
     }
 }
 
-/// The option that a variable stands for in MicroProfile Config; an option's own name stays.
+/// Converts a variable name to its option name, by the rules of MicroProfile Config: `DEBEZIUM_SINK_TYPE` becomes
+/// `debezium.sink.type`. A name with lowercase letters is an option name already, and only loses its profile.
 fn dotted(name: &str) -> String {
     if name.contains(|c: char| c.is_ascii_lowercase()) {
         return name.trim_start_matches(PROFILE).to_owned();
@@ -100,13 +113,16 @@ fn dotted(name: &str) -> String {
 
 /// Restores the names of transforms and predicates, whose capitals and dashes are lost in a variable's name.
 fn respelled(mut options: Options) -> Options {
+    const MAX_ALIASES: usize = 100;
+
     for list in ["transforms", "predicates"] {
         let Some(aliases) = options.find(list).cloned() else { continue };
-        for alias in aliases.items().take(100) {
-            let lost = alias.to_ascii_lowercase().replace(['-', '_'], ".");
-            let prefix = format!("{list}.{lost}.");
-            for setting in options.settings.iter_mut().filter(|it| !it.written.contains('.')) {
-                if let Some(rest) = setting.name.strip_prefix(&prefix) {
+        for alias in aliases.items().take(MAX_ALIASES) {
+            let flattened_alias = alias.to_ascii_lowercase().replace(['-', '_'], ".");
+            let prefix = format!("{list}.{flattened_alias}.");
+            for setting in &mut options.settings {
+                let is_from_variable = !setting.written.contains('.');
+                if is_from_variable && let Some(rest) = setting.name.strip_prefix(&prefix) {
                     setting.name = format!("{list}.{alias}.{rest}");
                 }
             }

@@ -1,19 +1,25 @@
-//! JSON, which is read as YAML once it is known to be valid.
+//! Reads connectors from JSON, for `pgoutbox import`. This module validates the syntax, and then passes each value to the
+//! YAML reader in `tree`, because JSON is a subset of YAML.
 
 use serde::de::IgnoredAny;
 
 use super::{Contents, line_after, tree};
 use crate::config::{ConfigError, Location};
 
-pub(super) fn is_json(first: &str) -> bool {
-    let is_list = first.strip_prefix('[').is_some_and(|rest| {
+/// How many items each top-level value adds to the count that limits the work for one file. Starting a parser costs as
+/// much as reading several values.
+const PARSER_START_COST_ITEMS: usize = 10;
+
+/// Whether a text that begins with `first_line` looks like JSON. `{{` begins a Helm template instead.
+pub(super) fn is_json(first_line: &str) -> bool {
+    let is_list = first_line.strip_prefix('[').is_some_and(|rest| {
         rest.trim_start().chars().next().is_none_or(|c| matches!(c, '{' | '"' | ']'))
     });
-    (first.starts_with('{') && !first.starts_with("{{")) || is_list
+    (first_line.starts_with('{') && !first_line.starts_with("{{")) || is_list
 }
 
-/// One value, or several in a row as `jq` prints them.
-pub(super) fn read(found: &mut Contents, text: &str, line: u32) -> Result<(), ConfigError> {
+/// Reads one JSON value, or several in a row as `jq` prints them. `text` begins on `line` of the imported file.
+pub(super) fn read(contents: &mut Contents, text: &str, line: u32) -> Result<(), ConfigError> {
     let text = strict(text);
     let mut values = serde_json::Deserializer::from_str(&text).into_iter::<IgnoredAny>();
     let mut start = 0;
@@ -21,32 +27,38 @@ pub(super) fn read(found: &mut Contents, text: &str, line: u32) -> Result<(), Co
     while let Some(value) = values.next() {
         value.map_err(|error| invalid(&error, line))?;
         let value = text.get(start..values.byte_offset()).unwrap_or_default();
-        // Starting a parser costs as much as reading several values.
-        found.count(10)?;
-        tree::read(found, value, first_line)?;
+        contents.count(PARSER_START_COST_ITEMS)?;
+        tree::read(contents, value, first_line)?;
         start = values.byte_offset();
         first_line = line_after(value, first_line);
     }
     Ok(())
 }
 
-/// Outside of strings: removes comments and trailing commas, and quotes the `${PORT}` of a template.
+/// Converts lenient JSON to standard JSON. It removes comments and trailing commas, and quotes bare template variables
+/// such as `${PORT}`. Strings are not changed.
 fn strict(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let mut chars = text.chars().peekable();
     let mut in_string = false;
     while let Some(c) = chars.next() {
         match c {
-            '\\' if in_string => out.extend([c].into_iter().chain(chars.next())),
+            '\\' if in_string => {
+                // The escaped character is copied too, so that `\"` does not end the string.
+                out.push(c);
+                out.extend(chars.next());
+            }
             '"' => {
                 in_string = !in_string;
                 out.push(c);
             }
             _ if in_string => out.push(c),
             '#' | '/' if c == '#' || chars.peek() == Some(&'/') => {
+                // Skip the comment, up to the end of the line.
                 while chars.next_if(|c| *c != '\n').is_some() {}
             }
             '$' if chars.peek() == Some(&'{') => {
+                // `name` includes the opening brace, but not the closing one.
                 let name: String = chars.by_ref().take_while(|c| *c != '}').collect();
                 out.push_str(&format!("\"${name}}}\""));
             }
@@ -64,6 +76,7 @@ fn strict(text: &str) -> String {
     out
 }
 
+/// Converts a syntax error in a text that begins on `line`, and shifts its location to be relative to the whole file.
 fn invalid(error: &serde_json::Error, line: u32) -> ConfigError {
     let number = |number| u32::try_from(number).unwrap_or(u32::MAX);
     let location = Location { line: number(error.line()), column: number(error.column()) };

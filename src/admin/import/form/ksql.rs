@@ -1,4 +1,4 @@
-//! ksqlDB's `CREATE SOURCE CONNECTOR name WITH ('option' = 'value', …);`
+//! Reads connectors from ksqlDB's `CREATE SOURCE CONNECTOR name WITH ('option' = 'value', …);`, for `pgoutbox import`.
 
 use std::sync::LazyLock;
 
@@ -8,6 +8,7 @@ use super::{Contents, line_after, pattern};
 use crate::admin::import::options::{Options, Setting};
 use crate::config::{ConfigError, Location, Scalar};
 
+/// Matches a statement up to its opening parenthesis, and captures the connector's name.
 static START: LazyLock<Regex> = LazyLock::new(|| {
     pattern(concat!(
         r"(?im-u)^[ \t]*CREATE\s+SOURCE\s+CONNECTOR\s+(?:IF\s+NOT\s+EXISTS\s+)?",
@@ -15,9 +16,10 @@ static START: LazyLock<Regex> = LazyLock::new(|| {
     ))
 });
 
-/// Blanks, commas and comments.
+/// Matches the whitespace, commas and comments between two entries. It has no capture groups.
 static GAP: LazyLock<Regex> = LazyLock::new(|| pattern(r"^(?:[ \t\n,]|--.*|/\*(?s:.*?)\*/)*"));
 
+/// Matches `'option' = 'value'`, and captures the option's name and the value with its quotes.
 static ENTRY: LazyLock<Regex> = LazyLock::new(|| {
     pattern(
         r#"^[`"']?([A-Za-z0-9_.-]+)[`"']?[ \t\n]*=[ \t\n]*('(?:[^']|'')*'|"[^"]*"|[A-Za-z0-9_.-]+)"#,
@@ -28,7 +30,8 @@ pub(super) fn is_ksql(text: &str) -> bool {
     START.is_match(text)
 }
 
-pub(super) fn read(found: &mut Contents, text: &str, line: u32) -> Result<(), ConfigError> {
+/// Adds the connector of each statement to `contents`. `text` begins on `line` of the imported file.
+pub(super) fn read(contents: &mut Contents, text: &str, line: u32) -> Result<(), ConfigError> {
     let mut cursor = Cursor { rest: text, line };
     while let Some([name]) = cursor.take(&START) {
         let mut settings = vec![Setting::implied("name", name)];
@@ -44,25 +47,27 @@ pub(super) fn read(found: &mut Contents, text: &str, line: u32) -> Result<(), Co
             };
             let scalar = Scalar { path: name.to_owned(), text: unquoted(value), location };
             settings.push(Setting::of(name, &scalar));
-            found.count(1)?;
+            contents.count(1)?;
         }
-        found.connector(Options::of(settings)?);
-        found.count(1)?;
+        contents.connector(Options::of(settings)?);
+        contents.count(1)?;
     }
     Ok(())
 }
 
+/// The unread text, and the number of the line on which it begins.
 struct Cursor<'a> {
     rest: &'a str,
     line: u32,
 }
 
 impl<'a> Cursor<'a> {
-    /// Moves past the next match, and returns its groups.
+    /// Moves past the next match, and returns its `N` capture groups.
     fn take<const N: usize>(&mut self, regex: &Regex) -> Option<[&'a str; N]> {
         let captures = regex.captures(self.rest)?;
         let (read, rest) = self.rest.split_at(captures.get(0)?.end());
-        (self.rest, self.line) = (rest, line_after(read, self.line));
+        self.rest = rest;
+        self.line = line_after(read, self.line);
         Some(captures.extract().1)
     }
 }
