@@ -1,18 +1,26 @@
-//! Any text is an error or a connector whose configuration can be read, and no password is in it: `fuzz/` and
-//! `tests/fuzz.rs` try it.
+//! Provides the fuzz target for `pgoutbox import`, which `fuzz/` and `tests/fuzz.rs` run.
 
 use super::{ImportRequest, Input, debezium as import};
 use crate::config::scalars;
 
+/// A shorter password could appear in the output by chance, as a part of another word.
+const MIN_CHECKED_PASSWORD_BYTES: usize = 8;
+
+/// Imports arbitrary bytes. The import must either fail, or produce valid YAML that does not contain the database password.
 pub fn debezium(bytes: &[u8]) {
     let text = &*String::from_utf8_lossy(bytes);
     let request = ImportRequest { input: Input { text, file: None }, ..ImportRequest::default() };
-    let Ok(written) = import(&request).map(|it| it.yaml) else { return };
-    scalars(&written).unwrap_or_else(|error| panic!("{error}:\n{written}"));
+    let Ok(yaml) = import(&request).map(|it| it.yaml) else { return };
+    // Listing the scalar values parses the whole document.
+    scalars(&yaml).unwrap_or_else(|error| panic!("{error}:\n{yaml}"));
+
     let connector = request.connector().expect("what was read before");
     let password = connector.get("database.password").map_or("", |setting| &setting.value);
-    // A short one may be a part of any word, and a reference is none.
-    if password.len() >= 8 && !password.contains('$') && text.matches(password).count() == 1 {
-        assert!(!written.contains(password), "{written}");
+    // A variable reference is not a secret, and text that also occurs elsewhere in the input may be copied from there.
+    if password.len() >= MIN_CHECKED_PASSWORD_BYTES
+        && !password.contains('$')
+        && text.matches(password).count() == 1
+    {
+        assert!(!yaml.contains(password), "{yaml}");
     }
 }

@@ -1,4 +1,7 @@
-//! The sink `kafka`, from the producer's properties.
+//! Builds a `kafka` sink from the properties of the connector's Java producer, for `pgoutbox import`.
+//!
+//! Each value is translated together with the name of an environment variable, which replaces the value if it has a
+//! reference that pgoutbox cannot resolve.
 
 mod login;
 mod certificates;
@@ -9,10 +12,10 @@ use super::reference::{Ours, plain, variable_for};
 use super::yaml::Mapping;
 use crate::config::ConfigError;
 
-/// Where a producer's properties stand: Kafka Connect's, and Debezium Server's.
+/// The prefixes of producer properties in Kafka Connect and in Debezium Server.
 const PLACES: [&str; 2] = ["producer.override.", "sink.kafka.producer."];
 
-/// Java's properties that librdkafka has under the same name, or under another one.
+/// The properties that both clients have, as pairs of the Java name and the librdkafka name.
 const SAME: [(&str, &str); 12] = [
     ("batch.size", "batch.size"),
     ("client.id", "client.id"),
@@ -30,34 +33,38 @@ const SAME: [(&str, &str); 12] = [
 
 /// The properties of a connector's producer.
 #[derive(Clone, Copy)]
-struct Producer<'a>(&'a DebeziumConnector);
+struct Producer<'a> {
+    connector: &'a DebeziumConnector,
+}
 
 impl<'a> Producer<'a> {
-    /// The property, even if it is empty.
     fn find(self, name: &str) -> Option<&'a Setting> {
-        PLACES.iter().find_map(|place| self.0.find(&format!("{place}{name}")))
+        PLACES.iter().find_map(|prefix| self.connector.find(&format!("{prefix}{name}")))
     }
 
+    /// Returns the property, unless it is missing or empty.
     fn get(self, name: &str) -> Option<&'a Setting> {
         self.find(name).filter(|setting| !setting.value.is_empty())
     }
 }
 
 pub(super) fn sink(connector: &DebeziumConnector) -> Result<Mapping, ConfigError> {
-    let producer = Producer(connector);
+    let producer = Producer { connector };
     let mut kafka = Mapping::default();
     let mut properties = Mapping::default();
     let brokers = brokers(producer);
     kafka.noted(brokers.notes, "brokers", brokers.text);
-    for (java, ours) in SAME {
-        if let Some(setting) = producer.get(java) {
-            let value = plain(&setting.value, &variable_for("KAFKA", java));
-            properties.noted(value.notes, ours, value.text);
+
+    for (java_name, librdkafka_name) in SAME {
+        if let Some(setting) = producer.get(java_name) {
+            let value = plain(&setting.value, &variable_for("KAFKA", java_name));
+            properties.noted(value.notes, librdkafka_name, value.text);
         }
     }
     login::set(producer, &mut kafka, &mut properties)?;
     certificates::set(producer, &mut properties);
     report_plugins(producer);
+
     if !properties.is_empty() {
         kafka.set("properties", properties);
     }
@@ -81,14 +88,13 @@ fn brokers(producer: Producer<'_>) -> Ours {
     plain(&brokers.collect::<Vec<_>>().join(","), "KAFKA_BROKERS")
 }
 
-/// Java classes that change where a record goes, or what it holds.
+/// Records a difference for each custom partitioner, interceptor and serializer, because pgoutbox cannot run Java classes.
 fn report_plugins(producer: Producer<'_>) {
-    let is_custom = |it: &&Setting| !it.value.ends_with(".DefaultPartitioner");
-    let class = producer.get("partitioner.class").filter(is_custom);
-    if let Some(setting) =
-        class.or(producer.get("partitioner.ignore.keys").filter(|it| it.is_true()))
-    {
-        producer.0.differs(
+    let is_custom_partitioner = |class: &&Setting| !class.value.ends_with(".DefaultPartitioner");
+    let custom_partitioner = producer.get("partitioner.class").filter(is_custom_partitioner);
+    let ignore_keys = producer.get("partitioner.ignore.keys").filter(|it| it.is_true());
+    if let Some(setting) = custom_partitioner.or(ignore_keys) {
+        producer.connector.differs(
             DifferenceKind::Partitioning,
             format!(
                 "Keys move to other partitions: `{}` is `{}`, but pgoutbox uses Kafka's default \
@@ -97,25 +103,29 @@ fn report_plugins(producer: Producer<'_>) {
             ),
         );
     }
-    let is_own = |it: &&Setting| !it.value.starts_with("org.apache.kafka.common.serialization.");
+
+    let is_custom_class =
+        |class: &&Setting| !class.value.starts_with("org.apache.kafka.common.serialization.");
     for name in ["interceptor.classes", "key.serializer", "value.serializer"] {
-        if let Some(Setting { written, value, .. }) = producer.get(name).filter(is_own) {
-            producer.0.differs(
+        if let Some(Setting { written: original_name, value, .. }) =
+            producer.get(name).filter(is_custom_class)
+        {
+            producer.connector.differs(
                 DifferenceKind::Interceptors,
-                format!("Records do not pass through `{value}` (`{written}`)."),
+                format!("Records do not pass through `{value}` (`{original_name}`)."),
             );
         }
     }
 }
 
-/// What Kafka Connect makes topics with.
+/// Converts Kafka Connect's defaults for new topics to the sink's `create_topics`. Returns `None` if there are none.
 fn create_topics(connector: &DebeziumConnector) -> Option<Mapping> {
     let mut topics = Mapping::default();
     let mut config = Mapping::default();
     for (name, setting) in connector.below("topic.creation.default.") {
         let Ours { text, notes } = plain(&setting.value, &variable_for("KAFKA_TOPIC", name));
         match name {
-            // Left to the brokers.
+            // The value -1 selects the broker's default.
             _ if setting.value == "-1" => {}
             "include" | "exclude" => {}
             "partitions" => topics.noted(notes, "partitions", text),

@@ -1,4 +1,7 @@
-//! Options that hide or change a column before the EventRouter sees it. The relay would publish the original.
+//! Stops `pgoutbox import` if the connector masks, truncates or excludes a column of its events.
+//!
+//! Debezium applies these `column.…` options before the EventRouter sees the row. pgoutbox has no equivalent, and would
+//! send the original value.
 
 use super::connector::{DebeziumConnector, Setting};
 use super::event_router::EventRouter;
@@ -7,46 +10,53 @@ use super::tables::Tables;
 use crate::config::{ConfigError, compile_regex};
 use crate::outbox::Role;
 
-/// The most such options in a connector.
+/// The limit on the options that mask, truncate, include or exclude columns.
 const MAX_OPTIONS: usize = 100;
 
-/// Fails if one of these options applies to a column that is published.
+/// Fails if an option hides or changes a column that pgoutbox would send.
 pub(super) fn refuse(
     connector: &DebeziumConnector,
     router: &EventRouter<'_>,
     tables: &Tables,
 ) -> Result<(), ConfigError> {
-    let placed: Vec<&str> = router.placements.iter().map(|it| it.column.as_str()).collect();
-    let mut published = placed.clone();
+    let additional_columns: Vec<&str> =
+        router.placements.iter().map(|it| it.column.as_str()).collect();
+    let mut sent_columns = additional_columns.clone();
     for role in [Role::Id, Role::AggregateType, Role::AggregateId, Role::Payload] {
         match router.columns.iter().find(|(known, _)| *known == role) {
-            Some((_, column)) => published.push(column),
-            None => published.extend(role.default_columns()),
+            Some((_, column)) => sent_columns.push(column),
+            None => sent_columns.extend(role.default_columns()),
         }
     }
+
     let mut count = 0;
     for (name, setting) in connector.below("column.") {
-        let (verb, columns, is_hiding_matches) = match name.split('.').next() {
-            Some("mask") => ("masks", &published, true),
-            Some("truncate") => ("truncates", &published, true),
-            Some("exclude" | "blacklist") => ("excludes", &published, true),
-            Some("include" | "whitelist") => ("excludes", &placed, false),
+        // An include list hides the columns that it does not match. The other options affect those that they match.
+        let (verb, columns, hides_matching_columns) = match name.split('.').next() {
+            Some("mask") => ("masks", &sent_columns, true),
+            Some("truncate") => ("truncates", &sent_columns, true),
+            Some("exclude" | "blacklist") => ("excludes", &sent_columns, true),
+            Some("include" | "whitelist") => ("excludes", &additional_columns, false),
             _ => continue,
         };
-        // The name of a hash mask ends with its salt.
+        // The name of a hash mask ends with its salt, which must not appear in an error.
         let option = setting.name.split(".with.salt").next().unwrap_or_default();
-        let wrong =
-            |must: &str| ConfigError::invalid(setting.location, format!("`{option}` {must}"));
+        let invalid =
+            |problem: &str| ConfigError::invalid(setting.location, format!("`{option}` {problem}"));
         count += 1;
         if count > MAX_OPTIONS {
-            return Err(wrong(&format!("exceeds the limit of {MAX_OPTIONS} column options")));
+            return Err(invalid(&format!("exceeds the limit of {MAX_OPTIONS} column options")));
         }
         if setting.value.is_empty() {
             continue;
         }
-        let matches = matcher(setting, tables).map_err(|must| wrong(&must))?;
-        if let Some(column) = columns.iter().find(|column| matches(column) == is_hiding_matches) {
-            return Err(wrong(&format!(
+
+        let matches = matcher(setting, tables).map_err(|problem| invalid(&problem))?;
+        let hidden_column = columns
+            .iter()
+            .find(|column| if hides_matching_columns { matches(column) } else { !matches(column) });
+        if let Some(column) = hidden_column {
+            return Err(invalid(&format!(
                 "{verb} the column `{column}`, which pgoutbox would publish unchanged: write the \
                  value to be published into the table, then remove the option"
             )));
@@ -55,18 +65,21 @@ pub(super) fn refuse(
     Ok(())
 }
 
-/// Whether the setting's patterns can match a column of an outbox table.
+/// Returns a function that tells whether the setting's patterns can match a given column of an outbox table. Fails
+/// with the reason if a pattern is invalid.
 fn matcher<'a>(
     setting: &'a Setting,
     tables: &Tables,
 ) -> Result<impl Fn(&str) -> bool + 'a, String> {
-    let [regex, _] =
+    let [full_match, _] =
         compile_regex(&format!("(?i){}", setting.items().collect::<Vec<_>>().join("|")))?;
-    let is_open = tables.is_guessed || tables.outbox.iter().any(|name| name.contains(['*', '{']));
+    // If a table name is guessed, or has a wildcard or a variable, any mention of the column counts as a match.
+    let has_uncertain_tables =
+        tables.is_guessed || tables.outbox.iter().any(|name| name.contains(['*', '{']));
     let tables: Vec<String> = tables.outbox.iter().map(|name| unquoted(name)).collect();
     Ok(move |column: &str| {
-        let is_named = || setting.value.to_lowercase().contains(&column.to_lowercase());
-        tables.iter().any(|table| regex.is_match(&format!("{table}.{column}")))
-            || (is_open && is_named())
+        let is_mentioned = || setting.value.to_lowercase().contains(&column.to_lowercase());
+        tables.iter().any(|table| full_match.is_match(&format!("{table}.{column}")))
+            || (has_uncertain_tables && is_mentioned())
     })
 }

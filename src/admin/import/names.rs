@@ -1,4 +1,7 @@
-//! The names that one of Debezium's regular expressions stands for.
+//! Expands one of Debezium's regular expressions into the names that it matches, for `pgoutbox import`.
+//!
+//! pgoutbox lists tables by name, with `*` as the only wildcard. For example, `(a|b)\.outbox_\d+` expands to `a.outbox_*`
+//! and `b.outbox_*`. The time and memory of an expansion are bounded.
 
 use regex_syntax::ParserBuilder;
 use regex_syntax::hir::{Class, Hir, HirKind, Repetition};
@@ -6,23 +9,27 @@ use regex_syntax::hir::{Class, Hir, HirKind, Repetition};
 /// The most names that one option may expand to.
 pub(super) const MAX_NAMES: usize = 4_096;
 
-/// The longest regular expression, and the longest name, in bytes.
 const MAX_LENGTH: usize = 16 << 10;
 const MAX_NAME: usize = 512;
+const MAX_REGEX_NESTING: u32 = 32;
 
-/// A class of more characters, such as all digits, becomes `*`.
+/// How many intermediate names one expansion may build in total.
+const MAX_PARTIAL_NAMES: usize = MAX_NAMES * 64;
+
+/// The largest character class that is expanded. A larger one, such as the ten digits, becomes `*`.
 const MAX_CLASS: usize = 9;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Unlisted {
+    /// The expression, the number of names or the length of a name exceeds its limit.
     TooMany,
-    /// Invalid, or beyond what names with `*` can express.
+    /// The expression is invalid, or names with `*` cannot express it.
     Unsupported,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Names {
-    /// `*` stands for any characters. An unescaped dot is taken for a dot.
+    /// The matching names, in which `*` stands for any characters. A single unescaped `.` is treated as a literal dot.
     pub(super) names: Vec<String>,
     /// Whether a `*` matches more than the expression does, as for `\d+`.
     pub(super) is_widened: bool,
@@ -34,14 +41,15 @@ pub(super) fn names(regex: &str) -> Result<Names, Unlisted> {
     }
     // Debezium ignores case anyway. Java's `\d` and `\w` are ASCII.
     let regex = regex.replace("(?i)", "").replace(r"\d", "[0-9]").replace(r"\w", "[0-9A-Za-z_]");
-    let mut parser = ParserBuilder::new().nest_limit(32).build();
+    let mut parser = ParserBuilder::new().nest_limit(MAX_REGEX_NESTING).build();
     let hir = parser.parse(&regex).map_err(|_| Unlisted::Unsupported)?;
-    let mut expander = Expander { is_widened: false, budget: MAX_NAMES * 64 };
+    let mut expander = Expander { is_widened: false, budget: MAX_PARTIAL_NAMES };
     let names = expander.expand(&hir)?;
     Ok(Names { names, is_widened: expander.is_widened })
 }
 
 struct Expander {
+    /// Whether a `*` has replaced something more specific so far.
     is_widened: bool,
     /// How many more partial names may be built.
     budget: usize,
@@ -57,12 +65,16 @@ impl Expander {
             },
             HirKind::Class(class) => Ok(self.class(class)),
             HirKind::Capture(capture) => self.expand(&capture.sub),
+            // An optional part, `x?`, is either absent or present.
             HirKind::Repetition(Repetition { max: Some(1), sub, .. }) => {
                 Ok([vec![String::new()], self.expand(sub)?].concat())
             }
             HirKind::Repetition(Repetition { sub, max, .. }) => {
-                let is_any = matches!(sub.kind(), HirKind::Class(class) if is_open(class));
-                self.is_widened |= !is_any || max.is_some();
+                let repeats_any_char =
+                    matches!(sub.kind(), HirKind::Class(class) if is_open(class));
+                if !repeats_any_char || max.is_some() {
+                    self.is_widened = true;
+                }
                 Ok(vec!["*".to_owned()])
             }
             HirKind::Alternation(parts) => parts.iter().try_fold(Vec::new(), |mut all, part| {
@@ -76,6 +88,7 @@ impl Expander {
         }
     }
 
+    /// Returns every concatenation of a head and a tail.
     fn product(&mut self, heads: &[String], tails: &[String]) -> Result<Vec<String>, Unlisted> {
         let count = heads.len().saturating_mul(tails.len());
         let longest = |texts: &[String]| texts.iter().map(String::len).max().unwrap_or(0);
@@ -91,6 +104,7 @@ impl Expander {
 
     fn class(&mut self, class: &Class) -> Vec<String> {
         let members = members(class);
+        // In `public.outbox`, the dot that matches any character is meant literally.
         if is_open(class) && contains(class, '.') {
             vec![".".to_owned()]
         } else if members.len() > MAX_CLASS {
@@ -102,13 +116,13 @@ impl Expander {
     }
 }
 
-/// Up to one more than [`MAX_CLASS`].
+/// Returns the characters of `class`. It stops at one more than [`MAX_CLASS_CHARS`], which shows that the class is too large.
 fn members(class: &Class) -> Vec<char> {
     let Class::Unicode(class) = class else { return Vec::new() };
     class.iter().flat_map(|range| range.start()..=range.end()).take(MAX_CLASS + 1).collect()
 }
 
-/// Whether it is `.` or a negated class, such as `[^.]`.
+/// Whether `class` is `.` or a negated class, such as `[^.]`. In practice, only those contain the last Unicode character.
 fn is_open(class: &Class) -> bool {
     contains(class, char::MAX)
 }

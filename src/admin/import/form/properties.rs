@@ -1,20 +1,22 @@
-//! Java's `.properties`: `key=value`, with escapes and lines that go on after a backslash.
+//! Parses Java's `.properties` format for `pgoutbox import`: `key=value` entries with escapes and continuation lines.
 
 use crate::config::{Location, Scalar};
 
-/// Whether a file whose first entry is on the line `first` looks like it.
-pub(super) fn is_properties(first: &str) -> bool {
-    first.chars().find(|c| matches!(c, '=' | ':' | '{' | '(')) == Some('=')
+/// Whether a file looks like a properties file, given its first line that is not a comment. There, `=` must precede any
+/// punctuation that suggests YAML, JSON or source code.
+pub(super) fn is_properties(first_line: &str) -> bool {
+    first_line.chars().find(|c| matches!(c, '=' | ':' | '{' | '(')) == Some('=')
 }
 
-/// `text` begins on `line` of its file.
+/// Returns the entries of `text`, which begins on `line` of its file. Each entry's `path` is its key.
 pub(super) fn parse(text: &str, line: u32) -> Vec<Scalar> {
-    let mut found = Vec::new();
+    let mut entries = Vec::new();
     let mut lines = (line..).zip(text.lines());
     while let Some((number, first)) = lines.next() {
         if is_comment(first.trim_start()) {
             continue;
         }
+
         let mut line = first.to_owned();
         while goes_on(&line) {
             line.pop();
@@ -23,28 +25,30 @@ pub(super) fn parse(text: &str, line: u32) -> Vec<Scalar> {
                 None => break,
             }
         }
+
         let (key, value) = entry(&line);
         let column = line.len().saturating_sub(value.len()).saturating_add(1);
-        found.push(Scalar {
+        entries.push(Scalar {
             path: unescaped(key),
             text: unescaped(value),
             location: Location { line: number, column: u32::try_from(column).unwrap_or(u32::MAX) },
         });
     }
-    found
+    entries
 }
 
 fn is_comment(line: &str) -> bool {
     line.is_empty() || line.starts_with(['#', '!'])
 }
 
-/// An odd number of backslashes at its end: an even one stands for backslashes.
+/// Whether the entry continues on the next line. That takes an odd number of trailing backslashes, because each pair
+/// stands for a literal backslash.
 fn goes_on(line: &str) -> bool {
     let backslashes = line.bytes().rev().take_while(|byte| *byte == b'\\').count();
     backslashes % 2 == 1
 }
 
-/// The key ends at the first `=`, `:` or blank that has no backslash before it.
+/// Splits a line into its key and value. The key ends at the first unescaped `=`, `:` or whitespace.
 fn entry(line: &str) -> (&str, &str) {
     let line = line.trim_start();
     let mut is_escaped = false;

@@ -1,4 +1,6 @@
-//! Texts with a connector between other lines: Markdown, and the `.http` files of REST clients.
+//! Finds connectors in Markdown files and in the `.http` files of REST clients, for `pgoutbox import`.
+//!
+//! Each reader takes a `text` that begins on `line` of the imported file, and adds the connectors to `contents`.
 
 use super::{Contents, line_after};
 use crate::config::ConfigError;
@@ -10,15 +12,18 @@ pub(super) fn is_markdown(text: &str) -> bool {
 }
 
 /// Reads each code block.
-pub(super) fn markdown(found: &mut Contents, text: &str, line: u32) -> Result<(), ConfigError> {
-    let mut open: Option<(u32, String)> = None;
+pub(super) fn markdown(contents: &mut Contents, text: &str, line: u32) -> Result<(), ConfigError> {
+    // Within a code block, this holds the number of its first line and its text so far.
+    let mut open_block: Option<(u32, String)> = None;
     for (number, text) in (line..).zip(text.split_inclusive('\n')) {
         if !text.trim_start().starts_with(FENCE) {
-            open.iter_mut().for_each(|(_, block)| block.push_str(text));
-        } else if let Some((line, block)) = open.take() {
-            found.nested(&block, line)?;
+            if let Some((_, block)) = &mut open_block {
+                block.push_str(text);
+            }
+        } else if let Some((line, block)) = open_block.take() {
+            contents.nested(&block, line)?;
         } else {
-            open = Some((number.saturating_add(1), String::new()));
+            open_block = Some((number.saturating_add(1), String::new()));
         }
     }
     Ok(())
@@ -29,13 +34,15 @@ pub(super) fn is_http(text: &str) -> bool {
 }
 
 /// Reads the body of each request. `###` separates requests.
-pub(super) fn http(found: &mut Contents, text: &str, mut line: u32) -> Result<(), ConfigError> {
+pub(super) fn http(contents: &mut Contents, text: &str, mut line: u32) -> Result<(), ConfigError> {
     for request in text.split("\n###") {
         if let Some(start) = request.find("\n{") {
             let (head, body) = request.split_at(start);
-            // A response handler can follow the body.
-            found.nested(body.split("\n>").next().unwrap_or(body), line_after(head, line))?;
+            // A response handler script, which begins with `>`, can follow the body.
+            let body = body.split("\n>").next().unwrap_or(body);
+            contents.nested(body, line_after(head, line))?;
         }
+        // The separator contains one more line break.
         line = line_after(request, line).saturating_add(1);
     }
     Ok(())

@@ -1,33 +1,36 @@
-//! Kubernetes resources of Strimzi, Confluent for Kubernetes and the Debezium Operator.
+//! Reads connectors and Kafka Connect workers from the Kubernetes resources of Strimzi, Confluent for Kubernetes and the
+//! Debezium Operator, for `pgoutbox import`.
 
 use super::{Candidate, Contents};
 use crate::admin::import::options::{CLASS, Options, Setting};
 use crate::admin::import::worker::Worker;
 use crate::config::{Branch, ConfigError, Tree};
 
-/// Reads `tree` if it is such a resource, and says whether it was. `outer_name` stands beside it.
+/// Adds the YAML node `tree` to `contents` if it is one of these resources, and returns whether it was. `outer_name` is
+/// the name in the enclosing map, which applies to a connector without a name of its own.
 pub(super) fn read(
-    found: &mut Contents,
+    contents: &mut Contents,
     tree: &Tree,
     outer_name: Option<&str>,
 ) -> Result<bool, ConfigError> {
     let settings = match (tree.text_at("kind"), tree.at("spec")) {
         (Some("KafkaConnect"), Some(spec)) => {
-            found.workers.push(Worker::of_strimzi(name(tree), spec)?);
+            contents.workers.push(Worker::of_strimzi(name(tree), spec)?);
             return Ok(true);
         }
         (Some("DebeziumServer"), Some(spec)) => server(spec),
         (_, Some(spec)) if is_connector(spec) => connector(spec),
-        // A Helm chart's values.
+        // A Helm chart's values have the connector's fields without a `spec` around them.
         _ if is_connector(tree) => connector(tree),
         _ => return Ok(false),
     };
+
     let mut options = Options::of(settings)?;
     if let Some(name) = name(tree).or(outer_name) {
         options.set_default(Setting::implied("name", name));
     }
     let cluster = tree.text_at("metadata.labels.strimzi.io/cluster").map(str::to_owned);
-    found.connectors.push(Candidate { options, cluster, assumptions: Vec::new() });
+    contents.connectors.push(Candidate { options, cluster, assumptions: Vec::new() });
     Ok(true)
 }
 
@@ -43,7 +46,7 @@ fn connector(spec: &Tree) -> Vec<Setting> {
     [below(spec, "config", ""), below(spec, "configs", ""), below(spec, "class", CLASS)].concat()
 }
 
-/// The properties that the Debezium Operator writes.
+/// Converts the `spec` of a `DebeziumServer` to the properties that the Debezium Operator would write for it.
 fn server(spec: &Tree) -> Vec<Setting> {
     let sink = format!("sink.{}", spec.text_at("sink.type").unwrap_or_default());
     let mut settings = spec.at("source").map(connector).unwrap_or_default();
@@ -53,8 +56,11 @@ fn server(spec: &Tree) -> Vec<Setting> {
         settings.extend(below(spec, &format!("{part}.type"), part));
         settings.extend(below(spec, &format!("{part}.config"), part));
     }
+
+    // Transforms and predicates have the same layout. Each is collected with the prefix of its options.
     let mut plugins: Vec<(String, &Tree)> = Vec::new();
     if let Some(Branch::List(items)) = spec.at("transforms").map(|it| &it.branch) {
+        // The resource's transforms have no names, so they are numbered.
         let names: Vec<String> = (0..items.len()).map(|index| format!("t{index}")).collect();
         settings.push(Setting::implied("transforms", &names.join(",")));
         plugins.extend(names.iter().map(|name| format!("transforms.{name}")).zip(items));
@@ -71,7 +77,8 @@ fn server(spec: &Tree) -> Vec<Setting> {
     settings
 }
 
-/// The values at and below `path`, named from `prefix` on.
+/// Flattens the values at and under `path` into settings, in whose names `prefix` replaces `path`. For example, with the
+/// path `config` and an empty prefix, `config.slot.name` becomes `slot.name`.
 fn below(tree: &Tree, path: &str, prefix: &str) -> Vec<Setting> {
     let mut scalars = tree.at(path).map(Tree::scalars).unwrap_or_default();
     for scalar in &mut scalars {

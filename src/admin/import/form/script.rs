@@ -1,4 +1,6 @@
-//! Shell scripts: a connector can be in any word or here-document, whichever command receives it.
+//! Finds connectors and Kafka Connect workers in a shell script, for `pgoutbox import`. The script is never run.
+//!
+//! A connector can be in any word or here-document, whichever command receives it, or in environment variables.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -10,12 +12,15 @@ use super::{Candidate, Contents, MAX_ITEMS, NOWHERE, flat, pattern};
 use crate::admin::import::options::Setting;
 use crate::config::{ConfigError, Location, Scalar};
 
-/// The group of Debezium's default `route.topic.regex`, after a shell has taken it for a variable.
+/// What the shell lexer makes of an unescaped `${routedByValue}`, which it mistakes for a variable. The author meant the
+/// capture group of Debezium's default `route.topic.regex`.
 const EXPANDED_GROUP: &str = "${env:routedByValue}";
 
+/// Whether a line of `text` runs a command that is commonly used to deploy a connector.
 pub(super) fn is_script(text: &str) -> bool {
     static COMMAND: LazyLock<Regex> = LazyLock::new(|| {
         pattern(concat!(
+            // The command begins a line, follows a separator outside a comment or assignment, or follows `NAME=$(`.
             r"(?m)^([^#=\n]*[ \t;|&(]|[A-Za-z_]+=.?\$\()?",
             r"(curl|curl\.exe|wget|docker|podman|kubectl|kcctl|cat)[ \t]"
         ))
@@ -23,7 +28,8 @@ pub(super) fn is_script(text: &str) -> bool {
     COMMAND.is_match(text)
 }
 
-pub(super) fn read(found: &mut Contents, text: &str, line: u32) -> Result<(), ConfigError> {
+/// Adds the script's connectors and workers to `contents`. `text` begins on `line` of the imported file.
+pub(super) fn read(contents: &mut Contents, text: &str, line: u32) -> Result<(), ConfigError> {
     let words = shell::words(text, line, MAX_ITEMS).ok_or_else(|| {
         let message = format!(
             "the script is too complex: the limits are {MAX_ITEMS} words and {} MiB of expanded \
@@ -32,26 +38,31 @@ pub(super) fn read(found: &mut Contents, text: &str, line: u32) -> Result<(), Co
         );
         ConfigError::invalid(NOWHERE, message)
     })?;
-    found.count(words.len())?;
-    let names: HashMap<usize, &str> =
+    contents.count(words.len())?;
+
+    let connector_names_by_pipeline: HashMap<usize, &str> =
         words.iter().filter_map(|word| Some((word.command, name_in_url(&word.text)?))).collect();
-    let before = found.connectors.len();
+    let count_before_script = contents.connectors.len();
+    // Only JSON or a text of several lines can hold a connector.
     for word in words.iter().filter(|word| word.text.contains(['{', '\n'])) {
         let Some(body) = body(&word.text) else { continue };
-        let known = found.connectors.len();
-        found.nested(body, word.line)?;
-        for candidate in found.connectors.iter_mut().skip(known) {
-            complete(candidate, word, names.get(&word.command).copied());
+        let count_before_word = contents.connectors.len();
+        contents.nested(body, word.line)?;
+        for candidate in contents.connectors.iter_mut().skip(count_before_word) {
+            complete(candidate, word, connector_names_by_pipeline.get(&word.command).copied());
         }
     }
-    environments(found, &words)?;
-    if found.connectors.len() == before && text.contains("/connectors") {
-        found.unreadable.extend(words.windows(2).find_map(sent_file));
+    environments(contents, &words)?;
+
+    // A script that calls Kafka Connect's REST API without an inline connector may upload a file instead.
+    if contents.connectors.len() == count_before_script && text.contains("/connectors") {
+        contents.unreadable.extend(words.windows(2).find_map(sent_file));
     }
     Ok(())
 }
 
-/// The word without the option or variable before its JSON; `None` for a one-line assignment of other text.
+/// Returns the part of `word` that may hold a connector, without a `-d` or `NAME=` before its JSON. Returns `None` if
+/// such a prefix is followed by a single line that is not JSON.
 fn body(word: &str) -> Option<&str> {
     static LEAD: LazyLock<Regex> = LazyLock::new(|| pattern(r"^(-d|[A-Za-z0-9_-]+=)"));
     match LEAD.find(word).and_then(|lead| word.get(lead.end()..)) {
@@ -61,11 +72,13 @@ fn body(word: &str) -> Option<&str> {
     }
 }
 
-/// `…/connectors/NAME/config`
+/// Returns the connector's name from a URL of the form `…/connectors/NAME/config`.
 fn name_in_url(word: &str) -> Option<&str> {
     word.trim_end_matches('/').strip_suffix("/config")?.rsplit_once('/').map(|(_, name)| name)
 }
 
+/// Completes a connector that was found in `word`: gives it the `name` from the command's URL unless it has one, restores
+/// `${routedByValue}`, and records the assumptions about the script's variables.
 fn complete(candidate: &mut Candidate, word: &Word, name: Option<&str>) {
     if let Some(name) = name {
         candidate.options.set_default(Setting::implied("name", name));
@@ -86,26 +99,29 @@ fn complete(candidate: &mut Candidate, word: &Word, name: Option<&str>) {
     }
 }
 
-/// The variables of each `docker run -e NAME=VALUE`, and those that the script sets for itself.
-fn environments(found: &mut Contents, words: &[Word]) -> Result<(), ConfigError> {
-    let mut own = Vec::new();
+/// Looks for a connector or worker in the variables of each `docker run -e NAME=VALUE`, and in those that the script sets
+/// for itself.
+fn environments(contents: &mut Contents, words: &[Word]) -> Result<(), ConfigError> {
+    let mut script_variables = Vec::new();
     for command in words.chunk_by(|a, b| a.command == b.command) {
         let variables: Vec<Scalar> = command.iter().filter_map(variable).collect();
         if command.iter().any(|word| word.text == "run") {
+            // The container image is recognized by its form, as in `debezium/connect`.
             let mut texts = command.iter().map(|word| word.text.as_str());
             let image = texts.rfind(|text| text.contains("connect") && !text.contains('='));
-            flat::classify(found, &variables, image.filter(|image| image.contains('/')))?;
+            flat::classify(contents, &variables, image.filter(|image| image.contains('/')))?;
         } else {
-            own.extend(
-                variables.into_iter().filter(|it| {
-                    it.path.starts_with("DEBEZIUM_") || it.path.starts_with("CONNECT_")
-                }),
-            );
+            let is_relevant = |entry: &Scalar| {
+                entry.path.starts_with("DEBEZIUM_") || entry.path.starts_with("CONNECT_")
+            };
+            script_variables.extend(variables.into_iter().filter(is_relevant));
         }
     }
-    flat::classify(found, &own, None)
+    let image = None;
+    flat::classify(contents, &script_variables, image)
 }
 
+/// Parses `NAME=VALUE` or `--env=NAME=VALUE`. The result's `path` is the name.
 fn variable(word: &Word) -> Option<Scalar> {
     let (name, value) = word.text.strip_prefix("--env=").unwrap_or(&word.text).split_once('=')?;
     let is_name = name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '.'));
@@ -114,11 +130,16 @@ fn variable(word: &Word) -> Option<Scalar> {
     is_name.then(|| Scalar { path: name.to_owned(), text, location })
 }
 
-/// curl's `-d @FILE`.
+/// If two adjacent words contain curl's `-d @FILE`, returns an error that tells the user to import that file.
 fn sent_file(pair: &[Word]) -> Option<ConfigError> {
     let [option, word] = pair else { return None };
     let is_data = ["-d", "--data", "--json"].iter().any(|it| option.text.starts_with(it));
-    let file = word.text.strip_prefix("-d@").or(word.text.strip_prefix('@').filter(|_| is_data))?;
+    let file = match word.text.strip_prefix("-d@") {
+        Some(file) => file,
+        None if is_data => word.text.strip_prefix('@')?,
+        None => return None,
+    };
     let message = format!("the script reads the connector from `{file}`: import that file instead");
+    // The file `-` is standard input.
     (file != "-").then(|| ConfigError::invalid(Location { line: word.line, column: 1 }, message))
 }

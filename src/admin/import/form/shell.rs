@@ -1,14 +1,15 @@
-//! Splits a shell script into words, without running it.
+//! Splits a shell script into words without running it, so that `pgoutbox import` can search them for connectors.
 //!
 //! Quotes, escapes and here-documents follow POSIX. A variable that the script has set exactly once is replaced
-//! by its value. Any other expansion becomes a reference, `${env:NAME}`.
+//! by its value, and any other variable becomes a reference, `${env:NAME}`. Expansions that cannot be evaluated, such as
+//! command substitutions, become a placeholder.
 
 use std::collections::{BTreeSet, HashMap};
 
-/// The most bytes that variables may expand to in one script.
+/// The limit on the total size of all expansions in one script.
 pub(super) const MAX_EXPANDED: usize = 4 << 20;
 
-/// The most command substitutions within each other.
+/// How deeply command substitutions may be nested.
 const MAX_DEPTH: usize = 16;
 
 /// Stands for a value that only running the script would give.
@@ -19,32 +20,35 @@ pub(super) const UNKNOWN: &str = "${shell}";
 pub(super) struct Word {
     pub(super) text: String,
     pub(super) line: u32,
-    /// The same for all words of a pipeline.
+    /// Identifies the command or pipeline that the word belongs to.
     pub(super) command: usize,
-    /// The variables whose values in the script it contains.
+    /// The names of the variables that were replaced in this word by values from the script.
     pub(super) variables: BTreeSet<String>,
 }
 
-/// `None` if the script exceeds a limit, or has more than `most` words.
-pub(super) fn words(script: &str, line: u32, most: usize) -> Option<Vec<Word>> {
-    let mut lexer = Lexer { rest: script, line, most, ..Lexer::default() };
+/// Splits `script`, which begins on `line` of its file. Returns `None` if it exceeds `max_words` or another limit.
+pub(super) fn words(script: &str, line: u32, max_words: usize) -> Option<Vec<Word>> {
+    let mut lexer = Lexer { rest: script, line, most: max_words, ..Lexer::default() };
     lexer.commands();
     (!lexer.is_exhausted()).then_some(lexer.words)
 }
 
 #[derive(Default)]
 struct Lexer<'a> {
+    /// The unread text, which begins on `line`.
     rest: &'a str,
     line: u32,
     command: usize,
     words: Vec<Word>,
     most: usize,
-    /// The delimiters of here-documents that begin on the next line, and their commands.
+    /// The here-documents that begin on the next line, each as its delimiter and its pipeline ID.
     pending: Vec<(&'a str, usize)>,
-    /// `None` for a variable with several values, or an unknown one.
+    /// The variables that the script has set, by name. The value is `None` if it is unknown or was set more than once.
     variables: HashMap<String, Option<String>>,
+    /// The names of the variables that were substituted in the current word.
     used: BTreeSet<String>,
     expanded: usize,
+    /// How many command substitutions are open.
     depth: usize,
 }
 
@@ -57,8 +61,11 @@ impl<'a> Lexer<'a> {
 
     /// Reads to the end of the script, or of the current `$(…)`.
     fn commands(&mut self) {
-        let mut open = 0_usize;
-        while let Some(c) = self.rest.chars().next().filter(|_| !self.is_exhausted()) {
+        let mut open_parentheses = 0_usize;
+        while let Some(c) = self.rest.chars().next()
+            && !self.is_exhausted()
+        {
+            // A line continuation is skipped, and the text of a here-string (`<<<`) is an ordinary word.
             if self.eat("\\\n") || self.eat("<<<") {
                 continue;
             } else if self.eat("<<-") || self.eat("<<") {
@@ -69,12 +76,14 @@ impl<'a> Lexer<'a> {
                 self.take(|c| c != '\n');
             } else if ends_word(c) {
                 self.next();
-                self.command += usize::from(matches!(c, '\n' | ';' | '&'));
+                if matches!(c, '\n' | ';' | '&') {
+                    self.command += 1;
+                }
                 match c {
                     '\n' => self.here_documents(),
-                    '(' => open += 1,
-                    ')' if open == 0 && self.depth > 0 => return,
-                    ')' => open = open.saturating_sub(1),
+                    '(' => open_parentheses += 1,
+                    ')' if open_parentheses == 0 && self.depth > 0 => return,
+                    ')' => open_parentheses = open_parentheses.saturating_sub(1),
                     _ => {}
                 }
             } else {
@@ -100,6 +109,8 @@ impl<'a> Lexer<'a> {
                 c => text.extend(c),
             }
         }
+
+        // Track assignments. Appending with `NAME+=…`, or assigning a second time, makes the value unknown.
         let name = start.split(|c| !is_name(c)).next().unwrap_or_default();
         if start.strip_prefix(name).is_some_and(|rest| rest.starts_with(['=', '+'])) {
             let value = text.strip_prefix(name).and_then(|rest| rest.strip_prefix('='));
@@ -109,13 +120,19 @@ impl<'a> Lexer<'a> {
         self.push(text, line, self.command);
     }
 
-    fn push(&mut self, text: String, line: u32, command: usize) {
-        self.words.push(Word { text, line, command, variables: std::mem::take(&mut self.used) });
+    fn push(&mut self, text: String, line: u32, pipeline_id: usize) {
+        self.words.push(Word {
+            text,
+            line,
+            command: pipeline_id,
+            variables: std::mem::take(&mut self.used),
+        });
     }
 
+    /// Reads the body of each pending here-document as one word.
     fn here_documents(&mut self) {
-        for (quoted, command) in std::mem::take(&mut self.pending) {
-            let delimiter = quoted.replace(['\'', '"', '\\'], "");
+        for (raw_delimiter, pipeline_id) in std::mem::take(&mut self.pending) {
+            let delimiter = raw_delimiter.replace(['\'', '"', '\\'], "");
             let line = self.line;
             let start = self.rest;
             let mut length = 0;
@@ -127,20 +144,26 @@ impl<'a> Lexer<'a> {
                 }
                 length = start.len() - self.rest.len();
             }
+
             let body = start.get(..length).unwrap_or_default();
             let mut text = String::new();
-            if delimiter == quoted {
-                let after = (std::mem::replace(&mut self.rest, body), self.line);
+            // The shell expands the body only if the delimiter is unquoted.
+            if delimiter == raw_delimiter {
+                // Point the lexer at the body, and then restore its position.
+                let saved_rest = std::mem::replace(&mut self.rest, body);
+                let saved_line = self.line;
                 self.expanding(&mut text, None);
-                (self.rest, self.line) = after;
+                self.rest = saved_rest;
+                self.line = saved_line;
             } else {
                 text.push_str(body);
             }
-            self.push(text, line, command);
+            self.push(text, line, pipeline_id);
         }
     }
 
-    /// Text between double quotes, or in a here-document, which has no `end`.
+    /// Appends the input up to the closing quote `end` to `text`, and applies escapes and expansions. `end` is `None` for a
+    /// here-document, which is read to the end of the input.
     fn expanding(&mut self, text: &mut String, end: Option<char>) {
         while let Some(c) = self.next().filter(|c| Some(*c) != end) {
             let is_escapable = |c: char| matches!(c, '$' | '`' | '\\' | '\n') || Some(c) == end;
@@ -154,10 +177,11 @@ impl<'a> Lexer<'a> {
         }
     }
 
-    /// Bash's `$'…'`.
+    /// Appends the rest of a Bash `$'…'` string to `text`, and decodes its escapes.
     fn ansi_c(&mut self, text: &mut String) {
         while let Some(c) = self.next().filter(|c| *c != '\'') {
-            match (c == '\\').then(|| self.next()).flatten() {
+            let escaped = if c == '\\' { self.next() } else { None };
+            match escaped {
                 None => text.push(c),
                 Some('n') => text.push('\n'),
                 Some('t') => text.push('\t'),
@@ -168,7 +192,7 @@ impl<'a> Lexer<'a> {
         }
     }
 
-    /// What follows `sign`, a dollar sign or a backquote.
+    /// Reads the expansion that follows `sign`, a dollar sign or a backquote, and appends its value to `text`.
     fn expansion(&mut self, text: &mut String, sign: char) {
         let value = if sign == '`' {
             self.take(|c| c != '`');
@@ -177,15 +201,23 @@ impl<'a> Lexer<'a> {
         } else if self.eat("(") {
             self.depth += 1;
             self.commands();
-            self.depth -= usize::from(!self.is_exhausted());
+            // An excessive depth is kept, so that the outer levels stop too.
+            if !self.is_exhausted() {
+                self.depth -= 1;
+            }
             UNKNOWN.to_owned()
         } else if self.eat("{") {
             let name = self.take(is_name);
-            let mut open = 0_usize;
+            // The modifier extends to the matching closing brace.
+            let mut open_braces = 0_usize;
             let modifier = self.take(|c| {
-                let goes_on = c != '}' || open > 0;
-                open = (open + usize::from(c == '{')).saturating_sub(usize::from(c == '}'));
-                goes_on
+                match c {
+                    '}' if open_braces == 0 => return false,
+                    '}' => open_braces -= 1,
+                    '{' => open_braces += 1,
+                    _ => {}
+                }
+                true
             });
             self.next();
             self.variable(name, modifier)
@@ -195,27 +227,35 @@ impl<'a> Lexer<'a> {
         } else {
             sign.to_string()
         };
+
         self.expanded = self.expanded.saturating_add(value.len());
         if !self.is_exhausted() {
             text.push_str(&value);
         }
     }
 
-    /// `${NAME}`, or `${NAME:-default}` and its like.
+    /// Returns a variable's value, or a reference to it. `modifier` is the text after the name in `${NAME:-default}` and
+    /// similar expansions, and is empty for a plain `$NAME`.
     fn variable(&mut self, name: &str, modifier: &str) -> String {
         let operator = modifier.strip_prefix(':').unwrap_or(modifier);
         let default = operator.strip_prefix(['-', '=']).map(|it| it.trim_matches(['"', '\'']));
+        // Other modifiers, such as `${NAME%suffix}`, transform the value. A digit begins a positional parameter.
         let keeps_value = modifier.is_empty() || default.is_some() || operator.starts_with('?');
         if self.is_exhausted() || !keeps_value || name.starts_with(|c: char| c.is_ascii_digit()) {
             return UNKNOWN.to_owned();
         }
+
         if let Some(Some(value)) = self.variables.get(name) {
             self.used.insert(name.to_owned());
             return value.clone();
         }
-        match default.filter(|it| !it.contains(['$', '`']) && !self.variables.contains_key(name)) {
+        // A default is kept only if it is literal, and the script does not set the variable itself.
+        let usable_default =
+            default.filter(|text| !text.contains(['$', '`']) && !self.variables.contains_key(name));
+        match usable_default {
             Some(default) => {
                 let reference = format!("${{env:{name}:-{default}}}");
+                // `${NAME:=default}` also assigns the variable.
                 if operator.starts_with('=') {
                     self.variables.insert(name.to_owned(), Some(reference.clone()));
                 }
@@ -229,20 +269,25 @@ impl<'a> Lexer<'a> {
         let mut chars = self.rest.chars();
         let c = chars.next()?;
         self.rest = chars.as_str();
-        self.line = self.line.saturating_add(u32::from(c == '\n'));
+        if c == '\n' {
+            self.line = self.line.saturating_add(1);
+        }
         Some(c)
     }
 
+    /// Consumes `prefix` if the input begins with it, and returns whether it did.
     fn eat(&mut self, prefix: &str) -> bool {
         let Some(rest) = self.rest.strip_prefix(prefix) else { return false };
-        (self.rest, self.line) = (rest, super::line_after(prefix, self.line));
+        self.rest = rest;
+        self.line = super::line_after(prefix, self.line);
         true
     }
 
     fn take(&mut self, mut wanted: impl FnMut(char) -> bool) -> &'a str {
         let end = self.rest.find(|c| !wanted(c)).unwrap_or(self.rest.len());
         let (taken, rest) = self.rest.split_at(end);
-        (self.rest, self.line) = (rest, super::line_after(taken, self.line));
+        self.rest = rest;
+        self.line = super::line_after(taken, self.line);
         taken
     }
 }

@@ -1,21 +1,26 @@
-//! YAML and JSON documents: a connector, a worker's environment or another form can be at any depth.
+//! Searches YAML and JSON documents for connectors and Kafka Connect workers, for `pgoutbox import`.
+//!
+//! Any node can be a connector, a container's environment, or a string that embeds another format, such as a script.
+//! An environment variable is represented as a `Scalar`, whose `path` is the variable's name.
 
 use super::{Contents, NOWHERE, flat, resource};
 use crate::admin::import::options::{CLASS, Options, Setting};
 use crate::config::{Branch, ConfigError, Scalar, Tree, documents};
 
-pub(super) fn read(found: &mut Contents, text: &str, line: u32) -> Result<(), ConfigError> {
+/// Adds what the documents in `text` define to `contents`. `text` begins on `line` of the imported file.
+pub(super) fn read(contents: &mut Contents, text: &str, line: u32) -> Result<(), ConfigError> {
     let documents = documents(text, line).map_err(|error| match is_template(text) {
         true => ConfigError::invalid(NOWHERE, TEMPLATE),
         false => error,
     })?;
     for document in &documents {
-        if found.depth > 0 {
-            found.nested_bytes = found.nested_bytes.saturating_add(document.bytes());
+        // A document that is embedded in another format counts towards the limit on embedded text.
+        if contents.depth > 0 {
+            contents.nested_bytes = contents.nested_bytes.saturating_add(document.bytes());
         }
-        found.count(document.size())?;
+        contents.count(document.size())?;
         let is_compose = document.at("services").is_some();
-        Walk { found, is_compose }.visit(document, Context::default())?;
+        Walk { found: contents, is_compose }.visit(document, Context::default())?;
     }
     Ok(())
 }
@@ -27,9 +32,10 @@ fn is_template(text: &str) -> bool {
     text.lines().any(|line| line.contains("{{") && line.contains("}}"))
 }
 
-/// What the map around a value says about it.
+/// The fields of the enclosing map that describe a node.
 #[derive(Clone, Copy, Default)]
 struct Context<'a> {
+    /// The default name for a connector in the node.
     name: Option<&'a str>,
     /// The container's image.
     image: Option<&'a str>,
@@ -37,7 +43,7 @@ struct Context<'a> {
 
 struct Walk<'a> {
     found: &'a mut Contents,
-    /// Compose reads `$$` as one dollar sign.
+    /// Whether the document is a Compose file, in which `$$` stands for one dollar sign.
     is_compose: bool,
 }
 
@@ -52,7 +58,10 @@ impl Walk<'_> {
                 let mut others = items.iter().filter(|item| !is_assignment(item));
                 others.try_for_each(|item| self.visit(item, Context::default()))
             }
-            Branch::Map(_) if resource::read(self.found, tree, parent.name)? => self.found.count(0),
+            // The guard itself adds a Kubernetes resource, if the map is one.
+            Branch::Map(_) if resource::read(self.found, tree, parent.name)? => {
+                self.found.check_limits()
+            }
             Branch::Map(_) if tree.text_at(CLASS).is_some() => self.connector(tree, parent.name),
             Branch::Map(_) if tree.text_at("debezium.source.connector.class").is_some() => {
                 self.variables(tree.scalars(), image)
@@ -69,7 +78,7 @@ impl Walk<'_> {
         }
     }
 
-    /// The options alone, or below `config` with the name beside it.
+    /// Adds the connector whose options are the map `tree`. `name` is its default name, as in `{name: …, config: {…}}`.
     fn connector(&mut self, tree: &Tree, name: Option<&str>) -> Result<(), ConfigError> {
         let scalars = tree.scalars();
         let mut options = Options::of(scalars.iter().map(|it| Setting::of(&it.path, it)))?;
@@ -77,15 +86,22 @@ impl Walk<'_> {
             options.set_default(Setting::implied("name", name));
         }
         self.found.connector(options);
-        self.found.count(0)
+        self.found.check_limits()
     }
 
-    fn variables(&mut self, mut all: Vec<Scalar>, image: Option<&str>) -> Result<(), ConfigError> {
-        if all.is_empty() {
+    /// Adds the connector or worker that these environment variables configure, if any.
+    fn variables(
+        &mut self,
+        mut variables: Vec<Scalar>,
+        image: Option<&str>,
+    ) -> Result<(), ConfigError> {
+        if variables.is_empty() {
             return Ok(());
         }
-        all.iter_mut().for_each(|variable| variable.text = self.unescaped(&variable.text));
-        flat::classify(self.found, &all, image)
+        for variable in &mut variables {
+            variable.text = self.unescaped(&variable.text);
+        }
+        flat::classify(self.found, &variables, image)
     }
 
     fn unescaped(&self, text: &str) -> String {
@@ -93,11 +109,12 @@ impl Walk<'_> {
     }
 }
 
+/// Whether a list item only sets a variable. With a line break or a quote, it could also embed a script or JSON.
 fn is_assignment(item: &Tree) -> bool {
     item.text().is_some_and(|text| !text.contains(['\n', '"'])) && listed_variable(item).is_some()
 }
 
-/// `NAME: value`
+/// Reads a variable from a map entry of the form `NAME: value`.
 fn mapped_variable((name, value): &(String, Tree)) -> Option<Scalar> {
     let text = match &value.branch {
         Branch::Text(text) => text.clone(),
@@ -107,28 +124,35 @@ fn mapped_variable((name, value): &(String, Tree)) -> Option<Scalar> {
     Some(Scalar { path: name.clone(), text, location: value.location })
 }
 
-/// Compose's `NAME=value` and `NAME`, or Kubernetes' `{name: NAME, value: …}` and `{name: NAME, valueFrom: …}`.
+/// Reads a variable from a list item: Compose's `NAME=value` or `NAME`, or Kubernetes' `{name: NAME, value: …}` or
+/// `{name: NAME, valueFrom: …}`.
 fn listed_variable(item: &Tree) -> Option<Scalar> {
-    let (name, text) = match item.text().map(|text| (text, text.split_once('='))) {
-        Some((_, Some((name, value)))) => (name, value.to_owned()),
-        Some((name, None)) if !name.contains(char::is_lowercase) => (name, inherited(name)),
-        Some(_) => return None,
+    let (name, text) = match item.text() {
+        Some(entry) => match entry.split_once('=') {
+            Some((name, value)) => (name, value.to_owned()),
+            None if !entry.contains(char::is_lowercase) => (entry, inherited(entry)),
+            None => return None,
+        },
         None => {
             let name = item.text_at("name")?;
-            let value = item.text_at("value").map(with_references);
-            (name, value.or_else(|| item.at("valueFrom").map(|_| inherited(name)))?)
+            let value = match item.text_at("value") {
+                Some(value) => with_references(value),
+                None if item.at("valueFrom").is_some() => inherited(name),
+                None => return None,
+            };
+            (name, value)
         }
     };
     let is_name = name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-'));
     is_name.then(|| Scalar { path: name.to_owned(), text, location: item.location })
 }
 
-/// A variable whose value is not in the file.
+/// Returns the reference `${env:NAME}`, for a variable whose value is not in the file.
 fn inherited(name: &str) -> String {
     format!("${{env:{}}}", name.replace(['.', '-'], "_"))
 }
 
-/// Kubernetes writes a reference to another variable as `$(NAME)`.
+/// Replaces each of Kubernetes' variable references, `$(NAME)`, with `${env:NAME}`.
 fn with_references(value: &str) -> String {
     let mut parts = value.split("$(");
     let first = parts.next().unwrap_or_default().to_owned();

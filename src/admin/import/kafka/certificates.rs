@@ -1,10 +1,14 @@
-//! TLS, from the producer's stores. librdkafka reads PEM and PKCS#12, but not Java's own format.
+//! Converts the Java producer's TLS settings to librdkafka properties, for `pgoutbox import`.
+//!
+//! librdkafka reads PEM files and PKCS#12 keystores. For any other store, such as JKS, the import tells the user to
+//! export it.
 
 use super::Producer;
 use crate::admin::import::reference::{plain, secret};
 use crate::admin::import::yaml::Mapping;
 
-/// Java's property, librdkafka's, and the variable for its value.
+/// The properties whose values are never copied. Each entry has the Java name, the librdkafka name, and the environment
+/// variable that must supply the value.
 const SECRETS: [(&str, &str, &str); 5] = [
     ("ssl.truststore.certificates", "ssl.ca.pem", "KAFKA_CA_PEM"),
     ("ssl.keystore.certificate.chain", "ssl.certificate.pem", "KAFKA_CERTIFICATE_PEM"),
@@ -14,56 +18,63 @@ const SECRETS: [(&str, &str, &str); 5] = [
 ];
 
 pub(super) fn set(producer: Producer<'_>, properties: &mut Mapping) {
-    let kind = |store: &str| {
+    let store_type = |store: &str| {
         producer.get(&format!("ssl.{store}.type")).map(|it| it.value.to_ascii_uppercase())
     };
-    let trusted = kind("truststore");
-    let own = kind("keystore");
-    let mut file = |name: &str, path: &str, conversion: Option<(&str, &str)>| match conversion {
+    let truststore_type = store_type("truststore");
+    let keystore_type = store_type("keystore");
+
+    // Sets the property `name` to a store's path. `conversion` is `None` if librdkafka can read the store. Otherwise it
+    // has the format and the path to which the user must export the store.
+    let mut set_path = |name: &str, path: &str, conversion: Option<(&str, &str)>| match conversion {
         None => {
-            let path =
-                plain(path, if name.contains(".ca.") { "KAFKA_CA_FILE" } else { "KAFKA_KEYSTORE" });
+            let fallback_variable =
+                if name.contains(".ca.") { "KAFKA_CA_FILE" } else { "KAFKA_KEYSTORE" };
+            let path = plain(path, fallback_variable);
             properties.noted(path.notes, name, path.text);
         }
         Some((format, converted)) => {
             let note =
                 format!("The Java store `{path}` must be exported as {format} to `{converted}`.");
-            producer.0.assume(note.clone());
+            producer.connector.assume(note.clone());
             properties.noted(vec![note], name, converted);
         }
     };
+
     if let Some(store) = producer.get("ssl.truststore.location") {
-        let is_pem = trusted.as_deref() == Some("PEM");
-        file(
+        let is_pem = truststore_type.as_deref() == Some("PEM");
+        set_path(
             "ssl.ca.location",
             &store.value,
             (!is_pem).then_some(("PEM", "/etc/pgoutbox/kafka-ca.pem")),
         );
     }
-    match (producer.get("ssl.keystore.location"), own.as_deref()) {
+    match (producer.get("ssl.keystore.location"), keystore_type.as_deref()) {
         (None, _) => {}
         (Some(store), Some("PEM")) => {
-            file("ssl.certificate.location", &store.value, None);
-            file("ssl.key.location", &store.value, None);
+            set_path("ssl.certificate.location", &store.value, None);
+            set_path("ssl.key.location", &store.value, None);
         }
-        (Some(store), Some("PKCS12")) => file("ssl.keystore.location", &store.value, None),
+        (Some(store), Some("PKCS12")) => set_path("ssl.keystore.location", &store.value, None),
         (Some(store), _) => {
-            file(
+            set_path(
                 "ssl.keystore.location",
                 &store.value,
                 Some(("PKCS#12", "/etc/pgoutbox/kafka.p12")),
             );
         }
     }
-    // A file of certificates in PEM format has none.
+
+    // A PEM truststore needs no password. Reading the option keeps it from being reported as not imported.
     producer.get("ssl.truststore.password");
-    for (java, ours, variable) in SECRETS {
-        if let Some(setting) = producer.get(java) {
+    for (java_name, librdkafka_name, variable) in SECRETS {
+        if let Some(setting) = producer.get(java_name) {
             let value = secret(&setting.value, variable);
-            properties.noted(value.notes, ours, value.text);
+            properties.noted(value.notes, librdkafka_name, value.text);
         }
     }
-    // Java switches it off by an empty value.
+
+    // Java disables host name verification with an empty value, and librdkafka with `none`.
     if producer.find("ssl.endpoint.identification.algorithm").is_some_and(|it| it.value.is_empty())
     {
         properties.set("ssl.endpoint.identification.algorithm", "none");

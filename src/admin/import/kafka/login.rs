@@ -1,4 +1,7 @@
-//! SASL, from the producer's JAAS configuration.
+//! Converts the Java producer's SASL and JAAS settings to those of the `kafka` sink, for `pgoutbox import`.
+//!
+//! Secrets are never copied. Each value is translated together with the name of an environment variable, such as
+//! `KAFKA_PASSWORD`, which replaces the value if it is a secret or cannot be resolved.
 
 use super::Producer;
 use crate::admin::import::connector::Setting;
@@ -9,12 +12,14 @@ use crate::config::ConfigError;
 const MECHANISMS: [&str; 5] =
     ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER", "AWS_MSK_IAM"];
 
-/// Kafka's property for the endpoint that gives tokens; librdkafka has the same.
+/// The property for the OAuth token endpoint, which has the same name in Java and in librdkafka.
 const TOKEN_URL: &str = "sasl.oauthbearer.token.endpoint.url";
 
 /// Amazon's class for IAM logins with the mechanism OAUTHBEARER.
 const IAM_HANDLER: &str = "IAMOAuthBearerLoginCallbackHandler";
 
+/// Adds the login to the sink's own settings, `kafka`, and to its librdkafka `properties`. Fails if pgoutbox does not
+/// support the SASL mechanism.
 pub(super) fn set(
     producer: Producer<'_>,
     kafka: &mut Mapping,
@@ -22,23 +27,31 @@ pub(super) fn set(
 ) -> Result<(), ConfigError> {
     let jaas = producer.get("sasl.jaas.config").map_or("", |setting| &setting.value);
     let handler = producer.get("sasl.login.callback.handler.class");
+    // Reading this option keeps it from being reported as not imported.
     producer.get("sasl.client.callback.handler.class");
+
     let Some(mechanism) = producer.get("sasl.mechanism") else {
-        let uses_sasl = |it: &&Setting| it.value.to_ascii_uppercase().starts_with("SASL");
-        return producer.get("security.protocol").filter(uses_sasl).map_or(Ok(()), |protocol| {
-            Err(protocol.invalid("uses SASL without `sasl.mechanism`, which means GSSAPI: pgoutbox does not support it"))
-        });
+        if let Some(protocol) = producer.get("security.protocol")
+            && protocol.value.to_ascii_uppercase().starts_with("SASL")
+        {
+            let problem = "uses SASL without `sasl.mechanism`, which means GSSAPI: pgoutbox does not support it";
+            return Err(protocol.invalid(problem));
+        }
+        return Ok(());
     };
     if !MECHANISMS.contains(&&*mechanism.value) {
-        let must = format!("is `{}`: pgoutbox supports {}", mechanism.value, MECHANISMS.join(", "));
-        return Err(mechanism.invalid(&must));
+        let problem =
+            format!("is `{}`: pgoutbox supports {}", mechanism.value, MECHANISMS.join(", "));
+        return Err(mechanism.invalid(&problem));
     }
+
     if mechanism.value == "AWS_MSK_IAM" || handler.is_some_and(|it| it.value.contains(IAM_HANDLER))
     {
         properties.noted(aws_notes(jaas), "sasl.mechanism", "AWS_MSK_IAM");
         aws_role(kafka, jaas);
         return Ok(());
     }
+
     properties.set("sasl.mechanism", mechanism.value.as_str());
     match (mechanism.value.as_str(), producer.get(TOKEN_URL)) {
         ("OAUTHBEARER", Some(url)) => client(properties, url, jaas),
@@ -52,13 +65,15 @@ pub(super) fn set(
     Ok(())
 }
 
-/// What `… required name="value" …;` says. The quotes can be single ones, or missing.
+/// Returns the value of the option `name` in a JAAS configuration, which has the form `… required name="value" …;`.
+/// The value can also be in single quotes, or unquoted.
 fn part<'a>(jaas: &'a str, name: &str) -> Option<&'a str> {
     let mut rest = jaas;
     while let Some((before, after)) = rest.split_once('=') {
         let after = after.trim_start();
         let (value, tail) = match after.chars().next() {
             Some(quote @ ('"' | '\'')) => {
+                // The value ends at the next unescaped quote.
                 let mut is_escaped = false;
                 after.get(1..)?.split_once(|c| {
                     let ends = c == quote && !is_escaped;
@@ -69,6 +84,7 @@ fn part<'a>(jaas: &'a str, name: &str) -> Option<&'a str> {
             _ => after.split_once([' ', '\n', ';']).unwrap_or((after, "")),
         };
         if before.split_whitespace().next_back() == Some(name) {
+            // A leading backslash suggests that the quotes themselves were escaped, so the value is unreliable.
             return Some(value).filter(|value| !value.starts_with('\\'));
         }
         rest = tail;
@@ -76,7 +92,8 @@ fn part<'a>(jaas: &'a str, name: &str) -> Option<&'a str> {
     None
 }
 
-/// `… required clientId="relay" clientSecret="…" scope="…" extension_NAME="…";`
+/// Adds an OIDC login with the token endpoint `url`, from the JAAS options `clientId`, `clientSecret`, `scope` and
+/// `extension_NAME`.
 fn client(properties: &mut Mapping, url: &Setting, jaas: &str) {
     properties.set("sasl.oauthbearer.method", "oidc");
     let url = plain(&url.value, "KAFKA_TOKEN_URL");
@@ -89,6 +106,7 @@ fn client(properties: &mut Mapping, url: &Setting, jaas: &str) {
         let scope = plain(scope, "KAFKA_SCOPE");
         properties.noted(scope.notes, "sasl.oauthbearer.scope", scope.text);
     }
+
     let extensions = jaas.split("extension_").skip(1).filter_map(|rest| {
         let (name, rest) = rest.split_once("=\"")?;
         Some(format!("{name}={}", rest.split_once('"')?.0))
@@ -100,7 +118,7 @@ fn client(properties: &mut Mapping, url: &Setting, jaas: &str) {
     }
 }
 
-/// `… required awsRoleArn="…" awsRoleExternalId="…" awsRoleSessionName="…";`
+/// Adds `aws_iam` to the sink, if the JAAS configuration names an IAM role to assume.
 fn aws_role(kafka: &mut Mapping, jaas: &str) {
     let Some(arn) = part(jaas, "awsRoleArn") else { return };
     let mut iam = Mapping::default();
@@ -117,7 +135,7 @@ fn aws_role(kafka: &mut Mapping, jaas: &str) {
     kafka.set("aws_iam", iam);
 }
 
-/// The options of Amazon's login module that choose an identity, and that the environment must supply instead.
+/// Returns a comment for each AWS identity option in `jaas` that the user must carry over manually.
 fn aws_notes(jaas: &str) -> Vec<String> {
     let notes = [
         ("awsProfileName", "Set `AWS_PROFILE` to the connector's `awsProfileName`."),
@@ -127,12 +145,17 @@ fn aws_notes(jaas: &str) -> Vec<String> {
         ),
         ("awsRoleArn", "Set `aws_iam.role_arn` to the connector's `awsRoleArn`."),
     ];
-    let is_left =
+    // The role's ARN is imported, unless its value cannot be parsed.
+    let needs_manual_step =
         |name: &str| jaas.contains(name) && (name != "awsRoleArn" || part(jaas, name).is_none());
-    notes.into_iter().filter(|(name, _)| is_left(name)).map(|(_, note)| note.to_owned()).collect()
+    notes
+        .into_iter()
+        .filter(|(name, _)| needs_manual_step(name))
+        .map(|(_, note)| note.to_owned())
+        .collect()
 }
 
-/// `… required username="relay" password="…";`
+/// Adds the user name and a reference to the password, for PLAIN and SCRAM.
 fn password(properties: &mut Mapping, jaas: &str) {
     let user = plain(part(jaas, "username").unwrap_or("${env:KAFKA_USERNAME}"), "KAFKA_USERNAME");
     properties.noted(user.notes, "sasl.username", user.text);
