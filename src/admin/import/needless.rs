@@ -1,10 +1,11 @@
-//! Options without a counterpart, each with the reason.
+//! Explains why some Debezium options have no pgoutbox equivalent. `pgoutbox import` writes these explanations as a
+//! comment at the end of the generated configuration.
 
 use super::connector::DebeziumConnector;
 use super::event_router::EventRouter;
 
-/// Why there is none, and for which options; a `*` at the end stands for anything. The first that fits
-/// counts. Those without a reason are not worth a line.
+/// Each entry has a reason, and the space-separated options that it applies to. A trailing `*` matches any suffix, and the
+/// first matching entry wins. The options with an empty reason are too trivial to report.
 const REASONS: [(&str, &str); 19] = [
     (
         "",
@@ -96,27 +97,33 @@ const REASONS: [(&str, &str); 19] = [
     ),
 ];
 
-/// A comment for each reason that applies, and one for options that are unknown.
+/// Returns the comment lines for the options that the import has not used: one for each reason that applies, and one
+/// for unknown options.
 pub(super) fn explained(connector: &DebeziumConnector, router: &EventRouter<'_>) -> Vec<String> {
-    let mut left = connector.unread();
-    left.iter_mut().for_each(|name| *name = router.own(name).unwrap_or(name));
+    let mut unexplained = connector.unread();
+    // The EventRouter's options are listed without their prefix, `transforms.NAME.`.
+    for name in &mut unexplained {
+        *name = router.own(name).unwrap_or(name);
+    }
+
     let mut lines = Vec::new();
-    for (reason, names) in REASONS {
-        let is_meant = |option: &mut &str| names.split_whitespace().any(|it| covers(it, option));
-        let options: Vec<&str> = left.extract_if(.., is_meant).collect();
+    for (reason, patterns) in REASONS {
+        let has_this_reason =
+            |option: &mut &str| patterns.split_whitespace().any(|pattern| covers(pattern, option));
+        let options: Vec<&str> = unexplained.extract_if(.., has_this_reason).collect();
         if !options.is_empty() && !reason.is_empty() {
             lines.push(format!("- {}: {reason}", options.join(", ")));
         }
     }
-    if !left.is_empty() {
-        lines.push(format!("- {}: unknown", left.join(", ")));
+    if !unexplained.is_empty() {
+        lines.push(format!("- {}: unknown", unexplained.join(", ")));
     }
     lines
 }
 
-fn covers(name: &str, option: &str) -> bool {
-    match name.strip_suffix('*') {
+fn covers(pattern: &str, option: &str) -> bool {
+    match pattern.strip_suffix('*') {
         Some(prefix) => option.starts_with(prefix),
-        None => option == name,
+        None => option == pattern,
     }
 }

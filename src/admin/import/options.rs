@@ -1,40 +1,42 @@
-//! The options of a connector or worker under Kafka Connect's names.
+//! Holds the options of a Debezium connector or a Kafka Connect worker, for `pgoutbox import`. Whichever file format they
+//! come from, they are stored under Kafka Connect's names.
 
 use std::cell::Cell;
 
 use super::form::NOWHERE;
 use crate::config::{ConfigError, Location, Scalar};
 
-/// The most options of one connector or worker. Debezium has about 200.
+/// The limit on the options of one connector or worker. Debezium has about 200.
 const MAX_OPTIONS: usize = 1_000;
 
-/// The most bytes in the values of one connector or worker.
+/// The limit on the total size of the values of one connector or worker.
 const MAX_BYTES: usize = 256 << 10;
 
 pub(super) const CLASS: &str = "connector.class";
 
-/// One option.
+/// An option with its value.
 #[derive(Clone, Debug)]
 pub(super) struct Setting {
-    /// As Kafka Connect calls it.
+    /// The name in Kafka Connect, such as `slot.name`.
     pub(super) name: String,
-    /// As the file calls it.
+    /// The name in the file, such as `DEBEZIUM_SOURCE_SLOT_NAME`, for error messages.
     pub(super) written: String,
-    /// Without blanks around it, which Kafka Connect removes too.
+    /// The value without surrounding whitespace, which Kafka Connect removes too.
     pub(super) value: String,
     pub(super) location: Location,
+    /// Whether the import has looked the option up. Unread options are finally reported as unused.
     pub(super) is_read: Cell<bool>,
 }
 
 impl Setting {
-    /// An option that is not in the file, and so is never reported as unused.
+    /// Creates an option that is not in the file, and so is never reported as unused.
     pub(super) fn implied(name: &str, value: &str) -> Self {
         let name = name.to_owned();
         let value = value.trim().to_owned();
         Self { written: name.clone(), name, value, location: NOWHERE, is_read: Cell::new(true) }
     }
 
-    /// The file's value as the option `name`.
+    /// Creates the option `name` from a value in the file.
     pub(super) fn of(name: &str, scalar: &Scalar) -> Self {
         Self {
             written: scalar.path.clone(),
@@ -48,24 +50,25 @@ impl Setting {
         self.value.eq_ignore_ascii_case("true")
     }
 
-    /// The items of a list.
+    /// Splits the value as a comma-separated list, and omits empty items.
     pub(super) fn items(&self) -> impl Iterator<Item = &str> {
         self.value.split(',').map(str::trim).filter(|item| !item.is_empty())
     }
 
-    /// The error that this option `must …`, at its value.
-    pub(super) fn invalid(&self, must: &str) -> ConfigError {
-        ConfigError::invalid(self.location, format!("`{}` {must}", self.written))
+    /// Returns an error at the value's location. `problem` completes a sentence that begins with the option's name.
+    pub(super) fn invalid(&self, problem: &str) -> ConfigError {
+        ConfigError::invalid(self.location, format!("`{}` {problem}", self.written))
     }
 
-    /// There is no `what` called `name`; one of the `known` may have been meant.
+    /// Returns the error for an unknown `name` in the value, which suggests the closest of the `known` names. `what` is the
+    /// kind of name, such as `placement`.
     pub(super) fn unknown(&self, what: &str, name: &str, known: &[&str]) -> ConfigError {
         let what = format!("{what} in `{}`:", self.written);
         ConfigError::unknown(self.location, &what, name, known.iter().copied())
     }
 }
 
-/// In the file's order, each name once.
+/// The options of one connector or worker, in the file's order. Each name occurs once.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Options {
     pub(super) settings: Vec<Setting>,
@@ -74,7 +77,7 @@ pub(super) struct Options {
 }
 
 impl Options {
-    /// Of two settings with one name, the last wins, as in Java.
+    /// Collects `settings`, and fails if they exceed a size limit. If a name is repeated, the last value wins, as in Java.
     pub(super) fn of(settings: impl IntoIterator<Item = Setting>) -> Result<Self, ConfigError> {
         let mut options = Self::default();
         let mut bytes = 0_usize;
@@ -99,12 +102,12 @@ impl Options {
         self.settings.iter().find(|setting| setting.name == name)
     }
 
-    /// The value, unless it is missing or empty.
+    /// Returns the option's value, unless it is missing or empty.
     pub(super) fn value(&self, name: &str) -> Option<&str> {
         self.find(name).map(|setting| setting.value.as_str()).filter(|value| !value.is_empty())
     }
 
-    /// Adds the setting, or replaces the one of its name.
+    /// Adds the setting, or replaces the one with the same name.
     pub(super) fn set(&mut self, setting: Setting) {
         match self.settings.iter_mut().find(|known| known.name == setting.name) {
             Some(known) => *known = setting,
@@ -112,14 +115,14 @@ impl Options {
         }
     }
 
-    /// Adds the setting unless there is one of its name.
+    /// Adds the setting unless one with the same name exists.
     pub(super) fn set_default(&mut self, setting: Setting) {
         if self.find(&setting.name).is_none() {
             self.settings.push(setting);
         }
     }
 
-    /// Names and values in a fixed order, for comparison; without the connector's name.
+    /// Returns the sorted names and values, except the option `name`, so that two configurations can be compared.
     pub(super) fn essence(&self) -> Vec<(&str, &str)> {
         let settings = self.settings.iter().filter(|setting| setting.name != "name");
         let mut pairs: Vec<_> = settings.map(|it| (it.name.as_str(), it.value.as_str())).collect();
@@ -128,7 +131,7 @@ impl Options {
     }
 }
 
-/// Kafka Connect's name for an option of Debezium Server.
+/// Returns Kafka Connect's name for an option of Debezium Server.
 pub(super) fn without_server_prefix(name: &str) -> &str {
     name.strip_prefix("debezium.source.").or_else(|| name.strip_prefix("debezium.")).unwrap_or(name)
 }

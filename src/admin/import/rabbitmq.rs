@@ -1,4 +1,7 @@
-//! The sink `rabbitmq`, from that of Debezium Server, and where its events go.
+//! Converts Debezium Server's RabbitMQ options to a `rabbitmq` sink and a route's destination, for `pgoutbox import`.
+//!
+//! Each value is translated together with the name of an environment variable, such as `AMQP_HOST`, which replaces the
+//! value if it is a secret or cannot be resolved.
 
 use super::connector::{DebeziumConnector, Setting};
 use super::difference::DifferenceKind;
@@ -8,7 +11,7 @@ use crate::config::{ConfigError, percent_decode};
 
 const PREFIX: &str = "sink.rabbitmq.";
 
-/// What `connection.uri` says. As in the Java client, separate options take precedence.
+/// The parts of `connection.uri`. As in the Java client, separate options such as `connection.host` take precedence.
 #[derive(Default)]
 struct Uri<'a> {
     is_tls: bool,
@@ -24,23 +27,29 @@ pub(super) fn sink(connector: &DebeziumConnector) -> Result<Mapping, ConfigError
     let text = |option: &str| get(option).map(|setting| setting.value.as_str());
     let wants_tls = get("ssl.enabled").is_some_and(Setting::is_true);
     let mut rabbitmq = Mapping::default();
+
     let uri = match get("uri") {
+        // The URI comes from a variable, so it can only be used as a whole.
         Some(setting) if !setting.value.starts_with("amqp") => {
             if wants_tls || ["host", "port", "virtual.host"].into_iter().any(|it| get(it).is_some())
             {
-                let must = "depends on a variable, and other options change it: pass its value \
+                let problem = "depends on a variable, and other options change it: pass its value \
                             with `--set sink.rabbitmq.connection.uri=VALUE`";
-                return Err(setting.invalid(must));
+                return Err(setting.invalid(problem));
             }
             let url = secret(&setting.value, "AMQP_URL");
             rabbitmq.noted(url.notes, "url", url.text);
             Uri::default()
         }
-        setting => setting.map(|it| Uri::parse(it, connector)).transpose()?.unwrap_or_default(),
+        Some(setting) => Uri::parse(setting, connector)?,
+        None => Uri::default(),
     };
+
     let is_tls = wants_tls || uri.is_tls;
-    if rabbitmq.is_empty() {
+    let has_url = !rabbitmq.is_empty();
+    if !has_url {
         let (scheme, port) = if is_tls { ("amqps", "5671") } else { ("amqp", "5672") };
+        // The last argument lists the characters that are not percent-encoded, which an IPv6 address needs.
         let parts = [
             in_url(text("host").or(uri.host).unwrap_or("localhost"), "AMQP_HOST", ":[]"),
             in_url(text("port").or(uri.port).unwrap_or(port), "AMQP_PORT", ""),
@@ -50,6 +59,7 @@ pub(super) fn sink(connector: &DebeziumConnector) -> Result<Mapping, ConfigError
         let [host, port, vhost] = parts.map(|part| part.text);
         rabbitmq.noted(notes, "url", format!("{scheme}://{host}:{port}/{vhost}"));
     }
+
     if let Some(username) = text("username").or(uri.username.as_deref()) {
         let username = plain(username, "AMQP_USERNAME");
         rabbitmq.noted(username.notes, "username", username.text);
@@ -58,6 +68,7 @@ pub(super) fn sink(connector: &DebeziumConnector) -> Result<Mapping, ConfigError
         let password = secret(password, "AMQP_PASSWORD");
         rabbitmq.noted(password.notes, "password", password.text);
     }
+
     if is_tls {
         set_tls(&mut rabbitmq, connector);
     }
@@ -78,17 +89,20 @@ pub(super) fn sink(connector: &DebeziumConnector) -> Result<Mapping, ConfigError
 
 impl<'a> Uri<'a> {
     fn parse(setting: &'a Setting, connector: &DebeziumConnector) -> Result<Self, ConfigError> {
-        // The URI can hold a password, so no part of it is repeated.
-        let wrong = || setting.invalid("is not a valid AMQP URI");
-        let decoded = |text: &str| percent_decode(text).ok().ok_or_else(wrong);
-        let (scheme, rest) = setting.value.split_once("://").ok_or_else(wrong)?;
-        let (login, rest) = rest.rsplit_once('@').map_or((None, rest), |(a, b)| (Some(a), b));
+        // The URI can hold a password, so the error quotes no part of it.
+        let invalid_uri = || setting.invalid("is not a valid AMQP URI");
+        let decoded = |text: &str| percent_decode(text).ok().ok_or_else(invalid_uri);
+        let (scheme, rest) = setting.value.split_once("://").ok_or_else(invalid_uri)?;
+        let (login, rest) = match rest.rsplit_once('@') {
+            Some((login, rest)) => (Some(login), rest),
+            None => (None, rest),
+        };
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         if !query.is_empty() {
             connector.assume(format!("The parameters in `{}` are not needed.", setting.written));
         }
-        let (place, vhost) = split_outside_braces(rest, '/');
-        let (host, port) = split_outside_braces(place, ':');
+        let (host_and_port, vhost) = split_outside_braces(rest, '/');
+        let (host, port) = split_outside_braces(host_and_port, ':');
         let (username, password) = login.map(|login| split_outside_braces(login, ':')).unzip();
         Ok(Self {
             is_tls: scheme.eq_ignore_ascii_case("amqps"),
@@ -101,18 +115,23 @@ impl<'a> Uri<'a> {
     }
 }
 
-/// Splits at the first `separator` that is not within a reference or an IPv6 address.
+/// Splits at the first `separator` that is not within a `${…}` reference or a bracketed IPv6 address.
 fn split_outside_braces(text: &str, separator: char) -> (&str, Option<&str>) {
     let mut is_within = false;
     let parts = text.split_once(|c| {
-        is_within = matches!(c, '{' | '[') || (is_within && !matches!(c, '}' | ']'));
+        match c {
+            '{' | '[' => is_within = true,
+            '}' | ']' => is_within = false,
+            _ => {}
+        }
         c == separator && !is_within
     });
     parts.map_or((text, None), |(before, after)| (before, Some(after)))
 }
 
-/// The Java client reads stores; we read PEM files.
+/// Adds the sink's `tls` settings. pgoutbox reads PEM files, so it tells the user to export the Java client's stores.
 fn set_tls(rabbitmq: &mut Mapping, connector: &DebeziumConnector) {
+    // Each kind of store has the `tls` keys and the file names that replace it.
     let stores = [
         ("trust", &[("ca_file", "rabbitmq-ca.pem")][..]),
         ("key", &[("cert_file", "rabbitmq.pem"), ("key_file", "rabbitmq.key")]),
@@ -122,14 +141,20 @@ fn set_tls(rabbitmq: &mut Mapping, connector: &DebeziumConnector) {
     for (kind, files) in stores {
         let option = format!("{PREFIX}connection.ssl.{kind}.store");
         let Some(store) = connector.get(&option) else { continue };
+        // Reading the store's other options, such as its password, keeps them from being reported as not imported.
         connector.below(&option);
-        files.iter().for_each(|(key, file)| tls.set(key, format!("/etc/pgoutbox/{file}")));
+        for (key, file) in files {
+            tls.set(key, format!("/etc/pgoutbox/{file}"));
+        }
         notes.push(format!(
             "The Java store `{}` must be exported as PEM to the files in `tls`.",
             store.value
         ));
     }
-    notes.iter().for_each(|note| connector.assume(note.clone()));
+
+    for note in &notes {
+        connector.assume(note.clone());
+    }
     if !tls.is_empty() {
         rabbitmq.noted(notes, "tls", tls);
     }
@@ -140,31 +165,37 @@ fn set_tls(rabbitmq: &mut Mapping, connector: &DebeziumConnector) {
     );
 }
 
-/// `exchange` and `routing_key`. Without an exchange of its own, Debezium Server takes the topic's name;
-/// `None` is the default one.
+/// Sets the route's `exchange` and `routing_key`. If no exchange is configured, Debezium Server uses the topic's name.
+/// `topic` is the EventRouter's topic, or `None` if that is the default, `outbox.event.${aggregate_type}`.
 pub(super) fn destination(connector: &DebeziumConnector, topic: Option<Node>, route: &mut Mapping) {
     let get = |option: &str| connector.get(&format!("{PREFIX}{option}"));
-    let fixed = |option: &str, variable: &str| {
+    // This closure, `routing_key` and `exchange` all give a pair of YAML comments and a value.
+    let static_value = |option: &str, variable: &str| {
         get(option)
             .map(|it| template(&it.value, variable))
             .map(|Ours { text, notes }| (notes, text.into()))
     };
-    let mut source = get("routingKey.source").map(|source| source.value.to_ascii_lowercase());
-    if get("routingKeyFromTopicName").is_some_and(Setting::is_true) && source.is_none() {
+
+    let mut routing_key_source = get("routingKey.source")
+        .map(|routing_key_source| routing_key_source.value.to_ascii_lowercase());
+    if get("routingKeyFromTopicName").is_some_and(Setting::is_true) && routing_key_source.is_none()
+    {
         connector.assume(
             "The routing key is the topic name. Recent versions of Debezium Server ignore \
              `routingKeyFromTopicName`; for those, pass `--set sink.rabbitmq.routingKey.source=static`."
                 .to_owned(),
         );
-        source = Some("topic".to_owned());
+        routing_key_source = Some("topic".to_owned());
     }
+
     let default_topic = || "outbox.event.${aggregate_type}".into();
-    let routing_key = match source.as_deref() {
+    let routing_key = match routing_key_source.as_deref() {
         Some("topic") => Some((Vec::new(), topic.clone().unwrap_or_else(default_topic))),
         Some("key") => Some((Vec::new(), "${aggregate_id}".into())),
-        _ => fixed("routingKey", "AMQP_ROUTING_KEY"),
+        _ => static_value("routingKey", "AMQP_ROUTING_KEY"),
     };
-    let exchange = fixed("exchange", "AMQP_EXCHANGE").or(topic.map(|topic| (Vec::new(), topic)));
+    let exchange =
+        static_value("exchange", "AMQP_EXCHANGE").or(topic.map(|topic| (Vec::new(), topic)));
     for (key, value) in [("exchange", exchange), ("routing_key", routing_key)] {
         if let Some((notes, value)) = value {
             route.noted(notes, key, value);

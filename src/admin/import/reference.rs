@@ -1,40 +1,49 @@
-//! References to secrets and variables: from those of Kafka's config providers, Debezium Server, Compose and
-//! shells to `${env:…}` and `${file:…}`.
+//! Translates option values for `pgoutbox import`, and keeps secrets out of the generated configuration.
+//!
+//! A *reference* is a placeholder such as `${HOST}`, in the syntax of Kafka's config providers, Debezium Server, Compose or
+//! a shell. It is translated to pgoutbox's `${env:…}` or `${file:…}`. If that is impossible, the whole value is replaced
+//! by a reference to the environment variable in the parameter `variable`, with a note that tells the user to set it.
 
-/// A value as our file may have it, and what has to be known about it.
+/// A value for the generated configuration.
 #[derive(Debug)]
 pub(super) struct Ours {
     pub(super) text: String,
+    /// The comments to write above the value.
     pub(super) notes: Vec<String>,
 }
 
 enum ValuePart<'a> {
     Text(&'a str),
-    /// What stands within `${…}`.
+    /// The text within `${…}`, or the name in a bare `$NAME`.
     Reference(&'a str),
 }
 
-/// `value`, or `variable` in its place if it has a reference without a counterpart.
+/// Translates the references in `value`, and copies its other text.
 pub(super) fn plain(value: &str, variable: &str) -> Ours {
     // A `${` that is left is a malformed reference, which is better replaced than copied.
     translated(value, variable, |text| (!text.contains("${")).then(|| text.to_owned()))
 }
 
-/// The same for a route's template, in which a literal dollar sign is doubled.
+/// Translates `value` for use in a route's template, in which a literal dollar sign is doubled.
 pub(super) fn template(value: &str, variable: &str) -> Ours {
     translated(value, variable, |text| Some(text.replace('$', "$$")))
 }
 
-/// The same for a part of a URL, percent-encoded (RFC 3986, section 2.1) but for the characters in `kept`.
-pub(super) fn in_url(value: &str, variable: &str, kept: &str) -> Ours {
-    let encode = |byte: u8| match byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-        false if !kept.as_bytes().contains(&byte) => format!("%{byte:02X}"),
-        _ => char::from(byte).to_string(),
+/// Translates `value` for use in a URL. Literal text is percent-encoded (RFC 3986, section 2.1), except `unescaped_chars`.
+pub(super) fn in_url(value: &str, variable: &str, unescaped_chars: &str) -> Ours {
+    let encode = |byte: u8| {
+        let is_unreserved = byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
+        if is_unreserved || unescaped_chars.as_bytes().contains(&byte) {
+            char::from(byte).to_string()
+        } else {
+            format!("%{byte:02X}")
+        }
     };
     translated(value, variable, |text| Some(text.bytes().map(encode).collect()))
 }
 
-/// The same for a secret, of which nothing that stands in the file goes over.
+/// Returns a reference that replaces the secret `value`. A value that is exactly one `${…}` is translated without its
+/// default. Literal text is never copied.
 pub(super) fn secret(value: &str, variable: &str) -> Ours {
     let note = match parts(value)[..] {
         [ValuePart::Text(""), ValuePart::Reference(reference), ValuePart::Text("")]
@@ -42,7 +51,7 @@ pub(super) fn secret(value: &str, variable: &str) -> Ours {
         {
             match counterpart(reference) {
                 Some((name, _)) => return Ours { text: format!("${{{name}}}"), notes: Vec::new() },
-                // With one colon, it may be a name and its default.
+                // The note may quote `provider:path:key`. With one colon, the text could be a name and its secret default.
                 None if reference.matches(':').count() == 2 && !reference.contains('$') => {
                     impossible(reference, variable)
                 }
@@ -54,18 +63,22 @@ pub(super) fn secret(value: &str, variable: &str) -> Ours {
     instead(variable, note)
 }
 
-/// `value` with each variable's default; `None` if it has a reference without one.
+/// Replaces each reference in `value` with its default. Returns `None` if a reference has no default or is malformed, or if
+/// the value is an unrendered template.
 pub(super) fn defaults(value: &str) -> Option<String> {
     let text = |part| match part {
         ValuePart::Text(text) => {
             Some(text).filter(|text| !text.contains("${") && !is_template(text))
         }
-        ValuePart::Reference(reference) => counterpart(reference)?.1,
+        ValuePart::Reference(reference) => {
+            let (_target, default) = counterpart(reference)?;
+            default
+        }
     };
     parts(value).into_iter().map(text).collect()
 }
 
-/// Our notation for what stands within `${…}`.
+/// Translates the text within a `${…}` to a complete pgoutbox reference. Returns `None` if there is no equivalent.
 pub(super) fn ours(reference: &str) -> Option<String> {
     Some(match counterpart(reference)? {
         (name, Some(default)) => format!("${{{name}:-{default}}}"),
@@ -73,21 +86,24 @@ pub(super) fn ours(reference: &str) -> Option<String> {
     })
 }
 
-/// The variable for an option: `KAFKA_LINGER_MS` for `KAFKA` and `linger.ms`.
+/// Derives an environment variable's name from an option: `KAFKA` and `linger.ms` give `KAFKA_LINGER_MS`.
 pub(super) fn variable_for(prefix: &str, option: &str) -> String {
     let option = option.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
     format!("{prefix}_{}", option.to_ascii_uppercase())
 }
 
-fn translated(value: &str, variable: &str, literal: impl Fn(&str) -> Option<String>) -> Ours {
-    let mut ours = String::new();
+/// Translates the references in `value`. Literal text and defaults pass through `escape`, which returns `None` for text
+/// that cannot be written.
+fn translated(value: &str, variable: &str, escape: impl Fn(&str) -> Option<String>) -> Ours {
+    let mut output = String::new();
     for part in parts(value) {
         let text = match part {
-            ValuePart::Text(text) => literal(text).filter(|_| !is_template(text)),
+            ValuePart::Text(text) if is_template(text) => None,
+            ValuePart::Text(text) => escape(text),
             ValuePart::Reference(reference) => match counterpart(reference) {
                 Some((name, None)) => Some(format!("${{{name}}}")),
                 Some((name, Some(default))) => {
-                    literal(default).map(|default| format!("${{{name}:-{default}}}"))
+                    escape(default).map(|default| format!("${{{name}:-{default}}}"))
                 }
                 None => return instead(variable, impossible(reference, variable)),
             },
@@ -98,77 +114,103 @@ fn translated(value: &str, variable: &str, literal: impl Fn(&str) -> Option<Stri
                 format!("The value cannot be written here: set `{variable}`."),
             );
         };
-        ours.push_str(&text);
+        output.push_str(&text);
     }
-    Ours { text: ours, notes: Vec::new() }
+    Ours { text: output, notes: Vec::new() }
 }
 
-/// Texts and references in turn. `$${` and `\${` are Debezium Server's notations for a literal `${`.
+/// Splits `value` into literal texts and references. The first and the last part are texts, which may be empty.
+/// `$${` and `\${` are Debezium Server's notations for a literal `${`.
 fn parts(value: &str) -> Vec<ValuePart<'_>> {
     let mut parts = Vec::new();
     let mut rest = value;
-    let mut searched = 0;
-    let mut is_closed = true;
-    while let Some(at) = rest.get(searched..).and_then(|tail| tail.find('$')) {
-        let (before, from) = rest.split_at(searched + at);
-        let after = from.get(1..).unwrap_or_default();
-        let escaped = before.strip_suffix(['$', '\\']).filter(|_| after.starts_with('{'));
-        if let Some(before) = escaped {
-            parts.push(ValuePart::Text(before));
-            rest = from;
-            searched = 1;
-        } else if let Some((reference, tail)) = is_closed.then(|| reference(after)).flatten() {
+    // This many bytes at the start of `rest` are known to be literal text.
+    let mut literal_bytes = 0;
+    // After a `${` that is never closed, no further references are parsed.
+    let mut has_unclosed_brace = false;
+    while let Some(offset) = rest.get(literal_bytes..).and_then(|tail| tail.find('$')) {
+        let (before, from_dollar) = rest.split_at(literal_bytes + offset);
+        let after_dollar = from_dollar.get(1..).unwrap_or_default();
+        let opens_brace = after_dollar.starts_with('{');
+        if opens_brace && let Some(before_escape) = before.strip_suffix(['$', '\\']) {
+            // The escape character is dropped, and the dollar sign begins the next text.
+            parts.push(ValuePart::Text(before_escape));
+            rest = from_dollar;
+            literal_bytes = 1;
+        } else if !has_unclosed_brace && let Some((reference, tail)) = reference(after_dollar) {
             parts.extend([ValuePart::Text(before), ValuePart::Reference(reference)]);
             rest = tail;
-            searched = 0;
+            literal_bytes = 0;
         } else {
-            is_closed &= !after.starts_with('{');
-            searched = before.len() + 1;
+            if opens_brace {
+                has_unclosed_brace = true;
+            }
+            literal_bytes = before.len() + 1;
         }
     }
     parts.push(ValuePart::Text(rest));
     parts
 }
 
-/// What follows a dollar sign, as a reference and the rest: `{…}`, or the bare `NAME` of envsubst and Compose.
+/// Splits the `text` after a dollar sign into a reference and the remaining text. The reference is either in braces, which
+/// may nest, or is the bare `NAME` of envsubst and Compose, with at least two characters.
 fn reference(text: &str) -> Option<(&str, &str)> {
     let Some(inner) = text.strip_prefix('{') else {
         let end = text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(text.len());
         return Some(text.split_at(end)).filter(|(name, _)| name.len() > 1 && is_variable(name));
     };
-    let mut open = 1_usize;
+    let mut open_braces = 1_usize;
     inner.split_once(|c| {
-        open = (open + usize::from(c == '{')).saturating_sub(usize::from(c == '}'));
-        open == 0
+        match c {
+            '{' => open_braces += 1,
+            '}' => open_braces = open_braces.saturating_sub(1),
+            _ => {}
+        }
+        open_braces == 0
     })
 }
 
-/// `env:NAME` or `file:PATH`, and the default.
+/// Returns pgoutbox's target for a reference, `env:NAME` or `file:PATH`, and its default value, if any. Returns `None` if
+/// pgoutbox has no equivalent.
 ///
-/// `NAME:default` is of Debezium Server, `NAME:-default` and `NAME:?message` are of shells, and the others are
-/// `provider:path:key` and `provider:key`. The names of providers are the user's choice; these are the usual ones.
+/// Debezium Server writes `NAME:default`, and shells write `NAME:-default` or `NAME:?message`. Kafka's config providers use
+/// `provider:path:key` and `provider:key`. Users name their providers freely, so only the usual names are recognized.
 fn counterpart(reference: &str) -> Option<(String, Option<&str>)> {
-    let is_name = |c: char| c.is_ascii_alphanumeric() || c == '_';
-    let (first, modifier) =
-        reference.split_at(reference.find(|c| !is_name(c)).unwrap_or(reference.len()));
-    let rest = modifier.strip_prefix(':');
-    if is_variable(first) {
-        let default = match rest.unwrap_or(modifier) {
+    let is_name_char = |c: char| c.is_ascii_alphanumeric() || c == '_';
+    let first_word_end = reference.find(|c| !is_name_char(c)).unwrap_or(reference.len());
+    let (first_word, modifier) = reference.split_at(first_word_end);
+    let after_colon = modifier.strip_prefix(':');
+    if is_variable(first_word) {
+        let default = match after_colon.unwrap_or(modifier) {
             "" => None,
+            // An error message is not a default, and a nested reference is dropped.
             text if text.starts_with('?') || text.contains('$') => None,
             text if text.starts_with(['-', '=']) => text.get(1..),
-            text => Some(rest.map(|_| text)?),
+            text if after_colon.is_some() => Some(text),
+            _ => return None,
         };
-        return Some((format!("env:{first}"), default.filter(|text| !text.contains('}'))));
+        return Some((format!("env:{first_word}"), default.filter(|text| !text.contains('}'))));
     }
-    let rest = rest.filter(|rest| !rest.contains(['$', '}']))?;
-    if first.ends_with("env") || first.starts_with("env") {
-        let (name, default) = rest.split_once(":-").map_or((rest, None), |(a, b)| (a, Some(b)));
-        let name =
-            name.rsplit(':').next().filter(|it| !it.is_empty() && it.chars().all(is_name))?;
+
+    let provider = first_word;
+    let arguments = after_colon.filter(|text| !text.contains(['$', '}']))?;
+    if provider.ends_with("env") || provider.starts_with("env") {
+        let (path_and_key, default) = match arguments.split_once(":-") {
+            Some((path_and_key, default)) => (path_and_key, Some(default)),
+            None => (arguments, None),
+        };
+        let name = path_and_key
+            .rsplit(':')
+            .next()
+            .filter(|key| !key.is_empty() && key.chars().all(is_name_char))?;
         return Some((format!("env:{name}"), default));
     }
-    let (folder, file) = rest.rsplit_once(':').filter(|_| first.starts_with("dir"))?;
+
+    // Kafka's DirectoryConfigProvider reads a whole file, as pgoutbox does.
+    if !provider.starts_with("dir") {
+        return None;
+    }
+    let (folder, file) = arguments.rsplit_once(':')?;
     Some((format!("file:{}/{file}", folder.trim_end_matches('/')), None))
 }
 
@@ -177,7 +219,7 @@ fn is_variable(name: &str) -> bool {
         && name.chars().all(|c| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_')
 }
 
-/// Helm, Ansible and REST clients write `{{ name }}`.
+/// Whether `text` has an unrendered `{{ name }}`, as Helm, Ansible and REST clients write it.
 fn is_template(text: &str) -> bool {
     text.contains("{{")
 }
@@ -209,7 +251,7 @@ mod tests {
 
     #[test]
     fn each_notation_of_a_variable_becomes_ours() {
-        for (value, ours) in [
+        for (value, expected) in [
             ("${A_1}", "${env:A_1}"),
             ("x.$HOST:1", "x.${env:HOST}:1"),
             ("${A:b:1}", "${env:A:-b:1}"),
@@ -225,7 +267,7 @@ mod tests {
             ("a${b", "${env:V}"),
             ("$${A}", "${env:V}"),
         ] {
-            assert_eq!(plain(value, "V").text, ours, "{value}");
+            assert_eq!(plain(value, "V").text, expected, "{value}");
         }
     }
 
@@ -238,8 +280,8 @@ mod tests {
     #[test]
     fn no_part_of_a_secret_is_copied() {
         for value in ["hush", "${A:hush}", "${a.b:hush}", "hush${A}", "$HUSH", "${A:${B:hush}}"] {
-            let ours = format!("{:?}", secret(value, "V"));
-            assert!(!ours.to_lowercase().contains("hush"), "{ours}");
+            let output = format!("{:?}", secret(value, "V"));
+            assert!(!output.to_lowercase().contains("hush"), "{output}");
         }
     }
 }

@@ -1,4 +1,7 @@
-//! The inputs of an import, merged into the options that Kafka Connect would use.
+//! Merges the inputs of `pgoutbox import` into the options that the connector would run with.
+//!
+//! `--set` takes precedence over the connector's own options. These take precedence over the converter flags, and those
+//! over the settings of the Kafka Connect worker. Each guess is recorded in the summary that the command prints.
 
 use std::path::Path;
 
@@ -11,7 +14,7 @@ use super::worker::{CONVERTERS, Worker};
 use super::{choice, reference};
 use crate::config::ConfigError;
 
-/// The most entries of `transforms`, or of a list of additional fields.
+/// The limit on the entries of a list option, such as `transforms`.
 const MAX_ENTRIES: usize = 100;
 
 /// The longest regular expression that is compiled, in bytes.
@@ -21,7 +24,7 @@ const MAX_REGEX: usize = 4 << 10;
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Input<'a> {
     pub(crate) text: &'a str,
-    /// For errors; `None` is standard input.
+    /// The path to show in errors, or `None` for standard input.
     pub(crate) file: Option<&'a Path>,
 }
 
@@ -30,51 +33,58 @@ pub(crate) struct ImportRequest<'a> {
     pub(crate) input: Input<'a>,
     /// The name or number of a connector in the input.
     pub(crate) connector: Option<&'a str>,
-    /// Replaces a worker in the input.
+    /// The `--worker` file, which replaces any worker in `input`.
     pub(crate) worker: Option<Input<'a>>,
-    /// The worker's converters for key, value and headers.
+    /// The converter flags for the key, the value and the headers, in that order. They replace the worker's converters.
     pub(crate) converters: [Option<ConverterChoice>; 3],
-    /// Options that replace the connector's.
+    /// The names and values from `--set`, which replace the connector's options.
     pub(crate) overrides: &'a [(String, String)],
 }
 
 impl ImportRequest<'_> {
+    /// Parses the inputs, and returns the chosen connector with its effective options.
     pub(super) fn connector(&self) -> Result<DebeziumConnector, ConfigError> {
         let in_worker_file = self.worker.map(workers).transpose()?;
         self.merged(in_worker_file).map_err(|error| error.in_file(self.input.file))
     }
 
+    /// Chooses the connector and merges its options. `workers` are those of the `--worker` file, if one was given.
     fn merged(&self, workers: Option<Vec<Worker>>) -> Result<DebeziumConnector, ConfigError> {
-        let mut found = Contents::of(self.input.text)?;
-        let chosen = choice::connector(&mut found, self.input.text, self.connector)?;
+        let mut contents = Contents::of(self.input.text)?;
+        let chosen = choice::connector(&mut contents, self.input.text, self.connector)?;
         let mut options = chosen.options;
         let mut summary = Summary::default();
-        chosen.assumptions.into_iter().for_each(|text| summary.assume(text));
+        for assumption in chosen.assumptions {
+            summary.assume(assumption);
+        }
         for name in &options.repeated {
             summary.assume(format!("`{name}` is set more than once. The last value is used."));
         }
-        let is_server = options.settings.iter().any(|it| it.name.starts_with("sink."));
-        if is_server {
-            apply_environment(&mut options, found.overrides, &mut summary)?;
+
+        let is_debezium_server = options.settings.iter().any(|it| it.name.starts_with("sink."));
+        if is_debezium_server {
+            apply_environment(&mut options, contents.overrides, &mut summary)?;
         }
         for (name, value) in self.overrides {
             let setting = Setting::implied(without_server_prefix(name), value);
+            // The option starts as unread, so that it is reported if the import does not use it.
             options.set(Setting { is_read: false.into(), ..setting });
         }
-        if is_server || class::is_cloud(&options) {
+
+        if is_debezium_server || class::is_cloud(&options) {
             if workers.is_some() || self.converters.iter().any(Option::is_some) {
                 let message = "`--worker` and the converter flags apply only to a self-managed \
                                Kafka Connect: use `--set` to change an option";
                 return Err(ConfigError::invalid(NOWHERE, message));
             }
-            if !is_server {
+            if !is_debezium_server {
                 class::add_cloud_options(&mut options);
             }
         } else {
-            let is_given = workers.is_some();
+            let has_worker_file = workers.is_some();
             let worker =
-                choice::worker(workers.unwrap_or(found.workers), chosen.cluster.as_deref())?;
-            match (&worker, is_given) {
+                choice::worker(workers.unwrap_or(contents.workers), chosen.cluster.as_deref())?;
+            match (&worker, has_worker_file) {
                 (Some(_), false) => {
                     summary.assume(
                         "The connector runs on the file's Kafka Connect worker.".to_owned(),
@@ -89,11 +99,15 @@ impl ImportRequest<'_> {
             }
             self.inherit(&mut options, worker.unwrap_or_default(), &mut summary);
         }
-        options.settings.iter_mut().try_for_each(|setting| resolve(setting, &mut summary))?;
+
+        for setting in &mut options.settings {
+            resolve(setting, &mut summary)?;
+        }
         class::normalize(&mut options);
         Ok(DebeziumConnector::new(options, summary))
     }
 
+    /// Applies the converter flags to `worker`, and adds the settings that the connector inherits from it to `options`.
     fn inherit(&self, options: &mut Options, mut worker: Worker, summary: &mut Summary) {
         for (name, flag) in CONVERTERS.into_iter().zip(&self.converters) {
             if options.value(name).is_some() {
@@ -103,22 +117,31 @@ impl ImportRequest<'_> {
                 }
                 continue;
             }
-            flag.iter().for_each(|converter| converter.set(name, &mut worker.options));
+            if let Some(converter) = flag {
+                converter.set(name, &mut worker.options);
+            }
+
             let prefix = format!("{name}.");
-            let is_void = |it: &mut Setting| it.name.starts_with(&prefix) && it.location != NOWHERE;
-            for Setting { name: option, .. } in options.settings.extract_if(.., is_void) {
+            // Options from `--set` have no location, and are kept.
+            let is_ignored = |setting: &mut Setting| {
+                setting.name.starts_with(&prefix) && setting.location != NOWHERE
+            };
+            for Setting { name: option, .. } in options.settings.extract_if(.., is_ignored) {
                 summary.assume(format!(
                     "`{option}` is ignored, as in Kafka Connect, because the connector does not \
                      set `{name}`."
                 ));
             }
         }
+
         worker.bequeath(options);
-        worker.assumptions.into_iter().for_each(|text| summary.assume(text));
+        for assumption in worker.assumptions {
+            summary.assume(assumption);
+        }
     }
 }
 
-/// The workers of a `--worker` file.
+/// Returns the workers of a `--worker` file, and fails if it has none.
 fn workers(input: Input<'_>) -> Result<Vec<Worker>, ConfigError> {
     let mut found = Contents::of(input.text).map_err(|error| error.in_file(input.file))?;
     if found.workers.is_empty() {
@@ -126,14 +149,15 @@ fn workers(input: Input<'_>) -> Result<Vec<Worker>, ConfigError> {
                        `CONNECT_…` variables, Debezium's Connect image or a Strimzi `KafkaConnect`";
         return Err(ConfigError::invalid(NOWHERE, message).in_file(input.file));
     }
-    // Later errors are reported in the connector's file.
+    // Later errors name the connector's file, in which this file's line numbers would be misleading.
     for setting in found.workers.iter_mut().flat_map(|worker| &mut worker.options.settings) {
         setting.location = NOWHERE;
     }
     Ok(found.workers)
 }
 
-/// Debezium Server's environment takes precedence over its properties.
+/// Applies Debezium Server's environment variables, which take precedence over its properties. `environments` has each
+/// set of such variables in the file.
 fn apply_environment(
     options: &mut Options,
     environments: Vec<Options>,
@@ -151,16 +175,18 @@ fn apply_environment(
     Ok(())
 }
 
-/// An option that decides what the import writes cannot be left to a variable.
+/// Checks the size limits of an option. If the import needs its actual value, replaces its variables with their defaults,
+/// and fails if one has no default.
 fn resolve(setting: &mut Setting, summary: &mut Summary) -> Result<(), ConfigError> {
     let name = setting.name.as_str();
     let is_regex =
         name.starts_with("column.") || name.ends_with(".regex") || name.ends_with(".pattern");
     if is_regex && setting.value.len() > MAX_REGEX {
-        // The name of a column mask can hold a secret.
+        // The error omits the option's name, because that of a column mask can hold a secret salt.
         let message = format!("a regular expression is longer than {} KiB", MAX_REGEX >> 10);
         return Err(ConfigError::invalid(setting.location, message));
     }
+
     if !decides(name) {
         return Ok(());
     }
@@ -168,8 +194,8 @@ fn resolve(setting: &mut Setting, summary: &mut Summary) -> Result<(), ConfigErr
         return Err(setting.invalid(&format!("has more than {MAX_ENTRIES} entries")));
     }
     let Some(value) = reference::defaults(&setting.value) else {
-        let must = format!("depends on a variable: pass its value with `--set {name}=VALUE`");
-        return Err(setting.invalid(&must));
+        let problem = format!("depends on a variable: pass its value with `--set {name}=VALUE`");
+        return Err(setting.invalid(&problem));
     };
     if value != setting.value {
         summary.assume(format!("`{name}` has its variable's default value, `{value}`."));
@@ -178,6 +204,7 @@ fn resolve(setting: &mut Setting, summary: &mut Summary) -> Result<(), ConfigErr
     Ok(())
 }
 
+/// Whether the option determines which settings the import writes, so that it cannot remain a variable.
 fn decides(name: &str) -> bool {
     const NAMES: [&str; 8] = [
         CLASS,
@@ -189,7 +216,7 @@ fn decides(name: &str) -> bool {
         "format.header",
         "slot.drop.on.stop",
     ];
-    const ENDS: [&str; 6] = [
+    const SUFFIXES: [&str; 6] = [
         ".schemas.enable",
         ".ssl.enabled",
         "routingKey.source",
@@ -197,10 +224,11 @@ fn decides(name: &str) -> bool {
         ".predicate",
         "sasl.mechanism",
     ];
-    const OF_ROUTER: [&str; 4] =
+    const EVENT_ROUTER_INFIXES: [&str; 4] =
         [".table.", ".route.by.", ".route.tombstone.", ".route.topic.regex"];
     NAMES.contains(&name)
         || CONVERTERS.contains(&name)
-        || ENDS.iter().any(|end| name.ends_with(end))
-        || (name.starts_with("transforms.") && OF_ROUTER.iter().any(|part| name.contains(part)))
+        || SUFFIXES.iter().any(|end| name.ends_with(end))
+        || (name.starts_with("transforms.")
+            && EVENT_ROUTER_INFIXES.iter().any(|part| name.contains(part)))
 }

@@ -1,4 +1,8 @@
-//! The one route: what an event's record is made of.
+//! Builds the single route that `pgoutbox import` writes, which reproduces the destination, value and headers of the
+//! EventRouter's records. Whatever it cannot reproduce is recorded as a difference for the import's summary.
+//!
+//! A *placement* adds a column to the record: as a header, as the partition, or as a field of the *envelope*, the object
+//! that wraps the payload.
 
 use super::connector::{DebeziumConnector, Setting};
 use super::converter::{Encoding, converters, encoding};
@@ -9,13 +13,14 @@ use super::yaml::{Mapping, Node};
 use super::{rabbitmq, reference};
 use crate::config::ConfigError;
 
-/// A route, and what has to be known about it.
+/// The settings of a route, and the comments to write above it.
 #[derive(Debug, Default)]
 pub(super) struct NotedRoute {
     pub(super) fields: Mapping,
     pub(super) notes: Vec<String>,
 }
 
+/// Builds the route. `is_kafka` is false for a RabbitMQ sink.
 pub(super) fn route(
     connector: &DebeziumConnector,
     router: &EventRouter<'_>,
@@ -24,6 +29,7 @@ pub(super) fn route(
     let mut route = NotedRoute::default();
     let topic = topic(router)?;
     route.notes.push(as_debezium(topic.depends_on_type));
+
     if connector.get("extended.headers.enabled").is_none_or(Setting::is_true) {
         connector.differs(
             DifferenceKind::ContextHeaders,
@@ -37,22 +43,22 @@ pub(super) fn route(
             "There is no snapshot: rows older than the slot's position are not sent.".to_owned(),
         );
     }
-    let mut strangers = router.strangers.clone();
-    strangers.extend(
-        router
-            .rename
-            .as_ref()
-            .filter(|_| !topic.is_renamed)
-            .map(|it| format!("`{}` (RegexRouter)", it.name)),
-    );
-    if !strangers.is_empty() {
+
+    let mut skipped_transforms = router.strangers.clone();
+    if let Some(regex_router) = &router.rename
+        && !topic.is_renamed
+    {
+        skipped_transforms.push(format!("`{}` (RegexRouter)", regex_router.name));
+    }
+    if !skipped_transforms.is_empty() {
         let note = format!(
             "These transforms were not imported: {}. Check whether the route must replace them.",
-            strangers.join(", ")
+            skipped_transforms.join(", ")
         );
         connector.differs(DifferenceKind::Transforms, note.clone());
         route.notes.push(note);
     }
+
     if is_kafka {
         if let Some(name) = topic.name {
             route.fields.set("topic", name);
@@ -75,7 +81,6 @@ pub(super) fn route(
 }
 
 impl NotedRoute {
-    /// What Kafka has beside key, value and headers.
     fn metadata(&mut self, connector: &DebeziumConnector, router: &EventRouter<'_>) {
         match router.get("table.field.event.timestamp") {
             Some(column) => {
@@ -93,12 +98,16 @@ impl NotedRoute {
         }
     }
 
+    /// Adds the settings for the record's value: tombstones, and either CloudEvents or an envelope.
     fn value(&mut self, connector: &DebeziumConnector, router: &EventRouter<'_>) {
         if router.is_true("route.tombstone.on.empty.payload") {
             self.fields.set("empty_payload", "tombstone");
         }
-        let payload = match encoding(connector, "value") {
-            Encoding::CloudEvents => return self.cloudevents(connector),
+        let payload_template = match encoding(connector, "value") {
+            Encoding::CloudEvents => {
+                self.cloudevents(connector);
+                return;
+            }
             Encoding::Avro(_) => "${payload}",
             Encoding::Supported(converter) if converter.is_json() => "${payload}",
             _ if router.is_true("table.expand.json.payload") => "${payload|json}",
@@ -106,13 +115,15 @@ impl NotedRoute {
         };
         let members = placed(connector, router, FieldPlace::Envelope, "payload");
         if !members.is_empty() {
-            let mut envelope = Mapping::of("payload", payload);
-            members.iter().for_each(|it| envelope.set(&it.alias, router.template(&it.column)));
+            let mut envelope = Mapping::of("payload", payload_template);
+            for member in members {
+                envelope.set(&member.alias, router.template(&member.column));
+            }
             self.fields.set("value", envelope);
         }
     }
 
-    /// As Debezium's CloudEventsConverter has them with an outbox.
+    /// Adds the `cloudevents` setting that matches the output of Debezium's CloudEventsConverter for an outbox.
     fn cloudevents(&mut self, connector: &DebeziumConnector) {
         let server = connector.first(&["topic.prefix", "database.server.name"]);
         let server = server.map_or("", |server| server.value.as_str());
@@ -132,6 +143,7 @@ impl NotedRoute {
 fn headers(connector: &DebeziumConnector, router: &EventRouter<'_>) -> Mapping {
     let mut headers = Mapping::default();
     let placements = placed(connector, router, FieldPlace::Header, "id");
+    // By default, pgoutbox sends an `eventType` header directly after `id`. A null value removes it.
     match placements.iter().position(|placement| placement.alias == "eventType") {
         None => headers.set("eventType", Node::Null),
         Some(0) => {}
@@ -140,11 +152,13 @@ fn headers(connector: &DebeziumConnector, router: &EventRouter<'_>) -> Mapping {
             "The `eventType` header directly follows `id`.".to_owned(),
         ),
     }
-    placements.iter().for_each(|it| headers.set(&it.alias, router.template(&it.column)));
+    for placement in placements {
+        headers.set(&placement.alias, router.template(&placement.column));
+    }
     headers
 }
 
-/// Debezium reads its default column without any option, if the table has it.
+/// Returns the route's `trace_context`. If no column is configured, Debezium reads `tracingspancontext` where it exists.
 fn trace_context(router: &EventRouter<'_>) -> Node {
     let Some(column) = router.get("tracing.span.context.field") else {
         let mut default = Mapping::of("column", "tracingspancontext");
@@ -154,15 +168,16 @@ fn trace_context(router: &EventRouter<'_>) -> Node {
     router.name(column.value.trim()).into()
 }
 
-/// The placements in `place`, one for each name. The last one wins, as with Kafka's `lastHeader`; `reserved` is taken.
+/// Returns the placements for `target`, one for each alias. The last one wins, as with Kafka's `lastHeader`. A placement
+/// with the alias `reserved` is omitted, because the record already has a header or field of that name.
 fn placed<'r>(
     connector: &DebeziumConnector,
     router: &'r EventRouter<'_>,
-    place: FieldPlace,
+    target: FieldPlace,
     reserved: &str,
 ) -> Vec<&'r Placement> {
     let mut placed: Vec<&Placement> = Vec::new();
-    for placement in router.placements.iter().filter(|it| it.place == place) {
+    for placement in router.placements.iter().filter(|it| it.place == target) {
         let Placement { alias, column, .. } = placement;
         if alias == reserved {
             connector.differs(
@@ -182,9 +197,9 @@ fn placed<'r>(
     placed
 }
 
-/// Two things that are often expected to be otherwise.
-fn as_debezium(depends_on_type: bool) -> String {
-    let case = match depends_on_type {
+/// Returns a comment on two Debezium conventions that often surprise users: the `id` header, and the case of topic names.
+fn as_debezium(topic_includes_aggregate_type: bool) -> String {
+    let case = match topic_includes_aggregate_type {
         true => ", and names keep the case of the aggregate type: `Order`, not `order`",
         false => "",
     };

@@ -1,4 +1,8 @@
-//! `source.postgres`: the database, the slot and the tables.
+//! Builds `source.postgres` for `pgoutbox import`: the connection, the slot, the tables and the logical messages.
+//!
+//! The relay adopts Debezium's slot and publication if it can, so that it continues where the connector has stopped.
+//! Each value is translated together with the name of an environment variable, such as `SLOT`, which replaces the value if
+//! it is a secret or cannot be resolved.
 
 use super::connector::{DebeziumConnector, Setting};
 use super::database;
@@ -12,40 +16,40 @@ use super::yaml::{Mapping, Node, with_suggested_retention};
 use crate::config::ConfigError;
 use crate::outbox::Role;
 
-/// The plugin that pgoutbox reads. Debezium's default is another one.
+/// The output plugin that pgoutbox requires. Debezium's default is `decoderbufs`.
 const PLUGIN: &str = "pgoutput";
 
-/// The slot to go on with.
+/// The replication slot that the relay will use.
 #[derive(Debug)]
 pub(super) struct Slot {
     name: Ours,
-    /// Why it cannot be Debezium's own.
+    /// Why the relay needs a new slot, or `None` if it can adopt Debezium's.
     obstacle: Option<String>,
-    /// Debezium would drop it.
+    /// Whether Debezium drops its slot when the connector stops.
     is_dropped: bool,
 }
 
 impl Slot {
-    /// `others` are tables that Debezium goes on with.
-    pub(super) fn of(connector: &DebeziumConnector, others: &[String]) -> Self {
+    /// Chooses the slot. `other_tables` are not outbox tables, so Debezium must continue to capture them.
+    pub(super) fn of(connector: &DebeziumConnector, other_tables: &[String]) -> Self {
         let name = connector.get("slot.name").map(|setting| plain(&setting.value, "SLOT"));
         let mut name = name.unwrap_or_else(|| Ours { text: "debezium".to_owned(), notes: vec![] });
         let plugin = connector.get("plugin.name").map_or("decoderbufs", |it| it.value.as_str());
-        let obstacle = match others {
+        let obstacle = match other_tables {
             _ if plugin != PLUGIN => Some(format!(
                 "Debezium's slot uses the `{plugin}` plugin, but pgoutbox requires `{PLUGIN}`."
             )),
             [] => None,
-            _ => Some(format!("Debezium still needs its slot for {}.", others.join(", "))),
+            _ => Some(format!("Debezium still needs its slot for {}.", other_tables.join(", "))),
         };
         if obstacle.is_some() {
             name.text.push_str("_pgoutbox");
         }
-        let is_dropped = connector.first(&["slot.drop.on.stop", "slot.drop_on_stop"]);
-        Self { name, obstacle, is_dropped: is_dropped.is_some_and(Setting::is_true) }
+        let drop_on_stop = connector.first(&["slot.drop.on.stop", "slot.drop_on_stop"]);
+        Self { name, obstacle, is_dropped: drop_on_stop.is_some_and(Setting::is_true) }
     }
 
-    /// What `init` will do with it.
+    /// Explains how to switch from Debezium, and what `pgoutbox init` will do with the slot.
     pub(super) fn explained(&self) -> String {
         let slot = &self.name.text;
         if let Some(obstacle) = &self.obstacle {
@@ -71,6 +75,7 @@ impl Slot {
     }
 }
 
+/// Builds the `source.postgres` section.
 pub(super) fn postgres(
     connector: &DebeziumConnector,
     router: &EventRouter<'_>,
@@ -84,6 +89,7 @@ pub(super) fn postgres(
         let password = secret(&password.value, "PGPASSWORD");
         postgres.noted(password.notes, "password", password.text);
     }
+
     postgres.noted(slot.name.notes.clone(), "slot", slot.name.text.as_str());
     let publication = connector.get("publication.name").map(|it| plain(&it.value, "PUBLICATION"));
     if slot.obstacle.is_none() {
@@ -91,40 +97,47 @@ pub(super) fn postgres(
         let publication = publication.unwrap_or_else(default);
         postgres.noted(publication.notes, "publication", publication.text);
     }
-    let origin = connector.get("slot.stream.params");
-    if origin.is_some_and(|params| params.value.split(';').any(|param| param == "origin=none")) {
+    let stream_params = connector.get("slot.stream.params");
+    if stream_params
+        .is_some_and(|params| params.value.split(';').any(|param| param == "origin=none"))
+    {
         postgres.set("origin", "none");
     }
-    let is_by_key = orders_by_key(connector, router)?;
-    set_tables(&mut postgres, connector, router, tables, is_by_key);
+
+    let orders_by_aggregate_id = orders_by_key(connector, router)?;
+    set_tables(&mut postgres, connector, router, tables, orders_by_aggregate_id);
     if router.takes_messages {
-        set_messages(&mut postgres, connector, router, is_by_key)?;
+        set_messages(&mut postgres, connector, router, orders_by_aggregate_id)?;
     }
     Ok(postgres)
 }
 
-/// Whether events with one message key need one ordering key. The default ordering key includes the routing
-/// column, which is right only if that names a kind of aggregate with a destination of its own.
+/// Whether the ordering key must be the aggregate ID alone, so that events with the same message key stay in order.
+///
+/// The default ordering key also includes the aggregate type, which the import maps to Debezium's `route.by.field` column.
+/// That is right only if the column really names a kind of aggregate, and each kind has its own destination.
 fn orders_by_key(
     connector: &DebeziumConnector,
     router: &EventRouter<'_>,
 ) -> Result<bool, ConfigError> {
     let column = router.get("route.by.field").map(|it| it.value.to_lowercase()).unwrap_or_default();
+    // The column's name is the only hint that it holds the event type instead.
     let is_event_type = ["type", "event"].iter().any(|word| column.contains(word))
         && !["aggregate", "entity", "topic"].iter().any(|word| column.contains(word));
     let has_one_exchange = connector.get("sink.rabbitmq.exchange").is_some();
     Ok(is_event_type || has_one_exchange || !topic(router)?.is_one_per_value)
 }
 
-/// Logical messages; Debezium takes those of every prefix unless it is told.
+/// Adds an entry to `messages` for each prefix of logical messages. Debezium accepts every prefix by default, whereas
+/// pgoutbox needs a list of literal prefixes.
 fn set_messages(
     postgres: &mut Mapping,
     connector: &DebeziumConnector,
     router: &EventRouter<'_>,
-    is_by_key: bool,
+    orders_by_aggregate_id: bool,
 ) -> Result<(), ConfigError> {
     let message = |prefix: &String| {
-        let mut message = fields(router, is_by_key);
+        let mut message = fields(router, orders_by_aggregate_id);
         message.first("prefix", prefix.as_str());
         Node::Map(message)
     };
@@ -133,12 +146,14 @@ fn set_messages(
     match connector.get("message.prefix.include.list") {
         Some(list) => {
             for item in list.items() {
-                let found = names(item).map_err(|why| unlisted(list, item, &why))?.names;
-                if prefixes.len() > MAX_NAMES || found.iter().any(|it| it.contains(['*', '$'])) {
-                    let must = format!("must list prefixes instead of the pattern `{item}`");
-                    return Err(list.invalid(&must));
+                let item_prefixes = names(item).map_err(|why| unlisted(list, item, &why))?.names;
+                if prefixes.len() > MAX_NAMES
+                    || item_prefixes.iter().any(|it| it.contains(['*', '$']))
+                {
+                    let problem = format!("must list prefixes instead of the pattern `{item}`");
+                    return Err(list.invalid(&problem));
                 }
-                prefixes.extend(found);
+                prefixes.extend(item_prefixes);
             }
         }
         None => {
@@ -157,13 +172,13 @@ fn set_messages(
     Ok(())
 }
 
-/// The tables, each with a `retention` that is commented out.
+/// Adds the `tables` list. Each entry suggests a `retention`, which is commented out.
 fn set_tables(
     postgres: &mut Mapping,
     connector: &DebeziumConnector,
     router: &EventRouter<'_>,
     tables: &Tables,
-    is_by_key: bool,
+    orders_by_aggregate_id: bool,
 ) {
     let mut notes = Vec::new();
     if tables.is_guessed {
@@ -176,14 +191,15 @@ fn set_tables(
              `pgoutbox init` reports a table that differs only in case."
         ));
     }
-    let mut like = fields(router, is_by_key);
+
+    let mut shared_settings = fields(router, orders_by_aggregate_id);
     let on_update = router.first(&["table.op.invalid.behavior", "debezium.op.invalid.behavior"]);
     if let Some(setting) = on_update {
         let policy = if setting.value.eq_ignore_ascii_case("fatal") { "halt" } else { "warn" };
-        like.set("on_update", policy);
+        shared_settings.set("on_update", policy);
     }
     let table = |name: &String| {
-        let mut table = like.clone();
+        let mut table = shared_settings.clone();
         table.first("table", name.as_str());
         with_suggested_retention(table.into())
     };
@@ -191,8 +207,8 @@ fn set_tables(
     postgres.noted(notes, "tables", items);
 }
 
-/// What tables and logical messages have in common.
-fn fields(router: &EventRouter<'_>, is_by_key: bool) -> Mapping {
+/// Returns the settings that entries of both `tables` and `messages` have: `columns` and `order_by`.
+fn fields(router: &EventRouter<'_>, orders_by_aggregate_id: bool) -> Mapping {
     let mut fields = Mapping::default();
     let mut columns = Mapping::default();
     for (role, column) in &router.columns {
@@ -201,7 +217,7 @@ fn fields(router: &EventRouter<'_>, is_by_key: bool) -> Mapping {
     if !columns.is_empty() {
         fields.set("columns", columns);
     }
-    if is_by_key {
+    if orders_by_aggregate_id {
         fields.set("order_by", vec![Node::from(Role::AggregateId.name())]);
     }
     fields

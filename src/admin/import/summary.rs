@@ -1,4 +1,5 @@
-//! What the import reports on standard error: its assumptions, and what consumers will see differently.
+//! Collects what `pgoutbox import` reports on standard error: the environment variables to set, the assumptions that it
+//! made, and the ways in which consumers will see different records than with Debezium.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -6,29 +7,30 @@ use std::fmt;
 use super::difference::DifferenceKind;
 use crate::primitives::terminal::escape;
 
-/// Each text is kept once, in the order in which it was recorded.
+/// The report of one import. Each sentence is printed once, in the order in which it was recorded.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Summary {
     /// Environment variables that the configuration needs.
     variables: Vec<String>,
     assumptions: Vec<String>,
     differences: Vec<String>,
-    /// The name of each text that `--strict` refuses.
+    /// The differences and encoding assumptions, each with its kind. They fail `--strict` unless `--accept` names that kind.
     names: Vec<(String, DifferenceKind)>,
 }
 
 impl Summary {
-    /// The names of the ways in which consumers may see other records, except the `accepted` ones.
+    /// Returns the names of the recorded kinds of differences, except the `accepted` ones.
     pub(crate) fn unaccepted(&self, accepted: &[DifferenceKind]) -> BTreeSet<&'static str> {
-        let names = self.names.iter().map(|(_, name)| *name);
-        names.filter(|it| !accepted.contains(it)).map(DifferenceKind::name).collect()
+        let kinds = self.names.iter().map(|(_, kind)| *kind);
+        kinds.filter(|kind| !accepted.contains(kind)).map(DifferenceKind::name).collect()
     }
 
-    /// Records the variables without a default in `yaml`.
+    /// Records the environment variables that the generated `yaml` refers to without a default.
     pub(super) fn require_variables(&mut self, yaml: &str) {
         let lines = yaml.lines().filter(|line| !line.trim_start().starts_with('#'));
         let references = lines.flat_map(|line| line.split("${env:").skip(1));
         let names = references.filter_map(|rest| Some(rest.split_once('}')?.0));
+        // A colon begins a default, as in `${env:NAME:-default}`.
         let names: BTreeSet<&str> = names.filter(|name| !name.contains(':')).collect();
         self.variables = names.into_iter().map(str::to_owned).collect();
     }
@@ -37,13 +39,14 @@ impl Summary {
         add(&mut self.assumptions, text);
     }
 
+    /// Records an assumption on which the format of the records depends. Unlike other assumptions, it fails `--strict`.
     pub(super) fn assume_encoding(&mut self, text: String) {
         self.names.push((text.clone(), DifferenceKind::AssumedEncoding));
         self.assume(text);
     }
 
-    pub(super) fn differs(&mut self, name: DifferenceKind, text: String) {
-        self.names.push((text.clone(), name));
+    pub(super) fn differs(&mut self, kind: DifferenceKind, text: String) {
+        self.names.push((text.clone(), kind));
         add(&mut self.differences, text);
     }
 
@@ -52,15 +55,19 @@ impl Summary {
             return Ok(());
         }
         writeln!(out, "{title}:")?;
-        texts.iter().try_for_each(|text| {
-            let name = self.names.iter().find(|it| it.0 == *text).filter(|_| out.alternate());
-            let name = name.map(|it| format!("[{}] ", it.1.name())).unwrap_or_default();
-            writeln!(out, "  - {name}{}", escape(text))
-        })
+        for text in texts {
+            let violation = self.names.iter().find(|(recorded, _)| recorded == text);
+            let label = match violation {
+                Some((_, kind)) if out.alternate() => format!("[{}] ", kind.name()),
+                _ => String::new(),
+            };
+            writeln!(out, "  - {label}{}", escape(text))?;
+        }
+        Ok(())
     }
 }
 
-/// The alternate form has the names for `--accept`.
+/// The alternate format, `{:#}`, labels each difference with the name that `--accept` takes.
 impl fmt::Display for Summary {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         if !self.variables.is_empty() {
