@@ -1,4 +1,6 @@
-//! From Debezium's lists of regular expressions to table names as `source.postgres.tables` has them.
+//! Converts Debezium's lists of regular expressions, such as `table.include.list`, to table names for `pgoutbox import`.
+//!
+//! The names have the form that `source.postgres.tables` expects: `schema.table` with SQL's quoting, and `*` as a wildcard.
 
 use std::collections::HashSet;
 
@@ -7,7 +9,14 @@ use super::names::{MAX_NAMES, Unlisted, names};
 use super::reference::plain;
 use crate::config::ConfigError;
 
-/// The tables of `list`, each once. `suffix` completes an item to a pattern for `schema.table`.
+/// PostgreSQL's limit on the length of a name.
+const MAX_IDENTIFIER_BYTES: usize = 63;
+
+/// The limit on the wildcards in a name without a dot. Each of them results in one pattern.
+const MAX_UNQUALIFIED_WILDCARDS: usize = 3;
+
+/// Returns the distinct tables that `list` matches. `suffix` is a regular expression that is appended to each item: it is
+/// empty for a list of tables, and `\.outbox` for a list of schemas.
 pub(super) fn listed(
     connector: &DebeziumConnector,
     list: &Setting,
@@ -17,24 +26,31 @@ pub(super) fn listed(
     let mut known = HashSet::new();
     let mut count = 0;
     for item in list.items() {
-        let of_item = expanded(connector, list, item, suffix).and_then(|tables| {
-            count += tables.len();
-            if count > MAX_NAMES { Err(Unlisted::TooMany) } else { Ok(tables) }
-        });
-        let mut of_item = of_item.map_err(|why| unlisted(list, item, &why))?;
-        // Of `[oO]utbox`, take the name that SQL gives a table without quotes.
-        let folded: HashSet<String> = of_item.iter().cloned().collect();
-        of_item.retain(|name| !name.contains('"') || !folded.contains(&unquoted(name)));
-        tables.extend(of_item.into_iter().filter(|name| known.insert(name.clone())));
+        let mut item_tables =
+            expanded(connector, list, item, suffix).map_err(|why| unlisted(list, item, &why))?;
+        count += item_tables.len();
+        if count > MAX_NAMES {
+            return Err(unlisted(list, item, &Unlisted::TooMany));
+        }
+
+        // An item such as `[oO]utbox` matches several spellings. Keep the lowercase one, which needs no quotes.
+        let spellings: HashSet<String> = item_tables.iter().cloned().collect();
+        item_tables.retain(|name| !name.contains('"') || !spellings.contains(&unquoted(name)));
+        for name in item_tables {
+            if known.insert(name.clone()) {
+                tables.push(name);
+            }
+        }
     }
     Ok(tables)
 }
 
-/// For comparison, which ignores case in Debezium.
+/// Normalizes a table name for comparison, because Debezium ignores case.
 pub(super) fn unquoted(table: &str) -> String {
     table.replace('"', "").to_lowercase()
 }
 
+/// Returns the tables that one item of `list` matches.
 fn expanded(
     connector: &DebeziumConnector,
     list: &Setting,
@@ -42,23 +58,28 @@ fn expanded(
     suffix: &str,
 ) -> Result<Vec<String>, Unlisted> {
     let name = item.replace(r"\.", ".");
-    let ours = plain(&name, "OUTBOX_TABLE");
-    if ours.text != name {
-        let text = ours.text + &suffix.replace(r"\.", ".");
-        if !ours.notes.is_empty() || text.contains(['*', '(', '[', '\\', '+', '|']) {
+    // An item with a variable cannot be expanded, so it must be a plain name apart from that variable.
+    let translated = plain(&name, "OUTBOX_TABLE");
+    let has_variable = translated.text != name;
+    if has_variable {
+        let text = translated.text + &suffix.replace(r"\.", ".");
+        let is_unresolvable = !translated.notes.is_empty();
+        if is_unresolvable || text.contains(['*', '(', '[', '\\', '+', '|']) {
             return Err(Unlisted::Unsupported);
         }
         connector.assume(format!("`{text}` names one table, without a regular expression."));
         return Ok(vec![text]);
     }
-    let found =
-        names(&if suffix.is_empty() { item.to_owned() } else { format!("({item}){suffix}") })?;
+
+    let regex = if suffix.is_empty() { item.to_owned() } else { format!("({item}){suffix}") };
+    let expansion = names(&regex)?;
     let mut tables = Vec::new();
-    for name in &found.names {
+    for name in &expansion.names {
         tables.extend(qualified(name).ok_or(Unlisted::Unsupported)?);
     }
+
     let is_widened =
-        found.is_widened || found.names.iter().any(|it| it.split('.').any(needs_stars));
+        expansion.is_widened || expansion.names.iter().any(|it| it.split('.').any(needs_stars));
     if is_widened {
         connector.assume(format!(
             "`{item}` in `{}` became `{}`, which can match more tables.",
@@ -69,31 +90,37 @@ fn expanded(
     Ok(tables)
 }
 
-/// `schema.table` as SQL writes it. Without a dot, any `*` can hold the one between schema and table.
+/// Converts `name` to `schema.table`, with quotes where SQL needs them. Returns `None` if that is impossible.
+///
+/// If `name` has no dot, any of its wildcards can span the dot, so each gives one result: `a*b` becomes `a*.*b`.
 pub(super) fn qualified(name: &str) -> Option<Vec<String>> {
     let pair = |schema: &str, table: &str| Some(format!("{}.{}", quoted(schema)?, quoted(table)?));
     if let Some((schema, table)) = name.split_once('.') {
         return Some(vec![pair(schema, table)?]);
     }
-    let at_star = |(at, _): (usize, &str)| pair(name.get(..=at)?, name.get(at..)?);
-    let tables: Vec<String> =
-        name.match_indices('*').take(4).map(at_star).collect::<Option<_>>()?;
-    (1..4).contains(&tables.len()).then_some(tables)
+
+    let split_at_wildcard =
+        |(index, _): (usize, &str)| pair(name.get(..=index)?, name.get(index..)?);
+    let wildcards = name.match_indices('*').take(MAX_UNQUALIFIED_WILDCARDS + 1);
+    let tables: Vec<String> = wildcards.map(split_at_wildcard).collect::<Option<_>>()?;
+    (1..=MAX_UNQUALIFIED_WILDCARDS).contains(&tables.len()).then_some(tables)
 }
 
+/// Quotes a schema or table name if necessary. Returns `None` if it is empty, too long or has an unsupported character.
 fn quoted(name: &str) -> Option<String> {
     let is_legal = |c: char| c.is_alphanumeric() || matches!(c, '_' | '$' | '*' | '-' | ' ');
-    if name.is_empty() || name.len() > 63 || !name.chars().all(is_legal) {
+    if name.is_empty() || name.len() > MAX_IDENTIFIER_BYTES || !name.chars().all(is_legal) {
         return None;
     }
     Some(match name.contains(needs_quotes) {
-        // Within quotes, `*` is no wildcard.
+        // Within quotes, `*` is not a wildcard. The characters that need quotes therefore become wildcards too.
         true if name.contains('*') => name.replace(needs_quotes, "*").replace("**", "*"),
         true => format!("\"{name}\""),
         false => name.to_owned(),
     })
 }
 
+/// Whether [`quoted`] replaces characters of `name` with wildcards, so that it matches more tables.
 fn needs_stars(name: &str) -> bool {
     name.contains('*') && name.contains(needs_quotes)
 }
@@ -102,6 +129,7 @@ fn needs_quotes(c: char) -> bool {
     c.is_uppercase() || matches!(c, '-' | ' ')
 }
 
+/// Returns the error for an `item` of `list` that cannot be expanded to names.
 pub(super) fn unlisted(list: &Setting, item: &str, why: &Unlisted) -> ConfigError {
     let fix = format!("list the names with `--set {}=…`", list.name);
     list.invalid(&match why {

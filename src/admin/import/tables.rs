@@ -1,7 +1,7 @@
-//! Which tables of a connector are outbox tables.
+//! Decides which of a connector's tables are outbox tables, for `pgoutbox import`.
 //!
-//! An adopted slot passes the events of a table that is left out. When in doubt, a table is therefore kept, which
-//! fails at `init` if it is no outbox, or the import is refused.
+//! The relay adopts Debezium's slot, so it would silently skip the events of an omitted table. When in doubt, the import
+//! therefore either fails or keeps the table. `init` reports a kept table that is not an outbox.
 
 use regex::Regex;
 
@@ -14,7 +14,7 @@ use crate::config::{ConfigError, compile_regex};
 
 const LISTS: [&str; 2] = ["table.include.list", "table.whitelist"];
 
-/// The most tables that are taken from a predicate, and the most patterns that they are compared with.
+/// Limits both the tables that a predicate may name, and the list entries that those are compared with.
 const MAX_SELECTED: usize = 100;
 
 /// Words in the name of a table that exists only for heartbeats.
@@ -22,14 +22,15 @@ const HEARTBEAT: [&str; 4] = ["heartbeat", "heart_beat", "keepalive", "keep_aliv
 
 #[derive(Debug, Default)]
 pub(super) struct Tables {
-    /// As `source.postgres.tables` has them; empty only if logical messages are the events.
+    /// The names for `source.postgres.tables`. This is empty only if all events are logical messages.
     pub(super) outbox: Vec<String>,
-    /// Tables that Debezium has to go on with.
+    /// Describes the tables that are not outbox tables, and that Debezium must continue to capture.
     pub(super) others: Vec<String>,
-    /// The connector names no table.
+    /// Whether `outbox` is a guess, because the connector names no table.
     pub(super) is_guessed: bool,
 }
 
+/// Divides the tables that the connector captures into outbox tables and others.
 pub(super) fn tables(
     connector: &DebeziumConnector,
     router: &EventRouter<'_>,
@@ -38,10 +39,12 @@ pub(super) fn tables(
     let Some(list) = connector.first(&LISTS) else {
         return guessed(connector, router, predicate.as_ref());
     };
-    let mut names = listed(connector, list, "")?;
+    let item_suffix = "";
+    let mut names = listed(connector, list, item_suffix)?;
     for table in names.extract_if(.., |name| is_for_debezium(connector, name)) {
         connector.assume(format!("`{table}` holds only Debezium's heartbeats or signals."));
     }
+
     let mut tables = Tables::default();
     for name in names {
         match &predicate {
@@ -49,6 +52,7 @@ pub(super) fn tables(
             None => tables.outbox.push(name),
         }
     }
+
     if tables.outbox.is_empty() && !router.takes_messages {
         return Err(list.invalid("has no table whose changes reach the EventRouter"));
     }
@@ -61,7 +65,7 @@ pub(super) fn tables(
     Ok(tables)
 }
 
-/// Without a list, Debezium captures every table.
+/// Infers the outbox tables of a connector that has no table list, and therefore captures every table.
 fn guessed(
     connector: &DebeziumConnector,
     router: &EventRouter<'_>,
@@ -88,32 +92,37 @@ fn guessed(
     Ok(Tables { outbox, others: Vec::new(), is_guessed: true })
 }
 
-/// The table of signals, and one that only heartbeats write into.
+/// Whether `table` is Debezium's signaling table, or exists only for its heartbeat query.
 fn is_for_debezium(connector: &DebeziumConnector, table: &str) -> bool {
     let table = unquoted(table);
     let signals = connector.get("signal.data.collection");
     let heartbeat = connector.get("heartbeat.action.query");
-    let bare = table.rsplit('.').next().unwrap_or_default();
-    let is_in = |query: &Setting| {
+    let unqualified_name = table.rsplit('.').next().unwrap_or_default();
+    let mentions_table = |query: &Setting| {
         let query = unquoted(&query.value);
         let mut words = query.split(|c: char| !c.is_alphanumeric() && !"_.$".contains(c));
-        words.any(|word| word == table || word == bare)
+        words.any(|word| word == table || word == unqualified_name)
     };
     signals.is_some_and(|setting| setting.value.eq_ignore_ascii_case(&table))
-        || (HEARTBEAT.iter().any(|word| bare.contains(word)) && heartbeat.is_some_and(is_in))
+        || (HEARTBEAT.iter().any(|word| unqualified_name.contains(word))
+            && heartbeat.is_some_and(mentions_table))
 }
 
-/// The router's `TopicNameMatches`, which sees the topic that a table would have without the router.
+/// The `TopicNameMatches` predicate that limits the EventRouter to some tables. It tests a table's original topic,
+/// `prefix.schema.table`.
 struct Predicate<'a> {
     pattern: &'a Setting,
+    /// The compiled `pattern`, which must match the whole topic name.
     topics: Regex,
     is_negated: bool,
+    /// The connector's `topic.prefix`.
     prefix: &'a str,
-    /// The tables that it selects, if it names them one by one.
+    /// The tables that the predicate selects, or `None` if it is negated or they cannot be enumerated.
     selected: Option<Vec<String>>,
 }
 
 impl<'a> Predicate<'a> {
+    /// Reads the EventRouter's predicate, and returns `None` if it has none with a pattern.
     fn of(
         connector: &'a DebeziumConnector,
         router: &EventRouter<'_>,
@@ -122,39 +131,49 @@ impl<'a> Predicate<'a> {
         let Some(pattern) = name.and_then(|name| connector.get(&name)) else { return Ok(None) };
         let prefix = connector.first(&["topic.prefix", "database.server.name"]);
         let prefix = prefix.map_or("", |prefix| prefix.value.as_str());
-        // The same variable can stand in both.
-        let text = match defaults(prefix).is_some_and(|text| text == prefix) {
-            true => pattern.value.clone(),
-            false => pattern.value.replace(prefix, &regex::escape(prefix)),
+        // The prefix can be a variable that the pattern contains too. It is then escaped, so that it matches itself.
+        let is_prefix_literal = defaults(prefix).is_some_and(|text| text == prefix);
+        let text = if is_prefix_literal {
+            pattern.value.clone()
+        } else {
+            pattern.value.replace(prefix, &regex::escape(prefix))
         };
-        // The list's case need not be the table's.
+
+        // Case is ignored, because the table list may spell a name differently than the database does.
         let [topics, _] =
             compile_regex(&format!("(?i){text}")).map_err(|it| pattern.invalid(&it))?;
         let is_negated = router.is_true("negate");
-        let selected = selected(&pattern.value, prefix).filter(|_| !is_negated);
+        let selected = if is_negated { None } else { selected(&pattern.value, prefix) };
         Ok(Some(Self { pattern, topics, is_negated, prefix, selected }))
     }
 
-    /// Adds `name` to the outbox tables or to the others; a pattern can stand for both.
+    /// Adds `name`, which comes from `list`, to the outbox tables or to the others. A name with a wildcard can add to both.
     fn sort(&self, name: String, list: &Setting, tables: &mut Tables) -> Result<(), ConfigError> {
         let topic = format!("{}.{}", self.prefix, name.replace('"', ""));
-        // A pattern that a negated predicate does not match as text can still cover a table that it does match.
+        // Even if a negated predicate accepts the text `events*`, it may exclude a table such as `events_old`.
         let is_uncertain = self.is_negated && name.contains('*');
-        if self.topics.is_match(&topic) != self.is_negated && !is_uncertain {
+        let is_match = self.topics.is_match(&topic);
+        let is_accepted = if self.is_negated { !is_match } else { is_match };
+        if is_accepted && !is_uncertain {
             tables.outbox.push(name);
             return Ok(());
         }
+
+        // A name with a wildcard or a `${…}` variable may still include tables that the predicate selects.
         if name.contains(['*', '{']) {
-            let is_simple = !name.contains('{') && tables.others.len() < MAX_SELECTED;
-            let routed = self.selected.clone().filter(|_| is_simple).ok_or_else(|| {
-                list.invalid(&format!(
-                    "has `{name}`, of which `{}` may select only some tables: list them with \
+            let can_compare = !name.contains('{') && tables.others.len() < MAX_SELECTED;
+            let routed = match &self.selected {
+                Some(selected) if can_compare => selected.clone(),
+                _ => {
+                    return Err(list.invalid(&format!(
+                        "has `{name}`, of which `{}` may select only some tables: list them with \
                      `--set table.include.list=…`",
-                    self.pattern.name
-                ))
-            })?;
+                        self.pattern.name
+                    )));
+                }
+            };
             let glob = regex::escape(&unquoted(&name)).replace(r"\*", ".*");
-            let [glob, _] = compile_regex(&glob).map_err(|wrong| list.invalid(&wrong))?;
+            let [glob, _] = compile_regex(&glob).map_err(|problem| list.invalid(&problem))?;
             for table in routed.into_iter().filter(|table| glob.is_match(&unquoted(table))) {
                 if !tables.outbox.contains(&table) {
                     tables.outbox.push(table);
@@ -166,10 +185,13 @@ impl<'a> Predicate<'a> {
     }
 }
 
+/// Returns the tables whose topics `pattern` matches, or `None` if they cannot be enumerated. A wildcard is allowed only
+/// in place of the topic `prefix`.
 fn selected(pattern: &str, prefix: &str) -> Option<Vec<String>> {
     let table = |topic: &String| {
-        let table = topic.strip_prefix(prefix).or_else(|| topic.strip_prefix('*'))?;
-        qualified(table.strip_prefix('.').filter(|table| !table.contains('*'))?)?.pop()
+        let after_prefix = topic.strip_prefix(prefix).or_else(|| topic.strip_prefix('*'))?;
+        let name = after_prefix.strip_prefix('.').filter(|name| !name.contains('*'))?;
+        qualified(name)?.pop()
     };
     let topics = names(pattern).ok().filter(|found| found.names.len() <= MAX_SELECTED)?.names;
     topics.iter().map(table).collect()

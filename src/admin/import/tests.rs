@@ -1,4 +1,5 @@
-//! Whole connectors, and what becomes of them; what is wrong with others, and where.
+//! Tests `pgoutbox import` with complete connectors: the configurations that it generates, and the errors that it reports.
+//! The submodules share the helper functions in this file.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,7 +13,7 @@ use super::*;
 use crate::config::{ColumnConfig, SourceConfig};
 use crate::config::{Config, SinkConfig, TokenSource};
 
-/// The import of `text` without flags.
+/// Imports `text` without any flags. `file` is the path to show in errors.
 fn debezium(text: &str, file: Option<&Path>) -> Result<Imported, ConfigError> {
     super::debezium(&ImportRequest { input: Input { text, file }, ..ImportRequest::default() })
 }
@@ -30,12 +31,13 @@ const BASE: [(&str, &str); 9] = [
     ("transforms.outbox.type", "io.debezium.transforms.outbox.EventRouter"),
 ];
 
-/// [`BASE`] and `more`, each option as `line` writes it.
+/// Formats each of [`BASE_OPTIONS`] and `more` with `line`, which takes a name and a value, and joins the results.
 fn written(more: &[(&str, &str)], separator: &str, line: impl Fn(&str, &str) -> String) -> String {
     let lines: Vec<_> = BASE.iter().chain(more).map(|(name, value)| line(name, value)).collect();
     lines.join(separator)
 }
 
+/// Returns a JSON connector with [`BASE_OPTIONS`], followed by `more`, which take precedence.
 fn json(more: &[(&str, &str)]) -> String {
     format!("{{{}}}", written(more, ",\n", |name, value| format!("{name:?}: {value:?}")))
 }
@@ -45,7 +47,7 @@ fn assert_has(text: &str, part: &str) {
     assert!(text.contains(part), "no {part:?} in:\n{text}");
 }
 
-/// The error that `text` is refused with.
+/// Imports `text`, which must fail, and returns the error message.
 fn refusal(text: &str) -> String {
     debezium(text, None).unwrap_err().to_string()
 }
@@ -54,21 +56,21 @@ fn folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("src/admin/import/examples")
 }
 
-/// The configuration that is made of an example.
+/// Imports the example file `name`, and returns the generated YAML.
 fn imported(name: &str) -> String {
     let text = fs::read_to_string(folder().join(name)).unwrap();
     debezium(&text, Some(Path::new(name))).unwrap().yaml
 }
 
-/// What each example shows.
+/// The files in the examples folder. Where they have a literal password, it is `hunter2`.
 const EXAMPLES: [&str; 6] = [
-    // The connector that articles have, with its old names and its password.
+    // This is a typical connector from a blog post, with deprecated option names and a literal password.
     "article.json",
-    // The options alone, and a slot of another plugin.
+    // This has only the options, without `config` around them, and its slot does not use pgoutput.
     "bare.json",
-    // Most of what EventRouter can do, and references to secrets.
+    // This uses most of the EventRouter's features, and references to secrets.
     "strimzi.yaml",
-    // Kafka Connect's own answer; the connector has other tables and transforms too.
+    // This is a response of Kafka Connect's REST API. The connector has other tables and transforms too.
     "rest.json",
     "kafka.properties",
     "rabbitmq.properties",
@@ -85,7 +87,7 @@ fn a_connector_becomes_a_short_file_that_says_what_is_different() {
     }
 }
 
-/// What every file is read with.
+/// Gives every environment variable a dummy value, except pgoutbox's own, so that a generated configuration loads.
 fn env(name: &str) -> Option<String> {
     let value = if name == "KAFKA_BROKERS" { "k:9092" } else { "x" };
     (!name.starts_with("PGOUTBOX_")).then(|| value.to_owned())
@@ -101,12 +103,12 @@ fn what_is_written_is_a_configuration_without_secrets() {
     }
 }
 
-/// What decides about an event's record, as text without places in the file.
+/// Formats the settings that determine an event's record, without their line numbers, so that they can be compared.
 fn essence(config: &Config) -> String {
     let Config { source, routes, .. } = config.postgres().unwrap();
     let tables: Vec<_> = source.kinds().collect();
     let text = format!("{:#?}", (&source.slot, &source.publication, tables, routes));
-    // The import names Debezium's column, and an example its role.
+    // The import refers to Debezium's column `type`, whereas the example configurations use its role, `event_type`.
     let text = text.replace("\"type\"", "\"event_type\"");
     regex::Regex::new(r"(?s)location: Location \{.*?\}")
         .unwrap()
@@ -114,41 +116,49 @@ fn essence(config: &Config) -> String {
         .into_owned()
 }
 
+/// Each connector in `connectors/debezium` has an equivalent pgoutbox configuration of the same name in `connectors`.
 #[test]
 fn a_connector_becomes_its_twin() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("connectors");
-    let mut twins = 0;
+    let mut compared_connectors = 0;
     for entry in fs::read_dir(folder.join("debezium")).unwrap() {
         let path = entry.unwrap().path();
         let name = path.file_stem().unwrap().to_str().unwrap();
         let yaml = debezium(&fs::read_to_string(&path).unwrap(), Some(&path)).unwrap().yaml;
         let imported = Config::parse(&yaml, None, &env).map_err(|error| error.to_string());
         let file = folder.join(name).with_extension("yaml");
-        let twin = fs::read_to_string(&file).unwrap();
-        let mut twin = Config::parse(&twin, None, &|_| None).unwrap();
-        // Debezium has no such thing.
-        twin.routes.iter_mut().for_each(|route| route.headers_from = None);
-        // The examples are plain: they omit what the import spells out.
+        let expected = fs::read_to_string(&file).unwrap();
+        let mut expected = Config::parse(&expected, None, &|_| None).unwrap();
+
+        // Debezium has no equivalent of `headers_from`.
+        for route in &mut expected.routes {
+            route.headers_from = None;
+        }
+        // The examples omit the converters, the trace context and the default columns, which the import spells out.
         let mut imported = imported.unwrap();
-        imported.routes.iter_mut().for_each(|it| it.message.converters = Default::default());
-        imported.routes.iter_mut().for_each(|it| it.trace_context = None);
+        for route in &mut imported.routes {
+            route.message.converters = Default::default();
+            route.trace_context = None;
+        }
+        // Debezium's default column for the role `aggregate_id` is `aggregateid`, and so on.
         let is_default = |role: &String, column: &mut ColumnConfig| {
             *column == ColumnConfig::Name(role.replace('_', ""))
         };
-        for config in [&mut imported, &mut twin] {
+        for config in [&mut imported, &mut expected] {
             let SourceConfig::Postgres(source) = &mut config.source else { unreachable!() };
             let messages = source.messages.iter_mut().map(|it| &mut it.table);
             for table in source.tables.iter_mut().chain(messages) {
                 table.columns.retain(|role, column| !is_default(role, column));
             }
         }
-        assert_eq!(essence(&imported), essence(&twin), "{name}\n{yaml}");
-        twins += 1;
+
+        assert_eq!(essence(&imported), essence(&expected), "{name}\n{yaml}");
+        compared_connectors += 1;
     }
-    assert_eq!(twins, 5);
+    assert_eq!(compared_connectors, 5);
 }
 
-/// A connector whose options are these besides what every one has.
+/// Imports a connector that has only its class, an EventRouter and `options`. Returns the YAML or the error message.
 fn with(options: &[(&str, &str)]) -> Result<String, String> {
     let mut all = vec![
         ("connector.class", "io.debezium.connector.postgresql.PostgresConnector"),
@@ -167,15 +177,15 @@ fn with(options: &[(&str, &str)]) -> Result<String, String> {
 
 #[test]
 fn a_broken_connector_gets_one_error_with_its_place() {
-    let text = |text: &str| debezium(text, Some(Path::new("c.json"))).unwrap_err().to_string();
+    let error_of = |text: &str| debezium(text, Some(Path::new("c.json"))).unwrap_err().to_string();
     let mut errors = vec![
-        text("{\n  \"name\": \"a\"\n  \"config\": {}\n}"),
-        text("{\"name\": \"a\", \"config\": {}}"),
+        error_of("{\n  \"name\": \"a\"\n  \"config\": {}\n}"),
+        error_of("{\"name\": \"a\", \"config\": {}}"),
     ];
     let placement = "transforms.outbox.table.fields.additional.placement";
     let regex = "transforms.outbox.route.topic.regex";
     let replacement = "transforms.outbox.route.topic.replacement";
-    let wrong = [
+    let invalid_options = [
         ("connector.class", "io.debezium.connector.mysql.MySqlConnector"),
         ("transforms", "unwrap"),
         (regex, "(?=a)b"),
@@ -187,7 +197,7 @@ fn a_broken_connector_gets_one_error_with_its_place() {
         ("sink.type", "kinesis"),
         ("producer.override.sasl.mechanism", "GSSAPI"),
     ];
-    errors.extend(wrong.map(|option| with(&[option]).unwrap_err()));
+    errors.extend(invalid_options.map(|option| with(&[option]).unwrap_err()));
     insta::assert_snapshot!(errors.join("\n"), @r"
     c.json:3:3: not valid JSON: expected `,` or `}`
     c.json: `connector.class` is missing: this is not a Debezium configuration
@@ -208,7 +218,8 @@ fn a_broken_connector_gets_one_error_with_its_place() {
 fn a_login_by_token_becomes_ours() {
     let jaas = r#"x.OAuthBearerLoginModule required clientId="relay" clientSecret="hush" scope="kafka"
         extension_logicalCluster="lkc-1" extension_identityPoolId="pool-1";"#;
-    let of = |options: &[(&str, &str)]| {
+    // Imports these producer properties, checks that the secret is not copied, and returns the sink's token settings.
+    let import_token_settings = |options: &[(&str, &str)]| {
         let options: Vec<_> = options
             .iter()
             .map(|(name, value)| (format!("producer.override.{name}"), *value))
@@ -221,17 +232,22 @@ fn a_login_by_token_becomes_ours() {
         let SinkConfig::Kafka(kafka) = config.unwrap().sinks.remove(0).1 else { panic!("{yaml}") };
         kafka.tokens.unwrap()
     };
+
     let protocol = ("security.protocol", "SASL_SSL");
     let mechanism = "sasl.mechanism";
     let oauth = [protocol, (mechanism, "OAUTHBEARER"), ("sasl.jaas.config", jaas)];
     let url = ("sasl.oauthbearer.token.endpoint.url", "https://login.example.com/token");
-    let tokens = of(&[&oauth[..], &[url]].concat());
+    let tokens = import_token_settings(&[&oauth[..], &[url]].concat());
     let TokenSource::Oidc(client) = tokens.source else { panic!("{tokens:?}") };
     assert_eq!((&*client.id, client.scope.as_deref()), ("relay", Some("kafka")));
     assert_eq!(tokens.extensions.len(), 2, "{:?}", tokens.extensions);
-    assert!(matches!(of(&oauth).source, TokenSource::Command(_)));
+
+    // Without a token endpoint, the user must supply a command.
+    assert!(matches!(import_token_settings(&oauth).source, TokenSource::Command(_)));
+
+    // An IAM login is selected by its mechanism or by its callback handler, and may assume a role.
     if cfg!(feature = "aws") {
-        let role = |options: &[(&str, &str)]| match of(options).source {
+        let role = |options: &[(&str, &str)]| match import_token_settings(options).source {
             TokenSource::MskIam(iam) => iam.role.map(|role| (role.arn, role.session_name)),
             other => panic!("{other:?}"),
         };
@@ -245,12 +261,13 @@ fn a_login_by_token_becomes_ours() {
     }
 }
 
-/// Every option of EventRouter, the connector and Debezium Server, old names too.
+/// The names of all options of the EventRouter, the connector and Debezium Server, including deprecated ones.
 const OPTIONS: &str = include_str!("options.txt");
 
 #[test]
 fn no_option_of_debezium_is_unknown() {
     for option in OPTIONS.split_whitespace() {
+        // Some options reject the dummy value, which also shows that they are known.
         let yaml = with(&[("snapshot.mode", "initial"), (option, "1")]).unwrap_or_default();
         assert!(!yaml.contains(": unknown"), "{option}");
     }

@@ -1,5 +1,7 @@
-//! Where the EventRouter sends an event: its `route.topic.regex` and `route.topic.replacement`, which have
-//! Java's meaning.
+//! Converts the EventRouter's `route.topic.regex` and `route.topic.replacement` to a route's topic, for `pgoutbox import`.
+//!
+//! Debezium matches the regular expression against the *routing column*, which pgoutbox treats as the aggregate type. The
+//! replacement refers to the capture groups in Java's syntax. A RegexRouter transform can then rename the result.
 
 use super::event_router::EventRouter;
 use super::reference;
@@ -10,22 +12,23 @@ use crate::outbox::Role;
 
 const REPLACEMENT: &str = "outbox.event.${routedByValue}";
 
-/// The name of a topic, or of what stands in its place.
+/// The topic of the imported route. For RabbitMQ, it serves as the exchange or the routing key.
 #[derive(Debug)]
 pub(super) struct TopicOf {
-    /// `None` is the default.
+    /// The value of the route's `topic`, or `None` if pgoutbox's default gives the same names.
     pub(super) name: Option<Node>,
-    /// Whether the aggregate type is a part of it.
+    /// Whether the name contains the aggregate type, or a part of it.
     pub(super) depends_on_type: bool,
     /// Whether different values of the routing column always give different names.
     pub(super) is_one_per_value: bool,
-    /// Whether the name includes the RegexRouter.
+    /// Whether `name` also applies the connector's RegexRouter.
     pub(super) is_renamed: bool,
 }
 
 /// A part of the replacement.
 enum NamePart {
     Text(String),
+    /// The name or number after a dollar sign. It refers to a capture group if there is one, and otherwise to a variable.
     Group(String),
 }
 
@@ -35,10 +38,13 @@ pub(super) fn topic(router: &EventRouter<'_>) -> Result<TopicOf, ConfigError> {
     let parts = parts(replacement.map_or(REPLACEMENT, |setting| &setting.value));
     let groups = match regex {
         Some(setting) => groups(&setting.value).map_err(|reason| setting.invalid(&reason))?,
+        // These are the groups of the default, `(?<routedByValue>.*)`.
         None => vec!["0".to_owned(), "1".to_owned(), "routedByValue".to_owned()],
     };
     let is_group = |name: &String| groups.contains(name);
-    let source = router.template_of(Role::AggregateType);
+    let aggregate_type_template = router.template_of(Role::AggregateType);
+
+    // Each placeholder must be a capture group or a variable.
     for part in &parts {
         if let (NamePart::Group(name), Some(setting)) = (part, replacement)
             && !is_group(name)
@@ -49,54 +55,62 @@ pub(super) fn topic(router: &EventRouter<'_>) -> Result<TopicOf, ConfigError> {
         }
     }
     if let Some(setting) = replacement.filter(|setting| setting.value.contains("{{")) {
-        let must = format!("is a template: pass its value with `--set {}=VALUE`", setting.name);
-        return Err(setting.invalid(&must));
+        let problem = format!("is a template: pass its value with `--set {}=VALUE`", setting.name);
+        return Err(setting.invalid(&problem));
     }
-    let depends_on_type =
+
+    let includes_aggregate_type =
         parts.iter().any(|part| matches!(part, NamePart::Group(name) if is_group(name)));
     let name = match regex.filter(|setting| !takes_everything(&setting.value)) {
-        None => template(&parts, &groups, &|_| source.clone()),
+        // Every group holds the whole aggregate type, so the route needs no regular expression.
+        None => template(&parts, &groups, &|_| aggregate_type_template.clone()),
         Some(setting) => {
             let mut name = Mapping::default();
             name.set("regex", setting.value.as_str());
             name.set("replace", template(&parts, &groups, &group_reference));
             return Ok(TopicOf {
                 name: Some(name.into()),
-                depends_on_type,
+                depends_on_type: includes_aggregate_type,
                 is_one_per_value: false,
                 is_renamed: false,
             });
         }
     };
-    if let Some(renamed) = router.rename.as_ref().and_then(|it| renamed(&name, it)) {
+
+    if let Some(regex_router) = &router.rename
+        && let Some(renamed) = renamed(&name, regex_router)
+    {
         return Ok(TopicOf {
             name: Some(renamed.into()),
-            depends_on_type,
+            depends_on_type: includes_aggregate_type,
             is_one_per_value: false,
             is_renamed: true,
         });
     }
-    let is_default = name == format!("outbox.event.{source}");
+    let is_default = name == format!("outbox.event.{aggregate_type_template}");
     Ok(TopicOf {
         name: (!is_default).then(|| name.into()),
-        depends_on_type,
-        is_one_per_value: depends_on_type,
+        depends_on_type: includes_aggregate_type,
+        is_one_per_value: includes_aggregate_type,
         is_renamed: false,
     })
 }
 
-/// `None` if a route cannot express the transform.
+/// Returns the topic setting that applies `router` to the template `from`, or `None` if a route cannot express it.
 fn renamed(from: &str, router: &RegexRouter<'_>) -> Option<Mapping> {
     let groups = groups(router.regex).ok()?;
     let parts = parts(router.replacement);
-    let is_unknown = |part: &NamePart| matches!(part, NamePart::Group(name) if !groups.contains(name) && reference::ours(name).is_none());
+    let is_unknown = |part: &NamePart| match part {
+        NamePart::Group(name) => !groups.contains(name) && reference::ours(name).is_none(),
+        NamePart::Text(_) => false,
+    };
     let mut name = Mapping::of("from", from);
     name.set("regex", router.regex);
     name.set("replace", template(&parts, &groups, &group_reference));
     (!parts.iter().any(is_unknown)).then_some(name)
 }
 
-/// As Java writes it in a replacement.
+/// Formats a reference to a capture group in Java's syntax: `$1` or `${name}`.
 fn group_reference(group: &str) -> String {
     match group.starts_with(|c: char| c.is_ascii_digit()) {
         true => format!("${group}"),
@@ -104,34 +118,36 @@ fn group_reference(group: &str) -> String {
     }
 }
 
-/// Whether it puts the whole value into its only group, as the default does.
+/// Whether `regex` captures the whole value in its only group, as the default does.
 fn takes_everything(regex: &str) -> bool {
     let regex = regex.trim_start_matches('^').trim_end_matches('$');
     let group = regex.strip_prefix('(').and_then(|rest| rest.strip_suffix(')'));
+    // Remove the `?<name>` of a named group.
     let group =
-        group.map(|group| match group.strip_prefix("?<").and_then(|it| it.split_once('>')) {
+        group.map(|group| match group.strip_prefix("?<").and_then(|named| named.split_once('>')) {
             Some((_, pattern)) => pattern,
             None => group,
         });
     matches!(group, Some(".*" | ".+"))
 }
 
-/// The groups by number and name.
+/// Returns the numbers and the names of the capture groups, or the reason why `regex` is invalid.
 fn groups(regex: &str) -> Result<Vec<String>, String> {
-    let [_, regex] = compile_regex(regex)?;
+    let [_anchored, regex] = compile_regex(regex)?;
     let names = regex.capture_names().flatten().map(str::to_owned);
     Ok((0..regex.captures_len()).map(|number| number.to_string()).chain(names).collect())
 }
 
-/// Java's `$1` and `${name}`. Debezium Server needs `$${name}`, or a backslash before the dollar.
+/// Splits a replacement into text and placeholders, `$1` or `${name}`. It also accepts `$${name}` and `\${name}`, the
+/// escaped forms that Debezium Server requires.
 fn parts(replacement: &str) -> Vec<NamePart> {
     let mut parts = Vec::new();
     let mut text = String::new();
     let mut rest = replacement;
     while let Some(at) = rest.find('$') {
-        let (before, from) = rest.split_at(at);
+        let (before, from_dollar) = rest.split_at(at);
         text.push_str(before.trim_end_matches('\\'));
-        let after = from.trim_start_matches('$');
+        let after = from_dollar.trim_start_matches('$');
         // One digit is a group; a bare name is a variable of envsubst or Compose.
         let length = match after.starts_with(|c: char| c.is_ascii_digit()) {
             true => 1,
@@ -154,10 +170,16 @@ fn parts(replacement: &str) -> Vec<NamePart> {
     parts
 }
 
-fn template(parts: &[NamePart], groups: &[String], group: &dyn Fn(&str) -> String) -> String {
+/// Joins `parts` into a route template. `format_group` renders each placeholder that is one of the capture `groups`, and
+/// the others become variable references.
+fn template(
+    parts: &[NamePart],
+    groups: &[String],
+    format_group: &dyn Fn(&str) -> String,
+) -> String {
     let text = |part: &NamePart| match part {
         NamePart::Text(text) => text.clone(),
-        NamePart::Group(name) if groups.contains(name) => group(name),
+        NamePart::Group(name) if groups.contains(name) => format_group(name),
         NamePart::Group(name) => reference::ours(name).unwrap_or_default(),
     };
     parts.iter().map(text).collect()

@@ -1,8 +1,9 @@
-//! Avro and delegate converters, `RegexRouter`, and the verdict of `--strict`.
+//! Tests how `pgoutbox import` converts Avro converters, and which differences from Debezium fail `--strict`.
 
 use super::*;
 use crate::schema::{Framing, IdType};
 
+/// Imports a basic connector with these additional options, and loads the result with dummy environment variables.
 fn import(options: &[(&str, &str)]) -> (Imported, Config) {
     let imported = debezium(&json(options), None).unwrap();
     let config = Config::parse(&imported.yaml, None, &|name| {
@@ -12,9 +13,10 @@ fn import(options: &[(&str, &str)]) -> (Imported, Config) {
     (imported, config)
 }
 
+/// The framing is the way in which a record carries its schema ID.
 #[test]
 fn apicurios_framing_follows_its_version_and_options() {
-    for (api, headers, expected) in [
+    for (api, headers_enabled, expected) in [
         ("v2", "", (Framing::ApicurioHeaders, IdType::Global)),
         ("v2", "false", (Framing::Apicurio, IdType::Global)),
         ("v3", "", (Framing::Confluent, IdType::Content)),
@@ -22,22 +24,23 @@ fn apicurios_framing_follows_its_version_and_options() {
         let (_, config) = import(&[
             ("value.converter", "io.apicurio.registry.utils.converter.AvroConverter"),
             ("value.converter.apicurio.registry.url", &format!("http://r/apis/registry/{api}")),
-            ("value.converter.apicurio.registry.headers.enabled", headers),
+            ("value.converter.apicurio.registry.headers.enabled", headers_enabled),
         ]);
         let avro = &config.routes[0].avro[0];
         assert_eq!((avro.framing, avro.id_type), expected);
     }
 }
 
+/// Without headers, Apicurio's global schema ID becomes a part of the key's bytes, which determine the partition.
 #[test]
 fn a_shared_global_id_in_the_key_is_a_warning() {
-    for (headers, count) in [("true", 0), ("false", 1)] {
+    for (headers_enabled, expected_warnings) in [("true", 0), ("false", 1)] {
         let (_, config) = import(&[
             ("key.converter", "io.apicurio.registry.utils.converter.AvroConverter"),
             ("key.converter.apicurio.registry.url", "http://r/apis/registry/v2"),
-            ("key.converter.apicurio.registry.headers.enabled", headers),
+            ("key.converter.apicurio.registry.headers.enabled", headers_enabled),
         ]);
-        assert_eq!(config.warnings(&[]).len(), count);
+        assert_eq!(config.warnings(&[]).len(), expected_warnings);
     }
 }
 
@@ -54,6 +57,7 @@ fn a_registrys_password_is_not_copied() {
 
 #[test]
 fn only_an_import_without_differences_or_assumed_converters_is_exact() {
+    // With these options, pgoutbox produces exactly Debezium's records.
     let exact = [
         ("key.converter", "StringConverter"),
         ("value.converter", "StringConverter"),
@@ -61,36 +65,50 @@ fn only_an_import_without_differences_or_assumed_converters_is_exact() {
         ("extended.headers.enabled", "false"),
         ("transforms.outbox.table.field.event.timestamp", "at"),
     ];
-    let renamed = [
+    let regex_router = [
         ("transforms", "outbox,r"),
         ("transforms.r.type", "RegexRouter"),
         ("transforms.r.regex", "(.*)"),
         ("transforms.r.replacement", "x.$1"),
     ];
-    let is_exact =
-        |parts: &[&[(&str, &str)]]| import(&parts.concat()).0.summary.unaccepted(&[]).is_empty();
-    assert!(is_exact(&[&exact]) && is_exact(&[&exact, &renamed]));
-    let placed =
-        |it| is_exact(&[&exact, &[("transforms.outbox.table.fields.additional.placement", it)]]);
-    assert!(placed("type:header:eventType") && !placed("tags:header"));
-    assert!(!is_exact(&[&exact[1..]]) && !is_exact(&[&exact[..4]]));
+    let is_exact = |option_lists: &[&[(&str, &str)]]| {
+        let (imported, _) = import(&option_lists.concat());
+        imported.summary.unaccepted(&[]).is_empty()
+    };
+    assert!(is_exact(&[&exact]));
+    assert!(is_exact(&[&exact, &regex_router]));
+
+    // Debezium's column `type` is known to be text. Any other column may have a type that is encoded differently.
+    let is_exact_with_placement = |placement| {
+        is_exact(&[&exact, &[("transforms.outbox.table.fields.additional.placement", placement)]])
+    };
+    assert!(is_exact_with_placement("type:header:eventType"));
+    assert!(!is_exact_with_placement("tags:header"));
+
+    let without_key_converter = &exact[1..];
+    let without_timestamp_column = &exact[..4];
+    assert!(!is_exact(&[without_key_converter]));
+    assert!(!is_exact(&[without_timestamp_column]));
+
+    // A RegexRouter cannot be imported if it has a predicate, uses lookahead, or precedes the EventRouter.
     for option in [
         ("transforms.r.predicate", "p"),
         ("transforms.r.regex", "(?=a)(.*)"),
         ("transforms", "r,outbox"),
     ] {
-        assert!(!is_exact(&[&exact, &renamed, &[option]]), "{option:?}");
+        assert!(!is_exact(&[&exact, &regex_router, &[option]]), "{option:?}");
     }
 }
 
 #[test]
 fn each_difference_can_be_accepted_by_its_name() {
-    let summary = import(&[]).0.summary;
+    let (Imported { summary, .. }, _) = import(&[]);
     let accepted = [crate::admin::import::DifferenceKind::Timestamp];
-    assert_eq!(
-        Vec::from_iter(&summary.unaccepted(&[]) - &summary.unaccepted(&accepted)),
-        ["timestamp"]
-    );
+    let all_differences = summary.unaccepted(&[]);
+    let remaining_differences = summary.unaccepted(&accepted);
+    assert_eq!(Vec::from_iter(&all_differences - &remaining_differences), ["timestamp"]);
+
+    // Only the alternate format shows the name.
     assert!(format!("{summary:#}").contains("- [timestamp] The record timestamp"));
     assert!(summary.to_string().contains("- The record timestamp"));
 }

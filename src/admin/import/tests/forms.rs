@@ -1,4 +1,6 @@
-//! One connector in every form, files with several, and files with none.
+//! Tests that `pgoutbox import` finds a connector in every supported file format, and handles files with several or none.
+//!
+//! The inputs are built from `BASE_OPTIONS`, a small connector for the table `shop.events`.
 
 use super::*;
 
@@ -10,12 +12,13 @@ fn indented(text: &str, indent: usize) -> String {
     text.lines().map(|line| format!("{:indent$}{line}\n", "")).collect()
 }
 
+/// Returns the environment variable that sets the option `name` in Debezium Server.
 fn variable(name: &str) -> String {
     let prefix = if name.starts_with("transforms") { "DEBEZIUM" } else { "DEBEZIUM_SOURCE" };
     reference::variable_for(prefix, name)
 }
 
-/// What the import takes for the connector's option.
+/// Returns the value that the import reads from `text` for the option `name`, or an empty string if there is none.
 fn option(text: &str, name: &str) -> String {
     let request = ImportRequest { input: Input { text, file: None }, ..ImportRequest::default() };
     let connector = request.connector().unwrap_or_else(|error| panic!("{error}\n{text}"));
@@ -35,20 +38,26 @@ fn every_form_gives_the_same_configuration() {
         written(&[], "\n", |name, value| line(variable(name), value))
     };
     let script = format!("curl -X POST host/connectors \\\n  --data-raw '{named}' # it's sent\n");
+    let (_, connector_class) = BASE[0];
+
     let forms = [
+        // JSON can have other line endings, wrappers, duplicates, comments and trailing commas.
         named.replace('\n', "\r\n\t"),
         format!(r#"{{"shop": {{"status": {{}}, "info": {named}}}}}"#),
         format!("[{named}] // one\n{named}"),
         format!("// The shop.\n{named}").replace('\n', "\r"),
         format!("[{named},\n]"),
+        // Shell scripts can use quotes, here-documents and variables.
         script.clone(),
         format!("#!/bin/sh\ncurl -d\"{}\" host", named.replace('"', "\\\"")),
         format!("curl -d @- host/connectors/shop/config <<-'END'\n{json}\n\tEND\necho 'done'"),
         format!("C=$(cat <<E\n{named}\nE\n)\nwget --post-data=\"$C\" host"),
         format!("C='{json}'\ncurl -d \"{{\\\"name\\\": \\\"shop\\\", \\\"config\\\": $C}}\" host"),
         format!("curl -d $'{}' host", named.replace('\n', "\\n")),
+        // These are a Markdown file and an `.http` file.
         format!("# Setup\n\nRun:\n\n```sh\n{script}```\n"),
         format!("### Create\nPOST http://host/connectors\nAccept: */*\n\n{named}\n###\nGET /"),
+        // These are Kubernetes manifests and a Compose file.
         format!("kind: Secret\ndata: !Ref x\n---\n{strimzi}\n---\n"),
         format!("kind: List\nitems:\n  -\n{}", indented(&strimzi, 4)),
         format!("kind: ConfigMap\ndata:\n  c.properties: |\n{}", indented(&properties, 4)),
@@ -56,13 +65,15 @@ fn every_form_gives_the_same_configuration() {
             "services:\n  init:\n    command:\n      - -c\n      - |\n{}",
             indented(&script, 8)
         ),
+        // The options come from a YAML merge key, and the map's own `plugin.name` must override the merged one.
         format!(
             "x: &x\n{}\n  plugin.name: a\nconfig: {{<<: *x, plugin.name: pgoutput, connector.class: Postgres}}",
             yaml(2)
                 .replace("connector.class", "name")
-                .replace(BASE[0].1, "shop")
+                .replace(connector_class, "shop")
                 .replace("  plugin.name: pgoutput\n", "")
         ),
+        // Debezium Server's variables can be set by a shell, Docker, Compose or Kubernetes.
         variables(&|name, value| format!("export {name}=\"{value}\"")),
         format!(
             "docker run \\\n{}\n debezium/server",
@@ -76,11 +87,13 @@ fn every_form_gives_the_same_configuration() {
             "env:\n{}",
             variables(&|name, value| format!("  - {{name: {name}, value: {value}}}"))
         ),
+        // This is a ksqlDB statement.
         format!(
             "-- Orders\ncreate source connector `shop` with (\n{}\n);",
             written(&[], ", -- x\n", |name, value| format!("\"{name}\" = '{value}'"))
         ),
     ];
+
     let expected = debezium(&json, None).unwrap().yaml;
     assert_has(&expected, "table: shop.events\n");
     for form in forms {
@@ -91,18 +104,19 @@ fn every_form_gives_the_same_configuration() {
 
 #[test]
 fn a_script_s_variables_follow_the_shell() {
-    for (before, value, expected) in [
+    for (preceding_commands, value, expected) in [
         ("", "$host", "${env:host}"),
         ("H=a", "${H}.b", "a.b"),
         ("H=\"${H:-a}\"", "$H", "${env:H:-a}"),
         ("if x; then H=a; else H=b; fi", "$H", "${env:H}"),
         ("H=$(hostname)", "$H", "${env:H}"),
         ("H=a", "\\${H}", "${H}"),
+        // `${shell}` is the placeholder for a value that only running the script would give.
         ("", "$(rm x)", "${shell}"),
     ] {
         let json = json(&[("slot.name", "X")]).replace("\"X\"", &format!("\"{value}\""));
-        let script = format!("#!/bin/sh\n{before}\ncurl -d @- host <<E\n{json}\nE\n");
-        assert_eq!(option(&script, "slot.name"), expected, "{before} {value}");
+        let script = format!("#!/bin/sh\n{preceding_commands}\ncurl -d @- host <<E\n{json}\nE\n");
+        assert_eq!(option(&script, "slot.name"), expected, "{preceding_commands} {value}");
     }
 }
 
@@ -142,6 +156,7 @@ fn one_of_several_connectors_must_be_chosen() {
         "the file has 2 PostgreSQL outbox connectors; pass a name or number to `--connector`: \
          1 `s` (JdbcSinkConnector), 2 `a` (outbox), 3 `b` (outbox)"
     );
+
     let chosen = |name| {
         let input = Input { text: &text, file: None };
         super::super::debezium(&ImportRequest {
@@ -153,10 +168,12 @@ fn one_of_several_connectors_must_be_chosen() {
     assert_has(&chosen("b").unwrap().yaml, "slot: b\n");
     assert_has(&chosen("2").unwrap().yaml, "slot: a\n");
     assert_has(&chosen("c").unwrap_err().to_string(), "no connector `c`");
-    let only =
+
+    // The JSON around `b` is truncated on line 23, which leaves `a` as the only outbox connector.
+    let imported =
         debezium(&format!("curl -d '{sink}'\ncurl -d '{a}'\ncurl -d '[{b},'"), None).unwrap();
-    assert_has(&only.summary.to_string(), "`a` was imported");
-    assert_has(&only.summary.to_string(), "was skipped: 23:");
+    assert_has(&imported.summary.to_string(), "`a` was imported");
+    assert_has(&imported.summary.to_string(), "was skipped: 23:");
 }
 
 #[test]
@@ -182,8 +199,10 @@ fn a_file_without_a_connector_gets_its_cause() {
 
 #[test]
 fn expansion_is_limited() {
+    // Each variable is twice as long as the previous one.
     let doubling: String = (1..60).map(|n| format!("V{n}=$V{0}$V{0}\n", n - 1)).collect();
     let options: String = (0..1001).map(|n| format!("o{n}=1\n")).collect();
+    // This pattern matches 2^26 names.
     let tables = format!("s.t{}", "(a|b)".repeat(26));
     for (text, limit) in [
         (format!("#!/bin/sh\nV0=x\n{doubling}"), "too complex"),

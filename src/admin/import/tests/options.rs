@@ -1,23 +1,28 @@
-//! Options that decide which events are delivered, in which order, and how safely.
+//! Tests how `pgoutbox import` converts the options for tables, ordering, column masks and connections.
+//!
+//! Each test adds options to a basic connector with the table `shop.events` and the topic prefix `shop`. The words `hush`
+//! and `hunter2` stand for secrets, which must not appear in any output.
 
 use super::*;
 
 const LIST: &str = "table.include.list";
 const ROUTER: &str = "transforms.outbox.";
 
-/// The YAML, which must load, and then the summary.
-fn output(more: &[(&str, &str)]) -> String {
-    let Imported { yaml, summary } = debezium(&json(more), None).unwrap();
+/// Imports the connector, checks that the generated YAML loads, and returns it followed by the summary.
+fn output(extra_options: &[(&str, &str)]) -> String {
+    let Imported { yaml, summary } = debezium(&json(extra_options), None).unwrap();
     Config::parse(&yaml, None, &env).unwrap_or_else(|error| panic!("{error}\n{yaml}"));
     format!("{yaml}{summary}")
 }
 
-fn tables(more: &[(&str, &str)]) -> Vec<String> {
-    let text = json(more);
+/// Returns the outbox tables that the import finds.
+fn tables(extra_options: &[(&str, &str)]) -> Vec<String> {
+    let text = json(extra_options);
     let request =
         ImportRequest { input: Input { text: &text, file: None }, ..ImportRequest::default() };
     let connector = request.connector().unwrap();
-    output(more);
+    // This checks that the generated configuration is valid too.
+    output(extra_options);
     tables::tables(&connector, &EventRouter::of(&connector).unwrap()).unwrap().outbox
 }
 
@@ -31,7 +36,9 @@ fn patterns_become_names() {
         ("a.x|b.y(_z)?", "a.x b.y b.y_z"),
         ("public.OutboxEvent", "public.\"OutboxEvent\""),
         ("public.[oO]utbox", "public.outbox"),
+        // A capital needs quotes, which would disable the wildcard, so it becomes a wildcard itself.
         (r"Tenant_.*\.outbox", "*enant_*.outbox"),
+        // Without a literal dot, the wildcard spans the boundary between schema and table.
         ("loans.outbox,fees.*", "loans.outbox fees*.*"),
         (".*outbox", "*.*outbox"),
         (r"${SCHEMA:-a}\.outbox", "${env:SCHEMA:-a}.outbox"),
@@ -44,64 +51,76 @@ fn patterns_become_names() {
 fn only_a_heartbeat_table_is_left_out() {
     let list = (LIST, "a.outbox,a.outbox_heartbeat,a.signal,signal.x");
     let query = "UPDATE a.outbox_heartbeat SET at = now(); DELETE FROM a.outbox";
-    let more = [list, ("heartbeat.action.query", query), ("signal.data.collection", "a.signal")];
-    assert_eq!(tables(&more), ["a.outbox", "signal.x"]);
-    assert_has(&output(&more), "`a.outbox_heartbeat` holds only");
+    let extra_options =
+        [list, ("heartbeat.action.query", query), ("signal.data.collection", "a.signal")];
+    assert_eq!(tables(&extra_options), ["a.outbox", "signal.x"]);
+    assert_has(&output(&extra_options), "`a.outbox_heartbeat` holds only");
 }
 
 #[test]
 fn a_predicate_selects_from_a_pattern_or_the_import_is_refused() {
-    let with = |list, pattern| {
+    let list_and_predicate = |list, pattern| {
         [(LIST, list), ("transforms.outbox.predicate", "p"), ("predicates.p.pattern", pattern)]
     };
-    assert_eq!(tables(&with(r"a\..*", r"shop\.(a|b)\.outbox")), ["a.outbox"]);
-    assert_eq!(tables(&with("", r".*\.a\.events")), ["a.events"]);
-    assert_has(&refusal(&json(&with(r"a\..*", ".*outbox.*"))), "may select only some tables");
-    assert_has(&refusal(&json(&with("a.b", "other"))), "no table whose changes reach");
+    assert_eq!(tables(&list_and_predicate(r"a\..*", r"shop\.(a|b)\.outbox")), ["a.outbox"]);
+    assert_eq!(tables(&list_and_predicate("", r".*\.a\.events")), ["a.events"]);
+    assert_has(
+        &refusal(&json(&list_and_predicate(r"a\..*", ".*outbox.*"))),
+        "may select only some tables",
+    );
+    assert_has(
+        &refusal(&json(&list_and_predicate("a.b", "other"))),
+        "no table whose changes reach",
+    );
 }
 
 #[test]
 fn the_last_of_two_values_wins() {
-    let more = [(LIST, "a.x"), (LIST, "a.x,b.x")];
-    let properties = written(&more, "\n", |name, value| format!("{name}={value}"));
+    let extra_options = [(LIST, "a.x"), (LIST, "a.x,b.x")];
+    let properties = written(&extra_options, "\n", |name, value| format!("{name}={value}"));
     assert_has(&debezium(&properties, None).unwrap().yaml, "table: b.x\n");
-    assert_has(&output(&more), "table: b.x\n");
-    assert_has(&output(&more), "`table.include.list` is set more than once");
+    assert_has(&output(&extra_options), "table: b.x\n");
+    assert_has(&output(&extra_options), "`table.include.list` is set more than once");
 }
 
 #[test]
 fn events_with_one_message_key_keep_their_order() {
-    for (option, value, is_by_key) in [
+    // The default ordering key includes the routing column. It must be omitted if several of its values share a topic, or
+    // if it varies within an aggregate.
+    for (option, value, orders_by_aggregate_id) in [
         ("route.topic.replacement", "all", true),
         ("route.topic.regex", "(?<routedByValue>[a-z]+)_.*", true),
         ("route.by.field", "event_type", true),
         ("route.by.field", "aggregate_type", false),
     ] {
         let yaml = output(&[(&format!("{ROUTER}{option}"), value)]);
-        assert_eq!(yaml.contains("order_by: [aggregate_id]"), is_by_key, "{yaml}");
+        assert_eq!(yaml.contains("order_by: [aggregate_id]"), orders_by_aggregate_id, "{yaml}");
     }
 }
 
 #[test]
 fn a_masked_column_is_never_published() {
-    let placed = ("transforms.outbox.table.fields.additional.placement", "email:header");
+    let email_header = ("transforms.outbox.table.fields.additional.placement", "email:header");
     let hash = "column.mask.hash.SHA-256.with.salt.hush";
-    for hiding in [
+    for masking_option in [
         (hash, "shop.events.EMAIL"),
         ("column.truncate.to.9.chars", "a.b.c, .*payload"),
         ("column.exclude.list", ".*email"),
         ("column.include.list", ".*id,.*payload"),
     ] {
-        let error = refusal(&json(&[placed, hiding]));
+        let error = refusal(&json(&[email_header, masking_option]));
         assert!(error.contains("would publish unchanged") && !error.contains("hush"), "{error}");
     }
-    assert!(!output(&[placed, (hash, "shop.customers.email")]).contains("hush"));
+
+    // A mask on another table is harmless.
+    assert!(!output(&[email_header, (hash, "shop.customers.email")]).contains("hush"));
 }
 
 #[test]
 fn options_are_carried_over_or_reported() {
     let rabbit = ("sink.type", "rabbitmq");
     let uri = "sink.rabbitmq.connection.uri";
+    // Each case has the options, and a text that the output must contain.
     let cases: [(&[(&str, &str)], &str); 11] = [
         (
             &[

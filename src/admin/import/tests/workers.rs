@@ -1,16 +1,17 @@
-//! What a connector inherits from its worker and from flags.
+//! Tests which settings an imported connector inherits from its Kafka Connect worker and from command-line flags.
 
 use super::*;
 
 const STRING: &str = "org.apache.kafka.connect.storage.StringConverter";
 const JSON: &str = "org.apache.kafka.connect.json.JsonConverter";
 
+/// Builds a request to import the connector in `text`. `worker` is the text of the `--worker` file, or empty for none.
 fn request<'a>(text: &'a str, worker: &'a str) -> ImportRequest<'a> {
-    let worker = Some(Input { text: worker, file: None }).filter(|_| !worker.is_empty());
+    let worker = if worker.is_empty() { None } else { Some(Input { text: worker, file: None }) };
     ImportRequest { input: Input { text, file: None }, worker, ..ImportRequest::default() }
 }
 
-/// The key's and the value's class, each with its `schemas.enable`.
+/// Returns the effective key converter and value converter, each followed by its `schemas.enable`. Unset options are empty.
 fn converters(request: &ImportRequest<'_>) -> [String; 4] {
     let connector = request.connector().unwrap();
     [
@@ -28,14 +29,18 @@ fn converter_options_come_from_where_the_class_is_set() {
         "key.converter={JSON}\nkey.converter.schemas.enable=true\n\
          value.converter={STRING}\nvalue.converter.schemas.enable=false"
     );
+    // The connector sets only the value's class. It inherits all of the key's options, and none of the value's.
     let text = json(&[("key.converter.schemas.enable", "false"), ("value.converter", "Json")]);
     let mut request = request(&text, &worker);
     assert_eq!(converters(&request), [JSON, "true", JSON, ""]);
     let summary = request.connector().unwrap().summary().to_string();
     assert_has(&summary, "`key.converter.schemas.enable` is ignored");
 
+    // The flags for key, value and headers override the worker, but not the connector.
     request.converters = ["json", "string", "simple"].map(|name| ConverterChoice::parse(name).ok());
     assert_eq!(converters(&request), [JSON, "false", JSON, ""]);
+
+    // `--set` overrides the connector too.
     let overrides = [("value.converter".to_owned(), STRING.to_owned())];
     request.overrides = &overrides;
     assert_eq!(converters(&request), [JSON, "false", STRING, ""]);
@@ -50,14 +55,24 @@ fn each_image_has_its_own_variables_and_defaults() {
              VALUE_CONVERTER: {STRING}\n      VALUE_CONVERTER_SCHEMAS_ENABLE: false"
         )
     };
-    let of = |worker: &str| converters(&request(&json(&[]), worker));
-    assert_eq!(of(&compose("quay.io/debezium/connect:3.0")), [JSON, "false", STRING, ""]);
-    assert_eq!(of(&compose("confluentinc/cp-kafka-connect")), [STRING, "false", "", ""]);
-    assert_eq!(of("kind: KafkaConnect\nspec: {replicas: 1}"), [JSON, "", JSON, ""]);
+    let inherited_from = |worker: &str| converters(&request(&json(&[]), worker));
+    // Debezium's image reads the classes without the prefix `CONNECT_`, and their options with it. It defaults to JSON.
+    assert_eq!(
+        inherited_from(&compose("quay.io/debezium/connect:3.0")),
+        [JSON, "false", STRING, ""]
+    );
+    // Confluent's image reads only the variables with the prefix.
+    assert_eq!(
+        inherited_from(&compose("confluentinc/cp-kafka-connect")),
+        [STRING, "false", "", ""]
+    );
+    // Strimzi defaults to JSON.
+    assert_eq!(inherited_from("kind: KafkaConnect\nspec: {replicas: 1}"), [JSON, "", JSON, ""]);
 }
 
 #[test]
 fn the_producer_s_settings_are_inherited_without_secrets() {
+    // Both secrets contain `hush`. The password also looks like a `username` option, to mislead the JAAS parser.
     let worker = "key.converter=a\nbootstrap.servers=SASL_SSL://k:1, l:2\nsasl.mechanism=GSSAPI\n\
         producer.security.protocol=SASL_SSL\nproducer.sasl.mechanism=PLAIN\nproducer.linger.ms=1\n\
         producer.sasl.jaas.config=x required password = 'a username=hush' username=relay;\n\
@@ -67,6 +82,7 @@ fn the_producer_s_settings_are_inherited_without_secrets() {
     let imported = super::super::debezium(&request(&text, worker)).unwrap();
     assert!(!format!("{imported:?}").contains("hush"));
     assert_has(&imported.summary.to_string(), "to set: KAFKA_KEY_PEM, KAFKA_PASSWORD\n");
+
     let config = Config::parse(&imported.yaml, None, &env).unwrap();
     let SinkConfig::Kafka(kafka) = &config.sinks[0].1 else { panic!("{}", imported.yaml) };
     assert_eq!(kafka.brokers, ["k:1", "l:2"]);
