@@ -1,8 +1,8 @@
-//! `pgoutbox init`: creates what a relay needs in its database, or returns the SQL that does.
+//! Implements `pgoutbox init`, which creates what a relay needs in its database, or returns the SQL that does so.
 //!
-//! Publication first, slot second: a slot that is older than its publication has events that no
-//! server will decode for it. The marker last, when there is something to mark. What exists is kept,
-//! so a second `init` changes nothing.
+//! The publication is created before the slot, because PostgreSQL cannot decode the changes that predate a publication.
+//! The relay's stored state records the slot only once that exists. Existing objects are kept, so a second `init` changes
+//! nothing.
 
 mod database;
 pub mod inbox;
@@ -24,11 +24,15 @@ use crate::primitives::failure::Failure;
 pub struct InitOptions {
     /// The administrator's URL; without it, the relay's role connects.
     pub url: Option<Secret>,
+    /// Creates the outbox tables that do not exist.
     pub create_table: bool,
+    /// Gives the outbox tables daily partitions.
     pub partitioned: bool,
+    /// Creates triggers that wake a polling relay with `NOTIFY` when rows are inserted.
     pub notify: bool,
+    /// Allows a new relay to use a publication that another relay reads.
     pub share_publication: bool,
-    /// Forgets tables and row filters that are no longer configured.
+    /// Removes the tables and row filters that are no longer configured from the stored state.
     pub prune: bool,
     /// Maximum time that slot creation waits for open transactions.
     pub timeout: Duration,
@@ -36,20 +40,20 @@ pub struct InitOptions {
     pub backfill: Option<bool>,
     /// SQL condition that selects the rows to backfill.
     pub existing_where: Option<String>,
-    /// The operator has passed `--yes`.
+    /// Whether to skip the countdown that lets the operator cancel a destructive change. `--yes` sets this.
     pub skips_countdown: bool,
-    /// An operator ran the command and reads its output.
+    /// Whether an operator ran the command and reads its output, unlike with an unattended `run --init`.
     pub is_manual: bool,
     /// Reports only changes and warnings.
     pub is_brief: bool,
 }
 
-/// Receives the progress of [`apply`].
+/// Receives the progress of [`apply`], and answers its questions.
 pub trait InitObserver {
     /// Reports one step, such as `created` and `publication orders`.
     fn report(&mut self, verb: &str, what: &str) -> Result<(), Failure>;
 
-    /// Reports existing rows that now count as published.
+    /// Reports existing rows that now count as processed, and so will not be sent.
     fn skipped(&mut self, notice: &SkipNotice) -> Result<(), Failure> {
         self.report("skipped", &notice.to_string())
     }
@@ -62,7 +66,8 @@ pub trait InitObserver {
     /// Decides whether to backfill the existing rows that `rows` describes.
     fn confirm_backfill(&mut self, rows: &str) -> Result<bool, Failure>;
 
-    /// Decides whether to make the rows unsent whose status is neither `unsent` nor `sent`.
+    /// Decides whether to reset the rows whose status column has neither the configured `unsent` nor the `sent` value, such
+    /// as `RETRY`. They are set to `unsent`, so that the relay sends them. The argument describes those rows.
     fn confirm_reset(&mut self, _rows: &str) -> Result<bool, Failure> {
         Ok(false)
     }
@@ -72,12 +77,14 @@ pub trait InitObserver {
 pub struct InitPlan<'a> {
     config: &'a Config<PostgresConfig>,
     options: &'a InitOptions,
+    /// The connection settings of the relay's role.
     settings: Settings,
+    /// The connection settings of the role that creates the objects.
     admin: Settings,
 }
 
 impl InitPlan<'_> {
-    /// The plan as an idempotent psql script.
+    /// Returns the plan as an idempotent psql script.
     pub fn script(&self) -> Result<String, Failure> {
         if self.config.source.sharding.is_split() {
             let message =
@@ -87,11 +94,12 @@ impl InitPlan<'_> {
         Ok(script(self.config, &self.settings, &self.script_options()))
     }
 
-    /// The part of the plan that belongs in the application's migrations.
+    /// Returns the SQL for the part of the plan that belongs in the application's migrations.
     pub fn migration(&self) -> Result<String, Failure> {
         migration(&self.config.source, &self.script_options())
     }
 
+    /// Returns the migration SQL for the tables that hold scheduled events.
     pub fn schedule_migration(&self) -> Result<String, Failure> {
         schedule_migration(&self.config.source)
     }
@@ -123,11 +131,11 @@ pub fn plan<'a>(
 
 /// Creates the missing objects and reports each object that it creates, finds or grants.
 pub async fn apply(plan: &InitPlan<'_>, observer: &mut dyn InitObserver) -> Result<(), Failure> {
-    let done = database::prepare(plan, observer).await;
-    done.map_err(|failure| explained(failure, plan.config, plan.options))
+    let result = database::prepare(plan, observer).await;
+    result.map_err(|failure| explained(failure, plan.config, plan.options))
 }
 
-/// A lack of privileges has one fix that always works.
+/// Adds the advice to connect as an administrator to a privilege error that has no fix yet.
 fn explained(failure: Failure, config: &Config<PostgresConfig>, options: &InitOptions) -> Failure {
     if !failure.is(SqlState::INSUFFICIENT_PRIVILEGE) || failure.known_fix().is_some() {
         return failure;
@@ -137,7 +145,7 @@ fn explained(failure: Failure, config: &Config<PostgresConfig>, options: &InitOp
             "run the command once with an administrator's `--url` to create the required objects",
         );
     }
-    let more: &[&str] = match (options.create_table, options.partitioned) {
+    let table_flags: &[&str] = match (options.create_table, options.partitioned) {
         (true, true) => &["--create-table", "--partitioned"],
         (true, false) => &["--create-table"],
         _ => &[],
@@ -145,8 +153,8 @@ fn explained(failure: Failure, config: &Config<PostgresConfig>, options: &InitOp
     failure.fix(match options.url {
         None => format!(
             "connect as an administrator with `{}` or print the SQL for one to run: `{}`",
-            INIT.with(["--url", "ADMIN"].iter().chain(more)),
-            INIT.with(["--print"].iter().chain(more))
+            INIT.with(["--url", "ADMIN"].iter().chain(table_flags)),
+            INIT.with(["--print"].iter().chain(table_flags))
         ),
         Some(_) => {
             "connect as a superuser, or as a role with REPLICATION that owns the database and \

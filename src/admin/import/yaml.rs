@@ -1,14 +1,29 @@
-//! Writes YAML as a person would: short maps on one line, comments above what they are about.
+//! Writes the YAML of generated configuration files, such as that of `pgoutbox import`.
+//!
+//! Short maps and lists stay on one line, and entries can have comments. Keys and values are quoted where necessary, so
+//! that any text is read back unchanged.
 
 use serde_json::json;
 
 use crate::primitives::terminal::{escape, is_unprintable};
 
-/// No line is longer, but for a single long value.
+/// The width at which comments wrap. A single long word or value can exceed it.
 const WIDTH: usize = 100;
 
-/// A map of more entries is written line by line.
+/// The room that is left for the key when deciding whether a map or list fits on one line.
+const KEY_ALLOWANCE_CHARS: usize = 20;
+
+/// A map with more entries than this is written with one entry per line.
 const MOST_INLINE: usize = 3;
+
+/// Where a scalar is written, which determines the characters that need quotes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ScalarContext {
+    /// The scalar is outside any brackets.
+    Block,
+    /// The scalar is within `[…]` or `{…}`.
+    Flow,
+}
 
 #[derive(Clone, Debug)]
 pub enum Node {
@@ -18,11 +33,13 @@ pub enum Node {
     Map(Mapping),
 }
 
+/// A YAML map that keeps its entries in order.
 #[derive(Clone, Debug, Default)]
 pub struct Mapping(Vec<Entry>);
 
 #[derive(Clone, Debug)]
 struct Entry {
+    /// The comments to write above the entry.
     notes: Vec<String>,
     key: String,
     value: Node,
@@ -37,16 +54,17 @@ impl Entry {
 }
 
 impl Mapping {
+    /// Appends an entry. It does not replace an earlier one with the same key.
     pub fn set(&mut self, key: &str, value: impl Into<Node>) {
         self.noted(Vec::new(), key, value);
     }
 
-    /// With comments above it.
+    /// Appends an entry, with `notes` as comments above it.
     pub fn noted(&mut self, notes: Vec<String>, key: &str, value: impl Into<Node>) {
         self.0.push(Entry::new(notes, key, value.into()));
     }
 
-    /// In front of what is there.
+    /// Inserts an entry before all others.
     pub fn first(&mut self, key: &str, value: impl Into<Node>) {
         self.0.insert(0, Entry::new(Vec::new(), key, value.into()));
     }
@@ -55,7 +73,7 @@ impl Mapping {
         self.0.is_empty()
     }
 
-    /// A map of one entry.
+    /// Creates a map with one entry.
     pub fn of(key: &str, value: impl Into<Node>) -> Self {
         let mut map = Self::default();
         map.set(key, value);
@@ -87,7 +105,7 @@ impl From<Vec<Node>> for Node {
     }
 }
 
-/// An entry of `tables`, given as a name or a map, followed by a `retention` that is commented out.
+/// Appends a commented-out `retention` to an entry of `source.postgres.tables`, which is either a name or a map.
 pub fn with_suggested_retention(table: Node) -> Node {
     let mut table = match table {
         Node::Map(map) => map,
@@ -105,19 +123,19 @@ pub fn render(map: &Mapping) -> String {
     out
 }
 
-/// `text` as comment lines; a `\n` in it ends a line, and what follows a dash stays behind it.
+/// Formats `text` as wrapped comment lines. Each `\n` starts a new line, and a list item (`- …`) gets a hanging indent.
 pub fn comment(indent: usize, text: &str) -> String {
     let mut out = String::new();
     for paragraph in text.split('\n') {
-        let hang = if paragraph.starts_with("- ") { "  " } else { "" };
+        let hanging_indent = if paragraph.starts_with("- ") { "  " } else { "" };
         let mut line = format!("{:indent$}#", "");
-        // A carriage return would end the line, too.
+        // Unprintable characters become spaces, because a carriage return, for example, would end the comment.
         let is_blank = |c: char| c == ' ' || is_unprintable(c);
         for word in paragraph.split(is_blank).filter(|word| !word.is_empty()) {
             if line.chars().count() + 1 + word.chars().count() > WIDTH {
                 out.push_str(&line);
                 out.push('\n');
-                line = format!("{:indent$}#{hang}", "");
+                line = format!("{:indent$}#{hanging_indent}", "");
             }
             line.push(' ');
             line.push_str(word);
@@ -128,21 +146,23 @@ pub fn comment(indent: usize, text: &str) -> String {
     out
 }
 
-/// `lead` stands in front of the first key: the dash of a list.
-fn write_map(out: &mut String, map: &Mapping, indent: usize, lead: &str) {
+/// Writes one entry per line, with the keys at column `indent`. `list_marker` is `- ` if the map is a list item, and
+/// otherwise empty. It is written within the indentation of the first key.
+fn write_map(out: &mut String, map: &Mapping, indent: usize, list_marker: &str) {
     for (index, entry) in map.0.iter().enumerate() {
-        let lead = if index == 0 { lead } else { "" };
-        let start = indent - lead.len();
+        let list_marker = if index == 0 { list_marker } else { "" };
+        let start = indent - list_marker.len();
         for note in &entry.notes {
             out.push_str(&comment(start, note));
         }
         let hash = if entry.is_commented_out { "#" } else { "" };
-        out.push_str(&format!("{:start$}{lead}{hash}{}:", "", scalar(&entry.key, false)));
+        let key = scalar(&entry.key, ScalarContext::Block);
+        out.push_str(&format!("{:start$}{list_marker}{hash}{key}:", ""));
         write_value(out, &entry.value, indent);
     }
 }
 
-/// What follows a key that stands at `indent`.
+/// Writes the value of a key at column `indent`: on the same line if it fits, and otherwise below it.
 fn write_value(out: &mut String, value: &Node, indent: usize) {
     if let Some(line) = inline(value).filter(|line| fits(value, line, indent)) {
         out.push_str(&format!(" {line}\n"));
@@ -166,15 +186,16 @@ fn write_value(out: &mut String, value: &Node, indent: usize) {
     }
 }
 
+/// Whether `line`, the inline form of `value`, may follow its key. A scalar always does, because it cannot be split.
 fn fits(value: &Node, line: &str, indent: usize) -> bool {
-    matches!(value, Node::Null | Node::Text(_)) || indent + line.len() < WIDTH - 20
+    matches!(value, Node::Null | Node::Text(_)) || indent + line.len() < WIDTH - KEY_ALLOWANCE_CHARS
 }
 
-/// The value on one line, if it is short enough for that.
+/// Formats `value` on one line. Returns `None` if it has nested collections, comments or too many map entries.
 fn inline(value: &Node) -> Option<String> {
     match value {
         Node::Null => Some("null".to_owned()),
-        Node::Text(text) => Some(scalar(text, false)),
+        Node::Text(text) => Some(scalar(text, ScalarContext::Block)),
         Node::List(items) => {
             let items: Option<Vec<String>> = items.iter().map(in_flow).collect();
             Some(format!("[{}]", items?.join(", ")))
@@ -182,8 +203,11 @@ fn inline(value: &Node) -> Option<String> {
         Node::Map(Mapping(entries)) if entries.len() > MOST_INLINE => None,
         Node::Map(Mapping(entries)) => {
             let entry = |entry: &Entry| {
-                let value = in_flow(&entry.value).filter(|_| entry.notes.is_empty())?;
-                Some(format!("{}: {value}", scalar(&entry.key, true)))
+                if !entry.notes.is_empty() {
+                    return None;
+                }
+                let value = in_flow(&entry.value)?;
+                Some(format!("{}: {value}", scalar(&entry.key, ScalarContext::Flow)))
             };
             let entries: Option<Vec<String>> = entries.iter().map(entry).collect();
             Some(format!("{{{}}}", entries?.join(", ")))
@@ -191,21 +215,21 @@ fn inline(value: &Node) -> Option<String> {
     }
 }
 
-/// A single value within `[…]` or `{…}`.
+/// Formats a scalar for use within `[…]` or `{…}`. Returns `None` for a list or a map.
 fn in_flow(value: &Node) -> Option<String> {
     match value {
         Node::Null => Some("null".to_owned()),
-        Node::Text(text) => Some(scalar(text, true)),
+        Node::Text(text) => Some(scalar(text, ScalarContext::Flow)),
         Node::List(_) | Node::Map(_) => None,
     }
 }
 
-/// `text` with quotes where YAML would take it for something else.
-fn scalar(text: &str, in_flow: bool) -> String {
-    if is_plain(text, in_flow) {
+/// Formats `text` as a scalar, with quotes if YAML would otherwise misread it.
+fn scalar(text: &str, context: ScalarContext) -> String {
+    if is_plain(text, context) {
         text.to_owned()
     } else if text.contains(is_unprintable) {
-        // JSON's escapes are YAML's, too.
+        // A JSON string is also a valid YAML string. `escape` handles the unprintable characters that JSON allows.
         escape(&json!(text).to_string()).into_owned()
     } else if text.contains(['"', '\\']) {
         format!("'{}'", text.replace('\'', "''"))
@@ -214,14 +238,15 @@ fn scalar(text: &str, in_flow: bool) -> String {
     }
 }
 
-fn is_plain(text: &str, in_flow: bool) -> bool {
-    let begins = |c: char| c.is_alphanumeric() || matches!(c, '/' | '.' | '_' | '$');
-    let means_more = text.contains(": ") || text.contains(" #") || text.ends_with([':', ' ']);
-    let is_word = matches!(text, "null" | "Null" | "NULL" | "true" | "false");
-    let ends_flow = in_flow && text.contains([',', '[', ']', '{', '}']);
-    let is_special = means_more || is_word || ends_flow || text.contains(is_unprintable);
+/// Whether `text` can be written without quotes.
+fn is_plain(text: &str, context: ScalarContext) -> bool {
+    let is_safe_first_char = |c: char| c.is_alphanumeric() || matches!(c, '/' | '.' | '_' | '$');
+    let has_yaml_syntax = text.contains(": ") || text.contains(" #") || text.ends_with([':', ' ']);
+    let is_keyword = matches!(text, "null" | "Null" | "NULL" | "true" | "false");
+    let ends_flow = context == ScalarContext::Flow && text.contains([',', '[', ']', '{', '}']);
+    let is_special = has_yaml_syntax || is_keyword || ends_flow || text.contains(is_unprintable);
     // Three dots end a document.
-    text.starts_with(begins) && !text.starts_with("...") && !is_special
+    text.starts_with(is_safe_first_char) && !text.starts_with("...") && !is_special
 }
 
 #[cfg(test)]
@@ -234,7 +259,7 @@ mod tests {
 
     #[test]
     fn quotes_stand_only_where_they_are_needed() {
-        for (text, alone, within) in [
+        for (text, expected_in_block, expected_in_flow) in [
             ("public.outbox", "public.outbox", "public.outbox"),
             ("${env:X}", "${env:X}", "\"${env:X}\""),
             ("*.outbox", "\"*.outbox\"", "\"*.outbox\""),
@@ -246,7 +271,8 @@ mod tests {
             ("it's\\", "it's\\", "it's\\"),
             ("a\u{1b}\n", "\"a\\u001b\\n\"", "\"a\\u001b\\n\""),
         ] {
-            assert_eq!((&*scalar(text, false), &*scalar(text, true)), (alone, within));
+            assert_eq!(scalar(text, ScalarContext::Block), expected_in_block);
+            assert_eq!(scalar(text, ScalarContext::Flow), expected_in_flow);
         }
     }
 
@@ -266,6 +292,7 @@ mod tests {
     }
 
     proptest! {
+        // This runs 2048 reproducible cases, with texts that are hard to quote.
         #![proptest_config(awkward::seeded(2048))]
 
         #[test]

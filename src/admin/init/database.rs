@@ -1,4 +1,8 @@
-//! The steps of `init` on a live server, each of which first looks whether it is done.
+//! Runs the steps of `pgoutbox init` on a PostgreSQL server. Each step first checks whether it is needed, so that the
+//! command can be repeated.
+//!
+//! This file has the order of the steps, and those for outbox tables, the publication and grants. The submodules add
+//! the others as methods of [`Init`].
 
 mod state;
 mod receipts;
@@ -36,49 +40,60 @@ use crate::report::finding::{Finding, Level};
 
 pub(super) const APPLICATION_NAME: &str = "pgoutbox init";
 
-/// Tables per transaction, each of which takes a lock.
+/// How many tables one transaction adds to a publication. Each of them takes a lock.
 const ADDED_AT_ONCE: usize = 200;
 
+/// Connects as the administrator, and runs every step that the configuration needs.
 pub(super) async fn prepare(
     plan: &InitPlan<'_>,
     observer: &mut dyn InitObserver,
 ) -> Result<(), Failure> {
     let InitPlan { config, options, settings, admin } = plan;
     let session = &client::connect(admin, APPLICATION_NAME).await?;
-    let server = preflight::suitable_server(session, admin, config.source.mode).await?;
-    if server.severity == Level::Error {
-        return Err(server.failure());
+    let server_finding = preflight::suitable_server(session, admin, config.source.mode).await?;
+    if server_finding.severity == Level::Error {
+        return Err(server_finding.failure());
     }
+
     let user = &settings.user;
     let role = escape_identifier(&settings.user);
-    let Some(RelayRole { is_current, may_replicate }) = live::role(session, user).await? else {
+    let Some(RelayRole { is_current: is_connected_as_relay, may_replicate }) =
+        live::role(session, user).await?
+    else {
         return Err(Failure::fixable(format!("role `{user}` does not exist"))
             .fix(format!("`CREATE ROLE {role} LOGIN REPLICATION PASSWORD '…'`")));
     };
     if let Some(slot) = &config.source.slot {
-        // Refuses a newer format before anything is changed.
+        // This fails if a newer release has written the stored state, before anything is changed.
         StateFormat::read(session, slot).await?;
     }
+
     let context = Context { config, settings, session };
     let mut init = Init { context, admin, options, observer, answer: &Cell::default() };
-    let members = shards::verify(session, &config.source).await?;
-    if members.get(config.source.sharding.own).is_some_and(Member::is_pending) {
+    // The configuration must divide the rows among shards in the same way as the stored state.
+    let stored_shards = shards::verify(session, &config.source).await?;
+    if stored_shards.get(config.source.sharding.own).is_some_and(Member::is_pending) {
         return init
             .say("deferred", "these shards wait for `reshard`, which creates what they need");
     }
+
     init.tables().await?;
     if options.create_table {
+        // The shard columns of new tables can only be checked now.
         shards::verify(session, &config.source).await?;
     }
+
     if config.source.mode == SourceMode::Table {
         init.own_tables().await?;
-        if !is_current {
+        if !is_connected_as_relay {
             init.grants().await?;
         }
         init.partitions().await?;
         init.schedules().await?;
         return init.polling().await;
     }
+
+    // In WAL mode, each shard has its own publication. An unsharded relay counts as one shard.
     for shard in &config.all_shards() {
         let mut init = init.for_shard(shard);
         if let Some(name) = &shard.source.slot {
@@ -89,7 +104,7 @@ pub(super) async fn prepare(
     if config.source.slot.is_some() {
         init.own_tables().await?;
     }
-    if !is_current {
+    if !is_connected_as_relay {
         init.grants().await?;
     }
     init.marked_tables().await?;
@@ -97,6 +112,7 @@ pub(super) async fn prepare(
     if config.source.slot.is_some() {
         init.partitions().await?;
     }
+
     match &config.source.slot {
         Some(_) if config.source.sharding.is_split() => init.set().await?,
         Some(name) => init.slot(name).await?,
@@ -104,11 +120,14 @@ pub(super) async fn prepare(
             init.say("deferred", "slot: `run` creates a temporary slot that is dropped on exit")?;
         }
     }
-    // Its attributes do not tell: clouds have roles of their own for it. `init` leaves that decision to a superuser.
+
+    // A role without the REPLICATION attribute may still be able to replicate, because managed services use role
+    // memberships instead. So `init` tries to connect, and only warns: granting the privilege is left to a superuser.
     if !may_replicate {
-        let mut tried = [check::replication_connection(&context).await];
-        preflight::reword(&mut tried, session).await;
-        for Finding { message, fix, .. } in tried.iter().filter(|it| it.severity == Level::Error) {
+        let mut findings = [check::replication_connection(&context).await];
+        preflight::reword(&mut findings, session).await;
+        for Finding { message, fix, .. } in findings.iter().filter(|it| it.severity == Level::Error)
+        {
             let fix = fix.as_ref().map_or_else(String::new, |fix| format!("; {fix}"));
             init.say("warning", &format!("role {user} cannot replicate: {message}{fix}"))?;
         }
@@ -116,33 +135,36 @@ pub(super) async fn prepare(
     Ok(())
 }
 
+/// What the steps of one `init` share.
 struct Init<'a> {
-    /// The session is the administrator's, the settings are the relay's.
+    /// Holds the administrator's SQL session, but the connection settings of the relay's role.
     context: Context<'a>,
     admin: &'a Settings,
     options: &'a InitOptions,
     observer: &'a mut dyn InitObserver,
-    /// The operator's choice for existing rows, which holds for all shards.
+    /// Whether existing rows are backfilled, or `None` until that is decided. All shards share it, so the operator is asked once.
     answer: &'a Cell<Option<bool>>,
 }
 
 impl Init<'_> {
+    /// Returns an `Init` that runs steps for the shard that `config` describes.
     fn for_shard<'b>(&'b mut self, config: &'b Config<PostgresConfig>) -> Init<'b> {
-        let Self { context, admin, options, answer, .. } = *self;
+        let Self { context, admin, options, answer: backfill_choice, .. } = *self;
         Init {
             context: Context { config, ..context },
             admin,
             options,
-            answer,
+            answer: backfill_choice,
             observer: self.observer,
         }
     }
 
-    /// One line of progress: what was done to what.
+    /// Reports one line of progress, such as `created` and `publication orders`.
     fn say(&mut self, verb: &str, what: &str) -> Result<(), Failure> {
         if self.options.is_brief && ["exists", "deferred"].contains(&verb) {
             return Ok(());
         }
+        // A grant is reported as its SQL statement, whose keyword would repeat the verb `granted`.
         self.observer.report(verb, what.strip_prefix("GRANT ").unwrap_or(what))
     }
 
@@ -151,6 +173,7 @@ impl Init<'_> {
         self.say("warning", &format!("{subject} {message}{fix}"))
     }
 
+    /// Checks that the outbox tables exist, and creates the missing ones if `--create-table` is set.
     async fn tables(&mut self) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
         let catalog = Catalog::read(session, &config.source, Vec::new()).await?;
@@ -161,6 +184,8 @@ impl Init<'_> {
                 self.say("exists", &format!("table {name}{}", order.unwrap_or_default()))?;
                 continue;
             }
+
+            // A table that is missing because it was renamed must not be created again.
             let renamed = relays::renamed(session, &name).await?;
             if renamed.is_some() || !self.options.create_table {
                 return Err(relays::missing_table(session, &name).await?);
@@ -176,13 +201,19 @@ impl Init<'_> {
             };
             self.say("created", &format!("table {name}{how}"))?;
         }
-        // Under `run --init`, the relay logs these warnings.
+        // Warn of payload columns that refer to large objects. Under `run --init`, the relay logs this itself.
         if self.options.is_manual {
-            preflight::large_object::payloads(&catalog).iter().try_for_each(|it| self.warn(it))?;
+            for finding in &preflight::large_object::payloads(&catalog) {
+                self.warn(finding)?;
+            }
         }
         Ok(())
     }
 
+    /// Creates or repairs the publication, and fails if it still does not cover the outbox tables.
+    ///
+    /// `live::publish` rejects a change that would break the application's updates and deletes on a table without a replica
+    /// identity. Its last argument lists the tables on which they fail already.
     async fn publication(&mut self) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
         let source = &config.source;
@@ -199,8 +230,8 @@ impl Init<'_> {
                 let comment = literal(TRIAL_COMMENT);
                 sql += &format!("COMMENT ON PUBLICATION {name} IS {comment};\n");
             }
-            let doing = format!("creating publication `{name}`");
-            let created = live::publish(session, config, &doing, &sql, &[]).await;
+            let error_context = format!("creating publication `{name}`");
+            let created = live::publish(session, config, &error_context, &sql, &[]).await;
             created.map_err(|failure| match &config.file {
                 // Without a file, `init --print` has nothing to print.
                 None if failure.is(SqlState::INSUFFICIENT_PRIVILEGE) => {
@@ -210,8 +241,9 @@ impl Init<'_> {
             })?;
             self.say("created", &format!("publication {name}"))?;
         }
-        // A publication that lacks a whole table gets it, as it gets what a table's policy waits for; anything else
-        // about it is on purpose.
+
+        // Three things are repaired: a shard's row filter, missing tables, and the published operations. Any other
+        // restriction of the publication is assumed to be deliberate.
         if preflight::coverage(session, config).await?.has_wrong_filter {
             let sql =
                 publication::set_tables_sql(name, &Catalog::shard_filters(session, source).await?);
@@ -221,10 +253,12 @@ impl Init<'_> {
                 &format!("publication {name}: it has this shard's row filter again"),
             )?;
         }
-        let Coverage { unlisted, endangered, .. } = preflight::coverage(session, config).await?;
+
+        let Coverage { unlisted: missing_tables, endangered: tables_without_identity, .. } =
+            preflight::coverage(session, config).await?;
         let mut statements = Vec::new();
-        for (table, filter) in &unlisted {
-            // Its inheritance children are listed separately, if they are missing too.
+        for (table, filter) in &missing_tables {
+            // `ONLY` excludes inheritance children, which have their own entries if they are missing too.
             statements.push(format!(
                 "ALTER PUBLICATION {} ADD TABLE ONLY {}",
                 escape_identifier(name),
@@ -232,19 +266,29 @@ impl Init<'_> {
             ));
         }
         for statements in statements.chunks(ADDED_AT_ONCE) {
-            let doing = format!("adding to publication `{name}`");
-            live::publish(session, config, &doing, &statements.join("; "), &endangered).await?;
+            let error_context = format!("adding to publication `{name}`");
+            live::publish(
+                session,
+                config,
+                &error_context,
+                &statements.join("; "),
+                &tables_without_identity,
+            )
+            .await?;
         }
-        for (table, _) in &unlisted {
+        for (table, _) in &missing_tables {
             self.say("added", &format!("table {table} to publication {name}"))?;
         }
+
         let coverage = preflight::coverage(session, config).await?;
         if let Some(operations) = &coverage.publish {
             let sql = publication::publish_sql(name, operations);
-            let doing = format!("changing publication `{name}`");
-            live::publish(session, config, &doing, &sql, &[]).await?;
+            let error_context = format!("changing publication `{name}`");
+            live::publish(session, config, &error_context, &sql, &[]).await?;
             self.say("changed", &format!("publication {name}: it publishes {operations}"))?;
         }
+
+        // Warn of tables that lack a replica identity, and fail on the first problem that could not be repaired.
         let coverage = preflight::coverage(session, config).await?;
         for table in &coverage.endangered {
             let warning = preflight::endangered(source, table);
@@ -256,10 +300,12 @@ impl Init<'_> {
         }
     }
 
-    /// A new relay does not take another one's publication by chance: a change for one would change both.
+    /// Fails if a new relay would use another relay's publication without `--share-publication`, because a change for one
+    /// relay would affect both.
     async fn may_share(&self, name: &str) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
-        if let (Some(slot), false) = (&config.source.slot, self.options.share_publication)
+        if let Some(slot) = &config.source.slot
+            && !self.options.share_publication
             && let Some(other) = relays::other_reader(session, slot, name).await?
         {
             let message = format!("publication `{name}` is used by the relay with slot `{other}`");
@@ -276,11 +322,11 @@ impl Init<'_> {
         self.grant(grants(config, &tables, settings)).await
     }
 
-    /// Grants what is not granted yet; each grant comes with the query that says so.
+    /// Grants the missing privileges. Each pair has a `GRANT` statement, and a query that tests whether it is in effect.
     async fn grant(&mut self, grants: Vec<(String, String)>) -> Result<(), Failure> {
         let session = self.context.session;
-        for (grant, test) in grants {
-            if live::grant_if_missing(session, &grant, &test).await? {
+        for (grant, test_query) in grants {
+            if live::grant_if_missing(session, &grant, &test_query).await? {
                 self.say("granted", &grant)?;
             }
         }

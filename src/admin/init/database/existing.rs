@@ -1,4 +1,8 @@
-//! Rows that are there before the relay's first start, such as those that a poller has left.
+//! Decides whether a relay backfills or skips the *existing rows*, which a table has before the relay first reads it.
+//!
+//! `init` calls this for a new relay and for added tables. It counts the rows, asks the operator if necessary, and adds the
+//! choice to the stored state. A `backfill` parameter is `Some` if the choice is already made, as by `--existing`.
+//! A `Progress` describes a table's processed rows by a snapshot, and its default covers no rows.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,26 +17,31 @@ use crate::postgres::table::{Baseline, Catalog, Leftovers, Mark, OtherStatus, Pr
 use crate::primitives::failure::Failure;
 use crate::primitives::unit::counted;
 
-/// From so many rows on, a table gets an index for them.
+/// A backfill of at least this many rows gets an index on the table's order column.
 const MANY: u64 = 50_000;
 
-/// The operator's choice for the rows that some tables have now.
+/// The existing rows of some tables, and whether they are backfilled.
 #[derive(Default)]
 pub(super) struct Existing {
-    /// Those rows, and a time before it was taken.
+    /// The progress that covers exactly the existing rows.
     pub(super) now: Progress,
+    /// The server's time just before `cutoff` was taken.
     pub(super) at: Option<String>,
     pub(super) sends: bool,
+    /// Whether any table has rows that a backfill would send, or could not be counted.
     pub(super) has_rows: bool,
-    /// Each with the condition for the rows to send; `None` if its status column decides.
+    /// Each table with the SQL condition for the rows to backfill, or `None` if its status column alone decides.
     tables: Vec<(Arc<Table>, Option<String>)>,
-    /// Of the skipped rows, by table.
+    /// The bounds of the skipped rows, by table OID. They keep those rows processed even if their `xmin` changes.
     baselines: HashMap<u32, Baseline>,
+    /// The rows whose status is neither the `unsent` nor the `sent` value, by table OID. They are recorded, so that retention
+    /// does not delete one that is later reset to `unsent`.
     leftovers: HashMap<u32, Leftovers>,
 }
 
 impl Existing {
-    /// Leaves the decision to an adopted slot.
+    /// Creates the value for a relay that adopts an existing slot. No rows are backfilled or declared processed, because
+    /// the slot's position determines which are sent.
     pub(super) fn unknown(catalog: Catalog) -> Self {
         Self {
             tables: catalog
@@ -49,17 +58,21 @@ impl Existing {
         self.tables.iter().all(|(table, condition)| table.oid != oid || condition.is_none())
     }
 
-    /// Adds the missing entries. A table that `is_added` to an existing relay is pinned in any case.
-    pub(super) fn register(&self, state: &mut State, is_added: bool) {
+    /// Adds an entry with the choice to `state` for each table that has none. If the relay already exists, the tables are
+    /// pinned even if their existing rows are skipped, because it may miss the rows after the cutoff.
+    pub(super) fn register(&self, state: &mut State, relay_exists: bool) {
         for (table, condition) in &self.tables {
-            let added = Pin::new(Repair::Backfill, "it is new to the relay");
+            let new_table_pin = Pin::new(Repair::Backfill, "it is new to the relay");
             let entry = match condition {
-                None => Entry::new(table, Progress::default(), Some(added)),
+                // The status column decides, so the snapshot declares no row processed.
+                None => Entry::new(table, Progress::default(), Some(new_table_pin)),
+                // The existing rows are skipped by declaring them processed.
                 Some(_) if !self.sends => {
                     let baseline = self.baselines.get(&table.oid).cloned().map(Box::new);
                     let progress = Progress { baseline, ..self.now.clone() };
-                    Entry::new(table, progress, is_added.then_some(added))
+                    Entry::new(table, progress, relay_exists.then_some(new_table_pin))
                 }
+                // The existing rows that match the condition are backfilled. It does not restrict later rows.
                 Some(condition) => {
                     let selections = vec![Selection {
                         condition: condition.clone(),
@@ -79,10 +92,12 @@ impl Existing {
 }
 
 impl Init<'_> {
+    /// Decides on the existing rows of all configured tables, as `--existing` specifies.
     pub(super) async fn all_existing(&mut self) -> Result<Existing, Failure> {
         self.existing_in_all(self.options.backfill).await
     }
 
+    /// Decides on the existing rows of all configured tables, with `backfill` in place of `--existing`.
     pub(super) async fn existing_in_all(
         &mut self,
         backfill: Option<bool>,
@@ -92,7 +107,8 @@ impl Init<'_> {
         self.existing(catalog.tables.into_values().collect(), backfill).await
     }
 
-    /// Counts the rows, which also validates the condition, and asks about them unless `backfill` is set. Stores nothing.
+    /// Counts the existing rows of `tables`, which also validates `--existing-where`, and decides whether to backfill them.
+    /// It may build an index or reset status values, but does not write the stored state.
     pub(super) async fn existing(
         &mut self,
         tables: Vec<Arc<Table>>,
@@ -103,58 +119,80 @@ impl Init<'_> {
         for table in tables.iter().filter(|table| table.may_select()) {
             self.other_status(table, backfill).await?;
         }
-        let at = Some(functions::now(session).await?);
+
+        let cutoff_time = Some(functions::now(session).await?);
         let mut existing =
-            Existing { at, now: Progress::now(session).await?, ..Existing::default() };
-        let mut found = Vec::new();
+            Existing { at: cutoff_time, now: Progress::now(session).await?, ..Existing::default() };
+        // Each table that may have rows, with their count. That is `None` if the table is unreadable or counting timed out.
+        let mut row_counts = Vec::new();
         for table in tables {
             if source.mode == SourceMode::Table && self.leaves_to_mark(&table, backfill)? {
                 existing.tables.push((table, None));
                 continue;
             }
-            let unsent = Mark::of(&table)?.map(|mark| mark.is_unsent());
-            let condition =
-                self.options.existing_where.clone().or(unsent).unwrap_or_else(|| "true".to_owned());
+            let unsent_condition = Mark::of(&table)?.map(|mark| mark.is_unsent());
+            let condition = self
+                .options
+                .existing_where
+                .clone()
+                .or(unsent_condition)
+                .unwrap_or_else(|| "true".to_owned());
             let rows = if table.may_select() {
-                let leftovers = Leftovers::read(session, &table, &[]).await?;
-                existing.leftovers.extend(leftovers.map(|it| (table.oid, it)));
+                let earlier_records = &[];
+                if let Some(leftovers) = Leftovers::read(session, &table, earlier_records).await? {
+                    existing.leftovers.insert(table.oid, leftovers);
+                }
                 live::count_rows(session, &table, &condition).await?
             } else {
                 None
             };
-            found.extend((rows != Some(0)).then(|| (Arc::clone(&table), rows)));
+            if rows != Some(0) {
+                row_counts.push((Arc::clone(&table), rows));
+            }
             existing.tables.push((table, Some(condition)));
         }
-        existing.has_rows = !found.is_empty();
+
+        existing.has_rows = !row_counts.is_empty();
         existing.sends = if existing.has_rows {
-            self.wants_existing(&found, backfill)?
+            self.wants_existing(&row_counts, backfill)?
         } else {
             self.options.backfill == Some(true)
         };
-        for (table, _) in found.iter().filter(|(table, rows)| {
-            existing.sends && table.may_select() && rows.is_none_or(|it| it >= MANY)
-        }) {
-            self.index(table, table.order_index()).await?;
+        for (table, rows) in &row_counts {
+            let is_large = rows.is_none_or(|count| count >= MANY);
+            if existing.sends && table.may_select() && is_large {
+                self.index(table, table.order_index()).await?;
+            }
         }
-        // With an open transaction or a large table, the relay measures them later.
-        let now = &existing.now;
-        let is_due = !existing.sends && now.horizon == now.snapshot.xmax;
-        for (table, _) in found.iter().filter(|(_, rows)| is_due && rows.is_some()) {
-            let baseline = Baseline::measure(session, table, now, now.snapshot.xmax).await?;
-            existing.baselines.extend(baseline.map(|it| (table.oid, it)));
+
+        // Measure the bounds of the skipped rows. If a transaction was open at the cutoff, or a table could not be counted,
+        // the relay does that later.
+        let cutoff = &existing.now;
+        let had_open_transactions = cutoff.horizon != cutoff.snapshot.xmax;
+        if !existing.sends && !had_open_transactions {
+            for (table, _) in row_counts.iter().filter(|(_, rows)| rows.is_some()) {
+                let baseline =
+                    Baseline::measure(session, table, cutoff, cutoff.snapshot.xmax).await?;
+                if let Some(baseline) = baseline {
+                    existing.baselines.insert(table.oid, baseline);
+                }
+            }
         }
         Ok(existing)
     }
 
-    /// Whether all unmarked rows of a polled table are sent. Only explicit options exclude some.
+    /// Whether the status column alone decides which rows of a polled table are sent, so that no unmarked row is skipped.
+    /// Only explicit options exclude rows. This warns if those options cannot take effect.
     fn leaves_to_mark(&mut self, table: &Table, backfill: Option<bool>) -> Result<bool, Failure> {
-        let excludes = backfill == Some(false) || self.options.existing_where.is_some();
+        let options_exclude_rows = backfill == Some(false) || self.options.existing_where.is_some();
+        let caller_overrides_options = backfill != self.options.backfill;
         let why = match table.polling_mark() {
+            // The table is polled by transaction ID, without a status column.
             Ok(None) => return Ok(false),
-            _ if !excludes || backfill != self.options.backfill => return Ok(true),
+            _ if !options_exclude_rows || caller_overrides_options => return Ok(true),
             Ok(Some(_)) if backfill.is_some() => return Ok(false),
             Ok(Some(_)) => "`--existing-where` needs `--existing send`",
-            // It may get a status column.
+            // The operator may yet make the table pollable by adding a status column.
             Err(_) => "it cannot be polled yet",
         };
         self.say(
@@ -171,6 +209,7 @@ impl Init<'_> {
         let Some(other) = OtherStatus::of(table) else { return Ok(()) };
         let Some(rows) = other.describe(session).await? else { return Ok(()) };
         let rows = format!("table {} has {rows}", table.name);
+
         let may_ask = self.options.is_manual
             && self.options.existing_where.is_none()
             && backfill.or(self.answer.get()) != Some(false);
@@ -187,28 +226,31 @@ impl Init<'_> {
         )
     }
 
+    /// Returns whether to backfill the counted rows, and remembers that for the other shards. Without an earlier choice, it
+    /// asks the operator, or skips the rows if the command is unattended.
     fn wants_existing(
         &mut self,
-        found: &[(Arc<Table>, Option<u64>)],
+        row_counts: &[(Arc<Table>, Option<u64>)],
         backfill: Option<bool>,
     ) -> Result<bool, Failure> {
-        let rows = |(table, rows): &(Arc<Table>, Option<u64>)| {
+        let describe = |(table, rows): &(Arc<Table>, Option<u64>)| {
             format!(
                 "{} of {}",
                 rows.map_or("many rows".to_owned(), |it| counted(it, "row")),
                 table.name
             )
         };
-        let rows = found.iter().map(rows).collect::<Vec<_>>().join(", ");
-        let sends = match backfill.or(self.answer.get()) {
+        let rows = row_counts.iter().map(describe).collect::<Vec<_>>().join(", ");
+
+        let should_backfill = match backfill.or(self.answer.get()) {
             Some(backfill) => backfill,
             None => self.options.is_manual && self.observer.confirm_backfill(&rows)?,
         };
-        self.answer.set(Some(sends));
-        if sends {
+        self.answer.set(Some(should_backfill));
+        if should_backfill {
             self.say("backfill", &format!("{rows}: the relay sends them first"))?;
         }
-        Ok(sends)
+        Ok(should_backfill)
     }
 
     /// Reports the rows that the stored choice skips. A relay that starts at a new slot also skips those that were
@@ -220,31 +262,45 @@ impl Init<'_> {
     ) -> Result<(), Failure> {
         let source = &self.context.config.source;
         let session = self.context.session;
-        let (is_skipped, reason) = match (existing.sends, &self.options.existing_where) {
+        let (skipped_condition, reason) = match (existing.sends, &self.options.existing_where) {
             (false, _) => ("true".to_owned(), " without `--existing send`"),
-            (true, Some(it)) => {
-                (format!("({it}\n) IS NOT TRUE"), ", because `--existing-where` excludes them")
+            (true, Some(selection)) => {
+                // The newline ends any `--` comment in the operator's condition.
+                (
+                    format!("({selection}\n) IS NOT TRUE"),
+                    ", because `--existing-where` excludes them",
+                )
             }
             (true, None) => return Ok(()),
         };
+
         let mut rows = Vec::new();
-        let mut is_marked =
+        let mut will_mark_rows =
             source.mode == SourceMode::Wal && source.kinds().any(|table| table.mark.is_some());
         for (table, _) in existing.tables.iter().filter(|(_, condition)| condition.is_some()) {
+            // Unless the relay starts at a new slot, the rows after the cutoff are still sent, and are not counted.
             let condition = match has_new_slot && !existing.sends {
-                true => is_skipped.clone(),
-                false => format!("{is_skipped} AND NOT {}", existing.now.unpublished(table)),
+                true => skipped_condition.clone(),
+                false => format!("{skipped_condition} AND NOT {}", existing.now.unpublished(table)),
             };
-            let is_polled_by_mark =
+            let is_polled_by_status =
                 source.mode == SourceMode::Table && matches!(table.polling_mark(), Ok(Some(_)));
-            is_marked |= is_polled_by_mark;
+            if is_polled_by_status {
+                will_mark_rows = true;
+            }
             let skipped = SkippedRows::existing(table, &condition);
-            rows.push(if is_polled_by_mark { skipped.polled_by_mark() } else { skipped });
+            rows.push(if is_polled_by_status { skipped.polled_by_mark() } else { skipped });
         }
-        let mark = if is_marked { ", and `run` updates their status column" } else { "" };
+
+        let marking_note =
+            if will_mark_rows { ", and `run` updates their status column" } else { "" };
         let catalog = Catalog::read(session, source, Vec::new()).await?;
         let notice =
-            SkipNotice::count(session, source, &catalog, &rows, &format!("{reason}{mark}")).await;
-        notice.map_or(Ok(()), |it| self.observer.skipped(&it))
+            SkipNotice::count(session, source, &catalog, &rows, &format!("{reason}{marking_note}"))
+                .await;
+        match notice {
+            Some(notice) => self.observer.skipped(&notice),
+            None => Ok(()),
+        }
     }
 }

@@ -1,4 +1,5 @@
-//! Daily partitions: the functions by which the relay looks after them, and the first of them.
+//! Implements the step of `init` for outbox tables with daily partitions. It creates the upcoming partitions, and the SQL
+//! functions through which the relay later creates and drops partitions.
 
 use super::Init;
 use crate::postgres::jobs::retention::Days;
@@ -8,12 +9,15 @@ use crate::postgres::setup::live::{self, Partitioning};
 use crate::postgres::setup::statements::partition_grants;
 use crate::primitives::failure::Failure;
 
-/// What a partition's name has more than its table's: `_20260131`.
+/// The length of the date that a partition's name appends to its table's name, as in `_20260131`.
 const SUFFIX: usize = 9;
 
-/// PostgreSQL cuts longer names.
+/// PostgreSQL truncates longer names.
+const MAX_IDENTIFIER_BYTES: usize = 63;
+
+/// Fails if the table's name leaves no room for the date suffix of its partitions.
 pub(super) fn has_room(table: &TableName) -> Result<(), Failure> {
-    if table.table.len() + SUFFIX <= 63 {
+    if table.table.len() + SUFFIX <= MAX_IDENTIFIER_BYTES {
         return Ok(());
     }
     let message = format!("table name `{table}` is too long for daily partitions");
@@ -21,30 +25,36 @@ pub(super) fn has_room(table: &TableName) -> Result<(), Failure> {
 }
 
 impl Init<'_> {
-    /// For each table that is in daily partitions, or is to be.
+    /// Sets up each table that already has daily partitions, and with `--partitioned`, each partitioned table.
     pub(super) async fn partitions(&mut self) -> Result<(), Failure> {
         let config = self.context.config;
         let settings = self.context.settings;
         let session = self.context.session;
-        for config in publication::tables(session, &config.source).await? {
-            let table = TableName::from(&config);
-            if Days::lacking(session, &table).await?.is_none() {
-                let found @ Partitioning { is_partitioned, is_daily, .. } =
-                    live::partitioning(session, &table).await?;
+        for table_config in publication::tables(session, &config.source).await? {
+            let table = TableName::from(&table_config);
+            // Missing partitions are counted only for a table that has the maintenance functions.
+            let has_maintenance_functions = Days::lacking(session, &table).await?.is_some();
+            if !has_maintenance_functions {
+                let partitioning = live::partitioning(session, &table).await?;
+                let Partitioning { is_partitioned, is_daily, .. } = partitioning;
                 if self.options.partitioned && !is_partitioned {
-                    let stays = "already exists and is not partitioned; `--partitioned` applies only to \
+                    let warning = "already exists and is not partitioned; `--partitioned` applies only to \
                          new tables";
-                    self.say("warning", &format!("table {table}: {stays}"))?;
+                    self.say("warning", &format!("table {table}: {warning}"))?;
                 }
-                let wants_days = is_daily || self.options.partitioned && is_partitioned;
-                if !wants_days {
-                    found.warning(&table).iter().try_for_each(|it| self.warn(it))?;
+                let needs_daily_partitions =
+                    is_daily || (self.options.partitioned && is_partitioned);
+                if !needs_daily_partitions {
+                    if let Some(finding) = partitioning.warning(&table) {
+                        self.warn(&finding)?;
+                    }
                     continue;
                 }
-                live::create_partition_functions(session, &config).await?;
+                live::create_partition_functions(session, &table_config).await?;
                 self.say("created", &format!("partition maintenance functions for {table}"))?;
             }
-            self.grant(partition_grants(&config, settings)).await?;
+
+            self.grant(partition_grants(&table_config, settings)).await?;
             for name in Days::make(session, &table).await? {
                 self.say("created", &format!("partition {name}"))?;
             }

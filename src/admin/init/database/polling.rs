@@ -1,4 +1,5 @@
-//! What a relay needs that polls its tables: an index for each, and its own row in `pgoutbox.relay`.
+//! Implements the steps of `init` for a polling relay: indexes, the privilege to update status columns, wakeup triggers
+//! and the stored state. A relay in WAL mode uses the steps for indexes and status columns too.
 
 use super::register::Start;
 use super::{APPLICATION_NAME, Init};
@@ -13,12 +14,14 @@ use crate::postgres::table::{Catalog, Index, Mark, Table, mark_grant_sql};
 use crate::primitives::failure::Failure;
 
 impl Init<'_> {
+    /// Prepares each table for polling, and creates or updates the relay's stored state.
     pub(super) async fn polling(&mut self) -> Result<(), Failure> {
         let config = self.context.config;
         let session = self.context.session;
         for table in Catalog::read(session, &config.source, Vec::new()).await?.tables.values() {
             match table.polling_mark() {
-                Ok(mark) => self.index_and_mark(table, mark).await?,
+                Ok(status_column) => self.index_and_mark(table, status_column).await?,
+                // A table that cannot be polled is an error if it is configured by name, and a warning if a pattern matches it.
                 Err(failure) if table.is_named => return Err(failure),
                 Err(failure) => self.say(
                     "warning",
@@ -26,10 +29,13 @@ impl Init<'_> {
                 )?,
             }
         }
+
+        // An unsharded relay is a set of one shard, so the set's name is the relay's.
         let name = config.source.sharding.set.as_deref().unwrap_or_default();
         if self.options.notify {
             self.triggers(name).await?;
         }
+
         if config.source.sharding.is_split() {
             return self.set().await;
         }
@@ -47,7 +53,7 @@ impl Init<'_> {
         )
     }
 
-    /// The same for tables that are read from the WAL, where the relay marks their rows.
+    /// Creates the index and grants the privilege that a relay in WAL mode needs for each table with a status column.
     pub(super) async fn marked_tables(&mut self) -> Result<(), Failure> {
         let config = self.context.config;
         let session = self.context.session;
@@ -58,45 +64,52 @@ impl Init<'_> {
         Ok(())
     }
 
-    /// The index by which rows are found, and the privilege to mark them, if they get a mark.
-    async fn index_and_mark(&mut self, polled: &Table, mark: Option<Mark>) -> Result<(), Failure> {
+    /// Creates the index by which the relay finds rows, and grants it the privilege to update the status column, if any.
+    async fn index_and_mark(
+        &mut self,
+        table: &Table,
+        status_column: Option<Mark>,
+    ) -> Result<(), Failure> {
         let settings = self.context.settings;
         let session = self.context.session;
-        self.index(polled, polled.index(mark.as_ref())).await?;
-        let Some(mark) = mark else { return Ok(()) };
-        if !live::may_update(session, &settings.user, &polled.name, &mark.column).await? {
-            let grant = mark_grant_sql(&polled.name, &mark.column, &settings.user);
+        self.index(table, table.index(status_column.as_ref())).await?;
+        let Some(status_column) = status_column else { return Ok(()) };
+        if !live::may_update(session, &settings.user, &table.name, &status_column.column).await? {
+            let grant = mark_grant_sql(&table.name, &status_column.column, &settings.user);
             session.batch("granting privileges", &grant).await?;
             self.say("granted", &grant)?;
         }
         Ok(())
     }
 
-    /// Has each table tell the relay `name` of new rows.
+    /// Gives each table a trigger that notifies the relay `name` of new rows. Warns if that can break two-phase commits,
+    /// because PostgreSQL cannot prepare a transaction that has run `NOTIFY`.
     async fn triggers(&mut self, name: &str) -> Result<(), Failure> {
         let config = self.context.config;
         let session = self.context.session;
         let trigger = WakeupTrigger::of(name);
-        let there = trigger.tables(session).await?;
+        let tables_with_trigger = trigger.tables(session).await?;
         live::create_notify_function(session).await?;
         for table in publication::tables(session, &config.source).await? {
             let table = TableName::from(&table);
-            let verb = if there.contains(&table) { "exists" } else { "created" };
-            if verb == "created" {
-                let doing = format!("creating a trigger on `{table}`");
+            let exists = tables_with_trigger.contains(&table);
+            if !exists {
+                let error_context = format!("creating a trigger on `{table}`");
                 session
-                    .ddl(&doing, &trigger.create_sql(&table.sql()), self.options.timeout)
+                    .ddl(&error_context, &trigger.create_sql(&table.sql()), self.options.timeout)
                     .await?;
             }
+            let verb = if exists { "exists" } else { "created" };
             self.say(verb, &format!("trigger {} on table {table}", trigger.name()))?;
         }
+
         match breaks_two_phase_commit(session, &trigger).await? {
             Some(warning) => self.warn(&warning),
             None => Ok(()),
         }
     }
 
-    /// Makes an index by which rows are found, unless there is one.
+    /// Builds the `wanted` index, unless it is `None` or the table already has an index on its column.
     pub(super) async fn index(
         &mut self,
         table: &Table,
@@ -112,10 +125,10 @@ impl Init<'_> {
         if self.context.config.source.trial.is_some() {
             builder.label_as_trial(table, &index).await?;
         }
-        let how = if table.is_partitioned { "" } else { " CONCURRENTLY" };
+        let concurrently = if table.is_partitioned { "" } else { " CONCURRENTLY" };
         self.say(
             "created",
-            &format!("index: CREATE INDEX{how} ON {} {}", table.name.sql(), index.keys),
+            &format!("index: CREATE INDEX{concurrently} ON {} {}", table.name.sql(), index.keys),
         )
     }
 }
