@@ -1,4 +1,4 @@
-//! `pgoutbox parked`: reads parked events. Only the running relay changes them.
+//! Reads parked events from either backend, for `pgoutbox parked` and the HTTP endpoint. Only the running relay changes them.
 
 use super::connection;
 use crate::config::{Config, PostgresConfig, SourceConfig};
@@ -13,7 +13,7 @@ use crate::report::parked::{ParkedLine, ParkedRow};
 pub enum ParkedTable {
     Postgres {
         session: Box<SqlSession>,
-        /// One per shard.
+        /// The slot name of each selected shard, under which its parked events are stored.
         slots: Vec<String>,
     },
     #[cfg(feature = "cassandra")]
@@ -21,7 +21,8 @@ pub enum ParkedTable {
 }
 
 impl ParkedTable {
-    /// Validates the configuration, awaits `refresh`, which lets the relay bring the table up to date, and connects.
+    /// Validates the configuration, awaits `refresh`, and connects. With `refresh`, the caller can first ask the running
+    /// relay to bring the table up to date.
     pub async fn open(config: &Config, refresh: impl Future<Output = ()>) -> Result<Self, Failure> {
         match &config.source {
             SourceConfig::Postgres(source) => {
@@ -50,11 +51,12 @@ impl ParkedTable {
         Ok(Self::Postgres { session: session.into(), slots })
     }
 
-    /// Returns about `limit` events; see [`end_page`].
+    /// Returns a page of the events that match `filter` and are in one of `states`, ordered by place. The page begins after
+    /// the place `after`, if any. It can exceed `limit`, as [`truncate_page`] explains.
     pub async fn find(
         &self,
         filter: &ParkedFilter,
-        fates: &[Fate],
+        states: &[Fate],
         after: Option<Place>,
         limit: usize,
     ) -> Result<Vec<ParkedLine>, Failure> {
@@ -62,35 +64,37 @@ impl ParkedTable {
             Self::Postgres { session, slots } => {
                 let mut found = Vec::new();
                 for slot in slots {
-                    found.extend(parked::find(session, slot, filter, fates, after, limit).await?);
+                    found.extend(parked::find(session, slot, filter, states, after, limit).await?);
                 }
                 found.sort_by_key(ParkedLine::place);
                 end_page(&mut found, limit);
                 Ok(found)
             }
             #[cfg(feature = "cassandra")]
-            Self::Cassandra(events) => Ok(events.find(filter, fates, after, limit)),
+            Self::Cassandra(events) => Ok(events.find(filter, states, after, limit)),
         }
     }
 
+    /// Fails if one of the filter's event IDs matches events of several outbox tables within a shard.
     pub async fn check_unambiguous(
         &self,
         filter: &ParkedFilter,
-        fates: &[Fate],
+        states: &[Fate],
     ) -> Result<(), Failure> {
         match self {
             Self::Postgres { session, slots } => {
                 for slot in slots {
-                    parked::check_unambiguous(session, slot, filter, fates).await?;
+                    parked::check_unambiguous(session, slot, filter, states).await?;
                 }
                 Ok(())
             }
-            // There is only one table.
+            // A Cassandra source has only one outbox table.
             #[cfg(feature = "cassandra")]
             Self::Cassandra(_) => Ok(()),
         }
     }
 
+    /// Returns the complete parked rows with the event ID `id`. `table` restricts them to one outbox table.
     pub async fn show(&self, id: &str, table: Option<String>) -> Result<Vec<ParkedRow>, Failure> {
         let filter = ParkedFilter { ids: vec![id.to_owned()], table, ..ParkedFilter::default() };
         match self {
@@ -108,11 +112,12 @@ impl ParkedTable {
     }
 }
 
-/// Shortens sorted events to `limit`, plus any that share the last one's place: shards number their events independently,
-/// and the next page starts after that place.
+/// Truncates events that are sorted by place to `limit`, but keeps any that share the last one's place. Events of different
+/// shards can have the same place, and the next page starts after it.
 pub fn end_page(events: &mut Vec<ParkedLine>, limit: usize) {
-    let last = limit.checked_sub(1).and_then(|index| events.get(index)).map(ParkedLine::place);
+    let last_place =
+        limit.checked_sub(1).and_then(|index| events.get(index)).map(ParkedLine::place);
     if events.len() > limit {
-        events.retain(|event| Some(event.place()) <= last);
+        events.retain(|event| last_place.is_some_and(|last| event.place() <= last));
     }
 }

@@ -1,6 +1,10 @@
-//! `pgoutbox recover`: requests the backfills that the relay does not start by itself.
+//! Implements `pgoutbox recover`, which requests the backfills that the relay does not start automatically.
 //!
 //! It changes only the stored state, in one transaction. A running or halted relay continues from there.
+//!
+//! A `View` combines the stored state with the current tables and slot. The state is *untrusted* if it was restored from a
+//! dump, because its snapshots and positions may belong to another server. A `Progress` describes a table's processed
+//! rows by a snapshot, and its default covers no rows.
 
 use std::sync::Arc;
 
@@ -21,6 +25,7 @@ use crate::postgres::table::{Progress, Table};
 use crate::primitives::advice::RESEND;
 use crate::primitives::failure::Failure;
 
+/// The reason that is stored with each table that this command pins.
 const REQUESTED: &str = "`recover` requested a backfill";
 
 pub struct RecoverOptions {
@@ -28,17 +33,17 @@ pub struct RecoverOptions {
     pub url: Option<Secret>,
     /// Backfills the rows that are not visible in this `pg_snapshot`.
     pub from: Option<String>,
-    /// Backfills the published rows too.
+    /// Backfills the processed rows too.
     pub all: bool,
     /// An SQL condition that limits `all`.
     pub condition: Option<String>,
     /// Limits `from` and `all` to these tables, unless it is empty.
     pub tables: Vec<String>,
-    /// Treats all existing rows as sent, and discards the slot.
+    /// Treats all existing rows as processed, and discards the slot.
     pub skip: bool,
     /// Trusts state that appears to come from a dump.
     pub accept: bool,
-    /// IDs of events to exclude.
+    /// The IDs of the events to exclude from the backfill.
     pub without: Vec<String>,
 }
 
@@ -49,20 +54,22 @@ pub struct RecoverPlan<'a> {
     pub slot: &'a str,
     /// The rows to backfill.
     pub unsent: Unsent,
-    /// The tables among them whose order is unknown.
+    /// The tables to backfill that have no column for the order of their rows.
     pub unordered: Vec<TableName>,
-    /// The unpublished rows that become published.
+    /// Describes the unprocessed rows that will count as processed without being sent.
     pub skipped: Option<SkipNotice>,
     pub fate: SlotFate,
-    /// It sends rows that may have been delivered long ago.
+    /// Whether the recovery sends rows that may have been delivered long ago.
     pub repeats: bool,
 }
 
+/// What happens to the replication slot in the recovery.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum SlotFate {
-    /// The relay polls.
+    /// The relay polls, and needs no slot.
     None,
     Kept,
+    /// The relay will create a new slot.
     Created,
 }
 
@@ -73,16 +80,18 @@ pub enum RecoveryStart {
     NextConnection,
 }
 
+/// The options, with the values that were looked up for them in the database.
 struct Request {
     options: RecoverOptions,
-    /// Replaces the progress of every selected table.
+    /// The progress that replaces that of every selected table, or `None` to keep the stored progress.
     from: Option<Progress>,
-    /// The rows that `options.condition` applies to.
+    /// Covers the rows that existed when the plan was made. `options.condition` applies only to those.
     now: Progress,
-    /// The table and ID of each event to exclude.
+    /// The table OID and the ID of each event to exclude.
     excluded: Vec<(u32, String)>,
 }
 
+/// Validates the options, and predicts their effect by applying them to a copy of the state. Stores nothing.
 pub async fn plan(
     config: &Config<PostgresConfig>,
     options: RecoverOptions,
@@ -94,6 +103,7 @@ pub async fn plan(
             "nothing to recover: without `slot`, the relay uses a temporary slot",
         ));
     };
+
     let admin = administrator(&settings, options.url.as_ref())?;
     let session = connection::to_primary(config, &admin, "pgoutbox recover").await?;
     StateFormat::require_current(&session, name).await?;
@@ -105,22 +115,28 @@ pub async fn plan(
     }
     if source.mode == SourceMode::Wal
         && let Some(slot) = slot::describe(&session, name).await?
+        && let Some(failure) = wrong_kind(name, &slot, &settings.dbname)
     {
-        wrong_kind(name, &slot, &settings.dbname).map_or(Ok(()), Err)?;
+        return Err(failure);
     }
+    // This fails if a client other than the relay is using the slot.
     own_reader(&view)?;
     options.validate(&session, &view).await?;
+
     let now = Progress::now(&session).await?;
-    let before = view.state.clone();
-    let from = start(&session, &options, &now).await?;
-    let mut request = Request { from, now, options, excluded: Vec::new() };
-    let repeats = view.catalog.tables.values().any(|it| request.repeats(&view, it));
-    let mut unfiltered = view.clone();
-    request.apply_to(config, &mut unfiltered);
+    let state_before = view.state.clone();
+    let new_progress = start(&session, &options, &now).await?;
+    let mut request = Request { from: new_progress, now, options, excluded: Vec::new() };
+    let may_redeliver = view.catalog.tables.values().any(|it| request.repeats(&view, it));
+
+    // Find the tables of the excluded events, in the state that the recovery would have without the exclusions.
+    let mut view_without_exclusions = view.clone();
+    request.apply_to(config, &mut view_without_exclusions);
     for id in &request.options.without {
-        let tables = tables_with_event(&session, &unfiltered, id).await?;
+        let tables = tables_with_event(&session, &view_without_exclusions, id).await?;
         request.excluded.extend(tables.into_iter().map(|oid| (oid, id.clone())));
     }
+
     request.apply_to(config, &mut view);
     let View { state, catalog, .. } = &view;
     let pinned: Vec<_> = catalog
@@ -131,12 +147,20 @@ pub async fn plan(
         .collect();
     let unordered =
         pinned.iter().filter(|it| it.order.is_none()).map(|it| it.name.clone()).collect();
-    let unsent = Unsent::count_in(&session, source, state, pinned).await;
+    let unprocessed = Unsent::count_in(&session, source, state, pinned).await;
+
     let RecoverOptions { skip, accept, from, .. } = &request.options;
-    let advanced = catalog.tables.values().filter(|_| *skip || *accept || from.is_some());
-    let skipped: Vec<_> = advanced.map(|it| SkippedRows::between(it, &before, state)).collect();
-    let skipped = SkipNotice::count(&session, source, catalog, &skipped, "").await;
-    let fate = match (state.checkpoint.source, source.mode) {
+    let may_skip_rows = *skip || *accept || from.is_some();
+    let mut skipped = Vec::new();
+    if may_skip_rows {
+        for table in catalog.tables.values() {
+            skipped.push(SkippedRows::between(table, &state_before, state));
+        }
+    }
+    let reason_suffix = "";
+    let skipped = SkipNotice::count(&session, source, catalog, &skipped, reason_suffix).await;
+
+    let slot_outcome = match (state.checkpoint.source, source.mode) {
         (Source::Slot, _) => SlotFate::Kept,
         (Source::Tables, SourceMode::Wal) => SlotFate::Created,
         (Source::Tables, SourceMode::Table) => SlotFate::None,
@@ -146,39 +170,46 @@ pub async fn plan(
         config,
         request,
         slot: name,
-        unsent,
+        unsent: unprocessed,
         unordered,
         skipped,
-        fate,
-        repeats,
+        fate: slot_outcome,
+        repeats: may_redeliver,
     })
 }
 
 /// Applies the request to the state as it is now, and fences the running session.
 pub async fn apply(plan: RecoverPlan<'_>) -> Result<RecoveryStart, Failure> {
     let RecoverPlan { session, config, request, slot, .. } = plan;
-    let mut edit = Edit::begin(&session, slot).await?;
+    let mut transaction = Edit::begin(&session, slot).await?;
     let mut view = View::require(&session, &config.source).await?;
-    let reader = own_reader(&view)?;
+    let walsender_pid = own_reader(&view)?;
     request.apply_to(config, &mut view);
+    // A table whose receipt horizon was removed gets a new one, which starts now.
     view.state.set_missing_horizons(current_horizon(&session).await?, &view.catalog);
     let checkpoint = &mut view.state.checkpoint;
     if config.source.mode == SourceMode::Wal || checkpoint.source == Source::Slot {
+        // This allows the relay to replace the slot if the server cannot decode the WAL that exists so far.
         checkpoint.replace_before = functions::wal_end(&session).await?;
         if checkpoint.discards_slot {
             checkpoint.position = checkpoint.replace_before;
         }
     }
-    let holder = edit.take(&mut view.state, &view.catalog).await?;
+
+    // Taking ownership of the state fences the running session.
+    let holder = transaction.take(&mut view.state, &view.catalog).await?;
     if !view.stored.is_trusted {
+        // Parked events from a dump have another server's positions and table OIDs, so both are reassigned.
         holder.renumber(&session).await?;
         holder.follow_rows(&session, &view.catalog).await?;
     }
     if !view.stored.is_trusted || request.options.skip {
-        edit.set_origin(request.from.as_ref().map(|from| &from.snapshot)).await?;
+        // The origin is the snapshot whose rows were never meant to be sent.
+        transaction.set_origin(request.from.as_ref().map(|from| &from.snapshot)).await?;
     }
-    edit.commit(&view.state).await?;
-    let Some(pid) = reader else { return Ok(RecoveryStart::NextConnection) };
+    transaction.commit(&view.state).await?;
+
+    let Some(pid) = walsender_pid else { return Ok(RecoveryStart::NextConnection) };
     functions::terminate_backend(&session, "forcing the relay to reconnect", pid).await?;
     Ok(RecoveryStart::Now)
 }
@@ -188,14 +219,16 @@ impl RecoverOptions {
         self.tables.is_empty() || self.tables.contains(&table.name.to_string())
     }
 
+    /// Fails if a named table is unknown, if `all` cannot backfill a table, or if `condition` is invalid SQL.
     async fn validate(&self, session: &SqlSession, view: &View) -> Result<(), Failure> {
         let tables = || view.catalog.tables.values();
         if let Some(name) =
-            self.tables.iter().find(|name| tables().all(|it| it.name.to_string() != **name))
+            self.tables.iter().find(|name| tables().all(|table| table.name.to_string() != **name))
         {
             return Err(Failure::configuration(format!("the relay reads no table `{name}`"))
                 .fix("name a configured table as `schema.table`"));
         }
+
         for table in tables().filter(|it| self.all && self.selects(it)) {
             if view.state.mark(table).is_some() {
                 let message = format!(
@@ -205,6 +238,7 @@ impl RecoverOptions {
                 return Err(Failure::fixable(message).fix(format!("`{RESEND} --all`")));
             }
             if let Some(condition) = &self.condition {
+                // Counting makes the server validate the condition.
                 live::count_rows(session, table, condition).await?;
             }
         }
@@ -213,18 +247,23 @@ impl RecoverOptions {
 }
 
 impl Request {
+    /// Applies the recovery to the state in `view`, in memory only.
     fn apply_to(&self, config: &Config<PostgresConfig>, view: &mut View) {
         if self.options.accept {
             view.accept(&config.source);
         }
+        // This pins all tables if an earlier release wrote the state and did not stop cleanly.
         view.doubt_imported_slot();
         let has_slot = view.state.checkpoint.source == Source::Slot;
-        if has_slot && !view.has_usable_slot()
-            || self.options.skip && (has_slot || config.source.mode == SourceMode::Wal)
-        {
+        let is_slot_lost = has_slot && !view.has_usable_slot();
+        let skips_slot_backlog =
+            self.options.skip && (has_slot || config.source.mode == SourceMode::Wal);
+        if is_slot_lost || skips_slot_backlog {
             view.state.abandon_slot(REQUESTED);
         }
+        // The recovery resolves any earlier replacement of the slot, so the record of it is cleared.
         view.state.checkpoint.replaced_at = None;
+
         for table in view.catalog.tables.values() {
             if self.repeats(view, table) {
                 view.state.edit(table.oid, |entry| *entry.recoveries.get_or_insert(0) += 1);
@@ -233,54 +272,78 @@ impl Request {
         }
     }
 
-    /// In a restored database, only a status column still tells which rows were delivered.
+    /// Whether the recovery may send rows of `table` that were already delivered.
     fn repeats(&self, view: &View, table: &Table) -> bool {
-        match self.from.is_some() && self.options.selects(table) {
-            true => !self.options.skip,
-            false => !view.stored.is_trusted && view.state.mark(table).is_none(),
+        if self.from.is_some() && self.options.selects(table) {
+            return !self.options.skip;
         }
+        // In a restored database, only a status column still tells which rows were delivered.
+        !view.stored.is_trusted && view.state.mark(table).is_none()
     }
 
+    /// Applies the new progress, the condition and the excluded events to one table.
+    ///
+    /// A `Selection` is an SQL condition that restricts the backfill of a pinned table. An entry's `closed_gap` remembers a
+    /// finished backfill, which the relay may have to repeat.
     fn apply_to_table(&self, state: &mut State, table: &Table) {
         let oid = table.oid;
-        let from = self.from.as_ref().filter(|_| self.options.selects(table));
-        // The condition never excludes an unpublished row.
+        let new_progress = if self.options.selects(table) { self.from.as_ref() } else { None };
+        // The operator's condition never excludes an unprocessed row. The newline ends any `--` comment in it.
         let selection = self.options.condition.as_ref().map(|condition| Selection {
             condition: format!("({condition}\n) OR {}", state.unsent(table).without_parentheses()),
             scope: Some(self.now.clone()),
         });
-        let without: Vec<_> =
-            self.excluded.iter().filter(|it| it.0 == oid).map(|(_, id)| id).collect();
-        if from.is_some() || !without.is_empty() && state.pin_of(oid).is_none() {
+        let excluded_ids: Vec<_> = self
+            .excluded
+            .iter()
+            .filter(|(table_oid, _)| *table_oid == oid)
+            .map(|(_, id)| id)
+            .collect();
+
+        if new_progress.is_some() || (!excluded_ids.is_empty() && state.pin_of(oid).is_none()) {
             state.pin(oid, Repair::Requested, REQUESTED);
         }
-        // The rows that the operator excludes need no receipt.
-        if from.is_some() || self.options.accept || !without.is_empty() {
+        // The rows that the operator excludes need no receipt, so the receipt horizon starts over.
+        if new_progress.is_some() || self.options.accept || !excluded_ids.is_empty() {
             state.edit(oid, |entry| entry.horizon = None);
         }
-        if let Some(from) = from {
-            // A kept slot still delivers the rows before a later snapshot, and they must not be overtaken.
+
+        if let Some(new_progress) = new_progress {
+            // If the slot is kept, the progress must not move forward. The slot still delivers the rows in between, and the
+            // backfill would overtake them.
             let stored = state.progress(oid);
-            let is_later = !stored.snapshot.covers(&from.snapshot) && !stored.snapshot.is_empty();
-            let from =
-                if is_later && state.checkpoint.source == Source::Slot { &stored } else { from };
+            let is_later =
+                !stored.snapshot.covers(&new_progress.snapshot) && !stored.snapshot.is_empty();
+            let new_progress = if is_later && state.checkpoint.source == Source::Slot {
+                &stored
+            } else {
+                new_progress
+            };
             if self.options.skip || selection.is_some() {
                 state.edit(oid, |entry| entry.closed_gap = None);
             }
-            // A polling relay then marks what this covers.
-            state.edit(oid, |entry| (entry.progress, entry.mark) = (from.clone(), None));
+            // The progress replaces the status column until a polling relay has marked the rows that it covers.
+            state.edit(oid, |entry| {
+                entry.progress = new_progress.clone();
+                entry.mark = None;
+            });
             state.edit_pin(oid, |pin| {
                 pin.selections = Vec::from_iter(selection);
+                // Partitions and child tables lose their separate progress too.
                 pin.inherited = Vec::new();
                 pin.error = None;
             });
         }
-        let exclusions =
-            || without.iter().map(|id| Selection { condition: table.other_than(id), scope: None });
+
+        let exclusions = || {
+            excluded_ids.iter().map(|id| Selection { condition: table.other_than(id), scope: None })
+        };
         state.edit(oid, |entry| {
-            entry.closed_gap.iter_mut().for_each(|it| it.pin.selections.extend(exclusions()));
+            if let Some(closed_gap) = &mut entry.closed_gap {
+                closed_gap.pin.selections.extend(exclusions());
+            }
         });
-        // A backfill under way continues from its cursor.
+        // The pin is changed in place, so that a backfill in progress continues from its cursor.
         state.edit_pin(oid, |pin| {
             pin.repair = Repair::Requested;
             pin.selections.extend(exclusions());
@@ -288,6 +351,8 @@ impl Request {
     }
 }
 
+/// Returns the progress that the options request: no rows for `all`, the snapshot of `from`, or `now` for `skip`.
+/// Returns `None` if the stored progress is kept.
 async fn start(
     session: &SqlSession,
     options: &RecoverOptions,
@@ -297,9 +362,8 @@ async fn start(
         return Ok(Some(Progress::default()));
     }
     let Some(from) = &options.from else { return Ok(options.skip.then(|| now.clone())) };
-    let from = Progress::of(
-        functions::snapshot(session, Some(from)).await?.parse().map_err(Failure::definite)?,
-    );
+    let snapshot_text = functions::snapshot(session, Some(from)).await?;
+    let from = Progress::of(snapshot_text.parse().map_err(Failure::definite)?);
     if now.snapshot.covers(&from.snapshot) {
         return Ok(Some(from));
     }
@@ -310,12 +374,13 @@ async fn start(
     Err(Failure::definite(message).fix("use a snapshot of this server, or omit `--from`"))
 }
 
-/// The backend pid of the relay that streams from the slot; fails if another client holds it.
+/// Returns the PID of the walsender through which the relay streams, if any. Fails if another client holds the slot.
 fn own_reader(view: &View) -> Result<Option<i32>, Failure> {
     let holder = view.slot.as_ref().and_then(|slot| slot.holder.as_ref());
-    let Some(holder) = holder.filter(|_| view.stored.source() == Source::Slot) else {
+    let Some(holder) = holder else { return Ok(None) };
+    if view.stored.source() != Source::Slot {
         return Ok(None);
-    };
+    }
     let application = holder.application_name.as_deref().unwrap_or_default();
     if application.starts_with("pgoutbox:") {
         return Ok(Some(holder.pid));

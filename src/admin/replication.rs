@@ -1,5 +1,5 @@
-//! Finds out whether a role can use logical replication, so that `run --url` and `tail` can fall
-//! back to the read-only preview before they have created anything.
+//! Checks whether a database role can use logical replication. If it cannot, `run --url` and `tail` fall back to a
+//! read-only preview of the table's rows, before they have created anything.
 
 use super::check;
 use crate::config::{Config, PostgresConfig, SourceMode};
@@ -23,7 +23,8 @@ pub(super) async fn obstacle(config: &Config<PostgresConfig>) -> Result<Option<F
     let mut findings =
         vec![preflight::suitable_server(&session, &settings, SourceMode::Wal).await?];
     if !findings.iter().any(is_error) {
-        findings.extend(preflight::server::settings(&context, None).await?);
+        let existing_slot = None;
+        findings.extend(preflight::server::settings(&context, existing_slot).await?);
         let mut login = check::replication_connection(&context).await;
         if matches!(login.remedy, Some(Remedy::GrantReplication(_))) {
             login.subject = format!("role `{}`", settings.user);
@@ -31,6 +32,8 @@ pub(super) async fn obstacle(config: &Config<PostgresConfig>) -> Result<Option<F
         }
         findings.push(login);
     }
+
+    // Adapt the fixes to the managed service that hosts the server, if any.
     preflight::reword(&mut findings, &session).await;
     Ok(findings.iter().find(|finding| is_error(finding)).map(Finding::failure))
 }

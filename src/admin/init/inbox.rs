@@ -1,4 +1,5 @@
-//! `pgoutbox init --inbox`: the inbox of a service that handles events, in that service's own database.
+//! Implements `pgoutbox init --inbox`, which creates the table `pgoutbox.inbox` in a consumer's database. The consumer
+//! records the events that it has handled there, to detect duplicates.
 
 use super::InitObserver;
 use super::database::APPLICATION_NAME;
@@ -11,17 +12,20 @@ use crate::primitives::failure::Failure;
 use crate::primitives::shell;
 use crate::report::finding::Level;
 
+/// Creates the inbox unless it exists, and grants access to the database role `role`, if one is given.
 pub async fn create(
     settings: &Settings,
     role: Option<&str>,
     observer: &mut dyn InitObserver,
 ) -> Result<(), Failure> {
     let session = client::connect(settings, APPLICATION_NAME).await?;
-    let server = suitable_server(&session, settings, SourceMode::Table).await?;
-    if server.severity == Level::Error {
-        return Err(server.failure());
+    // The inbox needs no logical replication, so the server only has to meet the requirements of polling.
+    let server_finding = suitable_server(&session, settings, SourceMode::Table).await?;
+    if server_finding.severity == Level::Error {
+        return Err(server_finding.failure());
     }
-    let explained = |failure: Failure| {
+
+    let with_privilege_fix = |failure: Failure| {
         if !failure.is(SqlState::INSUFFICIENT_PRIVILEGE) {
             return failure;
         }
@@ -30,10 +34,11 @@ pub async fn create(
             shell::command(["pgoutbox", "init", "--inbox", "--url", "ADMIN", "--role", role]);
         failure.fix(format!("connect as an administrator: `{init}`"))
     };
-    let is_new = inbox::create(&session, role).await.map_err(explained)?;
+    let is_new = inbox::create(&session, role).await.map_err(with_privilege_fix)?;
+
     let verb = if is_new { "created" } else { "exists" };
-    let place = format!("table pgoutbox.inbox in database {}", settings.dbname);
-    observer.report(verb, &place)?;
+    let description = format!("table pgoutbox.inbox in database {}", settings.dbname);
+    observer.report(verb, &description)?;
     match role {
         Some(role) => observer.report("granted", &format!("inbox access to {role}")),
         None => Ok(()),

@@ -1,4 +1,4 @@
-//! Creates the receipt tables where that is safe, and sets the horizons of new relays and tables.
+//! Implements the steps of `init` for receipts: it creates their tables, and sets the receipt horizon of a new relay.
 
 use super::Init;
 use super::state::is_denied;
@@ -12,7 +12,8 @@ use crate::primitives::advice::INIT;
 use crate::primitives::failure::Failure;
 
 impl Init<'_> {
-    /// A deployment that runs `init` as the relay's role continues without receipts.
+    /// Sets up the receipt tables. Missing privileges are only reported, so that a deployment that runs `init` as the relay's
+    /// role continues without receipts.
     pub(super) async fn receipt_tables(&mut self) -> Result<(), Failure> {
         match self.enable_receipts().await {
             Err(failure) if is_denied(&failure) => self.say(
@@ -23,19 +24,22 @@ impl Init<'_> {
         }
     }
 
+    /// Creates the receipt tables and grants the relay access. By default, they are not created if a publication would include
+    /// them, because its subscribers would stop at tables that they lack.
     async fn enable_receipts(&mut self) -> Result<(), Failure> {
         let source = &self.context.config.source;
         let session = self.context.session;
         let role = &self.context.settings.user;
         let access = ReceiptAccess::read(session, Some(role)).await?;
-        // Even a relay without receipts must read those of the others for its retention.
-        if !schema::is_wanted(source) && (access != ReceiptAccess::Denied || source.slot.is_none())
-        {
+        // Even a relay that stores no receipts must read those of other relays for its retention.
+        let needs_access = access == ReceiptAccess::Denied && source.slot.is_some();
+        if !schema::is_wanted(source) && !needs_access {
             return Ok(());
         }
         if access == ReceiptAccess::Ready {
             return self.say("exists", "table pgoutbox.receipts");
         }
+
         if access == ReceiptAccess::Missing {
             if let Some(publication) = schema::obstructing_publication(session, source).await? {
                 let why = format!(
@@ -46,6 +50,7 @@ impl Init<'_> {
             live::migrate(session, &schema::create_sql()).await?;
             self.say("created", "table pgoutbox.receipts; a running relay uses it after a reload")?;
         }
+
         if ReceiptAccess::read(session, Some(role)).await? != ReceiptAccess::Ready {
             session.batch("granting privileges", &schema::grant_sql(role)).await?;
             self.say("granted", &schema::grant_sql(role))?;
@@ -53,7 +58,8 @@ impl Init<'_> {
         Ok(())
     }
 
-    /// Expects receipts for the rows committed from now on. The relay's first session withdraws that if it stores none.
+    /// Sets the receipt horizon in `state`, so that the audit expects receipts for the rows that are committed from now on.
+    /// The relay's first session removes the horizon again if it stores no receipts.
     pub(super) async fn start_receipts(
         &self,
         state: &mut State,
@@ -62,10 +68,13 @@ impl Init<'_> {
         let source = &self.context.config.source;
         let session = self.context.session;
         state.expect_no_receipts();
+        // A relay that filters by replication origin never sees some rows, so those could have no receipts.
         if source.origin == Origin::Any
             && schema::is_enabled(session, source, Some(&self.context.settings.user)).await?
         {
-            state.expect_receipts(current_horizon(session).await?, None, catalog);
+            // The timeline serves to detect a failover, and is left for the relay's session to record.
+            let timeline = None;
+            state.expect_receipts(current_horizon(session).await?, timeline, catalog);
         }
         Ok(())
     }

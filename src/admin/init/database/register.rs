@@ -1,4 +1,9 @@
-//! Creates a relay's state and its slot, and registers tables that are added later.
+//! Implements the steps of `init` that create a relay's stored state and its slot, and that register tables added later.
+//!
+//! Throughout, `name` is the slot's name, which also identifies the stored state. *Existing rows* are those that a table
+//! has before the relay first reads it, and the operator chooses whether they are backfilled or skipped. The state's
+//! *registry* lists the relay's tables, and a `View` combines the state with the current catalog. Taking ownership of the
+//! state raises its *epoch*, which fences any running session.
 
 use std::sync::Arc;
 
@@ -22,90 +27,108 @@ use crate::primitives::lsn::Lsn;
 /// Where a new relay starts.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Start {
+    /// The relay first reads its tables, by polling or in a backfill.
     Tables,
+    /// The relay streams from a slot that `init` has created at this position.
     NewSlot(Lsn),
-    /// Its backlog is unknown, so nothing is published until it has been streamed.
+    /// The relay streams from another client's slot, which has this confirmed position. The slot's backlog is unknown, so no
+    /// row counts as processed until that has been streamed.
     AdoptedSlot(Lsn),
 }
 
 impl Init<'_> {
-    /// Registers the tables that are new to an existing relay. It precedes their publication, so they are owed from now on
-    /// even if a relay with the old configuration skips their rows.
+    /// Adds newly configured tables to the state of an existing relay, and applies `--prune`.
+    ///
+    /// This runs before the tables are added to the publication. Their new rows therefore count as unprocessed, even if a
+    /// relay that still has the old configuration skips them.
     pub(super) async fn register_added(&mut self, name: &str) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
         let source = &config.source;
+        // The oldest format does not record tables.
         if StateFormat::read(session, name).await? == StateFormat::V0 {
             return Ok(());
         }
         self.settle_ownership().await?;
+        // State that was restored from a dump is not trusted, and is left for `recover`.
         let Some(View { stored, catalog, .. }) =
             View::read(session, source).await?.filter(|it| it.stored.is_trusted)
         else {
             return Ok(());
         };
-        let known = stored.state(&catalog, Some(source));
-        // A new tenant of a known pattern is owed from its first row.
-        let added = catalog
-            .tables
-            .values()
-            .filter(|it| known.entry(it.oid).is_none() && !known.registry.matches(&it.name));
+
+        let known_state = stored.state(&catalog, Some(source));
+        // A new table that matches a registered pattern needs no choice, because all of its rows are sent.
+        let added = catalog.tables.values().filter(|table| {
+            known_state.entry(table.oid).is_none() && !known_state.registry.matches(&table.name)
+        });
         let added: Vec<_> = added.map(Arc::clone).collect();
-        // `run --init` has the same options at every start.
+        // Only a manual `init` warns, because `run --init` has the same options at every start.
         if added.is_empty()
             && self.options.is_manual
             && (self.options.backfill == Some(true) || self.options.existing_where.is_some())
         {
             self.say("warning", &format!("`--existing` has no effect, because the relay already reads these tables; `{RECOVER} --all` sends all their rows"))?;
         }
-        let mut remembered = known.clone();
-        remembered.remember(source);
-        if added.is_empty()
-            && !self.options.prune
-            && (remembered == known || stored.current().is_none())
-        {
+
+        // Even without added tables, the state must record newly configured names and patterns, if its format can.
+        let mut with_configured_names = known_state.clone();
+        with_configured_names.remember(source);
+        let has_names_to_store = with_configured_names != known_state && stored.current().is_some();
+        if added.is_empty() && !self.options.prune && !has_names_to_store {
             return Ok(());
         }
+
         // Like plain `run`, `run --init` sends an added table from its first row.
-        let backfill = self.options.backfill.or((!self.options.is_manual).then_some(true));
+        let default_backfill = if self.options.is_manual { None } else { Some(true) };
+        let backfill = self.options.backfill.or(default_backfill);
         let existing = self.existing(added, backfill).await?;
-        let removed = self.removed_tables(&known, &catalog).await;
+        let removed = self.removed_tables(&known_state, &catalog).await;
         if !removed.is_empty() {
             let warning = format!("`--prune` will remove {}", removed.join("; and "));
-            // One wait covers all shards.
+            // The countdown that lets the operator cancel runs only for the first shard.
             let skips_countdown = self.options.skips_countdown || source.sharding.own.index > 0;
             self.observer.warn_before_change(&warning, skips_countdown)?;
         }
-        let mut edit = Edit::begin(session, name).await?;
+
+        // Lock the state and read it again, because a running relay may have changed it.
+        let mut transaction = Edit::begin(session, name).await?;
         let View { stored, catalog, .. } = View::require(session, source).await?;
         let mut state = stored.state(&catalog, Some(source));
         if self.options.prune {
             self.prune(&mut state, &catalog)?;
-            // A running session merges added entries, but would keep using removed ones.
+            // Fence a running session. It would merge added entries, but keep using removed ones.
             if stored.is_trusted && stored.current().is_some() {
-                edit.take(&mut state, &catalog).await?;
+                transaction.take(&mut state, &catalog).await?;
             }
         }
         state.remember(source);
-        existing.register(&mut state, true);
+        let relay_exists = true;
+        existing.register(&mut state, relay_exists);
         state.set_missing_horizons(current_horizon(session).await?, &catalog);
-        edit.commit(&state).await?;
-        removed.iter().try_for_each(|it| self.say("removed", it))?;
-        self.report_skipped(&existing, false).await
+        transaction.commit(&state).await?;
+
+        for description in &removed {
+            self.say("removed", description)?;
+        }
+        let has_new_slot = false;
+        self.report_skipped(&existing, has_new_slot).await
     }
 
-    /// Describes the tables that `--prune` removes. Counting may fail, so it precedes the transaction.
+    /// Describes the tables that `--prune` removes, with their unprocessed rows. Call it outside the state transaction, which
+    /// a failed count would abort.
     async fn removed_tables(&self, state: &State, catalog: &Catalog) -> Vec<String> {
         let Context { config, session, .. } = self.context;
         let mut lines = Vec::new();
         let is_removed = |oid: &u32| self.options.prune && !catalog.tables.contains_key(oid);
         for (oid, entry) in state.registry.tables.iter().filter(|(oid, _)| is_removed(oid)) {
+            // `others` has the registered tables that are no longer configured. The list is empty if the table was dropped.
             let table = Vec::from_iter(catalog.others.get(oid).cloned());
-            let unsent = Unsent::count_in(session, &config.source, state, table).await;
+            let unprocessed = Unsent::count_in(session, &config.source, state, table).await;
             let mut line = format!("table {} from the relay state", entry.name);
-            if !unsent.is_none() {
+            if !unprocessed.is_none() {
                 line += &format!(
                     ", which leaves {} unsent; to send all its rows, configure it again and run `{INIT} --existing send`",
-                    unsent.rows()
+                    unprocessed.rows()
                 );
             }
             lines.push(line);
@@ -113,33 +136,44 @@ impl Init<'_> {
         lines
     }
 
+    /// Removes the tables and row filters that are no longer configured from `state`.
     fn prune(&mut self, state: &mut State, catalog: &Catalog) -> Result<(), Failure> {
         let registry = state.registry_mut();
-        (registry.names, registry.patterns) = Default::default();
+        // The caller adds the configured names and patterns again.
+        registry.names.clear();
+        registry.patterns.clear();
         for (oid, entry) in &mut registry.tables {
             let is_unfiltered = catalog.tables.get(oid).is_some_and(|it| it.filter.is_none());
-            if is_unfiltered && entry.key.is_none() && entry.filter.take().is_some() {
+            let has_shard_key = entry.key.is_some();
+            if is_unfiltered && !has_shard_key && entry.filter.is_some() {
+                entry.filter = None;
                 self.say("removed", &format!("the stored row filter of table {}", entry.name))?;
             }
         }
+
         let removed = state.oids().into_iter().filter(|oid| !catalog.tables.contains_key(oid));
         for oid in removed {
+            // Retiring the table first keeps its receipts from being attributed to another table.
             state.retire(oid);
             state.forget(oid);
         }
         Ok(())
     }
 
+    /// Creates the slot and the state of a new relay, or adopts a slot that has no state. Fails if the relay could not start
+    /// with the slot and state that exist.
     pub(super) async fn slot(&mut self, name: &str) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
-        let found = slot::describe(session, name).await?;
+        let existing_slot = slot::describe(session, name).await?;
         let view = View::read(session, &config.source).await?;
-        let position = found
+        let confirmed_position = existing_slot
             .as_ref()
             .and_then(|slot| slot.confirmed_flush_lsn)
             .map(slot::untagged)
             .unwrap_or_default();
-        match preflight::judge(&self.context, name, found.as_ref(), view.as_ref()).await? {
+
+        match preflight::judge(&self.context, name, existing_slot.as_ref(), view.as_ref()).await? {
+            // Neither a slot nor stored state exists.
             (Decision::NeverMade(_), _) => self.new_relay(name).await,
             (_, Some(failure)) => Err(failure),
             (Decision::RunFromTables, _) => self.say(
@@ -153,13 +187,14 @@ impl Init<'_> {
                         Existing::unknown(Catalog::read(session, &config.source, Vec::new()).await?)
                     }
                 };
-                self.create_state(name, &existing, Start::AdoptedSlot(position)).await?;
+                self.create_state(name, &existing, Start::AdoptedSlot(confirmed_position)).await?;
                 self.say("adopted", &format!("slot {name}"))
             }
             _ => self.say("exists", &format!("slot {name}")),
         }
     }
 
+    /// Creates a relay in WAL mode. It starts at a new slot, or at its tables if the existing rows are backfilled.
     async fn new_relay(&mut self, name: &str) -> Result<(), Failure> {
         let existing = self.all_existing().await?;
         if !existing.sends {
@@ -171,44 +206,50 @@ impl Init<'_> {
         self.first_slot(name, &existing).await
     }
 
-    /// Creates the slot of a new relay whose state starts at its tables.
+    /// Creates the slot of a new relay whose stored state starts at its tables, or leaves that to `run` if a backfill is due.
     pub(super) async fn first_slot(
         &mut self,
         name: &str,
         existing: &Existing,
     ) -> Result<(), Failure> {
-        // A slot would retain WAL during the backfill. But only a slot retains logical messages, and rows of an outbox
-        // that is empty because they are deleted at once.
+        // A slot would retain WAL during the backfill, so it is deferred if possible. It is needed now for logical messages, and
+        // for an empty outbox, whose rows may be deleted right after their insert. Only a slot retains those events.
         if self.context.config.source.messages.is_empty() && existing.has_rows && existing.sends {
             return self.say(
                 "deferred",
                 &format!("slot {name}: `run` creates it, if possible after the backfill"),
             );
         }
+
         let position = self.create_slot(name).await?;
         let session = self.context.session;
-        let mut edit = Edit::begin(session, name).await?;
+        let mut transaction = Edit::begin(session, name).await?;
         let View { stored, mut state, catalog, .. } =
             View::require(session, &self.context.config.source).await?;
-        // Unless a relay has begun to read, skipping the existing rows means starting at the slot.
-        if existing.sends || stored.row.epoch > 1 {
+        // Creating the state has raised the epoch to 1, and each session raises it further.
+        let has_relay_started = stored.row.epoch > 1;
+        if existing.sends || has_relay_started {
+            // The rows that precede the slot will be read from the tables.
             state.attach_slot(position);
         } else {
+            // Starting directly at the slot skips the existing rows.
             state.checkpoint.source = Source::Slot;
             state.checkpoint.position = position;
             self.start_receipts(&mut state, &catalog).await?;
         }
         store::record_slot(session, name, position).await?;
-        edit.take(&mut state, &catalog).await?;
-        edit.commit(&state).await
+        transaction.take(&mut state, &catalog).await?;
+        transaction.commit(&state).await
     }
 
+    /// Creates the slot as the administrator, or as the relay's role if only that may manage slots. Returns its position.
     async fn create_slot(&mut self, name: &str) -> Result<Lsn, Failure> {
         let admin = client::connect(self.admin, APPLICATION_NAME).await?;
         let relay = connection::for_slots(&admin, self.context.settings, APPLICATION_NAME).await?;
         self.create_slot_on(relay.unwrap_or(admin), name).await
     }
 
+    /// Creates the slot in the SQL session `creator`, and returns its position.
     pub(super) async fn create_slot_on(
         &mut self,
         creator: SqlSession,
@@ -228,22 +269,27 @@ impl Init<'_> {
         existing: &Existing,
         start: Start,
     ) -> Result<(), Failure> {
-        let mut edit = Edit::begin(self.context.session, name).await?;
-        self.write_state(&mut edit, name, existing, start).await?;
-        edit.end().await?;
+        let mut transaction = Edit::begin(self.context.session, name).await?;
+        self.write_state(&mut transaction, name, existing, start).await?;
+        transaction.end().await?;
+
         if matches!(start, Start::AdoptedSlot(_)) && !existing.sends {
             let Context { config, session, .. } = self.context;
             let catalog = Catalog::read(session, &config.source, Vec::new()).await?;
             let notice = SkipNotice::of_adopted_slot(session, &config.source, &catalog).await;
-            return notice.map_or(Ok(()), |it| self.observer.skipped(&it));
+            return match notice {
+                Some(notice) => self.observer.skipped(&notice),
+                None => Ok(()),
+            };
         }
-        self.report_skipped(existing, matches!(start, Start::NewSlot(_))).await
+        let has_new_slot = matches!(start, Start::NewSlot(_));
+        self.report_skipped(existing, has_new_slot).await
     }
 
-    /// Stores it within the caller's transaction.
+    /// Writes the initial state of a new relay within the caller's transaction. Does nothing if the relay exists already.
     pub(super) async fn write_state(
         &self,
-        edit: &mut Edit<'_>,
+        transaction: &mut Edit<'_>,
         name: &str,
         existing: &Existing,
         start: Start,
@@ -251,69 +297,85 @@ impl Init<'_> {
         let Context { config, session, .. } = self.context;
         let source = &config.source;
         let mut state = State::default();
-        state.registry_mut().shard = Membership::of(source, false).filter(|it| it.of > 1);
+        // Membership is stored only for a set of several shards.
+        let awaits_reshard = false;
+        let membership = Membership::of(source, awaits_reshard);
+        state.registry_mut().shard = membership.filter(|shard| shard.of > 1);
         state.registry_mut().deployment = Some(match start {
             Start::AdoptedSlot(_) => Deployment::of(config).on_adopted_slot(),
             Start::Tables | Start::NewSlot(_) => Deployment::of(config),
         });
-        let origin = if existing.sends { Progress::default() } else { existing.now.clone() };
+
+        // The initial progress covers the skipped rows. With a backfill, it covers none.
+        let initial_progress =
+            if existing.sends { Progress::default() } else { existing.now.clone() };
         match start {
             Start::Tables => state.checkpoint.source = Source::Tables,
             Start::NewSlot(position) | Start::AdoptedSlot(position) => {
                 state.checkpoint.position = position;
             }
         }
-        state.checkpoint.progress = origin.clone();
+        state.checkpoint.progress = initial_progress.clone();
         state.checkpoint.at = existing.at.clone();
-        existing.register(&mut state, false);
+        let relay_exists = false;
+        existing.register(&mut state, relay_exists);
         let catalog = Catalog::read(session, source, state.oids()).await?;
         state.observe(source, &catalog);
-        let has_columns = StateFormat::of_table(session).await? == StateFormat::Current;
+
+        let has_current_format = StateFormat::of_table(session).await? == StateFormat::Current;
+        let is_own_slot = !matches!(start, Start::AdoptedSlot(_));
+        let was_created =
+            store::create_relay(session, name, state.checkpoint.position, is_own_slot).await?;
         // A concurrent `init` may have been faster.
-        if !store::create_relay(
-            session,
-            name,
-            state.checkpoint.position,
-            !matches!(start, Start::AdoptedSlot(_)),
-        )
-        .await?
-        {
+        if !was_created {
             return Ok(());
         }
+
         match source.mode {
             SourceMode::Wal => {
                 store::set_timeline(session, name, functions::timeline(session).await?).await?;
             }
             SourceMode::Table => {
-                let others = Stored::all(session).await?;
-                let set = source.sharding.set.as_deref();
+                let all_relays = Stored::all(session).await?;
+                let set_name = source.sharding.set.as_deref().unwrap_or(name);
                 for table in catalog.tables.values() {
-                    let Ok(Some(mark)) = table.polling_mark() else { continue };
-                    relays::mark_conflict(
-                        &others,
-                        set.unwrap_or(name),
+                    let Ok(Some(status_column)) = table.polling_mark() else { continue };
+                    // Two relays must not poll the same rows by the same status column.
+                    let conflict = relays::mark_conflict(
+                        &all_relays,
+                        set_name,
                         table,
                         table.filter.as_ref(),
-                        &mark,
-                    )
-                    .map_or(Ok(()), Err)?;
-                    // Otherwise the relay adopts the column, once it has marked the skipped rows.
+                        &status_column,
+                    );
+                    if let Some(failure) = conflict {
+                        return Err(failure);
+                    }
+                    // If rows may be skipped, the relay must mark them first, and switches to the status column afterwards.
                     if existing.follows_mark(table.oid) {
-                        state.edit(table.oid, |entry| (entry.mark, entry.pin) = (Some(mark), None));
+                        state.edit(table.oid, |entry| {
+                            entry.mark = Some(status_column);
+                            entry.pin = None;
+                        });
                     }
                 }
             }
         }
-        if !has_columns {
+
+        // A state table of the oldest format has no columns for the remaining data.
+        if !has_current_format {
             return Ok(());
         }
-        edit.set_origin(Some(&origin.snapshot).filter(|it| !it.is_empty())).await?;
-        // Events of a deleted predecessor may come from another server.
-        let holder = edit.take(&mut state, &catalog).await?;
-        if !matches!(start, Start::AdoptedSlot(_)) {
+        // The origin is the snapshot whose rows were never meant to be sent.
+        let snapshot = &initial_progress.snapshot;
+        let origin = if snapshot.is_empty() { None } else { Some(snapshot) };
+        transaction.set_origin(origin).await?;
+        let holder = transaction.take(&mut state, &catalog).await?;
+        if is_own_slot {
+            // A deleted relay of the same name may have left parked events, with positions from another server.
             holder.renumber(session).await?;
             self.start_receipts(&mut state, &catalog).await?;
         }
-        edit.save(&state).await
+        transaction.save(&state).await
     }
 }

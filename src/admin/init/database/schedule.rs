@@ -1,4 +1,7 @@
-//! Creates or repairs the schedule tables, and grants what moving their rows needs.
+//! Implements the step of `init` for schedule tables, which hold events until the relay moves them to the outbox.
+//!
+//! A wrong owner, a lagging sequence or an unusable table causes only a warning, because a deployment that runs `init` at
+//! every start must still deliver its ordinary events.
 
 use std::time::Duration;
 
@@ -11,11 +14,11 @@ use crate::primitives::failure::Failure;
 const LOCK_WAIT: Duration = Duration::from_secs(10);
 
 impl Init<'_> {
+    /// Creates or repairs each schedule table, and grants the relay the privileges to move its rows.
     pub(super) async fn schedules(&mut self) -> Result<(), Failure> {
         let Context { config, settings, session } = self.context;
-        for table in
-            ScheduleTable::all(&config.source).into_iter().map(|it| it.for_role(&settings.user))
-        {
+        for table in ScheduleTable::all(&config.source) {
+            let table = table.for_role(&settings.user);
             let exists = existing_tables(session).await?.contains(&table.name);
             if !exists {
                 live::migrate(session, &table.guarded_create_sql(&config.source)).await?;
@@ -26,11 +29,12 @@ impl Init<'_> {
             }
             self.repair_owner(&table).await?;
             self.repair_sequence(&table).await?;
+
+            // An obstacle is any reason why the relay cannot move rows. Try the grants, and warn if one remains.
             if table.obstacle(session).await?.is_none() {
                 continue;
             }
             live::migrate(session, &table.grant_sql()).await?;
-            // A deployment that runs `init` at every start must still deliver its live events.
             match table.obstacle(session).await? {
                 Some(obstacle) => self.warn_of(&obstacle)?,
                 None => self.say(
@@ -45,28 +49,29 @@ impl Init<'_> {
         Ok(())
     }
 
-    /// This and the next repair only warn, because live events do not depend on them.
+    /// Gives the schedule table the owner of its outbox, and warns if that fails.
     async fn repair_owner(&mut self, table: &ScheduleTable) -> Result<(), Failure> {
         let session = self.context.session;
         if table.wrong_owner(session).await?.is_none() {
             return Ok(());
         }
-        let doing = format!("changing the owner of `{}`", table.name);
-        let changed = session.ddl(&doing, &table.owner_sql(), LOCK_WAIT).await;
+        let error_context = format!("changing the owner of `{}`", table.name);
+        let ddl_result = session.ddl(&error_context, &table.owner_sql(), LOCK_WAIT).await;
         match table.wrong_owner(session).await? {
-            Some(wrong) => self.warn_of(&changed.err().unwrap_or(wrong)),
+            Some(owner_mismatch) => self.warn_of(&ddl_result.err().unwrap_or(owner_mismatch)),
             None => self.say("changed", &format!("owner of {} to that of its outbox", table.name)),
         }
     }
 
+    /// Advances the sequence of `schedule_id` if it lags behind the table's rows, and warns if that fails.
     async fn repair_sequence(&mut self, table: &ScheduleTable) -> Result<(), Failure> {
         let session = self.context.session;
         // A table that this role cannot read is reported as an obstacle, or by `check`.
-        let Ok(Some(repair)) = table.sequence_repair(session).await else { return Ok(()) };
+        let Ok(Some(repair_sql)) = table.sequence_repair(session).await else { return Ok(()) };
         let sequence = format!("sequence of `schedule_id` in {}", table.name);
-        match session.batch(&format!("advancing the {sequence}"), &repair).await {
+        match session.batch(&format!("advancing the {sequence}"), &repair_sql).await {
             Ok(()) => self.say("advanced", &sequence),
-            Err(failure) => self.warn_of(&failure.fix(format!("`{repair}`"))),
+            Err(failure) => self.warn_of(&failure.fix(format!("`{repair_sql}`"))),
         }
     }
 
@@ -74,7 +79,7 @@ impl Init<'_> {
         self.say("warning", &format!("{failure}; {}", failure.known_fix().unwrap_or_default()))
     }
 
-    /// A renamed outbox gets a new schedule table, and no relay reads the old one.
+    /// Warns of schedule tables whose outbox is gone. A renamed outbox gets a new schedule table, and no relay reads the old one.
     async fn warn_of_orphans(&mut self) -> Result<(), Failure> {
         let configured = ScheduleTable::all(&self.context.config.source);
         for name in orphaned_tables(self.context.session).await? {

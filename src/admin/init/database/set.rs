@@ -1,5 +1,7 @@
-//! Creates the states and slots of a set of shards. The states are created in one transaction, because `clean` and the
-//! relays rely on every row having a shard.
+//! Creates the stored states and the slots of a set of shards, for `init` and `reshard`.
+//!
+//! The states are created in one transaction, because `clean` and the relays rely on every row having a shard. `reshard`
+//! creates *pending* shards, which deliver nothing until its *handover* switches from the old set to them.
 
 use std::cell::Cell;
 
@@ -19,45 +21,55 @@ use crate::primitives::failure::Failure;
 use crate::primitives::lsn::Lsn;
 
 impl Init<'_> {
+    /// Creates the state and the slot of each shard that has no state yet, and checks the other shards.
     pub(super) async fn set(&mut self) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
-        let all = config.all_shards();
-        let streams = config.source.mode == SourceMode::Wal;
-        let members = shards::verify_count(session, &config.source).await?;
-        let (known, missing): (Vec<_>, Vec<_>) =
-            all.iter().partition(|it| members.get(it.source.sharding.own).is_some());
-        // A shard that has lost its state may owe any of its rows.
+        let shard_configs = config.all_shards();
+        let is_wal_mode = config.source.mode == SourceMode::Wal;
+        let stored_shards = shards::verify_count(session, &config.source).await?;
+        let (known, missing): (Vec<_>, Vec<_>) = shard_configs
+            .iter()
+            .partition(|shard| stored_shards.get(shard.source.sharding.own).is_some());
+
+        // If other shards exist, a missing one has lost its state. Any of its rows may be unprocessed, so all are backfilled.
         let backfill = if known.is_empty() { self.options.backfill } else { Some(true) };
-        let mut new = Vec::new();
+        let mut new_shards = Vec::new();
         for shard in missing {
-            new.push((shard, self.for_shard(shard).existing_in_all(backfill).await?));
+            new_shards.push((shard, self.for_shard(shard).existing_in_all(backfill).await?));
         }
+
         let transaction = Edit::begin(session, name(config)).await?;
-        for (shard, existing) in &new {
-            let mut edit = transaction.also(name(shard)).await?;
+        for (shard, existing) in &new_shards {
+            // This locks the shard's row in the same transaction.
+            let mut locked_shard = transaction.also(name(shard)).await?;
             self.for_shard(shard)
-                .write_state(&mut edit, name(shard), existing, Start::Tables)
+                .write_state(&mut locked_shard, name(shard), existing, Start::Tables)
                 .await?;
         }
         transaction.end().await?;
-        let mut created = Ok(());
-        for (shard, existing) in &new {
+
+        // `result` keeps the first failure, after which no further slots are created.
+        let mut result = Ok(());
+        for (shard, existing) in &new_shards {
             self.say("created", &format!("relay state for shard {}", name(shard)))?;
             // The relay takes over a slot that exists, and backfills what precedes it.
-            let needs_slot =
-                created.is_ok() && streams && slot::describe(session, name(shard)).await?.is_none();
+            let needs_slot = result.is_ok()
+                && is_wal_mode
+                && slot::describe(session, name(shard)).await?.is_none();
             let mut init = self.for_shard(shard);
             if needs_slot {
-                created = init.first_slot(name(shard), existing).await;
+                result = init.first_slot(name(shard), existing).await;
             }
-            // Also after a failure: the choice is stored, so the next `init` would not report it.
-            let reported = init.report_skipped(existing, needs_slot && created.is_ok()).await;
-            created = created.and(reported);
+            // Skipped rows are reported even after a failure: the choice is stored, so the next `init` would not report them.
+            let has_new_slot = needs_slot && result.is_ok();
+            let reported = init.report_skipped(existing, has_new_slot).await;
+            result = result.and(reported);
         }
-        created?;
+        result?;
+
         for shard in known {
             let mut init = self.for_shard(shard);
-            if streams {
+            if is_wal_mode {
                 init.slot(name(shard)).await?;
             } else {
                 init.register_added(name(shard)).await?;
@@ -67,34 +79,46 @@ impl Init<'_> {
         Ok(())
     }
 
-    async fn pending_states(&mut self, all: &[Config<PostgresConfig>]) -> Result<(), Failure> {
+    /// Creates a pending state for each shard that has none, in one transaction.
+    async fn pending_states(
+        &mut self,
+        shard_configs: &[Config<PostgresConfig>],
+    ) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
         let transaction = Edit::begin(session, name(config)).await?;
         let mut created = Vec::new();
-        for shard in all {
-            let mut edit = transaction.also(name(shard)).await?;
-            if store::create_relay(session, name(shard), Lsn::ZERO, true).await? {
+        for shard in shard_configs {
+            let mut locked_shard = transaction.also(name(shard)).await?;
+            // The position is set later, when the shard's slot is created.
+            let is_own_slot = true;
+            let is_new = store::create_relay(session, name(shard), Lsn::ZERO, is_own_slot).await?;
+            if is_new {
                 let catalog = Catalog::read(session, &shard.source, Vec::new()).await?;
                 let mut state = State::of_pending_shard(&shard.source, &catalog);
-                edit.skip_earlier_epochs().await?;
-                edit.take(&mut state, &catalog).await?;
-                edit.save(&state).await?;
+                // Take ownership with a fencing epoch above that of any earlier shard of this name, which may still run.
+                locked_shard.skip_earlier_epochs().await?;
+                locked_shard.take(&mut state, &catalog).await?;
+                locked_shard.save(&state).await?;
                 created.push(name(shard));
             }
         }
+
         // A concurrent `reshard` may have chosen another count.
         let set = config.source.sharding.set.as_deref().unwrap_or_default();
-        let members = Members::read(session, set).await?;
-        if members.0.iter().filter(|it| it.is_pending()).count() != all.len() {
+        let stored_shards = Members::read(session, set).await?;
+        if stored_shards.0.iter().filter(|it| it.is_pending()).count() != shard_configs.len() {
             return Err(Failure::fixable("another `reshard` is running").fix("wait for it to end"));
         }
         transaction.end().await?;
-        created
-            .iter()
-            .try_for_each(|it| self.say("created", &format!("pending relay state for {it}")))
+
+        for slot_name in created {
+            self.say("created", &format!("pending relay state for {slot_name}"))?;
+        }
+        Ok(())
     }
 
-    /// Starts the shard over unless it is prepared: nothing has been delivered from it.
+    /// Resets a pending shard unless it is ready for the handover. In WAL mode, it gets its publication and a new slot.
+    /// Dropping its previous slot is safe, because the shard has delivered nothing.
     async fn pending_source(&mut self) -> Result<(), Failure> {
         let Context { config, session, .. } = self.context;
         let source = &config.source;
@@ -103,9 +127,11 @@ impl Init<'_> {
         if shards::is_prepared(source, &view) || !view.state.is_pending() {
             return Ok(());
         }
+
         if source.mode == SourceMode::Table {
             shards::drop_pending_slot(session, &view).await?;
-            return shards::restart_pending(session, source, &view.catalog, None).await;
+            let slot_position = None;
+            return shards::restart_pending(session, source, &view.catalog, slot_position).await;
         }
         self.publication().await?;
         let catalog = Catalog::read(session, source, Vec::new()).await?;
@@ -120,11 +146,13 @@ impl Init<'_> {
 
 /// What `reshard` sets up for the new shards.
 pub(in crate::admin) enum PendingStep {
+    /// Creates the pending states.
     States,
     /// Creates or repairs the publications and slots.
     Sources,
 }
 
+/// Runs one step for all new shards of a `reshard`, in the administrator's SQL session.
 pub(in crate::admin) async fn pending(
     InitPlan { config, options, settings, admin }: &InitPlan<'_>,
     step: PendingStep,
@@ -132,17 +160,18 @@ pub(in crate::admin) async fn pending(
     observer: &mut dyn InitObserver,
 ) -> Result<(), Failure> {
     let context = Context { config, settings, session };
-    let all = config.all_shards();
+    let shard_configs = config.all_shards();
     let mut init = Init { context, admin, options, observer, answer: &Cell::default() };
     if let PendingStep::States = step {
-        return init.pending_states(&all).await;
+        return init.pending_states(&shard_configs).await;
     }
-    for shard in &all {
+    for shard in &shard_configs {
         init.for_shard(shard).pending_source().await?;
     }
     Ok(())
 }
 
+/// Returns the name of the shard's slot, which also identifies its stored state.
 fn name(shard: &Config<PostgresConfig>) -> &str {
     shard.source.slot.as_deref().unwrap_or_default()
 }

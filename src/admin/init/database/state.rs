@@ -1,4 +1,4 @@
-//! Creates or migrates the tables that hold the relay's state.
+//! Implements the step of `init` that creates or migrates the tables in the schema `pgoutbox`, which hold the relay's state.
 
 use super::Init;
 use crate::config::SourceMode;
@@ -8,24 +8,30 @@ use crate::postgres::store::{self, StateFormat, TableState, format};
 use crate::primitives::failure::Failure;
 
 impl Init<'_> {
+    /// Brings the state tables to the current format, records that format's version, and sets up the receipt tables.
     pub(super) async fn own_tables(&mut self) -> Result<(), Failure> {
         let config = self.context.config;
         let session = self.context.session;
         let states = store::table_states(session).await?;
         let is_ready = states.iter().all(|(_, state)| *state == TableState::Ready);
-        // Even with IF NOT EXISTS the statements need DDL privileges.
+        // The DDL runs only if it is needed, because it requires privileges even with IF NOT EXISTS.
         if !is_ready || !StateFormat::is_recorded(session).await? {
-            let runs_on_v0 = config.source.mode == SourceMode::Wal
+            // In WAL mode, a relay can still stream with the oldest format, though without parking or retention.
+            let can_run_unmigrated = config.source.mode == SourceMode::Wal
                 && StateFormat::of_table(session).await? == StateFormat::V0;
-            // Two relays may begin at once, and IF NOT EXISTS does not keep them from each other.
             let sql = if is_ready { format::ADD_VERSION } else { format::CREATE };
-            // A deployment that runs `init` as the relay's role on every start must survive an upgrade.
+            // `migrate` serializes relays that start at the same time, which IF NOT EXISTS alone does not.
+            // Missing privileges are tolerated if the relay can run anyway, because a deployment that runs `init` as the relay's
+            // role on every start must survive an upgrade.
             match live::migrate(session, sql).await {
                 Err(failure) if is_denied(&failure) && is_ready => {}
-                Err(failure) if is_denied(&failure) && runs_on_v0 => return self.warn_unmigrated(),
+                Err(failure) if is_denied(&failure) && can_run_unmigrated => {
+                    return self.warn_unmigrated();
+                }
                 result => result?,
             }
         }
+
         for (name, state) in states {
             let verb = match state {
                 TableState::Ready => "exists",
