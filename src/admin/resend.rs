@@ -1,4 +1,8 @@
-//! `pgoutbox resend`: validates a request and stores it as a job for the relay.
+//! Implements `pgoutbox resend`, which validates a request and stores it as a job. The running relay sends the events.
+//!
+//! [`ResendStore`] is the command's interface to a backend, and [`ResendJobs`] implements it for PostgreSQL. By default, a
+//! resend includes the later events of each selected key, so that the key ends on its newest event. A *redirect* sends the
+//! events to another destination than their routes specify.
 
 mod forecast;
 mod history;
@@ -35,27 +39,36 @@ use crate::routing::{Destination, ResendTarget, Router, ordering_hash};
 /// The events to resend and their destination; see `pgoutbox resend --help`.
 #[derive(Default)]
 pub struct ResendOptions {
+    /// Selects events by their IDs.
     pub ids: Vec<String>,
     pub table: Option<String>,
+    /// Selects exact rows, each by its table and ID.
     pub rows: Option<Vec<SelectedRow>>,
     pub key: Option<String>,
     pub event_type: Option<String>,
     pub aggregate_type: Option<String>,
+    /// `since` and `until` limit the creation time. Each is a timestamp or an age, such as `2h`.
     pub since: Option<String>,
     pub until: Option<String>,
+    /// Redirects the events to this Kafka topic, NATS subject or HTTP path.
     pub topic: Option<String>,
+    /// Redirects the events to this RabbitMQ exchange, optionally with another `routing_key`.
     pub exchange: Option<String>,
     pub routing_key: Option<String>,
+    /// Allows a resend without any filter, which selects every event.
     pub all: bool,
+    /// Sends only the matching events, without the later events of their keys.
     pub only: bool,
+    /// The limit in events per second, for all shards together.
     pub rate: Option<u32>,
 }
 
 /// Where a backend keeps resend requests.
 pub trait ResendStore {
+    /// The backend's form of a validated request, which `plan` builds and `apply` stores.
     type Request;
 
-    /// Validates the request and counts its events. `None` if the options contain no selection.
+    /// Validates the request and counts its events. Returns `None` if the options have neither a filter nor `all`.
     async fn plan(
         &self,
         options: &ResendOptions,
@@ -64,43 +77,49 @@ pub trait ResendStore {
     /// Submits the request. Fails if another one is in progress.
     async fn apply(&self, request: &Self::Request) -> Result<(), Failure>;
 
-    /// The latest job, with its progress.
+    /// Returns the progress of the latest resend, and fails if there is none.
     async fn latest(&self) -> Result<ResendStatus, Failure>;
 
-    /// The keys that resends have left incomplete, if the backend records them.
+    /// Returns the keys that resends have left incomplete, if the backend records them.
     async fn incomplete(&self) -> Result<Vec<IncompleteEntry>, Failure> {
         Ok(Vec::new())
     }
 
-    /// Returns a note on what is still to be sent. `force` abandons the keys that were started.
+    /// Cancels the resend, and may return a note on what will still be sent. The relay finishes the keys that it has started,
+    /// unless `force` is set.
     async fn cancel(&self, force: bool) -> Result<Option<String>, Failure>;
 }
 
 pub struct ResendPlan<R> {
     pub request: R,
-    /// The selected events, including those that will be omitted.
+    /// The number of selected events, including those that the relay will omit, for example because no route matches.
     pub events: u64,
+    /// The number of ordering keys that these events have.
     pub keys: u64,
     pub forecast: ResendForecast,
     /// Names the relay and its database, so that an operator notices a wrong configuration file.
     pub relay: String,
-    /// What the selection misses or adds.
+    /// Warnings for the operator, such as that later events are included or that a resend is repeated.
     pub notes: Vec<String>,
 }
 
 /// Access to the resend jobs of a relay, or of its shards, in PostgreSQL.
 pub struct ResendJobs {
     session: SqlSession,
+    /// The name of the set of shards, or of the unsharded relay, under which incomplete keys are stored.
     set: String,
-    /// As in [`ResendPlan::relay`].
+    /// Describes the relay and its database for the operator.
     relay: String,
+    /// The slot name and the configuration of each selected shard.
     shards: Vec<(String, Config<PostgresConfig>)>,
 }
 
 impl ResendJobs {
     pub async fn open(config: &Config<PostgresConfig>) -> Result<Self, Failure> {
-        let named = |shard: Config<PostgresConfig>| Some((shard.source.slot.clone()?, shard));
-        let shards: Option<Vec<_>> = config.selected_shards().into_iter().map(named).collect();
+        let with_slot_name =
+            |shard: Config<PostgresConfig>| Some((shard.source.slot.clone()?, shard));
+        let shards: Option<Vec<_>> =
+            config.selected_shards().into_iter().map(with_slot_name).collect();
         let shards = shards
             .ok_or_else(|| Failure::configuration("`resend` requires `source.postgres.slot`"))?;
         let settings = Settings::of(config)?;
@@ -117,7 +136,7 @@ impl ResendJobs {
 }
 
 impl ResendStore for ResendJobs {
-    /// A job for each shard that has matching events.
+    /// The slot name and the job of each shard that has matching events.
     type Request = Vec<(String, ResendJob)>;
 
     async fn plan(
@@ -125,20 +144,27 @@ impl ResendStore for ResendJobs {
         options: &ResendOptions,
     ) -> Result<Option<ResendPlan<Self::Request>>, Failure> {
         let mut request = Vec::new();
-        let mut no_events = None;
-        let asked_at = Timestamp::now();
+        let mut no_events_failure = None;
+        // All jobs get the same time, which identifies them as one request.
+        let requested_at = Timestamp::now();
         let mut notes = BTreeSet::new();
         let mut forecast = ResendForecast::new(options.redirect());
         for (slot, config) in &self.shards {
             match plan(&self.session, slot, config, options, &mut forecast, &mut notes).await? {
                 None => return Ok(None),
-                Some(Ok(job)) => request.push((slot.clone(), ResendJob { asked_at, ..job })),
-                Some(Err(failure)) => no_events = Some(failure),
+                Some(Ok(job)) => {
+                    request.push((slot.clone(), ResendJob { asked_at: requested_at, ..job }))
+                }
+                Some(Err(failure)) => no_events_failure = Some(failure),
             }
         }
-        if let Some(failure) = no_events.filter(|_| request.is_empty()) {
+        if request.is_empty()
+            && let Some(failure) = no_events_failure
+        {
             return Err(failure);
         }
+
+        // The shards share the rate limit equally.
         let shard_count = request.len();
         let mut events = 0;
         let mut keys = 0;
@@ -159,13 +185,15 @@ impl ResendStore for ResendJobs {
     }
 
     async fn apply(&self, jobs: &Self::Request) -> Result<(), Failure> {
-        match resend::ask_all(&self.session, jobs).await? {
+        // Either all jobs are stored, or none is and the result names the shard that rejects its job.
+        let rejecting_slot = resend::ask_all(&self.session, jobs).await?;
+        match rejecting_slot {
             Some(slot) => Err(refused(&self.session, slot).await?),
             None => Ok(()),
         }
     }
 
-    /// The sum of the open jobs and those of the latest request.
+    /// Adds up the shards' jobs that are unfinished or belong to the latest request.
     async fn latest(&self) -> Result<ResendStatus, Failure> {
         let mut jobs = Vec::new();
         for (slot, _) in &self.shards {
@@ -183,18 +211,25 @@ impl ResendStore for ResendJobs {
     }
 
     async fn cancel(&self, force: bool) -> Result<Option<String>, Failure> {
-        let mut was_open = false;
+        let mut was_in_progress = false;
         for (slot, _) in &self.shards {
-            was_open |= resend::cancel(&self.session, slot).await?;
+            if resend::cancel(&self.session, slot).await? {
+                was_in_progress = true;
+            }
         }
-        for (slot, config) in self.shards.iter().filter(|_| force) {
-            resend::force_cancel(&self.session, config, slot).await?;
+        if force {
+            for (slot, config) in &self.shards {
+                resend::force_cancel(&self.session, config, slot).await?;
+            }
         }
-        was_open.then_some(None).ok_or_else(nothing)
+        if was_in_progress { Ok(None) } else { Err(nothing()) }
     }
 }
 
-/// One relay's job, or why it has no events to resend. `None` if the options contain no selection.
+/// Plans the job of one shard, and adds its events to `forecast` and its warnings to `notes`.
+///
+/// Returns `None` if the options have neither a filter nor `all`. The inner error explains why no events match, which is
+/// a failure only if no other shard has any.
 async fn plan(
     session: &SqlSession,
     slot: &str,
@@ -216,25 +251,26 @@ async fn plan(
     if filter == ResendFilter::default() && !options.all {
         return Ok(None);
     }
-    let to = options.target(config)?;
+
+    let redirect = options.target(config)?;
     let mut router = Router::new(config);
     let tables = ResendTable::all(session, config, &mut router, &filter, options.only).await?;
     let is_initialized = Stored::read(session, slot).await?.is_some();
-    let parked_units =
+    let parked_queues =
         if is_initialized { parked::units(session, slot).await? } else { Vec::new() };
 
     let mut events = 0;
     let mut keys = 0;
     for table in &tables {
         let totals =
-            count_table(session, config, table, &parked_units, &mut router, forecast).await?;
+            count_table(session, config, table, &parked_queues, &mut router, forecast).await?;
         if totals.events > 0 && !table.has_order && !options.only {
             return Err(unordered(&table.table.name.to_string(), &table.table.name.sql()));
         }
-        if totals.events > totals.keys
-            && !options.only
-            && (table.table.order.is_none() || table.table.unordered_sequence.is_some())
-        {
+        let has_key_with_several_events = totals.events > totals.keys;
+        let is_order_unreliable =
+            table.table.order.is_none() || table.table.unordered_sequence.is_some();
+        if has_key_with_several_events && !options.only && is_order_unreliable {
             notes.insert(format!("table `{}` does not record insertion order reliably, so a key can end on an old event; see docs/resend.md", table.table.name));
         }
         events += totals.events;
@@ -243,10 +279,11 @@ async fn plan(
     if events == 0 {
         return Ok(Some(Err(none(&filter, &tables))));
     }
+
     let job = ResendJob {
         filter,
         only: options.only,
-        to,
+        to: redirect,
         rate: options.rate.and_then(|rate| usize::try_from(rate).ok()),
         asked_at: Timestamp::now(),
         lsn: wal_end(session).await.unwrap_or(Lsn::ZERO),
@@ -265,24 +302,26 @@ async fn plan(
     Ok(Some(Ok(job)))
 }
 
-/// Adds the selected rows of one table to `forecast`.
+/// Counts the selected rows of one table, and adds them to `forecast`. `parked_queues` summarizes the shard's parked
+/// events by key, because the resend may omit such keys.
 async fn count_table(
     session: &SqlSession,
     config: &Config<PostgresConfig>,
     table: &ResendTable,
-    parked_units: &[ParkedUnit],
+    parked_queues: &[ParkedUnit],
     router: &mut Router,
     forecast: &mut ResendForecast,
 ) -> Result<ResendTotals, Failure> {
     let shape = &table.table.shape;
     let mut has_parked_keys = false;
-    for unit in parked_units {
-        if unit.schema == shape.schema
-            && unit.table == shape.table
-            && let Some(key) = &unit.key
+    for queue in parked_queues {
+        if queue.schema == shape.schema
+            && queue.table == shape.table
+            && let Some(key) = &queue.key
         {
-            let ordering_key = ordering_hash(&unit.schema, &unit.table, key);
-            match ParkedKeyOutcome::predict(unit, &config.sinks) {
+            let ordering_key = ordering_hash(&queue.schema, &queue.table, key);
+            match ParkedKeyOutcome::predict(queue, &config.sinks) {
+                // The resend waits for the parked events, and then sends this key as usual.
                 ParkedKeyOutcome::Awaited => continue,
                 ParkedKeyOutcome::Uncertain => forecast.mark_key_uncertain(ordering_key),
                 ParkedKeyOutcome::Omitted => forecast.omit_parked_key(ordering_key),
@@ -291,13 +330,14 @@ async fn count_table(
         }
     }
 
-    // Grouping by key returns a row for every key, so it is done only if some keys may be omitted.
-    let mut parts = router.deciding_parts(shape);
+    // The rows are counted in groups, by the columns that determine their destination. Also grouping by key returns a row
+    // for every key, so it is done only if some keys may be omitted.
+    let mut group_by = router.deciding_parts(shape);
     if has_parked_keys {
-        parts.extend(router.key_columns(shape).parts);
+        group_by.extend(router.key_columns(shape).parts);
     }
     let on_group = |event: &OutboxEvent, count: u64| forecast.add(router, event, count);
-    let totals = table.count(session, &parts, on_group).await?;
+    let totals = table.count(session, &group_by, on_group).await?;
     forecast.later_events += totals.events.saturating_sub(totals.matches);
     Ok(totals)
 }
@@ -315,14 +355,17 @@ impl ResendOptions {
 
     /// Returns the redirect, after checking that some route has a destination of its kind.
     pub(super) fn target<S>(&self, config: &Config<S>) -> Result<Option<ResendTarget>, Failure> {
-        let leads =
-            |is_it: fn(&TargetConfig) -> bool| config.routes.iter().any(|it| is_it(&it.target));
-        self.topic.iter().try_for_each(|name| check_destination(config, name))?;
+        let any_route_target = |is_match: fn(&TargetConfig) -> bool| {
+            config.routes.iter().any(|route| is_match(&route.target))
+        };
+        if let Some(name) = &self.topic {
+            check_destination(config, name)?;
+        }
         match (&self.topic, &self.exchange) {
-            (Some(_), _) if !leads(|it| matches!(it, TargetConfig::Topic { .. })) => {
+            (Some(_), _) if !any_route_target(|it| matches!(it, TargetConfig::Topic { .. })) => {
                 Err(Failure::configuration("no route sends to a topic").fix("use `--to-exchange`"))
             }
-            (_, Some(_)) if !leads(|it| matches!(it, TargetConfig::Exchange { .. })) => {
+            (_, Some(_)) if !any_route_target(|it| matches!(it, TargetConfig::Exchange { .. })) => {
                 Err(Failure::configuration("no route sends to an exchange").fix("use `--to-topic`"))
             }
             _ => Ok(self.redirect()),
@@ -330,22 +373,26 @@ impl ResendOptions {
     }
 }
 
-/// The stored request does not say whether it names a topic, a subject or a path, so the routes must have only one kind.
+/// Checks that `name` is valid as the destination of a redirect. The stored request does not say whether it names a topic,
+/// a subject or a path, so the routes must have only one of these kinds.
 fn check_destination<S>(config: &Config<S>, name: &str) -> Result<(), Failure> {
     let mut kinds = config.routes.iter().filter_map(|route| match route.target {
         TargetConfig::Topic { rules, .. } => Some(rules),
         TargetConfig::Exchange { .. } | TargetConfig::Nowhere => None,
     });
-    let Some(NameRules { word, is_valid, .. }) = kinds.next() else { return Ok(()) };
-    if let Some(other) = kinds.find(|it| it.word != *word) {
-        let message =
-            format!("cannot redirect a resend: the routes have both {word}s and {}s", other.word);
+    let Some(NameRules { word: kind_name, is_valid, .. }) = kinds.next() else { return Ok(()) };
+    if let Some(other) = kinds.find(|it| it.word != *kind_name) {
+        let message = format!(
+            "cannot redirect a resend: the routes have both {kind_name}s and {}s",
+            other.word
+        );
         return Err(Failure::configuration(message)
             .fix("omit the option to resend to the routed destinations"));
     }
-    is_valid(name)
-        .then_some(())
-        .ok_or_else(|| Failure::configuration(format!("`{name}` is not a valid {word} name")))
+    if !is_valid(name) {
+        return Err(Failure::configuration(format!("`{name}` is not a valid {kind_name} name")));
+    }
+    Ok(())
 }
 
 pub(super) fn nothing() -> Failure {
@@ -365,17 +412,17 @@ fn none(filter: &ResendFilter, tables: &[ResendTable]) -> Failure {
     }
 }
 
-/// Nothing says which event of a key is the newest.
-fn unordered(name: &str, sql: &str) -> Failure {
+/// Returns the failure for a table in which the newest event of a key cannot be determined.
+fn unordered(name: &str, quoted_name: &str) -> Failure {
     Failure::fixable(format!("table `{name}` has no column that records insertion order")).fix(
         format!(
-            "`ALTER TABLE {sql} ADD COLUMN seq bigint GENERATED BY DEFAULT AS IDENTITY`, or use \
+            "`ALTER TABLE {quoted_name} ADD COLUMN seq bigint GENERATED BY DEFAULT AS IDENTITY`, or use \
              `--only` to resend just the selected events"
         ),
     )
 }
 
-/// Why a request was not taken.
+/// Finds out why the job of the shard `slot` could not be stored, and returns that as `Ok`. `Err` means that the lookup failed.
 async fn refused(session: &SqlSession, slot: &str) -> Result<Failure, Failure> {
     Ok(match resend::read(session, slot).await? {
         Some(job) => Failure::definite(format!(
@@ -389,7 +436,8 @@ async fn refused(session: &SqlSession, slot: &str) -> Result<Failure, Failure> {
     })
 }
 
-/// A compacted topic would keep the old event in place of the newest of its key.
+/// Fails if a resend with `--only` would write to a compacted Kafka topic, which would then keep the old event in place
+/// of the newest one of its key.
 pub(super) async fn refuse_compacted<S>(
     config: &Config<S>,
     forecast: &ResendForecast,
@@ -405,7 +453,9 @@ pub(super) async fn refuse_compacted<S>(
         }
         topics.sort();
         topics.dedup();
-        if let Some(topic) = compacted(kafka, &format!("pgoutbox-{name}"), topics).await?.first() {
+        let client_id = format!("pgoutbox-{name}");
+        let compacted_topics = compacted(kafka, &client_id, topics).await?;
+        if let Some(topic) = compacted_topics.first() {
             return Err(Failure::definite(format!(
                 "topic `{topic}` is compacted (`cleanup.policy`): the resent event would replace \
                  the newest event for its key"

@@ -1,6 +1,11 @@
-//! `pgoutbox reshard`: changes the number of shards while the application writes.
+//! Implements `pgoutbox reshard`, which changes the number of shards while the application writes.
+//!
+//! 1. It creates the new shards as *pending*: they have a stored state, and in WAL mode a slot, but deliver nothing.
+//! 2. It waits until the *handover* is possible, which switches from the old shards to the new ones in one transaction.
+//! 3. It drops the slots and publications of the *replaced* shards.
 //!
 //! Each step is derived from the stored state, so the command resumes wherever it was interrupted.
+//! Requesting another count cancels the pending shards. A set is identified by its shard count, the `of` in "shard 1 of 4".
 
 mod validate;
 
@@ -20,17 +25,20 @@ use crate::primitives::failure::{Class, Failure};
 use crate::primitives::unit::counted;
 use crate::report::teardown::DropStep;
 
-/// Between two attempts to hand over.
+/// How long to wait between two attempts at the handover.
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// Transient failures in a row that end the command.
+/// How long to wait after a failure before reconnecting.
+const RECONNECT_DELAY: Duration = Duration::from_secs(1);
+
+/// The command gives up after this many transient failures.
 const ATTEMPTS: u32 = 5;
 
 pub struct ReshardOptions {
     /// The administrator's URL; without it, the relay's role connects.
     pub url: Option<Secret>,
     pub to: u32,
-    /// One relay may return to a publication that another relay reads.
+    /// Allows the resulting relay to use a publication that another relay reads, as can happen when returning to one shard.
     pub share_publication: bool,
     /// Maximum time that slot creation waits for open transactions.
     pub timeout: Duration,
@@ -40,10 +48,11 @@ pub struct ReshardPlan<'a> {
     session: SqlSession,
     config: &'a Config<PostgresConfig>,
     options: &'a ReshardOptions,
+    /// The current and the pending shards, as they were stored when the plan was made.
     members: Members,
     /// The current shard count.
     pub from: u32,
-    /// What would delay the handover now.
+    /// Why the handover would have to wait, or `None` if nothing delayed it when the plan was made.
     obstacle: Option<String>,
 }
 
@@ -67,25 +76,27 @@ pub async fn plan<'a>(
     Ok(plan)
 }
 
-/// Carries the plan out, and reports each step.
+/// Carries the plan out, and reports each step. After a transient failure, it makes a new plan and resumes.
 pub async fn apply(plan: ReshardPlan<'_>, observer: &mut dyn InitObserver) -> Result<(), Failure> {
     let config = plan.config;
     let options = plan.options;
     let mut plan = plan;
     let mut attempt = 0;
-    let mut has_begun = false;
+    let mut has_created_states = false;
     loop {
-        let Err(failure) = plan.run(&mut has_begun, observer).await else { return Ok(()) };
-        // Closing the session rolls its transaction back.
+        let Err(failure) = plan.run(&mut has_created_states, observer).await else { return Ok(()) };
+        // Dropping the plan closes its SQL session, which rolls back any open transaction.
         drop(plan);
-        sleep(PAUSE * 4).await;
+        sleep(RECONNECT_DELAY).await;
         plan = match self::plan(config, options).await {
             Ok(plan) => plan,
             Err(_) => return Err(explained(failure)),
         };
-        if has_begun && plan.from != options.to && plan.members.pending_count() != Some(options.to)
-        {
-            // This command may have created a slot since.
+
+        let is_handed_over = plan.from == options.to;
+        let is_still_pending = plan.members.pending_count() == Some(options.to);
+        if has_created_states && !is_handed_over && !is_still_pending {
+            // This command may have created a slot after the other one removed the pending shards.
             plan.remove_pending(options.to, observer).await?;
             return Err(Failure::definite("another command has canceled this reshard"));
         }
@@ -98,19 +109,26 @@ pub async fn apply(plan: ReshardPlan<'_>, observer: &mut dyn InitObserver) -> Re
 }
 
 impl ReshardPlan<'_> {
-    /// What [`apply`] would do, as verbs and objects.
+    /// Returns what [`apply`] would do. Each step is a verb, such as `drop`, and a description of its object.
     pub fn steps(&self) -> Vec<(&'static str, String)> {
         let from = self.from;
         let to = self.options.to;
         let mut steps = Vec::new();
         let has_slots = self.config.source.mode == SourceMode::Wal;
-        let objects = |of: u32| {
-            let names: Vec<_> = self.sources(of).into_iter().filter_map(|it| it.slot).collect();
+        let objects = |shard_count: u32| {
+            let names: Vec<_> =
+                self.sources(shard_count).into_iter().filter_map(|it| it.slot).collect();
             let kinds = if has_slots { "state, slot and publication" } else { "state" };
             format!("{kinds} of {}", names.join(", "))
         };
-        let obsolete = [self.members.replaced().map(|it| it.of), self.abandoned()];
-        steps.extend(obsolete.into_iter().flatten().map(|of| ("drop", objects(of))));
+
+        // An interrupted reshard may have left replaced or pending shards, which are dropped first.
+        if let Some(replaced) = self.members.replaced() {
+            steps.push(("drop", objects(replaced.of)));
+        }
+        if let Some(shard_count) = self.abandoned() {
+            steps.push(("drop", objects(shard_count)));
+        }
         if from != to {
             steps.push(("create", objects(to)));
             steps.extend(self.obstacle.clone().map(|obstacle| ("wait", obstacle)));
@@ -120,22 +138,24 @@ impl ReshardPlan<'_> {
         steps
     }
 
-    /// `has_begun` is set once the pending states exist. They are never created twice, which would undo a cancellation.
+    /// Makes one attempt at the remaining steps. It sets `has_created_states` once the pending states exist, so that a retry
+    /// does not create them again, which would undo another command's cancellation.
     async fn run(
         &self,
-        has_begun: &mut bool,
+        has_created_states: &mut bool,
         observer: &mut dyn InitObserver,
     ) -> Result<(), Failure> {
         let session = &self.session;
         let to = self.options.to;
         self.drop_replaced(observer).await?;
-        if let Some(of) = self.abandoned() {
-            self.remove_pending(of, observer).await?;
-            observer.report("canceled", &format!("the reshard to {of}"))?;
+        if let Some(shard_count) = self.abandoned() {
+            self.remove_pending(shard_count, observer).await?;
+            observer.report("canceled", &format!("the reshard to {shard_count}"))?;
         }
         if self.from == to {
             return Ok(());
         }
+
         let old = self.sources(self.from);
         let new = self.sources(to);
         let target = self.config.for_shard(Shard { index: 0, of: to });
@@ -147,14 +167,15 @@ impl ReshardPlan<'_> {
             ..InitOptions::default()
         };
         let setup = init::plan(&target, &options)?;
-        let mut reported = None;
-        if !*has_begun {
+        if !*has_created_states {
             init::pending(&setup, PendingStep::States, session, observer).await?;
-            *has_begun = true;
+            *has_created_states = true;
         }
+
+        let mut last_reported_obstacle = None;
         loop {
             init::pending(&setup, PendingStep::Sources, session, observer).await?;
-            // Without locks first, so that waiting does not delay the relays.
+            // The handover is first checked without locks, so that waiting does not delay the relays.
             let handover = Handover::read(session, &old, &new).await?;
             handover.check()?;
             let obstacle = match handover.obstacle(session).await? {
@@ -162,53 +183,63 @@ impl ReshardPlan<'_> {
                 obstacle => obstacle,
             };
             let Some(obstacle) = obstacle else { break };
-            if reported.replace(obstacle.clone()).as_ref() != Some(&obstacle) {
+            if last_reported_obstacle.as_ref() != Some(&obstacle) {
                 observer.report("waiting", &obstacle)?;
+                last_reported_obstacle = Some(obstacle);
             }
             sleep(PAUSE).await;
         }
+
         observer
             .report("switched", &format!("from {} to {to}", counted(self.from.into(), "shard")))?;
         self.drop_replaced(observer).await
     }
 
+    /// Cancels the pending set of `shard_count` shards, and drops its publications.
     async fn remove_pending(
         &self,
-        of: u32,
+        shard_count: u32,
         observer: &mut dyn InitObserver,
     ) -> Result<(), Failure> {
-        shards::cancel(&self.session, &self.sources(of)).await?;
-        self.drop_publications(of, observer).await
+        shards::cancel(&self.session, &self.sources(shard_count)).await?;
+        self.drop_publications(shard_count, observer).await
     }
 
+    /// Drops the slots and publications of the shards that a handover has replaced, if any, and then the record of them.
     async fn drop_replaced(&self, observer: &mut dyn InitObserver) -> Result<(), Failure> {
         let session = &self.session;
         let set = self.config.source.sharding.set.as_deref().unwrap_or_default();
         let members = Members::read(session, set).await?;
-        let Some((replaced, of)) = members.replaced().zip(members.count()) else { return Ok(()) };
+        let Some((replaced, shard_count)) = members.replaced().zip(members.count()) else {
+            return Ok(());
+        };
         for name in shards::drop_replaced_slots(session, set, replaced).await? {
             observer.report("dropped", &format!("slot {name}"))?;
         }
         self.drop_publications(replaced.of, observer).await?;
-        for source in self.sources(of) {
+        for source in self.sources(shard_count) {
             shards::forget_replaced(session, &source).await?;
         }
         Ok(())
     }
 
+    /// Drops the publications of a set of `shard_count` shards, except those that are still needed.
     async fn drop_publications(
         &self,
-        of: u32,
+        shard_count: u32,
         observer: &mut dyn InitObserver,
     ) -> Result<(), Failure> {
-        for source in self.sources(of) {
-            let leaving = Leaving::find(&self.session, &source, None).await?;
-            let Some(step) =
-                leaving.publication(&self.session).await?.filter(|_| !leaving.has_marker)
-            else {
+        for source in self.sources(shard_count) {
+            // Look up what remains of the shard that `source` describes. One that still has stored state keeps its publication.
+            let other_slot = None;
+            let shard = Leaving::find(&self.session, &source, other_slot).await?;
+            let Some(step) = shard.publication(&self.session).await? else { continue };
+            if shard.has_marker {
                 continue;
-            };
-            teardown::execute(&self.session, None, std::slice::from_ref(&step)).await?;
+            }
+
+            let slot_session = None;
+            teardown::execute(&self.session, slot_session, std::slice::from_ref(&step)).await?;
             match step {
                 DropStep::Keep(what, why) => observer.report("kept", &format!("{what}: {why}"))?,
                 DropStep::Drop(what, _)
@@ -222,16 +253,18 @@ impl ReshardPlan<'_> {
         Ok(())
     }
 
-    /// The count of pending shards that this command replaces.
+    /// Returns the size of a pending set that an earlier reshard to another count has left. This command cancels that set.
     fn abandoned(&self) -> Option<u32> {
-        self.members.pending_count().filter(|of| *of != self.options.to)
+        self.members.pending_count().filter(|shard_count| *shard_count != self.options.to)
     }
 
-    fn sources(&self, of: u32) -> Vec<PostgresConfig> {
-        Shard::all(of).map(|shard| self.config.source.for_shard(shard)).collect()
+    /// Returns the source configuration of each shard in a set of `shard_count` shards.
+    fn sources(&self, shard_count: u32) -> Vec<PostgresConfig> {
+        Shard::all(shard_count).map(|shard| self.config.source.for_shard(shard)).collect()
     }
 }
 
+/// Adds the advice to run the command again, unless the failure already has a fix.
 fn explained(failure: Failure) -> Failure {
     match failure.known_fix() {
         Some(_) => failure,

@@ -1,4 +1,5 @@
-//! `pgoutbox config test`: routes sample rows with the relay's own router, and compares the results.
+//! Implements `pgoutbox config test`, which routes sample rows with the relay's own router, and compares each message with
+//! the test's `expect` section. It works offline. A `Sample` is one named value in the test file.
 
 mod row;
 
@@ -20,31 +21,32 @@ pub struct TestResult {
     pub file: String,
     pub name: String,
     pub line: u32,
-    /// Empty if the test passed.
+    /// The expectations that were not met. The test has passed if there are none.
     pub differences: Vec<FieldDifference>,
 }
 
 #[derive(Debug, Serialize)]
 pub struct FieldDifference {
     pub field: String,
-    /// `None` is null or absent.
+    /// Here and in `actual`, `None` means that the field is null or absent.
     pub expected: Option<String>,
     pub actual: Option<String>,
 }
 
-/// The configuration, unless it is invalid or routing depends on a value that is not available.
+/// Returns the configuration from an `inspection`, a lenient parse that tolerates unset variables and missing secrets.
+/// Fails if the configuration is invalid, or if routing depends on such an unresolved value.
 pub fn routable(inspection: Inspection) -> Result<Config, ConfigError> {
     let affects_routing = |path: &str| {
         let sections =
             ["routes", "on_unmatched", "source.postgres.tables", "source.postgres.messages"];
-        sections.iter().any(|it| path.starts_with(it))
-            && !["].schema.", ".avro.registry", ".json_schema.registry"]
-                .iter()
-                .any(|it| path.contains(it))
+        // The tests never contact a schema registry, so its settings may remain unresolved.
+        let registry_settings = ["].schema.", ".avro.registry", ".json_schema.registry"];
+        sections.iter().any(|section| path.starts_with(section))
+            && !registry_settings.iter().any(|setting| path.contains(setting))
     };
-    let unresolved = inspection.unresolved.into_iter().filter(|it| affects_routing(&it.path));
-    let unresolved = unresolved.map(|it| {
-        ConfigError::invalid(it.location, format!("{}, and routing depends on it", it.reason))
+    let unresolved = inspection.unresolved.into_iter().filter(|value| affects_routing(&value.path));
+    let unresolved = unresolved.map(|value| {
+        ConfigError::invalid(value.location, format!("{}, and routing depends on it", value.reason))
     });
     match inspection.errors.into_iter().chain(unresolved).next() {
         Some(error) => Err(error),
@@ -54,21 +56,23 @@ pub fn routable(inspection: Inspection) -> Result<Config, ConfigError> {
     }
 }
 
-/// Fails if the test itself is invalid.
+/// Runs one test from `file`. Unmet expectations are part of the result, and an error means that the test itself is invalid.
 pub fn run(config: &Config, file: &Path, test: &RouteTest) -> Result<TestResult, ConfigError> {
     let event = row::event(&config.source, test)?;
     let transaction = Transaction {
         commit_time_micros: event.created_at_micros().unwrap_or(0),
         ..Transaction::default()
     };
+
+    // This holds the decoded form of an Avro key or value, under the name `key` or `value`.
     let mut decoded = BTreeMap::new();
     let (outcome, detail, actual) = match Router::new(config).route(event, &transaction) {
         Routed::Deliver(event) => {
             require_local_schemas(config, &event, test)?;
             for part in [RecordPart::Key, RecordPart::Value] {
-                decoded.extend(
-                    event.decoded(&config.routes, part).map(|json| (part.name(), unquoted(json))),
-                );
+                if let Some(json) = event.decoded(&config.routes, part) {
+                    decoded.insert(part.name(), unquoted(json));
+                }
             }
 
             (
@@ -78,31 +82,37 @@ pub fn run(config: &Config, file: &Path, test: &RouteTest) -> Result<TestResult,
             )
         }
         Routed::Dropped(_, route) => {
-            ("dropped", format!("by route {}", u32::from(route.0) + 1), BTreeMap::new())
+            let route_number = u32::from(route.0) + 1;
+            ("dropped", format!("by route {route_number}"), BTreeMap::new())
         }
         Routed::Unmatched(_) => ("dropped", "by `on_unmatched`".to_owned(), BTreeMap::new()),
-        Routed::Undeliverable(it) => ("undeliverable", it.reason.to_string(), BTreeMap::new()),
+        Routed::Undeliverable(poison) => {
+            ("undeliverable", poison.reason.to_string(), BTreeMap::new())
+        }
     };
-    let (outcomes, others): (Vec<_>, Vec<_>) =
+
+    let (expected_outcomes, expected_fields): (Vec<_>, Vec<_>) =
         test.expected.iter().partition(|it| it.name == "outcome");
-    let expected = outcomes.first().and_then(|it| it.text.as_deref()).unwrap_or("delivered");
-    let differences = match expected == outcome {
-        true => others
-            .into_iter()
-            .filter_map(|it| {
-                // An Avro key or value matches by its bytes or by its decoded form.
-                let difference = compare(it, actual.get(&it.name))?;
-                decoded
-                    .get(&*it.name)
-                    .map_or(Some(difference), |decoded| compare(it, Some(decoded)))
-            })
-            .collect(),
-        false => vec![FieldDifference {
+    let expected_outcome =
+        expected_outcomes.first().and_then(|it| it.text.as_deref()).unwrap_or("delivered");
+    let mut differences = Vec::new();
+    if expected_outcome == outcome {
+        for expected in expected_fields {
+            let Some(difference) = compare(expected, actual.get(&expected.name)) else { continue };
+            // An Avro key or value whose bytes differ can still match by its decoded form.
+            match decoded.get(&*expected.name) {
+                Some(decoded) => differences.extend(compare(expected, Some(decoded))),
+                None => differences.push(difference),
+            }
+        }
+    } else {
+        differences.push(FieldDifference {
             field: "outcome".to_owned(),
-            expected: Some(expected.to_owned()),
+            expected: Some(expected_outcome.to_owned()),
             actual: Some(format!("{outcome}: {detail}")),
-        }],
-    };
+        });
+    }
+
     Ok(TestResult {
         file: file.display().to_string(),
         name: test.name.clone(),
@@ -111,17 +121,19 @@ pub fn run(config: &Config, file: &Path, test: &RouteTest) -> Result<TestResult,
     })
 }
 
-/// A test must not pass because a schema was skipped.
+/// Fails if the event's route has a schema that is only in a registry. A test must not pass because a schema was skipped.
 fn require_local_schemas(
     config: &Config,
     event: &RoutedEvent,
     test: &RouteTest,
 ) -> Result<(), ConfigError> {
     let route = config.routes.get(usize::from(event.route.0));
-    if route.is_some_and(|it| {
-        it.avro.iter().any(|it| it.subjects.is_none())
-            || it.json_schema.iter().any(|it| it.subjects.is_none())
-    }) {
+    // `subjects` holds the schemas that were loaded from files.
+    let needs_registry = route.is_some_and(|route| {
+        route.avro.iter().any(|avro| avro.subjects.is_none())
+            || route.json_schema.iter().any(|schema| schema.subjects.is_none())
+    });
+    if needs_registry {
         let message = format!(
             "`routes[{}]` has a schema that is only in a registry, and `config test` works offline: give it a `file`",
             event.route.0
@@ -131,34 +143,41 @@ fn require_local_schemas(
     Ok(())
 }
 
+/// Returns the contents of a JSON string, and any other JSON value unchanged.
 fn unquoted(json: String) -> Bytes {
     serde_json::from_str::<String>(&json).unwrap_or(json).into()
 }
 
-/// The parts of a message that are not null, under their names in `expect`.
+/// Returns the parts of a message that are not null, by their names in `expect`.
 fn fields(config: &Config, event: &RoutedEvent) -> BTreeMap<String, Bytes> {
     let text = |text: &str| Some(Bytes::copy_from_slice(text.as_bytes()));
     let sink = config.sinks.get(usize::from(event.sink.0));
     let destination = match &event.destination {
         Destination::Topic(topic) => {
-            Vec::from_iter(sink.map(|(_, it)| (it.destination_word(), text(topic))))
+            // Depending on the sink, the field is named `topic`, `subject` or `path`.
+            Vec::from_iter(sink.map(|(_, sink)| (sink.destination_word(), text(topic))))
         }
         Destination::Exchange { exchange, routing_key } => {
             vec![("exchange", text(exchange)), ("routing_key", text(routing_key))]
         }
     };
-    let own = [
+    let standard_fields = [
         ("sink", sink.and_then(|(name, _)| text(name))),
         ("key", event.key.clone()),
         ("partition", event.partition.map(|it| it.to_string().into())),
         ("value", event.value.clone()),
     ];
-    let own = own.into_iter().chain(destination).map(|(name, value)| (name.to_owned(), value));
+    let standard_fields = standard_fields
+        .into_iter()
+        .chain(destination)
+        .map(|(name, value)| (name.to_owned(), value));
     let headers =
         event.headers.iter().map(|(name, value)| (format!("headers.{name}"), value.cloned()));
-    own.chain(headers).filter_map(|(name, value)| Some((name, value?))).collect()
+    standard_fields.chain(headers).filter_map(|(name, value)| Some((name, value?))).collect()
 }
 
+/// Returns the difference, or `None` if the values match. An expected JSON value is compared structurally. Other text
+/// must equal the actual bytes, or their `\x…` hexadecimal form.
 fn compare(expected: &Sample, actual: Option<&Bytes>) -> Option<FieldDifference> {
     let json = |text: &[u8]| serde_json::from_slice::<Value>(text).ok();
     let is_equal = match (&expected.text, actual) {
@@ -168,7 +187,8 @@ fn compare(expected: &Sample, actual: Option<&Bytes>) -> Option<FieldDifference>
         (Some(text), Some(actual)) => actual == text || row::hex(actual) == *text,
         (text, actual) => text.is_none() && actual.is_none(),
     };
-    let actual = actual.map(|it| str::from_utf8(it).map_or_else(|_| row::hex(it), str::to_owned));
+    let actual =
+        actual.map(|bytes| str::from_utf8(bytes).map_or_else(|_| row::hex(bytes), str::to_owned));
     (!is_equal).then(|| FieldDifference {
         field: expected.name.clone(),
         expected: expected.text.clone(),
@@ -184,22 +204,16 @@ mod tests {
 
     const ROW: &str = "{id: 7, aggregate_type: order, aggregate_id: a, paid: true, created_at: '2026-01-01T01:00:00+01:00', payload: {total: '1', n: 1}}";
 
+    /// Tests [`ROW`] with one route. Returns the names of the fields that differ from `expect`, or the error message.
     fn differences(route: &str, expect: &str) -> Result<Vec<String>, String> {
         let text = format!("source: {{postgres: {{url: '${{env:URL}}'}}}}\nroutes: [{route}]");
-        let result =
-            routable(Inspection::of(&text, Path::new("a.yaml"), &|_| None)).and_then(|config| {
-                run(
-                    &config,
-                    Path::new(""),
-                    &parse(&format!("tests:\n- {{name: a, row: {ROW},\n   expect: {expect}}}"))?[0],
-                )
-            });
-        Ok(result
-            .map_err(|it| it.to_string())?
-            .differences
-            .into_iter()
-            .map(|it| it.field)
-            .collect())
+        let inspection = Inspection::of(&text, Path::new("a.yaml"), &|_| None);
+        let result = routable(inspection).and_then(|config| {
+            let tests = parse(&format!("tests:\n- {{name: a, row: {ROW},\n   expect: {expect}}}"))?;
+            run(&config, Path::new(""), &tests[0])
+        });
+        let result = result.map_err(|error| error.to_string())?;
+        Ok(result.differences.into_iter().map(|it| it.field).collect())
     }
 
     #[test]
@@ -229,6 +243,7 @@ mod tests {
                 "tests: [{{name: a, row: {ROW}, expect: {{{key}: {name}, topic: {name}}}}}]"
             );
             let result = run(&config, Path::new(""), &parse(&tests).unwrap()[0]).unwrap();
+            // The same destination matches as `subject` or `path`, but not as `topic`.
             assert_eq!(Vec::from_iter(result.differences.iter().map(|it| &it.field)), ["topic"]);
         }
     }

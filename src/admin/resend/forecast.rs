@@ -10,27 +10,31 @@ use crate::routing::{Destination, ResendTarget, Router, SinkIndex};
 /// How many destinations of one sink are counted separately. A route can create one for every event.
 const MAX_DESTINATIONS_PER_SINK: usize = 1000;
 
+/// The number of selected events for each expected outcome.
 #[derive(Debug, Default)]
 pub struct ResendForecast {
+    /// The topic or exchange that the operator has requested in place of the routed destinations, if any.
     pub redirect: Option<ResendTarget>,
     /// The events that the relay is expected to send.
     pub sendable: u64,
-    /// Those of the sendable events whose key is parked for an unclear reason. The relay sends them only if that is an outage.
+    /// The sendable events whose key has parked events for an unclear reason. The relay sends them if the cause is an
+    /// outage, and omits them if it concerns only that key.
     pub uncertain: u64,
-    /// Those of the sendable events that the redirect takes away from their routed destination.
+    /// The sendable events that the redirect sends to another destination than their route would.
     pub diverted: u64,
     /// The events that are omitted because their key has parked events.
     pub parked: u64,
     /// The events that the routes drop, or give no destination.
     pub unrouted: u64,
-    /// The events whose sink has no destination of the redirect's kind.
+    /// The events that the redirect cannot apply to, such as those for RabbitMQ when it names a topic.
     pub not_redirectable: u64,
     /// The selected events that do not match the filter, but come after a matching event with the same ordering key.
     pub later_events: u64,
+    /// The number of sendable events for each sink and routed destination.
     by_destination: BTreeMap<SinkIndex, HashMap<Destination, u64>>,
-    /// The ordering keys that the relay will omit.
+    /// The hashes of the ordering keys that the relay will omit.
     parked_keys: HashSet<u64>,
-    /// The ordering keys that the relay may omit.
+    /// The hashes of the ordering keys that the relay may omit.
     uncertain_keys: HashSet<u64>,
 }
 
@@ -38,6 +42,7 @@ pub struct ResendForecast {
 #[derive(Debug)]
 pub struct DestinationCount<'a> {
     pub sink: SinkIndex,
+    /// The destination that the routes assign, before any redirect.
     pub routed: &'a Destination,
     /// Where the redirect sends the events, if that is another destination.
     pub diverted_to: Option<Destination>,
@@ -88,7 +93,7 @@ impl ResendForecast {
         }
     }
 
-    /// The selected events that will not be sent.
+    /// Returns how many of the selected events will not be sent.
     pub fn omitted(&self) -> u64 {
         self.parked + self.unrouted + self.not_redirectable
     }
@@ -106,7 +111,7 @@ impl ResendForecast {
         ))
     }
 
-    /// The routed destinations, those with the most events first. Beyond the limit per sink, some are missing.
+    /// Returns the routed destinations, those with the most events first. Each sink has at most [`MAX_DESTINATIONS_PER_SINK`].
     pub fn destinations(&self) -> Vec<DestinationCount<'_>> {
         let mut destinations = Vec::new();
         for (&sink, counts) in &self.by_destination {
@@ -121,7 +126,7 @@ impl ResendForecast {
         destinations
     }
 
-    /// Returns `None` if the redirect does not apply to the sink of `routed`.
+    /// Applies the redirect, if any, to `routed`. Returns `None` if it names another kind of destination.
     fn actual_destination(&self, routed: &Destination) -> Option<Destination> {
         match &self.redirect {
             Some(redirect) => redirect.instead_of(routed),

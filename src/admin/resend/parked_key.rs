@@ -1,6 +1,7 @@
 //! Predicts from the stored failure whether a resend will wait for a key with parked events, or omit it.
 //!
-//! The relay makes the actual decision. It also consults its circuit breakers, which the plan cannot see.
+//! `pgoutbox resend` shows the prediction in its plan. The relay makes the actual decision, and also consults its circuit
+//! breakers, which the command cannot see.
 
 use crate::config::SinkConfig;
 use crate::relay::parked::ParkedUnit;
@@ -12,16 +13,18 @@ pub(super) enum ParkedKeyOutcome {
     Awaited,
     /// The failure may be an outage, or may concern only this key.
     Uncertain,
-    /// The events need an operator.
+    /// The parked events need an operator, so the resend omits the key.
     Omitted,
 }
 
 impl ParkedKeyOutcome {
-    pub(super) fn predict(unit: &ParkedUnit, sinks: &[(String, SinkConfig)]) -> Self {
-        let Some(sink_name) = &unit.sink else { return Self::Omitted };
-        // An event without a refusal has only waited behind an earlier one.
-        let Some(refusal) = &unit.refusal else { return Self::Awaited };
-        if !refusal.failure.is_unavailability() {
+    /// Predicts the outcome from the first event in a key's `queue` of parked events. `sinks` has each sink with its name.
+    pub(super) fn predict(queue: &ParkedUnit, sinks: &[(String, SinkConfig)]) -> Self {
+        // Events without a sink could not be routed.
+        let Some(sink_name) = &queue.sink else { return Self::Omitted };
+        // An event that was never rejected has only waited behind an earlier one.
+        let Some(rejection) = &queue.refusal else { return Self::Awaited };
+        if !rejection.failure.is_unavailability() {
             return Self::Omitted;
         }
 
@@ -29,7 +32,8 @@ impl ParkedKeyOutcome {
         let is_webhook = sinks
             .iter()
             .any(|(name, sink)| name == sink_name && matches!(sink, SinkConfig::Http(_)));
-        let code = refusal.failure.peer_code().unwrap_or_default();
+        let code = rejection.failure.peer_code().unwrap_or_default();
+        // The code is `HTTP_` and the status for an error response, and `unconfirmed` if no response arrived.
         let was_request_sent = code.starts_with("HTTP_") || code == "unconfirmed";
         if is_webhook && was_request_sent { Self::Uncertain } else { Self::Awaited }
     }

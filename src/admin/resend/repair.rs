@@ -1,4 +1,7 @@
-//! Plans the resends that repair incomplete keys, and dismisses such keys.
+//! Plans the resends that repair incomplete keys, and removes the entries that an operator dismisses, for `pgoutbox resend`.
+//!
+//! An `IncompleteEntry` records the first event that a resend did not deliver for a key, and that resend's *redirect*: the
+//! destination that replaced the routed one, if any. An entry without a key stands for any key of its table.
 
 use super::{ResendJobs, ResendOptions};
 use crate::postgres::jobs::resend::SelectedRow;
@@ -8,27 +11,34 @@ use crate::primitives::failure::Failure;
 use crate::routing::ResendTarget;
 
 impl ResendOptions {
-    /// One resend for each recorded table, and one for the other keys of each target. Each comes with the entries that it covers.
+    /// Returns the resends that repair `entries`, each with the entries that it covers.
+    ///
+    /// A table that has an entry without a key is resent completely. The remaining entries share one resend per redirect.
     pub fn repairs(entries: &[IncompleteEntry]) -> Vec<(Self, Vec<IncompleteEntry>)> {
-        let scope = |entry: &IncompleteEntry| {
-            let is_whole = entries.iter().any(|it| {
-                it.key.is_none()
-                    && !it.is_rerouted()
-                    && (&it.table, &it.to) == (&entry.table, &entry.to)
+        // Entries with the same scope share a resend. The scope is the redirect, and the table if all of it is resent.
+        let scope_of = |entry: &IncompleteEntry| {
+            // A rerouted entry concerns a destination that the routes no longer use, so no resend can repair it.
+            let needs_whole_table = entries.iter().any(|other| {
+                other.key.is_none()
+                    && !other.is_rerouted()
+                    && other.table == entry.table
+                    && other.to == entry.to
             });
-            (entry.to.clone(), is_whole.then(|| entry.table.to_string()))
+            (entry.to.clone(), needs_whole_table.then(|| entry.table.to_string()))
         };
-        let mut rest: Vec<_> =
-            entries.iter().filter(|it| it.missing.cause.is_repairable()).cloned().collect();
+
+        let mut remaining: Vec<_> =
+            entries.iter().filter(|entry| entry.missing.cause.is_repairable()).cloned().collect();
         let mut repairs = Vec::new();
-        while let Some(first) = rest.first().map(scope) {
-            let group: Vec<_> = rest.extract_if(.., |it| scope(it) == first).collect();
-            let (to, table) = first;
-            let mut options = table.map_or_else(
-                || Self::from_first_missing(&group),
-                |it| Self { table: Some(it), all: true, ..Self::default() },
-            );
-            match to {
+        while let Some(scope) = remaining.first().map(scope_of) {
+            let group: Vec<_> =
+                remaining.extract_if(.., |entry| scope_of(entry) == scope).collect();
+            let (redirect, whole_table) = scope;
+            let mut options = match whole_table {
+                Some(table) => Self { table: Some(table), all: true, ..Self::default() },
+                None => Self::from_first_missing(&group),
+            };
+            match redirect {
                 Some(ResendTarget::Topic(topic)) => options.topic = Some(topic),
                 Some(ResendTarget::Exchange(exchange, key)) => {
                     options.exchange = Some(exchange);
@@ -41,16 +51,17 @@ impl ResendOptions {
         repairs
     }
 
+    /// Selects the first missing event of each entry. The resend adds the later events of each key itself.
     fn from_first_missing(entries: &[IncompleteEntry]) -> Self {
-        let row = |it: &IncompleteEntry| SelectedRow {
-            table: it.table.to_string(),
-            id: it.missing.event.clone(),
+        let row = |entry: &IncompleteEntry| SelectedRow {
+            table: entry.table.to_string(),
+            id: entry.missing.event.clone(),
             created_at: None,
         };
-        // The filter knows a `char(n)` ID without its padding.
+        // The resend's ID filter compares a `char(n)` ID without its padding, so the trimmed form is listed too.
         let mut ids: Vec<_> = entries
             .iter()
-            .flat_map(|it| [&*it.missing.event, it.missing.event.trim_end_matches(' ')])
+            .flat_map(|entry| [&*entry.missing.event, entry.missing.event.trim_end_matches(' ')])
             .map(str::to_owned)
             .collect();
         ids.dedup();
@@ -59,14 +70,11 @@ impl ResendOptions {
 }
 
 impl ResendJobs {
+    /// Removes `entries` from the stored list of incomplete keys without resending anything.
     pub async fn dismiss(&self, entries: Vec<IncompleteEntry>) -> Result<(), Failure> {
-        let edit = Edit::begin(&self.session, &self.set).await?;
-        incomplete::edit(
-            &self.session,
-            &self.set,
-            &Vec::from_iter(entries.into_iter().map(IncompleteEdit::Remove)),
-        )
-        .await?;
-        edit.end().await
+        let transaction = Edit::begin(&self.session, &self.set).await?;
+        let removals = Vec::from_iter(entries.into_iter().map(IncompleteEdit::Remove));
+        incomplete::edit(&self.session, &self.set, &removals).await?;
+        transaction.end().await
     }
 }

@@ -1,4 +1,7 @@
-//! What `reshard` refuses before it creates anything.
+//! Checks that `pgoutbox reshard` can succeed, before it creates anything.
+//!
+//! The *handover* is the transaction that switches from the old shards to the new ones. `Shard { index: 0, of: n }` is the
+//! first of `n` shards, and represents its whole set in these checks.
 
 use super::ReshardPlan;
 use crate::config::{PostgresConfig, Shard, SourceMode};
@@ -12,47 +15,64 @@ use crate::primitives::failure::Failure;
 const OTHER_PUBLICATION: &str = "set a different `source.postgres.publication`";
 
 impl ReshardPlan<'_> {
-    /// Returns what would delay the handover now.
+    /// Fails if the reshard is impossible. Otherwise, returns the reason why the handover would currently have to wait, if any.
     pub(super) async fn validate(&self) -> Result<Option<String>, Failure> {
         let session = &self.session;
         let source = &self.config.source;
-        let old = self.sources(self.from);
-        let to = self.options.to;
-        let streams = source.mode == SourceMode::Wal;
+        let old_shards = self.sources(self.from);
+        let target_count = self.options.to;
+        let is_wal_mode = source.mode == SourceMode::Wal;
         if let Some(obstacle) = source.obstacle_to_shards() {
             return Err(Failure::configuration(obstacle));
         }
-        for source in &old {
-            self.members.get(source.sharding.own).ok_or_else(|| shards::no_state(source))?;
+        for source in &old_shards {
+            if self.members.get(source.sharding.own).is_none() {
+                return Err(shards::no_state(source));
+            }
         }
-        // One poller continues from the slowest shard whatever has become of the shard column.
-        if to > 1 || streams {
+
+        // The configuration must still divide the rows as the stored set does. A single polling relay is exempt: it continues
+        // from the slowest shard's progress, so it does not need the column that assigns rows to shards.
+        if target_count > 1 || is_wal_mode {
             shards::verify(session, &source.for_shard(Shard { index: 0, of: self.from })).await?;
         }
-        let handover = Handover::read(session, &old, &[]).await?;
+        let new_shards = &[];
+        let handover = Handover::read(session, &old_shards, new_shards).await?;
         handover.check()?;
-        if streams && self.from == 1 {
+
+        // Shards get their own publications, which would lose the row filters and column lists of an unsharded relay's.
+        if is_wal_mode && self.from == 1 {
             let coverage =
                 preflight::coverage(session, &self.config.for_shard(Shard::WHOLE)).await?;
-            if let Some((table, what)) = coverage.restricted.first() {
-                let message =
-                    format!("table `{table}` is published {what}, which shards would not preserve");
+            if let Some((table, restriction)) = coverage.restricted.first() {
+                let message = format!(
+                    "table `{table}` is published {restriction}, which shards would not preserve"
+                );
                 return Err(Failure::fixable(message)
                     .fix("publish the whole table, or keep this relay unsharded"));
             }
         }
-        self.validate_tables(&source.for_shard(Shard { index: 0, of: to })).await?;
+
+        self.validate_tables(&source.for_shard(Shard { index: 0, of: target_count })).await?;
         self.validate_slots().await?;
         handover.obstacle(session).await
     }
 
+    /// Checks the tables and the publication for `new`, the configuration of one of the new shards.
     async fn validate_tables(&self, new: &PostgresConfig) -> Result<(), Failure> {
         let catalog = Catalog::read(&self.session, new, Vec::new()).await?;
         let publication = &new.publication;
+        // Every table that is configured by name must exist.
         catalog.require_named(new)?;
         for table in catalog.tables.values() {
-            table.shard_key.clone().transpose()?;
-            if let Some(filter) = table.filter.as_ref().filter(|_| table.shard_key.is_none()) {
+            // This fails if the table's rows cannot be assigned to shards.
+            if let Some(Err(failure)) = &table.shard_key {
+                return Err(failure.clone());
+            }
+            // Without a shard key, the new relay is unsharded. A filter in its publication would omit rows that the shards deliver.
+            if table.shard_key.is_none()
+                && let Some(filter) = &table.filter
+            {
                 let message = format!(
                     "publication `{publication}` has the row filter `{filter}` for table `{}`",
                     table.name
@@ -60,6 +80,7 @@ impl ReshardPlan<'_> {
                 return Err(Failure::fixable(message).fix(OTHER_PUBLICATION));
             }
         }
+
         let slot = new.slot.as_deref().unwrap_or_default();
         if new.mode == SourceMode::Wal
             && !self.options.share_publication
@@ -73,14 +94,22 @@ impl ReshardPlan<'_> {
         Ok(())
     }
 
+    /// Fails if a slot that does not belong to this relay has the name of a new shard.
     async fn validate_slots(&self) -> Result<(), Failure> {
-        let to = self.options.to;
-        if self.members.replaced().is_some_and(|it| it.of == to && it.has_slots) {
+        let target_count = self.options.to;
+        // An earlier reshard away from this count may have left its slots, which the command drops first.
+        if let Some(replaced) = self.members.replaced()
+            && replaced.of == target_count
+            && replaced.has_slots
+        {
             return Ok(());
         }
-        for source in
-            self.sources(to).iter().filter(|it| self.members.get(it.sharding.own).is_none())
-        {
+
+        for source in &self.sources(target_count) {
+            // A shard with stored state owns its slot.
+            if self.members.get(source.sharding.own).is_some() {
+                continue;
+            }
             let name = source.slot.as_deref().unwrap_or_default();
             if slot::describe(&self.session, name).await?.is_some() {
                 let message = format!("slot `{name}` exists, but does not belong to this relay");

@@ -1,4 +1,7 @@
-//! Turns a sample row into the event that the source would read.
+//! Turns the sample row of a `pgoutbox config test` case into the event that the source would read.
+//!
+//! No database is available, so column types are declared in the test or inferred from the YAML values. A `Sample` is one
+//! named value in the test file.
 
 use std::sync::Arc;
 
@@ -9,6 +12,7 @@ use crate::config::{ConfigError, SourceConfig, TableConfig};
 use crate::outbox::{Column, OutboxEvent, Shape, Tuple, Value, time_micros, types};
 use crate::primitives::timestamp::Timestamp;
 
+/// The alternative type names that a test may use, each with its name in PostgreSQL's catalog.
 const TYPE_ALIASES: [(&str, &str); 7] = [
     ("boolean", "bool"),
     ("bigint", "int8"),
@@ -24,31 +28,33 @@ pub(super) fn event(source: &SourceConfig, test: &RouteTest) -> Result<OutboxEve
     let mut texts = Vec::new();
     for sample in &test.row {
         let type_oid = type_of(sample, &test.types)?;
-        let invalid = |must| {
+        let invalid = |requirement| {
             ConfigError::invalid(
                 sample.location,
-                format!("column `{}` must be {must}", sample.name),
+                format!("column `{}` must be {requirement}", sample.name),
             )
         };
-        texts.push(
-            sample
-                .text
-                .as_ref()
-                .map(|it| output_form(it, type_oid))
-                .transpose()
-                .map_err(invalid)?,
-        );
+        let text = match &sample.text {
+            Some(text) => Some(output_form(text, type_oid).map_err(invalid)?),
+            None => None,
+        };
+        texts.push(text);
         columns.push(Column { name: sample.name.clone(), type_oid });
     }
+
     let shape = Shape::resolve(&table(source, test)?, columns);
     let shape = shape.map_err(|failure| {
         ConfigError::invalid(test.location, format!("`row` is incomplete: {failure}"))
     })?;
-    let values =
-        texts.iter().map(|text| text.as_ref().map_or(Value::Null, |it| Value::Text(it.as_bytes())));
+    let values = texts.iter().map(|text| match text {
+        Some(text) => Value::Text(text.as_bytes()),
+        None => Value::Null,
+    });
     Ok(OutboxEvent { shape: Arc::new(shape), tuple: Tuple::from_values(values) })
 }
 
+/// Returns the configuration of the table, or the prefix of logical messages, that the test names. The name is optional if
+/// the source has only one, and no table patterns.
 fn table(source: &SourceConfig, test: &RouteTest) -> Result<TableConfig, ConfigError> {
     let invalid = |message: String| ConfigError::invalid(test.location, message);
     let Some(name) = test.table.as_deref() else {
@@ -57,28 +63,36 @@ fn table(source: &SourceConfig, test: &RouteTest) -> Result<TableConfig, ConfigE
             _ => Err(invalid("`table` is missing, and the configuration has several".to_owned())),
         };
     };
-    // The prefix of logical messages has no schema.
-    let found = [name.split_once('.').unwrap_or(("public", name)), ("", name)]
-        .into_iter()
-        .find_map(|(schema, table)| {
-            Some(TableConfig {
+
+    // The name is tried as a table, and then as a prefix of logical messages, which has an empty schema.
+    let as_table = name.split_once('.').unwrap_or(("public", name));
+    let as_message_prefix = ("", name);
+    for (schema, table) in [as_table, as_message_prefix] {
+        if let Some(configured) = source.kind(schema, table) {
+            return Ok(TableConfig {
                 schema: schema.to_owned(),
                 table: table.to_owned(),
-                ..source.kind(schema, table)?.clone()
-            })
-        });
-    found.ok_or_else(|| invalid(format!("the configuration has no table `{name}`")))
+                ..configured.clone()
+            });
+        }
+    }
+    Err(invalid(format!("the configuration has no table `{name}`")))
 }
 
+/// Returns the type OID of a column. It is inferred from the sample, unless `declared`, the test's `types`, names it.
 fn type_of(sample: &Sample, declared: &[Sample]) -> Result<u32, ConfigError> {
     if let Some(Sample { text, location, .. }) = declared.iter().find(|it| it.name == sample.name) {
         let name = text.as_deref().unwrap_or_default();
-        let name = TYPE_ALIASES.iter().find(|(alias, _)| *alias == name).map_or(name, |(_, it)| it);
+        let name = TYPE_ALIASES
+            .iter()
+            .find(|(alias, _)| *alias == name)
+            .map_or(name, |(_, canonical)| canonical);
         let message = format!(
             "unknown type `{name}`: use a name such as `text`, `int8`, `uuid`, `jsonb`, `bytea` or `timestamptz`"
         );
         return types::by_name(name).ok_or_else(|| ConfigError::invalid(*location, message));
     }
+
     Ok(match sample.kind {
         SampleKind::Json => types::JSONB,
         SampleKind::Boolean => types::BOOL,
@@ -91,7 +105,7 @@ fn type_of(sample: &Sample, declared: &[Sample]) -> Result<u32, ConfigError> {
     })
 }
 
-/// The text that PostgreSQL sends for the value, or what the value must be.
+/// Converts a value to PostgreSQL's text output format. The error completes the sentence "The column must be …".
 fn output_form(text: &str, type_oid: u32) -> Result<String, &'static str> {
     Ok(match (type_oid, text) {
         (types::BOOL, "true" | "t") => "t".to_owned(),
@@ -103,19 +117,21 @@ fn output_form(text: &str, type_oid: u32) -> Result<String, &'static str> {
             return Err("valid JSON");
         }
         (types::TIMESTAMP | types::TIMESTAMPTZ, _) => {
+            // The input can have PostgreSQL's format, or the RFC 3339 format from which `Timestamp` deserializes.
             let time = time_micros(text.as_bytes()).map(Timestamp::from_micros);
             let time = time
                 .or_else(|| serde_json::from_value(text.into()).ok())
                 .ok_or("a time, as in `2026-01-31T12:00:00Z`")?;
             let time = time.to_string().replace('T', " ");
             let zone = if type_oid == types::TIMESTAMPTZ { "+00" } else { "" };
+            // PostgreSQL omits trailing zeros of the fraction, so `12:00:00.000000Z` becomes `12:00:00`.
             format!("{}{zone}", time.trim_end_matches(['Z', '0']).trim_end_matches('.'))
         }
         _ => text.to_owned(),
     })
 }
 
-/// As PostgreSQL prints `bytea`.
+/// Formats `bytes` as PostgreSQL prints a `bytea`, such as `\x01ff`.
 pub(super) fn hex(bytes: &[u8]) -> String {
     bytes.iter().fold("\\x".to_owned(), |text, byte| text + &format!("{byte:02x}"))
 }
