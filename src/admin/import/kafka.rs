@@ -125,7 +125,7 @@ fn create_topics(connector: &DebeziumConnector) -> Option<Mapping> {
     for (name, setting) in connector.below("topic.creation.default.") {
         let Ours { text, notes } = plain(&setting.value, &variable_for("KAFKA_TOPIC", name));
         match name {
-            // The value -1 selects the broker's default.
+            // For `partitions` and `replication.factor`, -1 selects the default of the broker.
             _ if setting.value == "-1" => {}
             "include" | "exclude" => {}
             "partitions" => topics.noted(notes, "partitions", text),

@@ -167,7 +167,7 @@ impl<'a> Predicate<'a> {
                 _ => {
                     return Err(list.invalid(&format!(
                         "has `{name}`, of which `{}` may select only some tables: list them with \
-                     `--set table.include.list=…`",
+                         `--set table.include.list=…`",
                         self.pattern.name
                     )));
                 }
