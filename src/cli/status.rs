@@ -1,4 +1,7 @@
-//! `pgoutbox status`: how a running relay is doing, as it reports itself.
+//! Implements `pgoutbox status`, which prints what a running relay reports at its `/status` endpoint.
+//!
+//! If the relay does not answer, the command reads the state of its slot from the database. The module `set` handles
+//! a configuration with several shards.
 
 mod set;
 
@@ -20,10 +23,10 @@ use crate::net::http_client::RelayPeer;
 use crate::primitives::failure::Failure;
 use crate::service::status::{StatusAnswer, lines, slot_summary};
 
-/// Where a relay answers whose configuration says nothing else.
+/// The address of a relay that does not set `http.listen`.
 const USUAL: &str = "http://127.0.0.1:7432";
 
-/// Between two looks.
+/// The time between two status requests. Rates are calculated from the difference between their answers.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 const EXAMPLES: &str = "\
@@ -59,34 +62,37 @@ pub(super) struct StatusArgs {
     json: bool,
 }
 
-/// Asks the relay and prints the answer.
+/// Queries the relay and prints its status, once or until Ctrl-C.
 pub(super) fn run(arguments: StatusArgs) -> Result<ExitCode, Failure> {
-    let mut expected = None;
+    let mut expected_relay = None;
     let (peer, config) = match &arguments.url {
         Some(url) => {
-            // The file only adds trusted certificates here.
+            // With `--url`, the configuration file is optional, and only supplies the certificates to trust.
             let config =
-                url.starts_with("https://").then(|| arguments.config.load().ok()).flatten();
+                if url.starts_with("https://") { arguments.config.load().ok() } else { None };
             (at(url, config.as_ref())?, None)
         }
-        // `run --url` needs none either.
+        // A relay that `run --url` started has no configuration file, and listens on the default address.
         None if arguments.config.is_absent() => (at(USUAL, None)?, None),
         None => {
             let config = arguments.config.load()?;
-            if let Some(config) = config.postgres().filter(|it| it.selected_shards().len() > 1) {
+            if let Some(config) = config.postgres()
+                && config.selected_shards().len() > 1
+            {
                 return runtime()?.block_on(set::run(&config, arguments.watch, arguments.json));
             }
-            expected = Some(ExpectedRelay::of(&config));
+            expected_relay = Some(ExpectedRelay::of(&config));
             (configured(&config)?, config.postgres())
         }
     };
-    let asked = AskedRelay { peer, expected, config, json: arguments.json };
+
+    let command = AskedRelay { peer, expected: expected_relay, config, json: arguments.json };
     runtime()?.block_on(async {
         if !arguments.watch {
-            return asked.once().await;
+            return command.once().await;
         }
         tokio::select! {
-            ended = asked.watch() => ended?,
+            ended = command.watch() => ended?,
             interrupted = tokio::signal::ctrl_c() => interrupted.map_err(|error| {
                 Failure::transient("cannot listen for signals").cause(error)
             })?,
@@ -95,18 +101,22 @@ pub(super) fn run(arguments: StatusArgs) -> Result<ExitCode, Failure> {
     })
 }
 
-/// Which relay is asked, and how it is shown.
+/// The relay to query, and the format in which to print its status.
 struct AskedRelay {
+    /// The relay's HTTP endpoint.
     peer: RelayPeer,
-    /// Set if the address comes from the configuration file.
+    /// The identity that the answering relay must have. It is only known if the address comes from the configuration.
     expected: Option<ExpectedRelay>,
-    /// For reading the slot while the relay is down.
+    /// The configuration with which to read the slot while the relay is down. It is `None` with `--url`, without a
+    /// configuration file, and for Cassandra.
     config: Option<Config<PostgresConfig>>,
-
+    /// Whether to print JSON instead of text.
     json: bool,
 }
 
 impl AskedRelay {
+    /// Requests `/status`, and returns the response both as raw JSON and in parsed form.
+    ///
     /// Fails if another relay listens on the configured address, because its status says nothing about this one.
     async fn ask(&self) -> Result<(Value, StatusAnswer), Failure> {
         let (document, status) = ask(&self.peer).await?;
@@ -116,28 +126,37 @@ impl AskedRelay {
         Ok((document, status))
     }
 
+    /// Prints the status once. The exit code says whether the relay is ready.
     async fn once(&self) -> Result<ExitCode, Failure> {
+        let redraws_in_place = false;
         let answer = self.ask().await;
         if answer.is_err()
             && let Some(slot) = self.slot().await
         {
-            match self.json {
-                true => note(&format!("slot {}", slot.text)),
-                false => Screen::new(false).show(&[slot]).map_err(unwritable)?,
+            if self.json {
+                // This goes to standard error, so that standard output has only JSON.
+                note(&format!("slot {}", slot.text));
+            } else {
+                Screen::new(redraws_in_place).show(&[slot]).map_err(unwritable)?;
             }
         }
+
         let (document, mut status) = answer?;
-        let shown = if self.json {
+        let write_result = if self.json {
             print(&format!("{document:#}\n"))
         } else {
+            // The text shows rates, which need a second sample.
             sleep(INTERVAL).await;
-            let before = std::mem::replace(&mut status, self.ask().await?.1);
-            Screen::new(false).show(&lines(&status, Some(&before)))
+            let (_document, latest) = self.ask().await?;
+            let previous = std::mem::replace(&mut status, latest);
+            Screen::new(redraws_in_place).show(&lines(&status, Some(&previous)))
         };
-        shown.map_err(unwritable)?;
+        write_result.map_err(unwritable)?;
         Ok(if status.relay.state.is_ready() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }
 
+    /// Describes the relay's slot as the database reports it. Returns `None` if there is no configuration, the relay
+    /// needs no persistent slot, or the database does not answer.
     async fn slot(&self) -> Option<StatusLine> {
         let config = self.config.as_ref()?;
         let name = config.source.slot.as_ref()?;
@@ -149,15 +168,17 @@ impl AskedRelay {
         Some(StatusLine::new("slot", format!("{name}: {summary}")))
     }
 
-    /// Looks until its output is closed. A relay that does not answer may come back.
+    /// Prints the status repeatedly until standard output is closed. It continues after a failed request, because the
+    /// relay may come back.
     async fn watch(&self) -> Result<(), Failure> {
-        let mut screen = Screen::new(true);
-        let mut before = None;
+        let redraws_in_place = true;
+        let mut screen = Screen::new(redraws_in_place);
+        let mut previous_status = None;
         loop {
             let answer = self.ask().await;
-            let shown = match &answer {
+            let write_result = match &answer {
                 Ok((document, _)) if self.json => print(&format!("{document}\n")),
-                Ok((_, status)) => screen.show(&lines(status, before.as_ref())),
+                Ok((_, status)) => screen.show(&lines(status, previous_status.as_ref())),
                 Err(failure) if self.json => {
                     report(failure);
                     Ok(())
@@ -170,11 +191,11 @@ impl AskedRelay {
                     screen.show(&[error].into_iter().chain(fix).chain(slot).collect::<Vec<_>>())
                 }
             };
-            match shown {
+            match write_result {
                 Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
-                shown => shown.map_err(unwritable)?,
+                write_result => write_result.map_err(unwritable)?,
             }
-            before = answer.ok().map(|(_, status)| status);
+            previous_status = answer.ok().map(|(_, status)| status);
             sleep(INTERVAL).await;
         }
     }

@@ -1,6 +1,7 @@
-//! `pgoutbox tail`: what the relay would send, without sending it.
+//! Implements `pgoutbox tail`, which prints what the relay would send, without sending it.
 //!
-//! Events come through a temporary slot or the read-only preview, and are routed as `run` routes them.
+//! Events are read through a temporary slot or, where that is not possible, by a *preview*, which polls the tables
+//! with read-only queries. They are routed as `run` routes them.
 //! The command connects to no broker, and changes neither the relay's slot nor its state.
 
 mod event;
@@ -56,15 +57,17 @@ pub(super) struct TailArgs {
     json: bool,
 }
 
+/// Prints events until the limit of `--count` or `--for` is reached.
 pub(super) fn run(arguments: TailArgs) -> Result<ExitCode, Failure> {
     let config = arguments.config.load_postgres("tail")?;
     config.generic().require_shard_index()?;
     let runtime = runtime()?;
-    let time = arguments.time;
+    let time_limit = arguments.time;
     let ended = runtime.block_on(async {
-        // On another thread, so that a reader of standard output who sleeps does not keep the slot.
+        // The work runs on another thread, so that the timeout fires even while a write to standard output blocks.
+        // Otherwise, a stalled consumer of the output would keep the slot, and its WAL, indefinitely.
         let tail = tokio::spawn(tail(config, arguments));
-        timeout(time, tail).await
+        timeout(time_limit, tail).await
     });
     runtime.shutdown_background();
     match ended {
@@ -72,12 +75,12 @@ pub(super) fn run(arguments: TailArgs) -> Result<ExitCode, Failure> {
         Ok(Err(error)) => {
             return Err(Failure::transient("`tail` stopped unexpectedly").cause(error));
         }
-        Err(_) => info!(after = ?time, "reached the `--for` time limit"),
+        Err(_) => info!(after = ?time_limit, "reached the `--for` time limit"),
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// Prints events until there are as many as were asked for.
+/// Prints the events that match the filter, until `--count` is reached or the source fails.
 async fn tail(mut config: Config<PostgresConfig>, arguments: TailArgs) -> Result<(), Failure> {
     let TailArgs { unconfirmed, count, filter, json, .. } = arguments;
     Box::pin(registry::load(&mut config.routes, registry::LoadPurpose::Command)).await?;
@@ -86,26 +89,29 @@ async fn tail(mut config: Config<PostgresConfig>, arguments: TailArgs) -> Result
     if let Some(reason) = preview_reason {
         info!(%reason, "reading the tables as a read-only preview, which can miss rows that are deleted quickly");
     }
+
     let mut router = Router::new(&config);
-    let mut screen = Screen::new(false);
+    let redraws_in_place = false;
+    let mut screen = Screen::new(redraws_in_place);
     let mut transaction = Transaction::default();
-    let mut left = count.unwrap_or(u64::MAX);
-    while left > 0 {
+    let mut remaining = count.unwrap_or(u64::MAX);
+    while remaining > 0 {
         let Some(batch) = changes.recv().await else { return Err(source.ended().await) };
         for change in batch.changes {
             match change {
                 Change::Begin(begun, ..) => transaction = begun,
-                Change::Event(event) if left > 0 => {
-                    let seen = Seen::new(event, transaction, &mut router, &config);
-                    if filter.takes(&seen) {
-                        let shown =
-                            if json { print(&seen.json()) } else { screen.show(&seen.lines()) };
-                        shown.map_err(unwritable)?;
-                        left -= 1;
+                Change::Event(event) if remaining > 0 => {
+                    let tailed = Seen::new(event, transaction, &mut router, &config);
+                    if filter.takes(&tailed) {
+                        let write_result =
+                            if json { print(&tailed.json()) } else { screen.show(&tailed.lines()) };
+                        write_result.map_err(unwritable)?;
+                        remaining -= 1;
                     }
                 }
+                // Events beyond `--count` are ignored, as are the changes that carry no event.
                 Change::Event(_) | Change::Overlap { .. } | Change::Progress(_) => {}
-                // Of the temporary slot: the server may let go of the WAL before it.
+                // This advances only the temporary slot, so that the server can recycle the WAL that has been read.
                 Change::Commit(position) => source.confirm(position),
                 Change::Halt(failure) => return Err(failure),
             }

@@ -1,10 +1,13 @@
-//! `pgoutbox trace`: where an event is.
+//! Implements `pgoutbox trace`, which reports what has happened to an event, such as being delivered or parked.
+//!
+//! `admin::trace` does the lookup. This module connects it to the running relay, if there is one, and prints the result.
 
 use std::process::ExitCode;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use clap::{ArgGroup, Args};
+use serde_json::value::RawValue;
 use tokio::time::timeout;
 
 use super::parked::RelayLine;
@@ -15,7 +18,7 @@ use crate::config::{Config, PostgresConfig};
 use crate::primitives::failure::Failure;
 use crate::relay::control::ParkedRequest;
 
-/// A relay that is not streaming does not answer.
+/// How long to wait for the running relay. The time is short, because a relay that is not streaming never answers.
 const RELAY_TIMEOUT: Duration = Duration::from_millis(500);
 
 const EXAMPLES: &str = "\
@@ -55,8 +58,8 @@ pub(super) struct TraceArgs {
 pub(super) fn run(arguments: TraceArgs) -> Result<ExitCode, Failure> {
     arguments.config.refuse_shard("trace")?;
     let config = arguments.config.load_postgres("trace")?;
-    let done = runtime()?.block_on(arguments.trace(&config));
-    done.map(|()| ExitCode::SUCCESS)
+    runtime()?.block_on(arguments.trace(&config))?;
+    Ok(ExitCode::SUCCESS)
 }
 
 impl TraceArgs {
@@ -65,85 +68,109 @@ impl TraceArgs {
             Some(key) => TraceTarget::Key(key.clone()),
             None => TraceTarget::Id(self.id.clone().unwrap_or_default()),
         };
-        let relay = match RelayLine::new(&config.generic(), &self.url) {
+
+        // The client for the relay's HTTP endpoint is optional, unless `--url` asks for it.
+        let relay_client = match RelayLine::new(&config.generic(), &self.url) {
             Err(failure) if !self.url.is_empty() => return Err(failure),
-            relay => &relay.ok(),
+            result => &result.ok(),
         };
+        // This asks the running relay where the matching events are, and returns `None` if it does not answer.
         let locate = async |filter| {
-            timeout(RELAY_TIMEOUT, relay.as_ref()?.ask(&ParkedRequest::Locate(filter)))
-                .await
-                .ok()?
-                .ok()
+            let client = relay_client.as_ref()?;
+            let request = ParkedRequest::Locate(filter);
+            let answer = timeout(RELAY_TIMEOUT, client.ask(&request)).await.ok()?;
+            answer.ok()
         };
         let mut events = trace(config, &target, self.table.clone(), &locate).await?;
-        for event in &mut events {
-            if self.record {
-                event.record = read_record(config, event).await.unwrap_or_else(|failure| {
-                    event.record_error = Some(failure.to_string());
-                    event.next_step =
-                        failure.known_fix().map(str::to_owned).or(event.next_step.take());
-                    None
-                });
+
+        if self.record {
+            for event in &mut events {
+                // A record that cannot be read is reported with its event, and does not fail the command.
+                let result = read_record(config, event).await;
+                match result {
+                    Ok(record) => event.record = record,
+                    Err(failure) => {
+                        event.record = None;
+                        event.record_error = Some(failure.to_string());
+                        if let Some(fix) = failure.known_fix() {
+                            event.next_step = Some(fix.to_owned());
+                        }
+                    }
+                }
             }
         }
+
         if self.json {
             return print_json(&serde_json::json!({"events": events}));
         }
         if events.is_empty() {
             note("no row has this key; an event whose row is deleted can be traced by its ID");
         }
-        let mut screen = Screen::new(false);
+        let redraws_in_place = false;
+        let mut screen = Screen::new(redraws_in_place);
         events.iter().try_for_each(|event| screen.show(&lines(event)).map_err(unwritable))
     }
 }
 
+/// Formats one traced event for a terminal.
 fn lines(event: &TracedEvent) -> Vec<StatusLine> {
-    let table = event.table.as_ref().map(|name| format!(" in {name}")).unwrap_or_default();
-    let row = if event.has_row || event.table.is_none() { "" } else { " (no row)" };
+    let table_suffix = event.table.as_ref().map(|name| format!(" in {name}")).unwrap_or_default();
+    let missing_row_suffix = if event.has_row || event.table.is_none() { "" } else { " (no row)" };
     let tone = match event.state {
         EventState::Delivered => Tone::Good,
         EventState::Parked | EventState::DeadLettered => Tone::Warning,
         EventState::Unaccounted => Tone::Bad,
         _ => Tone::Plain,
     };
-    let mut lines = vec![StatusLine::new("event", format!("{}{table}{row}", event.id))];
+    let mut lines =
+        vec![StatusLine::new("event", format!("{}{table_suffix}{missing_row_suffix}", event.id))];
     lines.extend(event.created_at.map(|at| StatusLine::new("created", at.to_string())));
     lines.push(StatusLine::new("state", &event.summary).tone(tone));
     lines.extend(event.at.map(|at| StatusLine::new("since", at.to_string())));
     lines.extend(event.record.iter().flat_map(record_lines));
     lines.extend(
-        event.record_error.iter().map(|it| StatusLine::new("no record", it).tone(Tone::Warning)),
+        event
+            .record_error
+            .iter()
+            .map(|error| StatusLine::new("no record", error).tone(Tone::Warning)),
     );
     lines.extend(event.next_step.as_ref().map(|step| StatusLine::new("next", step)));
     lines
 }
 
+/// Formats the key, headers and value of a record that was read back from Kafka.
 fn record_lines(record: &StoredRecord) -> Vec<StatusLine> {
     let StoredRecord { key, headers, value, is_base64, decoded_key, decoded_value } = record;
-    let text = |value: &Option<String>| match value {
+    let show_raw = |value: &Option<String>| match value {
         Some(text) if *is_base64 => format!("{text} (base64)"),
         Some(text) => text.clone(),
         None => "null".to_owned(),
     };
-    // Avro alone is no reason to show the headers in Base64.
-    let readable = |value: &Option<String>| {
-        let encoded = value
-            .as_ref()
-            .filter(|_| *is_base64 && (decoded_key.is_some() || decoded_value.is_some()))?;
-        String::from_utf8(BASE64_STANDARD.decode(encoded).ok()?).ok()
+    let show_key_or_value =
+        |avro_as_json: Option<&RawValue>, raw: &Option<String>| match avro_as_json {
+            Some(json) => format!("{json} (Avro)"),
+            None => show_raw(raw),
+        };
+
+    // If any part of a record is binary, all its parts arrive in Base64. An Avro key or value should not make the
+    // headers unreadable, so they are decoded again if they are UTF-8.
+    let has_avro = decoded_key.is_some() || decoded_value.is_some();
+    let show_header = |value: &Option<String>| {
+        if *is_base64
+            && has_avro
+            && let Some(encoded) = value
+            && let Ok(bytes) = BASE64_STANDARD.decode(encoded)
+            && let Ok(text) = String::from_utf8(bytes)
+        {
+            return text;
+        }
+        show_raw(value)
     };
-    let headers = headers.iter().map(|(name, value)| {
-        StatusLine::new(
-            "header",
-            format!("{name}: {}", readable(value).unwrap_or_else(|| text(value))),
-        )
-    });
-    let [key, value] = [(decoded_key, key), (decoded_value, value)].map(|(decoded, raw)| {
-        decoded.as_ref().map_or_else(|| text(raw), |it| format!("{it} (Avro)"))
-    });
-    [StatusLine::new("key", key)]
-        .into_iter()
-        .chain(headers)
-        .chain([StatusLine::new("value", value)])
-        .collect()
+
+    let mut lines = vec![StatusLine::new("key", show_key_or_value(decoded_key.as_deref(), key))];
+    for (name, header_value) in headers {
+        lines.push(StatusLine::new("header", format!("{name}: {}", show_header(header_value))));
+    }
+    lines.push(StatusLine::new("value", show_key_or_value(decoded_value.as_deref(), value)));
+    lines
 }

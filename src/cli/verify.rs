@@ -1,4 +1,7 @@
-//! `pgoutbox verify`: Kafka topics are read back and compared with the outbox tables.
+//! Implements `pgoutbox verify`, which reads Kafka topics back and compares them with the outbox tables.
+//!
+//! `admin::verify` does the comparison. This module shows its progress and prints its report, which the submodules
+//! format as text.
 
 mod receipts;
 mod lines;
@@ -38,9 +41,13 @@ Examples:
   pgoutbox verify -c orders.yaml --json | jq .missing
   pgoutbox verify -c orders.yaml --migration";
 
-/// Between two signs of life, on a terminal and elsewhere.
+/// The minimum time between two progress updates on a terminal.
 const SOON: Duration = Duration::from_millis(200);
+/// The minimum time between two progress updates if standard error is a file or a pipe.
 const LATER: Duration = Duration::from_secs(10);
+
+/// The ANSI sequence that moves the cursor to the start of the line and erases the line.
+const ERASE_LINE: &str = "\r\x1b[K";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -82,29 +89,33 @@ pub(super) fn run(arguments: VerifyArgs) -> Result<ExitCode, Failure> {
     Ok(if is_good { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
+/// Runs `work` on a new runtime, and returns its result without waiting for the tasks that it leaves behind.
 fn finish<R>(work: impl Future<Output = Result<R, Failure>>) -> Result<R, Failure> {
     let runtime = runtime()?;
     let report = runtime.block_on(work);
-    // A topic may still be waited for, whose answer nobody needs.
+    // A background task may still be waiting for Kafka, but its result is no longer needed.
     runtime.shutdown_background();
     report
 }
 
 impl VerifyArgs {
+    /// Prints the report as JSON, or as the text that `format_text` returns.
     fn show<R: Serialize>(
         &self,
         report: &R,
-        lines: fn(&R) -> Vec<StatusLine>,
+        format_text: fn(&R) -> Vec<StatusLine>,
     ) -> Result<(), Failure> {
         if self.json {
             let json = serde_json::to_string_pretty(report);
             let json = json.map_err(|error| Failure::definite("writing JSON").cause(error))?;
             return print(&format!("{json}\n")).map_err(unwritable);
         }
-        let lines = lines(report);
-        Screen::new(false).show(&lines).map_err(unwritable)
+        let lines = format_text(report);
+        let redraws_in_place = false;
+        Screen::new(redraws_in_place).show(&lines).map_err(unwritable)
     }
 
+    /// Compares Debezium's records with those that this configuration would send, for `--migration`.
     async fn compare(&self, config: &Config<PostgresConfig>) -> Result<MigrationReport, Failure> {
         let request = MigrationRequest {
             since: self.since.as_deref(),
@@ -112,24 +123,30 @@ impl VerifyArgs {
             topic: self.topic.as_deref(),
             sample: self.sample,
         };
-        let mut signs = SignsOfLife::new();
-        let report =
-            Box::pin(compare(config, request, &mut |what, done| signs.give(what, done))).await;
-        signs.clear();
+        let mut progress = SignsOfLife::new();
+        let report = Box::pin(compare(config, request, &mut |activity, fraction_done| {
+            progress.give(activity, fraction_done)
+        }))
+        .await;
+        progress.clear();
         report
     }
 
+    /// Checks that the events of the outbox tables are in their topics, and in order.
     async fn verify(&self, config: &Config<PostgresConfig>) -> Result<VerifyReport, Failure> {
         let Self { since, until, topic, .. } = self;
         let plan = verify::plan(config, since.as_deref(), until.as_deref(), topic.clone()).await?;
-        let mut signs = SignsOfLife::new();
-        let report = verify(config, &plan, &mut |what, done| signs.give(what, done)).await;
-        signs.clear();
+        let mut progress = SignsOfLife::new();
+        let report = verify(config, &plan, &mut |activity, fraction_done| {
+            progress.give(activity, fraction_done)
+        })
+        .await;
+        progress.clear();
         report
     }
 }
 
-/// On standard error: one line in place on a terminal, and elsewhere one now and then.
+/// Reports progress on standard error. On a terminal it rewrites one line, and elsewhere it appends a line per update.
 struct SignsOfLife {
     is_terminal: bool,
     last: Instant,
@@ -140,19 +157,22 @@ impl SignsOfLife {
         Self { is_terminal: io::stderr().is_terminal(), last: Instant::now() }
     }
 
-    fn give(&mut self, what: &str, done: f64) {
-        if self.last.elapsed() < if self.is_terminal { SOON } else { LATER } {
+    /// Shows the current activity and its progress, from 0 to 1, unless the previous update is too recent.
+    fn give(&mut self, activity: &str, fraction_done: f64) {
+        let interval = if self.is_terminal { SOON } else { LATER };
+        if self.last.elapsed() < interval {
             return;
         }
         self.last = Instant::now();
-        let (start, end) = if self.is_terminal { ("\r\x1b[K", "") } else { ("", "\n") };
-        // Where this is not read, nothing is lost.
-        write!(io::stderr(), "{start}{}: {:.0} %{end}", escape(what), done * 100.0).ok();
+        let (start, end) = if self.is_terminal { (ERASE_LINE, "") } else { ("", "\n") };
+        // Progress is only informational, so a failed write is ignored.
+        write!(io::stderr(), "{start}{}: {:.0} %{end}", escape(activity), fraction_done * 100.0)
+            .ok();
     }
 
     fn clear(&self) {
         if self.is_terminal {
-            write!(io::stderr(), "\r\x1b[K").ok();
+            write!(io::stderr(), "{ERASE_LINE}").ok();
         }
     }
 }

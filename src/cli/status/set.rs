@@ -1,4 +1,7 @@
-//! `pgoutbox status` for a set of shards. The database tells which ones run, wherever they do.
+//! Implements `pgoutbox status` for a set of shards, with one line per shard.
+//!
+//! The database reports which shards are running, on any host. A shard that answers on this host adds the details from
+//! its `/status` endpoint.
 
 use std::io;
 use std::process::ExitCode;
@@ -18,28 +21,36 @@ use crate::primitives::failure::Failure;
 use crate::primitives::unit::{counted, show_bytes};
 use crate::service::status::{Problem, ProblemKind, RankedGaps, StatusAnswer, set_lines};
 
+/// The status of the whole set, in the form that `--json` prints.
 #[derive(Serialize)]
 struct SetAnswer {
     shards: Vec<ShardAnswer>,
+    /// The target number of shards, while a reshard is unfinished.
     resharding_to: Option<u32>,
+    /// The set as the database records it.
     #[serde(skip)]
     set: SetStatus,
 }
 
+/// The status of one shard.
 #[derive(Serialize)]
 struct ShardAnswer {
     index: u32,
     slot: String,
+    /// Whether the database reports a running relay for this shard.
     running: bool,
     parked_events: u64,
-    /// Of the slot, from the database.
+    /// The lag of the shard's slot according to the database, if the slot could be read.
     confirmed_lag_bytes: Option<u64>,
-    /// `/status`, if a relay answers at the shard's port.
+    /// The raw response of `/status`, if the shard's relay answers at its port on this host.
     status: Option<Value>,
+    /// The parsed form of `status`.
     #[serde(skip)]
     relay: Option<StatusAnswer>,
 }
 
+/// Prints the status of every shard. With `watch`, it repeats until Ctrl-C. Otherwise, the exit code says whether all
+/// shards are ready.
 pub(super) async fn run(
     config: &Config<PostgresConfig>,
     watch: bool,
@@ -52,6 +63,7 @@ pub(super) async fn run(
         let is_ready = answer.shards.iter().all(ShardAnswer::is_ready);
         return Ok(if is_ready { ExitCode::SUCCESS } else { ExitCode::FAILURE });
     }
+
     let watching = async {
         loop {
             match SetAnswer::read(config).await {
@@ -68,12 +80,15 @@ pub(super) async fn run(
 }
 
 impl SetAnswer {
+    /// Queries the database, and then the endpoints of all shards concurrently.
     async fn read(config: &Config<PostgresConfig>) -> Result<Self, Failure> {
-        let (set, parked) = overview(config).await?;
+        let (set, parked_counts) = overview(config).await?;
         let slots = slots(config).await.unwrap_or_default();
-        let is_in_force = set.of == config.source.sharding.own.of;
+        // `of` is the number of shards. If the database has another number, none of the configured shards is running.
+        let shard_count_matches = set.of == config.source.sharding.own.of;
         let expected = ExpectedRelay::of(&config.generic());
-        let of_shard = async |(shard, parked_events): (Config<PostgresConfig>, u64)| {
+
+        let read_shard = async |(shard, parked_events): (Config<PostgresConfig>, u64)| {
             let index = shard.source.sharding.own.index;
             let answer = async {
                 let peer = configured(&shard.generic())?;
@@ -82,7 +97,8 @@ impl SetAnswer {
                 Ok::<_, Failure>((document, status))
             };
             let (status, relay) = answer.await.ok().unzip();
-            let running = is_in_force && !set.inactive.contains(&index);
+
+            let running = shard_count_matches && !set.inactive.contains(&index);
             let slot = slots.iter().find(|it| shard.source.slot.as_ref() == Some(&it.name));
             ShardAnswer {
                 confirmed_lag_bytes: slot.and_then(|it| it.confirmed_lag_bytes),
@@ -94,7 +110,9 @@ impl SetAnswer {
                 relay,
             }
         };
-        let shards = join_all(config.all_shards().into_iter().zip(parked).map(of_shard)).await;
+
+        let shards =
+            join_all(config.all_shards().into_iter().zip(parked_counts).map(read_shard)).await;
         Ok(Self { shards, resharding_to: set.resharding_to, set })
     }
 
@@ -107,42 +125,55 @@ impl SetAnswer {
         if json {
             return print(&(serde_json::to_string(self)? + "\n"));
         }
-        let relay =
+        let heading =
             format!("{}, {} shards; `--shard` shows one in detail", config.name, self.shards.len());
-        let lines = [StatusLine::new("relay", relay)].into_iter();
-        let lines =
-            lines.chain(self.shards.iter().map(ShardAnswer::line)).chain(set_lines(&self.set));
-        screen.show(&lines.collect::<Vec<_>>())
+        let mut lines = vec![StatusLine::new("relay", heading)];
+        lines.extend(self.shards.iter().map(ShardAnswer::line));
+        lines.extend(set_lines(&self.set));
+        screen.show(&lines)
     }
 }
 
 impl ShardAnswer {
+    /// Whether the shard is running and reports that it is ready. A running shard that does not answer counts as ready,
+    /// because it may be on another host.
     fn is_ready(&self) -> bool {
         self.running && self.relay.as_ref().is_none_or(|it| it.relay.state.is_ready())
     }
 
+    /// Summarizes the shard's state, lag, parked events, gaps and worst problem in one line.
     fn line(&self) -> StatusLine {
-        let state = self.relay.as_ref().map(|it| &it.relay.state);
-        let name =
-            state.map_or(if self.running { "running" } else { "not running" }, |it| it.name());
+        let name = match &self.relay {
+            Some(status) => status.relay.state.name(),
+            None if self.running => "running",
+            None => "not running",
+        };
         let mut parts = vec![format!("{} ({}): {name}", self.index, self.slot)];
-        let lag =
-            self.relay.as_ref().and_then(|it| it.confirmed_lag_bytes).or(self.confirmed_lag_bytes);
-        parts.extend(lag.map(|bytes| format!("{} behind", show_bytes(bytes as f64))));
-        let gaps =
-            self.relay.as_ref().map_or(0, |it| RankedGaps::outside_backfill(&it.monitor).count());
-        for (count, what) in [(self.parked_events, "parked event"), (gaps, "gap")] {
-            parts.extend((count > 0).then(|| counted(count, what)));
+
+        let reported_lag = self.relay.as_ref().and_then(|status| status.confirmed_lag_bytes);
+        if let Some(bytes) = reported_lag.or(self.confirmed_lag_bytes) {
+            parts.push(format!("{} behind", show_bytes(bytes as f64)));
         }
-        // The problems of the set follow its shards.
-        let mut problems = self.relay.iter().flat_map(|it| &it.problems);
-        let worst = problems
-            .find(|it| !matches!(it.kind, ProblemKind::ShardStopped | ProblemKind::Resharding));
-        parts.extend(worst.map(|it| it.cause.clone()));
-        StatusLine::new("shard", parts.join(", ")).tone(if self.is_ready() {
-            worst.map_or(Tone::Good, Problem::tone)
-        } else {
-            Tone::Bad
-        })
+        // Gaps that a running backfill will close are not counted.
+        let gaps = self
+            .relay
+            .as_ref()
+            .map_or(0, |status| RankedGaps::outside_backfill(&status.monitor).count());
+        for (count, noun) in [(self.parked_events, "parked event"), (gaps, "gap")] {
+            if count > 0 {
+                parts.push(counted(count, noun));
+            }
+        }
+
+        // Problems are sorted with the worst first. Those of the whole set are skipped here, because they are printed
+        // once, below the shards.
+        let mut problems = self.relay.iter().flat_map(|problem| &problem.problems);
+        let worst = problems.find(|problem| {
+            !matches!(problem.kind, ProblemKind::ShardStopped | ProblemKind::Resharding)
+        });
+        parts.extend(worst.map(|problem| problem.cause.clone()));
+        let tone =
+            if self.is_ready() { worst.map_or(Tone::Good, Problem::tone) } else { Tone::Bad };
+        StatusLine::new("shard", parts.join(", ")).tone(tone)
     }
 }

@@ -1,4 +1,5 @@
-//! One event as `tail` shows it: where it would go with what, or why it would not be sent.
+//! Routes, filters and formats one event for `pgoutbox tail`. The output shows the message that the relay would send
+//! and its destination, or the reason why the event would not be sent.
 
 use std::borrow::Cow;
 
@@ -17,7 +18,7 @@ use crate::routing::{Destination, Headers, Routed, RoutedEvent, Router, Undelive
 use crate::schema::RecordPart;
 use crate::sink::stdout::Line;
 
-/// Characters of a payload that are shown to people.
+/// How much of a payload the text output shows.
 const BEGINNING: usize = 300;
 
 /// Which events to show: all of these must hold.
@@ -38,21 +39,34 @@ pub(super) struct Wanted {
 pub(super) struct Seen<'a> {
     row: OutboxEvent,
     transaction: Transaction,
-    /// The sink's name, and what it would get.
+    /// The sink's name and the message that it would receive, or the reason why there is no message.
     routed: Result<(&'a str, RoutedEvent), Withheld>,
+    /// How the sink names its destinations. It is `None` for RabbitMQ, and for an event that would not be sent.
     rules: Option<&'static NameRules>,
-    /// Avro as JSON.
+    /// The message key decoded to JSON, if the route encodes it as Avro.
     decoded_key: Option<Box<RawValue>>,
+    /// The message value decoded to JSON, if the route encodes it as Avro.
     decoded_payload: Option<Box<RawValue>>,
 }
 
-/// Why no sink gets an event, and what becomes of it, if that is not the same.
+/// Explains why an event would not be sent.
 struct Withheld {
     reason: Failure,
-    then: Option<(&'static str, &'static str)>,
+    /// What the relay would do with an undeliverable event. It is `None` if the configuration drops the event, because
+    /// `reason` already says so.
+    outcome: Option<OutcomeText>,
+}
+
+/// Describes what the relay does with an undeliverable event, in both output formats.
+#[derive(Clone, Copy)]
+struct OutcomeText {
+    /// The value of `then` in `--json`. Scripts may match it, so it must not change.
+    json: &'static str,
+    terminal: &'static str,
 }
 
 impl<'a> Seen<'a> {
+    /// Routes `row` as the relay would.
     pub(super) fn new(
         row: OutboxEvent,
         transaction: Transaction,
@@ -69,22 +83,26 @@ impl<'a> Seen<'a> {
                 Err(unwanted("no route matches it, and `on_unmatched` is `drop`"))
             }
             Routed::Undeliverable(Undeliverable { reason, route, .. }) => {
-                let then = Some(becomes(router.refused(route), &reason));
-                Err(Withheld { reason, then })
+                let outcome = Some(becomes(router.refused(route), &reason));
+                Err(Withheld { reason, outcome })
             }
         };
-        let sink =
-            routed.as_ref().ok().and_then(|(_, event)| config.sinks.get(usize::from(event.sink.0)));
-        let [decoded_key, decoded_payload] = [RecordPart::Key, RecordPart::Value].map(|part| {
-            RawValue::from_string(routed.as_ref().ok()?.1.decoded(&config.routes, part)?).ok()
-        });
+
+        let message = routed.as_ref().ok().map(|(_, event)| event);
+        let sink = message.and_then(|event| config.sinks.get(usize::from(event.sink.0)));
+        let decode_avro = |part: RecordPart| {
+            let json = message?.decoded(&config.routes, part)?;
+            RawValue::from_string(json).ok()
+        };
+        let decoded_key = decode_avro(RecordPart::Key);
+        let decoded_payload = decode_avro(RecordPart::Value);
         Self {
             row,
             transaction,
             routed,
             decoded_key,
             decoded_payload,
-            rules: sink.and_then(|(_, it)| it.name_rules()),
+            rules: sink.and_then(|(_, settings)| settings.name_rules()),
         }
     }
 
@@ -92,29 +110,29 @@ impl<'a> Seen<'a> {
         Timestamp::from_micros(self.transaction.commit_time_micros)
     }
 
-    /// A block for people.
+    /// Formats the event as labeled lines for a terminal.
     pub(super) fn lines(&self) -> Vec<StatusLine> {
-        let of = |role| self.row.text(role).map_or(Cow::Borrowed("-"), String::from_utf8_lossy);
-        let event_type = of(Role::EventType);
-        let id = of(Role::Id);
+        let column_text =
+            |role| self.row.text(role).map_or(Cow::Borrowed("-"), String::from_utf8_lossy);
+        let event_type = column_text(Role::EventType);
+        let id = column_text(Role::Id);
         let event = format!("{event_type} {id}, committed {}", self.committed());
         let mut lines = vec![StatusLine::new("event", event)];
         match &self.routed {
             Ok((sink, event)) => {
-                let [key, value] =
-                    [(&self.decoded_key, &event.key), (&self.decoded_payload, &event.value)].map(
-                        |(decoded, sent)| {
-                            decoded.as_ref().map(|it| it.get().as_bytes()).or(sent.as_deref())
-                        },
-                    );
+                // Avro is shown as JSON, and anything else as it would be sent.
+                let decoded_key = self.decoded_key.as_ref().map(|json| json.get().as_bytes());
+                let key = decoded_key.or(event.key.as_deref());
+                let decoded_value = self.decoded_payload.as_ref().map(|json| json.get().as_bytes());
+                let value = decoded_value.or(event.value.as_deref());
                 let to = format!("{sink}: {}", destination(event, key, self.rules));
                 lines.push(StatusLine::new("to", to).tone(Tone::Good));
                 lines.push(StatusLine::new("headers", headers(&event.headers)));
                 lines.push(StatusLine::new("payload", beginning(value)));
             }
-            Err(Withheld { reason, then }) => {
+            Err(Withheld { reason, outcome }) => {
                 lines.push(StatusLine::new("not sent", reason.to_string()).tone(Tone::Bad));
-                lines.extend(then.map(|(_, text)| StatusLine::new("outcome", text)));
+                lines.extend(outcome.map(|text| StatusLine::new("outcome", text.terminal)));
                 lines.extend(reason.known_fix().map(|fix| StatusLine::new("fix", fix)));
                 let payload = beginning(self.row.text(Role::Payload));
                 lines.push(StatusLine::new("payload", payload));
@@ -123,9 +141,9 @@ impl<'a> Seen<'a> {
         lines
     }
 
-    /// A line for programs.
+    /// Formats the event as one line of JSON, including the newline.
     pub(super) fn json(&self) -> String {
-        let of = |role| self.row.text(role).map(String::from_utf8_lossy);
+        let column_text = |role| self.row.text(role).map(String::from_utf8_lossy);
         let line = match &self.routed {
             Ok((sink, event)) => serde_json::to_string(&Sent {
                 sink,
@@ -133,26 +151,28 @@ impl<'a> Seen<'a> {
                 decoded_key: self.decoded_key.as_deref(),
                 decoded_payload: self.decoded_payload.as_deref(),
             }),
-            Err(Withheld { reason, then }) => serde_json::to_string(&UnsentLine {
+            Err(Withheld { reason, outcome }) => serde_json::to_string(&UnsentLine {
                 not_sent: reason.to_string(),
-                then: then.map(|(value, _)| value),
+                then: outcome.map(|text| text.json),
                 fix: reason.known_fix(),
-                id: of(Role::Id),
-                aggregate_type: of(Role::AggregateType),
-                aggregate_id: of(Role::AggregateId),
-                event_type: of(Role::EventType),
+                id: column_text(Role::Id),
+                aggregate_type: column_text(Role::AggregateType),
+                aggregate_id: column_text(Role::AggregateId),
+                event_type: column_text(Role::EventType),
                 lsn: self.transaction.commit_lsn.to_string(),
                 commit_time: self.committed(),
             }),
         };
-        // Nothing in it can fail: all keys are texts.
+        // Serialization cannot fail, because all map keys are strings.
         line.unwrap_or_default() + "\n"
     }
 }
 
+/// The JSON line for an event that would be sent.
 #[derive(Serialize)]
 struct Sent<'a> {
     sink: &'a str,
+    /// The fields that the `stdout` sink prints for an event.
     #[serde(flatten)]
     event: Line<'a>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -161,9 +181,12 @@ struct Sent<'a> {
     decoded_payload: Option<&'a RawValue>,
 }
 
+/// The JSON line for an event that would not be sent.
 #[derive(Serialize)]
 struct UnsentLine<'a> {
+    /// The reason why it would not be sent.
     not_sent: String,
+    /// What the relay would do with the event, if it is undeliverable.
     then: Option<&'a str>,
     fix: Option<&'a str>,
     id: Option<Cow<'a, str>>,
@@ -175,46 +198,54 @@ struct UnsentLine<'a> {
 }
 
 impl Wanted {
-    pub(super) fn takes(&self, seen: &Seen<'_>) -> bool {
-        let routed = seen.routed.as_ref().ok();
-        let is = |wanted: &Option<String>, found: &[Option<&[u8]>]| {
-            wanted.as_ref().is_none_or(|wanted| found.contains(&Some(wanted.as_bytes())))
+    /// Whether the event satisfies every option that is set.
+    pub(super) fn takes(&self, tailed: &Seen<'_>) -> bool {
+        let routed = tailed.routed.as_ref().ok();
+        let is_unset_or_one_of = |wanted: &Option<String>, candidates: &[Option<&[u8]>]| {
+            wanted.as_ref().is_none_or(|wanted| candidates.contains(&Some(wanted.as_bytes())))
         };
         let key = routed.and_then(|(_, event)| event.key.as_deref());
-        let place = routed.map(|(_, event)| match &event.destination {
+        let destination_name = routed.map(|(_, event)| match &event.destination {
             Destination::Topic(topic) => topic.as_bytes(),
             Destination::Exchange { exchange, .. } => exchange.as_bytes(),
         });
-        is(&self.key, &[seen.row.text(Role::AggregateId), key])
-            && is(&self.event_type, &[seen.row.text(Role::EventType)])
-            && is(&self.to, &[routed.map(|(sink, _)| sink.as_bytes()), place])
+        is_unset_or_one_of(&self.key, &[tailed.row.text(Role::AggregateId), key])
+            && is_unset_or_one_of(&self.event_type, &[tailed.row.text(Role::EventType)])
+            && is_unset_or_one_of(
+                &self.to,
+                &[routed.map(|(sink, _)| sink.as_bytes()), destination_name],
+            )
     }
 }
 
+/// Explains an event that the configuration drops on purpose. Only the failure's message is used, not its class.
 fn unwanted(reason: &str) -> Withheld {
-    Withheld { reason: Failure::new(Class::Poison, reason), then: None }
+    Withheld { reason: Failure::new(Class::Poison, reason), outcome: None }
 }
 
-/// What the relay does with an event that it cannot deliver.
-/// Returns the value of `then` in `--json`, which scripts may match and must not change, and the text for a terminal.
-fn becomes(refused: &Refused, reason: &Failure) -> (&'static str, &'static str) {
-    match refused {
-        Refused::Halt => (
-            "the relay halts, and the later events of its ordering key wait",
-            "the relay halts; later events with the same ordering key wait",
-        ),
-        Refused::Drop if refused.gives_up(reason) => ("it is given up", "dropped"),
-        Refused::DeadLetter(_) if refused.gives_up(reason) => {
-            ("it is kept as a dead letter", "dead-lettered")
+/// Describes what the relay does, under the route's `policy`, with an event that is undeliverable for `reason`.
+fn becomes(policy: &Refused, reason: &Failure) -> OutcomeText {
+    match policy {
+        Refused::Halt => OutcomeText {
+            json: "the relay halts, and the later events of its ordering key wait",
+            terminal: "the relay halts; later events with the same ordering key wait",
+        },
+        Refused::Drop if policy.gives_up(reason) => {
+            OutcomeText { json: "it is given up", terminal: "dropped" }
         }
-        _ => (
-            "it is parked, with the later events of its ordering key",
-            "parked, along with later events with the same ordering key",
-        ),
+        Refused::DeadLetter(_) if policy.gives_up(reason) => {
+            OutcomeText { json: "it is kept as a dead letter", terminal: "dead-lettered" }
+        }
+        _ => OutcomeText {
+            json: "it is parked, with the later events of its ordering key",
+            terminal: "parked, along with later events with the same ordering key",
+        },
     }
 }
 
+/// Describes where the event would go, with its message key if the sink has keys.
 fn destination(event: &RoutedEvent, key: Option<&[u8]>, rules: Option<&NameRules>) -> String {
+    // HTTP and NATS have no keys. `word` is their term for a destination: `path` or `subject`.
     if let Some(NameRules { word, has_key: false, .. }) = rules {
         return format!("{word} {}", event.destination.name());
     }
@@ -235,7 +266,7 @@ fn headers(headers: &Headers) -> String {
     headers.iter().map(header).collect::<Vec<_>>().join(", ")
 }
 
-/// The beginning of a payload, with its size if that is not all.
+/// Returns the payload for display. Long text is truncated and followed by its size. Binary data shows only its size.
 fn beginning(payload: Option<&[u8]>) -> String {
     let Some(payload) = payload else { return "null".to_owned() };
     let size = || show_bytes(payload.len() as f64);

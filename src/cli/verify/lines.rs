@@ -1,4 +1,7 @@
-//! The result as text: a summary, then a line for each verdict with examples and a fix.
+//! Formats the report of `pgoutbox verify` as text.
+//!
+//! A summary comes first. Each kind of *deviation* between the outbox and Kafka, such as missing or duplicate events,
+//! follows with its count, examples and fixes. A line with an empty label continues the section above it.
 
 use super::receipts;
 use crate::admin::verify::{AbsentEvents, Deviation, VerifyExample, VerifyReport};
@@ -6,51 +9,61 @@ use crate::cli::screen::{StatusLine, Tone};
 use crate::primitives::advice::PARKED_LIST;
 use crate::primitives::unit::counted;
 
+/// Returns all lines of the report.
 pub(super) fn of(report: &VerifyReport) -> Vec<StatusLine> {
     let VerifyReport { missing, out_of_order, stale, copies, resent, unknown, .. } = report;
     let mut lines = vec![summary(report), StatusLine::new("compared", compared(report))];
+
     add(
         &mut lines,
         "missing",
         missing,
-        ("none", Tone::Bad),
+        "none",
+        Tone::Bad,
         format!("{} published but not found in Kafka", events(missing.count)),
     );
     lines.extend(receipts::missing_causes(&report.missing_causes));
     lines.extend(fixes(missing));
+
     add(
         &mut lines,
         "order",
         out_of_order,
-        ("no events out of order", Tone::Bad),
+        "no events out of order",
+        Tone::Bad,
         format!(
             "{} arrived after a newer event with the same key",
             counted(out_of_order.count, "event")
         ),
     );
     lines.extend(fixes(out_of_order));
+
+    // This section is omitted if it is empty, so it needs no text for that case.
     if stale.count > 0 {
         let text = format!(
             "{} whose last record is a duplicate of an older event",
             counted(stale.count, "key")
         );
-        add(&mut lines, "stale", stale, ("", Tone::Bad), text);
+        add(&mut lines, "stale", stale, "", Tone::Bad, text);
         lines.extend(fixes(stale));
     }
-    let copied = format!(
+
+    let duplicates_text = format!(
         "{} (normal after a restart; consumers should deduplicate by ID)",
         counted(copies.count, "record")
     );
-    add(&mut lines, "duplicates", copies, ("none", Tone::Plain), copied);
+    add(&mut lines, "duplicates", copies, "none", Tone::Plain, duplicates_text);
     if *resent > 0 {
         let text = format!("{} from a replay with `pgoutbox resend`", counted(*resent, "record"));
         lines.push(StatusLine::new("resent", text));
     }
-    let strange = format!(
+
+    let unknown_text = format!(
         "{} without a matching outbox row (the row was deleted or is now routed elsewhere, or another producer writes to the topic)",
         counted(unknown.count, "record")
     );
-    add(&mut lines, "unknown", unknown, ("none", Tone::Warning), strange);
+    add(&mut lines, "unknown", unknown, "none", Tone::Warning, unknown_text);
+
     lines.extend(receipts::elsewhere(&report.elsewhere));
     lines.extend(absent(&report.absent));
     let not_read = report.not_read.iter().map(|(sink, count)| {
@@ -61,11 +74,11 @@ pub(super) fn of(report: &VerifyReport) -> Vec<StatusLine> {
         )
     });
     lines.extend(not_read);
-    lines.extend(report.notes.iter().map(|it| StatusLine::new("note", it).tone(Tone::Warning)));
+    lines.extend(report.notes.iter().map(|note| StatusLine::new("note", note).tone(Tone::Warning)));
     lines
 }
 
-/// The verdict. It is an unqualified "ok" only if events were compared and nothing had to be left unverified.
+/// Returns the line with the overall result. It says "ok" only if events were compared and no check was skipped.
 fn summary(report: &VerifyReport) -> StatusLine {
     let line = |text: String, tone| StatusLine::new("result", text).tone(tone);
     if !report.is_good() {
@@ -78,6 +91,9 @@ fn summary(report: &VerifyReport) -> StatusLine {
         let problems: Vec<_> = problems.map(|(count, what)| counted(count, what)).collect();
         return line(format!("failed: {}", problems.join(", ")), Tone::Bad);
     }
+
+    // `elsewhere` has the events that an earlier configuration dropped or sent to another destination. `notes` lists
+    // the skipped checks, and `not_read` counts the events of sinks other than Kafka.
     let elsewhere = &report.elsewhere;
     let found_count = report.events + elsewhere.found;
     let found = counted(found_count, "event");
@@ -88,6 +104,7 @@ fn summary(report: &VerifyReport) -> StatusLine {
     } else {
         (format!("partly verified: {found} found in Kafka, some checks skipped"), Tone::Warning)
     };
+
     if elsewhere.count > 0 {
         let count = counted(elsewhere.count, "event");
         text.push_str(&format!("; {count} handled under an earlier configuration"));
@@ -98,10 +115,12 @@ fn summary(report: &VerifyReport) -> StatusLine {
     }
 }
 
+/// Returns the start of a sentence, such as "1 event is" or "2 events are".
 fn events(count: u64) -> String {
     format!("{} {}", counted(count, "event"), if count == 1 { "is" } else { "are" })
 }
 
+/// Says how many events were compared with how many records, and in which topics.
 fn compared(report: &VerifyReport) -> String {
     let topics = match &*report.topics {
         [topic] => format!("topic `{topic}`"),
@@ -112,40 +131,50 @@ fn compared(report: &VerifyReport) -> String {
     format!("{events} with {records} in {topics}")
 }
 
-/// `none` is what to say if there are none.
+/// Appends the section for one kind of deviation. If it did not occur, that is only `text_if_none`. Otherwise, it is
+/// `text` in the color of `tone`, followed by examples.
 fn add(
     lines: &mut Vec<StatusLine>,
     label: &'static str,
-    found: &Deviation,
-    (none, tone): (&str, Tone),
+    deviation: &Deviation,
+    text_if_none: &str,
+    tone: Tone,
     text: String,
 ) {
-    if found.count == 0 {
-        lines.push(StatusLine::new(label, none).tone(Tone::Good));
+    if deviation.count == 0 {
+        lines.push(StatusLine::new(label, text_if_none).tone(Tone::Good));
         return;
     }
     lines.push(StatusLine::new(label, text).tone(tone));
-    lines.extend(found.examples.iter().map(|it| StatusLine::new("", example(it))));
-    let more = found.count.saturating_sub(found.examples.len() as u64);
+    lines.extend(deviation.examples.iter().map(|it| StatusLine::new("", example(it))));
+    let more = deviation.count.saturating_sub(deviation.examples.len() as u64);
     if more > 0 {
         lines.push(StatusLine::new("", format!("… and {more} more")));
     }
 }
 
+/// Formats an example as `id ID, key KEY, TOPIC/PARTITION@OFFSET, TIME`, without the parts that it lacks.
 fn example(example: &VerifyExample) -> String {
     let VerifyExample { id, key, topic, partition, offset, time, .. } = example;
     let mut text = format!("id {}", id.as_deref().unwrap_or("unknown"));
-    text.extend(key.iter().map(|key| format!(", key {key}")));
+    if let Some(key) = key {
+        text.push_str(&format!(", key {key}"));
+    }
     text.push_str(&format!(", {topic}/{partition}"));
-    text.extend(offset.iter().map(|offset| format!("@{offset}")));
-    text.extend(time.iter().map(|time| format!(", {time}")));
+    if let Some(offset) = offset {
+        text.push_str(&format!("@{offset}"));
+    }
+    if let Some(time) = time {
+        text.push_str(&format!(", {time}"));
+    }
     text
 }
 
-fn fixes(found: &Deviation) -> impl Iterator<Item = StatusLine> {
-    found.fixes.iter().map(|command| StatusLine::new("", format!("fix: `{command}`")))
+fn fixes(deviation: &Deviation) -> impl Iterator<Item = StatusLine> {
+    deviation.fixes.iter().map(|command| StatusLine::new("", format!("fix: `{command}`")))
 }
 
+/// Returns the line that counts the events that are not expected in Kafka, by reason, or `None` if there are none.
 fn absent(absent: &AbsentEvents) -> Option<StatusLine> {
     let AbsentEvents { waiting, parked, given_up, earlier, deleted, compacted, dropped } = absent;
     let kinds = [
@@ -176,17 +205,21 @@ mod tests {
     fn the_first_line_claims_only_what_was_verified() {
         let mut report = VerifyReport::default();
         assert_eq!(first_line(&report), "no events were compared");
+
         report.events = 9;
         assert_eq!(
             first_line(&report),
             "ok: 9 events found in Kafka, none missing or out of order"
         );
+
+        // One event went to the sink `tasks`, which cannot be read back.
         report.not_read.insert("tasks".to_owned(), 1);
         report.absent.parked = 27;
         assert_eq!(
             first_line(&report),
             "partly verified: 9 events found in Kafka, some checks skipped; 27 events are parked"
         );
+
         report.missing.count = 2;
         report.stale.count = 1;
         assert_eq!(first_line(&report), "failed: 2 missing events, 1 stale key");

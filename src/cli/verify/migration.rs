@@ -1,20 +1,23 @@
-//! The result of `verify --migration` as text: a summary, then each difference with its setting and examples.
+//! Formats the report of `pgoutbox verify --migration`, which compares Debezium's records with those that the relay
+//! would send. A summary comes first, and then each difference with examples and the setting that causes it.
 
 use crate::admin::verify::migration::{Difference, DifferenceGroup, MigrationReport};
 use crate::cli::screen::{StatusLine, Tone};
 use crate::primitives::unit::counted;
 
-/// Event IDs per difference, and topic names per line.
 const IDS: usize = 3;
 const TOPICS: usize = 5;
 
+/// Returns all lines of the report.
 pub(super) fn of(report: &MigrationReport) -> Vec<StatusLine> {
     let mut lines = vec![summary(report)];
     if !report.topics.is_empty() {
+        // The report counts the compared records by whether their outbox row was found.
         let records = counted(report.with_row + report.without_row, "record");
         lines.push(StatusLine::new("compared", format!("{records} in {}", topics(&report.topics))));
     }
     lines.extend(report.differences.iter().flat_map(difference));
+
     let warning = |text: &str| StatusLine::new("unverified", text).tone(Tone::Warning);
     if report.without_row > 0 {
         let records = counted(report.without_row, "record");
@@ -29,6 +32,7 @@ pub(super) fn of(report: &MigrationReport) -> Vec<StatusLine> {
             format!("{records} without an `id` header, written by pgoutbox, or not comparable");
         lines.push(StatusLine::new("ignored", text));
     }
+
     if !report.possible_topics.is_empty() {
         let topics = topics(&report.possible_topics);
         let text = format!(
@@ -40,7 +44,7 @@ pub(super) fn of(report: &MigrationReport) -> Vec<StatusLine> {
     lines
 }
 
-/// The verdict. It is "ok" only if every compared record had its row and no check was skipped.
+/// Returns the line with the overall result. It says "ok" only if every record had its row and no check was skipped.
 fn summary(report: &MigrationReport) -> StatusLine {
     let compared = report.with_row + report.without_row;
     let records = counted(compared, "record");
@@ -60,11 +64,13 @@ fn summary(report: &MigrationReport) -> StatusLine {
     StatusLine::new("result", text).tone(tone)
 }
 
+/// Formats a difference that a group of records shares: its description, examples and fix. The label is the part of
+/// the record that differs, such as the key.
 fn difference(group: &DifferenceGroup) -> [StatusLine; 3] {
     let Difference { part, message, setting, fix } = &group.difference;
-    let examples = group.examples.iter().take(IDS).map(|it| match &it.id {
+    let examples = group.examples.iter().take(IDS).map(|example| match &example.id {
         Some(id) => format!("id {id}"),
-        None => format!("{}/{}@{}", it.topic, it.partition, it.offset),
+        None => format!("{}/{}@{}", example.topic, example.partition, example.offset),
     });
     let fix = match fix {
         Some(value) => format!("fix: set `{setting}` to `{value}`"),
@@ -78,6 +84,7 @@ fn difference(group: &DifferenceGroup) -> [StatusLine; 3] {
     ]
 }
 
+/// Lists the first [`MAX_TOPICS_PER_LINE`] names, followed by the number of those that are left out.
 fn topics<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
     let mut names = names.into_iter().map(|name| format!("`{name}`"));
     let shown = Vec::from_iter(names.by_ref().take(TOPICS)).join(", ");

@@ -1,13 +1,16 @@
-//! The lines of the report that rest on receipts: why events count as missing, and where an earlier configuration sent others.
+//! Formats the parts of the `pgoutbox verify` report that are derived from receipts: why events are missing, and where
+//! an earlier configuration sent other events. The module `lines` inserts them into the report.
+//!
+//! A line with an empty label continues the section above it.
 
 use crate::admin::verify::{EarlierDestination, ElsewhereResult, EventsElsewhere, MissingCauses};
 use crate::cli::screen::StatusLine;
 use crate::primitives::unit::counted;
 
-/// The most destinations that the text lists. JSON has more.
+/// The maximum number of earlier destinations in the text output. This limit does not apply to `--json`.
 const MAX_DESTINATION_LINES: usize = 10;
 
-/// A line for each cause that applies to a missing event.
+/// Returns a line for each cause that applies to at least one missing event.
 pub(super) fn missing_causes(causes: &MissingCauses) -> Vec<StatusLine> {
     let explanations = [
         (
@@ -41,6 +44,8 @@ pub(super) fn missing_causes(causes: &MissingCauses) -> Vec<StatusLine> {
         .collect()
 }
 
+/// Returns the section on events that an earlier configuration dropped or sent to another destination, with a line per
+/// destination. It is empty if there are no such events.
 pub(super) fn elsewhere(elsewhere: &EventsElsewhere) -> Vec<StatusLine> {
     if elsewhere.count == 0 {
         return Vec::new();
@@ -50,17 +55,18 @@ pub(super) fn elsewhere(elsewhere: &EventsElsewhere) -> Vec<StatusLine> {
         format!("{total} handled under an earlier configuration, according to the receipts");
     let mut lines = vec![StatusLine::new("elsewhere", heading)];
 
-    let mut unlisted = elsewhere.count;
+    let mut unlisted_events = elsewhere.count;
     for destination in elsewhere.destinations.iter().take(MAX_DESTINATION_LINES) {
         lines.push(StatusLine::new("", describe(destination)));
-        unlisted = unlisted.saturating_sub(destination.count);
+        unlisted_events = unlisted_events.saturating_sub(destination.count);
     }
-    if unlisted > 0 {
-        lines.push(StatusLine::new("", format!("… and {unlisted} more")));
+    if unlisted_events > 0 {
+        lines.push(StatusLine::new("", format!("… and {unlisted_events} more")));
     }
     lines
 }
 
+/// Says how many events went to one earlier destination, and whether they were found there.
 fn describe(earlier: &EarlierDestination) -> String {
     let sink = earlier.sink.as_deref().unwrap_or_default();
     let name = earlier.destination.as_deref().unwrap_or_default();
