@@ -1,9 +1,10 @@
-//! The configuration as the rest of the crate sees it: checked, resolved, every default filled in.
+//! Defines [`Config`], the validated configuration that the rest of the crate uses. Its references to environment
+//! variables and files are resolved, and its defaults are filled in.
 //!
-//! [`Config::load`] reads one YAML file. Everything wrong with it is a [`ConfigError`] that names
-//! file, line, column and the nearest valid key; no error shows a value that may be a secret.
+//! [`Config::load`] reads one YAML file. A mistake in it is a [`ConfigError`], which names the file, line and column,
+//! and suggests a correction for a misspelled key. No error shows a value that may be a secret.
 //!
-//! Each section has a module of its own, with what it becomes and how it is read.
+//! Each section of the file has a submodule with its types and its parser.
 
 mod alerts;
 mod amqp;
@@ -136,52 +137,56 @@ pub(crate) use template::{MAX_AMQP_NAME, is_topic};
 pub use tls::TlsFiles;
 pub use trial::{PreviewStart, TrialSource};
 
+/// The default `linger.ms` of the Kafka client while the relay batches adaptively.
+const ADAPTIVE_CLIENT_LINGER: Duration = Duration::from_micros(500);
+
 /// One relay's whole configuration. Code for one backend narrows `S` to that backend's settings.
 #[derive(Clone, Debug)]
 pub struct Config<S = SourceConfig> {
-    /// The relay's name: in metrics, logs and `application_name`.
+    /// The relay's name, which appears in metrics, logs and PostgreSQL's `application_name`.
     pub name: String,
     pub source: S,
-    /// In the file's order; never empty (stdout by default).
+    /// The sinks with their names, in file order. There is at least one, which is `stdout` by default.
     pub sinks: Vec<(String, SinkConfig)>,
-    /// The first match wins; never empty.
+    /// The routes, of which an event takes the first that matches. There is at least one.
     pub routes: Vec<RouteConfig>,
     /// What to do with an event that no route matches.
     pub on_unmatched: OnUnmatched,
     pub parking: ParkingConfig,
-    /// Exit instead of staying up in state `halted`.
+    /// Whether the process exits or keeps running when the relay halts.
     pub on_halt: OnHalt,
-    /// The most events a second that each sink gets, including those sent again; `None` is no limit.
+    /// The maximum number of events per second for each sink, including events that are sent again. `None` is no limit.
     pub max_rate: Option<usize>,
-    /// The most that automatic batching adds to the latency of an event.
+    /// The maximum latency that automatic batching may add to an event.
     pub max_delay: Duration,
     /// How long to wait for acknowledgements when stopping.
     pub grace_period: Duration,
-    /// Address of the HTTP endpoint; `None` switches it off.
+    /// The address of the relay's HTTP endpoint. `None` disables the endpoint.
     pub http_listen: Option<SocketAddr>,
-    /// `PGOUTBOX_POD_IP`: where others reach an endpoint that listens on every address.
+    /// The value of `PGOUTBOX_POD_IP`. Other hosts reach the endpoint there if it listens on all interfaces.
     pub pod_ip: Option<IpAddr>,
-    /// What a request to it must show if it changes something; `None` allows that only from the same machine.
+    /// The bearer token for HTTP requests that change state. Without one, only the same machine may send such requests.
     pub http_token: Option<Secret>,
-    /// The page shows the beginnings of payloads.
+    /// Whether the web UI shows excerpts of payloads.
     pub http_payloads: bool,
     pub http_tls: Option<HttpTls>,
     pub monitor: MonitorConfig,
     pub alerts: AlertsConfig,
-    /// The file it was read from, for messages; `None` for a configuration made in memory.
+    /// The path of the configuration file, for messages. It is `None` if the configuration was built in memory.
     pub file: Option<PathBuf>,
-    /// `--shard`, which also limits a command to that shard.
+    /// The shard index from the option `--shard`, which also limits a command to that shard.
     pub shard_flag: Option<u32>,
-    /// The other files that it was read from, and those that connections read.
+    /// The files that the relay watches in order to reload when they change: those that the configuration references,
+    /// and the certificates that sinks read only once.
     pub inputs: Vec<InputFile>,
-    /// All of it as YAML, defaults too, without its secrets.
+    /// The effective configuration as `config show` prints it, with defaults and without secrets.
     pub shown: String,
-    /// The warnings that were found while reading it. [`Config::warnings`] adds the others.
+    /// The warnings that were found during parsing. [`Config::warnings`] adds those that need the whole configuration.
     pub likely_mistakes: Vec<ConfigWarning>,
 }
 
 impl<S> Config<S> {
-    /// Where the routes to this sink lead, and where their dead letters go.
+    /// Returns the destination templates of all routes to the sink with index `sink`, including those for dead letters.
     pub fn targets(&self, sink: usize) -> impl Iterator<Item = &TargetConfig> {
         let routes = self.routes.iter().filter(move |route| route.sink == sink);
         routes.flat_map(|route| [&route.target].into_iter().chain(route.dead_letter()))
@@ -191,7 +196,7 @@ impl<S> Config<S> {
         if self.http_tls.is_some() { "https" } else { "http" }
     }
 
-    /// The same configuration with another source, or another type of it.
+    /// Returns a copy with `source` in place of the current source, whose type may differ.
     pub fn with_source<T>(&self, source: T) -> Config<T> {
         Config {
             source,
@@ -219,58 +224,64 @@ impl<S> Config<S> {
         }
     }
 
-    /// The form that the PostgreSQL backend takes.
+    /// Returns a copy with `source`, in the type that the PostgreSQL backend takes.
     pub fn for_postgres(&self, source: &PostgresConfig) -> Config<PostgresConfig> {
         self.with_source(source.clone())
     }
 }
 
 impl Config<PostgresConfig> {
-    /// The form that backend-independent code takes.
+    /// Returns a copy in the type that backend-independent code takes.
     pub fn generic(&self) -> Config {
         self.with_source(self.source.clone().into())
     }
 }
 
 impl Config {
-    /// The part of `max_delay` that the reader's pause and the client's linger leave.
+    /// Returns how long a sink may delay an event to batch it. Three stages share `max_delay`: the WAL reader's
+    /// batching delay, the Kafka client's linger, and the sink, which gets the remainder.
     pub fn max_sink_delay(&self) -> Duration {
         self.delay_after_reader().saturating_sub(self.client_linger())
     }
 
-    /// The default `linger.ms`. Without it, the client sends the start of a batch while the relay still enqueues the rest.
+    /// Returns the default `linger.ms` of the Kafka client. Without a linger, the client would send the start of a
+    /// batch while the relay still enqueues the rest.
     pub fn client_linger(&self) -> Duration {
-        let micros = if self.source.batches_adaptively() { 500 } else { 0 };
-        self.delay_after_reader().min(Duration::from_micros(micros))
+        let linger =
+            if self.source.batches_adaptively() { ADAPTIVE_CLIENT_LINGER } else { Duration::ZERO };
+        self.delay_after_reader().min(linger)
     }
 
+    /// Returns what remains of `max_delay` after the WAL reader's batching delay.
     fn delay_after_reader(&self) -> Duration {
-        self.max_delay.saturating_sub(self.source.postgres().map_or(Duration::ZERO, |it| it.gather))
+        let reader_delay = self.source.postgres().map_or(Duration::ZERO, |source| source.gather);
+        self.max_delay.saturating_sub(reader_delay)
     }
 
-    /// `None` for another source.
+    /// Returns a copy in the type that the PostgreSQL backend takes, or `None` if the source is Cassandra.
     pub fn postgres(&self) -> Option<Config<PostgresConfig>> {
         self.source.postgres().map(|source| self.for_postgres(source))
     }
 
-    /// Reads `path`, with the process's environment. Fails at the first thing that is wrong.
+    /// Reads and parses the file at `path`, with the process's environment variables. Stops at the first error.
     pub fn load(path: &Path, shard_flag: Option<u32>) -> Result<Self, ConfigError> {
         let text = read_file(path)?;
         let env = environment(shard_flag);
         Ok(Self { shard_flag, ..Self::parse(&text, Some(path.to_owned()), &env)? })
     }
 
-    /// Reads `text`, which came from `file`: a relative `${file:…}` starts at its directory. `env`
-    /// answers `${env:…}`.
+    /// Parses `text`, which was read from `file`. A relative path in `${file:…}` is resolved against that file's
+    /// directory, and `env` looks up the variables in `${env:…}`.
     pub fn parse(
         text: &str,
         file: Option<PathBuf>,
         env: &dyn Fn(&str) -> Option<String>,
     ) -> Result<Self, ConfigError> {
         let mut config = Self::parse_with(text, file, env, &text::read_verbatim)?;
-        let files: Vec<PathBuf> = config.sinks.iter().flat_map(|(_, sink)| sink.files()).collect();
-        for path in files {
-            // If it cannot be read, the connection will say so.
+        let certificate_files: Vec<PathBuf> =
+            config.sinks.iter().flat_map(|(_, sink)| sink.files()).collect();
+        for path in certificate_files {
+            // An unreadable file is not an error here, because the sink reports it when it connects.
             if let Ok(content) = std::fs::read(&path) {
                 config.inputs.push(InputFile::new(path, &content));
             }
@@ -278,16 +289,18 @@ impl Config {
         Ok(config)
     }
 
-    /// The same where `read` answers `${file:…}`, without the files that connections read.
+    /// Parses `text` like [`Config::parse`], but reads referenced files through `read`, and does not add the sinks'
+    /// certificates to the watched files.
     pub(crate) fn parse_with(
         text: &str,
         file: Option<PathBuf>,
         env: &dyn Fn(&str) -> Option<String>,
         read: &dyn Fn(&Path) -> io::Result<String>,
     ) -> Result<Self, ConfigError> {
-        let base = file.as_deref().and_then(Path::parent).unwrap_or(Path::new("")).to_owned();
-        let expander = Expander::new(env, read, base);
+        let base_dir = file.as_deref().and_then(Path::parent).unwrap_or(Path::new("")).to_owned();
+        let expander = Expander::new(env, read, base_dir);
         let config = yaml::parse(text, &expander).and_then(|root| root::config(&root));
+        // If the invalid value looks like a common mistake, the error includes its correction.
         let config =
             config.map_err(|error| expander.mistakes.explain(error).in_file(file.as_deref()))?;
         let likely_mistakes = expander.mistakes.take_warnings();
@@ -295,7 +308,7 @@ impl Config {
     }
 }
 
-/// Line and column in the configuration file, from 1; zeros for what is not in a file.
+/// A line and a column in the configuration file, counted from 1. Both are 0 for a value that is not in the file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Location {
     pub line: u32,
@@ -303,31 +316,33 @@ pub struct Location {
 }
 
 impl Location {
-    /// The place in a file of this place in a text that begins on `line` of the file.
+    /// Converts a location within an embedded text, which begins on `line` of a file, to a location in that file.
     fn below(self, line: u32) -> Self {
         Self { line: self.line.saturating_add(line.saturating_sub(1)), ..self }
     }
 }
 
+/// What the relay does with an event that no route matches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnUnmatched {
-    /// It waits in the table for a route.
+    /// The event is parked in the database until a route matches it.
     Park,
-    /// It waits in memory, and the confirmed position stands before it.
+    /// The event is held in memory, and the confirmed position does not advance past it.
     Halt,
-    /// Settled, and counted.
+    /// The event is discarded and counted, which settles it.
     Drop,
 }
 
+/// What the process does when the relay halts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnHalt {
-    /// Stay up, not ready.
+    /// It keeps running, and reports that it is not ready.
     Stay,
-    /// Exit with 1.
+    /// It exits with code 1.
     Exit,
 }
 
-/// A text that is never printed: `Debug` hides it, and there is no `Display`.
+/// A string that is never printed: `Debug` hides it, and there is no `Display`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(String);
 
@@ -336,16 +351,18 @@ impl Secret {
         Self(text.into())
     }
 
-    /// The text itself, to be sent and never shown.
+    /// Returns the plain text. The caller must not log or print it.
     pub fn expose(&self) -> &str {
         &self.0
     }
 
-    /// Whether it is `text`; takes as long whichever characters differ, so that nobody can try them one by one.
+    /// Compares the secret with `text`. The time does not depend on which bytes differ, which prevents timing attacks.
     pub fn is(&self, text: &str) -> bool {
         let pairs = self.0.bytes().zip(text.bytes());
-        let differ = pairs.fold(0, |differ, (a, b)| black_box(differ | (a ^ b)));
-        self.0.len() == text.len() && differ == 0
+        // `black_box` keeps the compiler from stopping at the first difference.
+        let differing_bits =
+            pairs.fold(0, |differing_bits, (a, b)| black_box(differing_bits | (a ^ b)));
+        self.0.len() == text.len() && differing_bits == 0
     }
 }
 
@@ -362,7 +379,7 @@ fn read_file(path: &Path) -> Result<String, ConfigError> {
     })
 }
 
-/// The process's environment, in which `--shard` takes precedence.
+/// Returns a lookup of the process's environment variables, in which `--shard` overrides `PGOUTBOX_SHARD`.
 fn environment(shard_flag: Option<u32>) -> impl Fn(&str) -> Option<String> {
     move |name| match shard_flag {
         Some(index) if name == shard::INDEX_VARIABLE => Some(index.to_string()),
@@ -370,8 +387,8 @@ fn environment(shard_flag: Option<u32>) -> impl Fn(&str) -> Option<String> {
     }
 }
 
-/// Whether a name can stand in metrics and messages as it is.
+/// Whether `name` can appear in metrics and messages without quoting or escaping.
 fn is_plain(name: &str) -> bool {
-    let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.');
-    !name.is_empty() && name.chars().all(plain)
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.');
+    !name.is_empty() && name.chars().all(is_allowed)
 }

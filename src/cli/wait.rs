@@ -1,4 +1,6 @@
-//! `pgoutbox wait`: returns once every event committed so far is delivered.
+//! Implements `pgoutbox wait`, which returns once every event committed so far is delivered.
+//!
+//! `admin::wait` does the waiting. After a timeout, this module finds the likely causes and reports them in the error.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -16,11 +18,13 @@ use crate::primitives::failure::Failure;
 use crate::primitives::unit::show_duration;
 use crate::service::status::{ProblemKind, StatusAnswer};
 
-/// Keeps a deadline representable.
+/// The cap on `--timeout`, which keeps the calculation of the deadline from overflowing.
 const LONGEST: Duration = Duration::from_secs(365 * 24 * 3600);
+/// How long to wait for the relay's `/status` endpoint while looking for the cause of a timeout.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The problems that can delay a relay's events. One that is merely not streaming may not know the cause yet.
+/// The problems in a relay's status that explain a delay. The generic "not streaming" is left out, because a relay
+/// that reports only that may not know the cause yet.
 const DELAYS: [ProblemKind; 10] = [
     ProblemKind::SlotLost,
     ProblemKind::Halted,
@@ -61,9 +65,11 @@ pub(super) fn run(arguments: WaitArgs) -> Result<ExitCode, Failure> {
     let runtime = runtime()?;
     let limit = arguments.timeout.min(LONGEST);
     if let Waited::TimedOut { obstacle, shard } = runtime.block_on(wait(&config, limit))? {
+        // `shard` is the index of the lagging relay among the selected shards.
         let shards = config.selected_shards();
-        let causes = runtime.block_on(causes(shards.get(shard).unwrap_or(&config)));
-        // A broker's client may still be connecting.
+        let lagging_shard = shards.get(shard).unwrap_or(&config);
+        let causes = runtime.block_on(causes(lagging_shard));
+        // The diagnosis may have left a connection attempt to a broker running. Do not wait for it.
         runtime.shutdown_background();
         return Err(timed_out(&config, limit, obstacle, &causes));
     }
@@ -71,38 +77,53 @@ pub(super) fn run(arguments: WaitArgs) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
+/// Returns the likely reasons why the relay is behind. A problem that the relay itself reports takes precedence over
+/// this command's own diagnosis.
 async fn causes(config: &Config) -> Vec<Failure> {
     let answer = timeout(STATUS_TIMEOUT, async { ask(&configured(config)?).await }).await;
     let status = answer.ok().and_then(Result::ok).map(|(_, status)| status);
+    // Another relay may be listening on the configured address.
     let status = status.filter(|it| it.name == config.name);
     if let Some(problem) = status.as_ref().and_then(worst_problem) {
         return vec![problem];
     }
+
     let mut causes = diagnose(config).await;
-    causes.extend(status.and_then(|it| it.relay.blocked_by).map(|it| {
-        let reason =
-            it.reason.unwrap_or_else(|| format!("sink `{}` has not acknowledged it", it.sink));
-        Failure::transient(format!("the relay waits for event `{}`: {reason}", it.event))
-    }));
+    if let Some(status) = status
+        && let Some(blocker) = status.relay.blocked_by
+    {
+        let reason = blocker
+            .reason
+            .unwrap_or_else(|| format!("sink `{}` has not acknowledged it", blocker.sink));
+        causes.push(Failure::transient(format!(
+            "the relay waits for event `{}`: {reason}",
+            blocker.event
+        )));
+    }
     causes
 }
 
+/// Returns the worst reported problem that delays events. The status lists its problems with the worst first.
 fn worst_problem(status: &StatusAnswer) -> Option<Failure> {
     let problem = status.problems.iter().find(|it| DELAYS.contains(&it.kind))?;
     let detail = problem.detail.as_ref().map(|it| format!(" ({it})")).unwrap_or_default();
     Some(Failure::transient(format!("{}{detail}", problem.cause)).fix(&problem.fix))
 }
 
+/// Builds the error for a timeout after `limit`. `obstacle` describes what is not delivered yet, and is included unless
+/// one of the `causes` already mentions it.
 fn timed_out(config: &Config, limit: Duration, obstacle: String, causes: &[Failure]) -> Failure {
     let mut reasons: Vec<_> = causes.iter().map(Failure::to_string).collect();
     if !reasons.iter().any(|it| it.contains(&obstacle)) {
         reasons.push(obstacle);
     }
     let fixes: Vec<_> = causes.iter().filter_map(Failure::known_fix).collect();
-    let fix = match (fixes.is_empty(), config.http_listen) {
-        (false, _) => fixes.join("; "),
-        (true, Some(_)) => format!("raise `--timeout`, or check `{STATUS}`"),
-        (true, None) => "raise `--timeout`, or check the relay's log".to_owned(),
+    let fix = if !fixes.is_empty() {
+        fixes.join("; ")
+    } else if config.http_listen.is_some() {
+        format!("raise `--timeout`, or check `{STATUS}`")
+    } else {
+        "raise `--timeout`, or check the relay's log".to_owned()
     };
     Failure::transient(format!("timed out after {}: {}", show_duration(limit), reasons.join("; ")))
         .fix(fix)

@@ -1,27 +1,35 @@
-//! How a kind of sink names its destinations. Routing and commands follow these rules instead of knowing the kind.
+//! Describes how each kind of sink names its destinations. Routing and the commands follow these rules, so they need
+//! no special cases for the kind of sink. Kafka's rules are here, and those of HTTP and NATS are with their settings.
 
 use super::field::Field;
 use super::{ConfigError, TemplateText, is_topic, target};
 
-/// Returns a row's value as it is appended to the text before it, or `None` if it is not allowed there.
+/// Escapes a column's `value` for use in a destination name, of which `before` is the part that is already rendered.
+/// Returns `None` if the value is not allowed at that position.
 pub type Escape = fn(before: &[u8], value: &[u8]) -> Option<String>;
 
-/// The rules for destinations that have a single name.
+/// The rules for a destination that is a single name: a Kafka topic, a NATS subject or an HTTP path. RabbitMQ has no
+/// such rules, because its destination is an exchange with a routing key.
 #[derive(Debug)]
 pub struct NameRules {
-    /// The route's key for the name, and the word for it in messages.
+    /// The sink's term for a destination, such as `topic`. It is the YAML key in a route, and is used in messages.
     pub word: &'static str,
-    /// Completes "whose name is …".
+    /// A description of valid names, which error messages insert after "must be" or "whose name is".
     pub requirement: &'static str,
+    /// Checks a complete destination name.
     pub is_valid: fn(&str) -> bool,
+    /// Escapes column values. With `None`, they are inserted unchanged.
     pub escape: Option<Escape>,
     /// Whether messages have a key and a partition.
     pub has_key: bool,
-    /// Overrides the source's default.
+    /// The template for a route that names no destination. With `None`, the default of the source database applies,
+    /// such as `outbox.event.${aggregate_type}`.
     pub(super) default: Option<&'static str>,
+    /// Parses and validates the destination template of a route.
     pub(super) read: fn(&Field<'_>) -> Result<TemplateText, ConfigError>,
 }
 
+/// The rules for Kafka topics, which the `stdout` sink also uses.
 pub(super) static TOPIC: NameRules = NameRules {
     word: "topic",
     requirement: "1 to 249 letters, digits, `.`, `_` and `-`",
@@ -29,22 +37,30 @@ pub(super) static TOPIC: NameRules = NameRules {
     escape: None,
     has_key: true,
     default: None,
-    read: |field| target::name(field).and_then(|topic| topic.check_topic().map(|()| topic)),
+    read: |field| {
+        let template = target::name(field)?;
+        template.check_topic()?;
+        Ok(template)
+    },
 };
 
 impl NameRules {
-    /// Fails if the template's own text breaks the rules.
+    /// Returns `template`, or an error at `field` if its literal parts make the destination name invalid.
     pub(super) fn check(
         &self,
         field: &Field<'_>,
         template: TemplateText,
     ) -> Result<TemplateText, ConfigError> {
-        let example = template
-            .literal()
-            .or_else(|| template.rename.is_none().then(|| template.filled_with("x")));
-        match example.is_none_or(|name| (self.is_valid)(&name)) {
-            true => Ok(template),
-            false => Err(field.invalid(&format!("must be {}", self.requirement))),
+        let example_name = match template.literal() {
+            Some(constant_name) => constant_name,
+            // A regex rewrites the rendered name, so the result is unknown without a row.
+            None if template.rename.is_some() => return Ok(template),
+            // Every placeholder gets a value that is valid for all sinks.
+            None => template.filled_with("x"),
+        };
+        if !(self.is_valid)(&example_name) {
+            return Err(field.invalid(&format!("must be {}", self.requirement)));
         }
+        Ok(template)
     }
 }

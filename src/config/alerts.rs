@@ -1,4 +1,5 @@
-//! `alerts`: which figures the relay raises an alarm about, and who receives it.
+//! Parses the `alerts` section: the rules that compare metrics with thresholds, and the receivers of their alerts.
+//! The `service` folder evaluates the rules and sends the alerts.
 
 mod metric;
 mod rule;
@@ -20,29 +21,32 @@ pub(super) use receiver::{endpoint, endpoint_settings};
 
 #[derive(Clone, Debug)]
 pub struct AlertsConfig {
-    /// Each gets every alert.
+    /// The HTTP servers to notify. Each of them receives every alert.
     pub receivers: Vec<ReceiverConfig>,
     /// How often a firing alert is sent again.
     pub repeat: Duration,
-    /// Labels of every alert.
+    /// The labels that are added to every alert, by name.
     pub labels: BTreeMap<String, String>,
-    /// The rules in force, the defaults first.
+    /// The effective rules. The default rules come first.
     pub rules: Vec<AlertRule>,
 }
 
+/// A rule that fires an alert while a metric is beyond a threshold.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AlertRule {
-    /// Alertmanager's `alertname`; unique.
+    /// The rule's unique name, which is the `alertname` in Alertmanager.
     pub name: String,
     pub metric: AlertMetric,
+    /// Whether the rule fires above or below `threshold`.
     pub bound: Bound,
-    /// A number, bytes, seconds, or an index into [`WAL_STATUSES`].
+    /// The threshold in the metric's unit: a plain number, bytes, seconds, or an index into [`WAL_STATUSES`].
     pub threshold: f64,
-    /// The alert is over when the metric is back at this; never on the firing side of `threshold`.
+    /// The value to which the metric must return before the alert resolves, which provides hysteresis. It is never on
+    /// the firing side of `threshold`.
     pub clear: f64,
     /// How long the metric must be past the threshold before the alert fires.
     pub wait: Duration,
-    /// How long the alert must be over before it is resolved.
+    /// How long the metric must stay on the healthy side of `clear_threshold` before the alert resolves.
     pub clear_after: Duration,
     pub severity: Severity,
     pub labels: BTreeMap<String, String>,
@@ -64,7 +68,7 @@ impl Bound {
         }
     }
 
-    /// Whether `value` is past `limit`; at the limit it is not.
+    /// Whether `value` is strictly above or below `limit`, according to this bound.
     pub fn is_past(self, value: f64, limit: f64) -> bool {
         match self {
             Self::Above => value > limit,
@@ -77,9 +81,9 @@ impl Bound {
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
     Info,
-    /// Look tomorrow.
+    /// The problem can wait until the next day.
     Warning,
-    /// Act now.
+    /// The problem needs immediate action.
     Critical,
 }
 
@@ -93,24 +97,25 @@ impl Severity {
     }
 }
 
-/// Labels that every alert has anyway.
+/// The labels that the relay sets on every alert, and that the configuration therefore cannot set.
 const OWN_LABELS: [&str; 4] = ["alertname", "severity", "relay", "slot"];
 
 pub(super) fn alerts(field: &Field<'_>) -> Result<AlertsConfig, ConfigError> {
     let keys = &["alertmanager", "webhook", "repeat", "labels", "runbooks", "defaults", "rules"];
     let fields = field.fields(keys)?;
-    let alertmanagers = fields.get("alertmanager").map_or(&[][..], Field::one_or_more);
-    let alertmanagers = alertmanagers.iter().map(|f| receiver(f, ReceiverKind::Alertmanager));
-    let webhook = fields.get("webhook").map(|f| receiver(f, ReceiverKind::Webhook));
+    let alertmanagers = fields.get("alertmanager").map(Field::one_or_more).unwrap_or_default();
+    let alertmanagers =
+        alertmanagers.iter().map(|field| receiver(field, ReceiverKind::Alertmanager));
+    let webhook = fields.get("webhook").map(|field| receiver(field, ReceiverKind::Webhook));
     Ok(AlertsConfig {
         receivers: alertmanagers.chain(webhook).collect::<Result<_, _>>()?,
-        repeat: fields.read_or("repeat", "1m", |f| f.duration(Duration::from_secs(1)))?,
+        repeat: fields.read_or("repeat", "1m", |field| field.duration(Duration::from_secs(1)))?,
         labels: fields.read("labels", labels)?.unwrap_or_default(),
         rules: rule::rules(&fields)?,
     })
 }
 
-/// Names and values of labels, as Prometheus has them.
+/// Parses a map from Prometheus label names to their values.
 fn labels(field: &Field<'_>) -> Result<BTreeMap<String, String>, ConfigError> {
     let mut labels = BTreeMap::new();
     for (name, value) in field.named()? {
@@ -127,11 +132,11 @@ fn labels(field: &Field<'_>) -> Result<BTreeMap<String, String>, ConfigError> {
     Ok(labels)
 }
 
-/// Whether Prometheus accepts it as a label's name; a rule's name must be as plain.
+/// Whether `name` is a valid Prometheus label name of at most 100 bytes. Rule names have the same restriction.
 fn is_name(name: &str) -> bool {
-    let plain = |c: char| c.is_ascii_alphanumeric() || c == '_';
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '_';
     (1..=100).contains(&name.len())
-        && name.chars().all(plain)
+        && name.chars().all(is_allowed)
         && !name.starts_with(|c: char| c.is_ascii_digit())
 }
 

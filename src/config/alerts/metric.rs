@@ -1,113 +1,118 @@
-//! What a rule can check.
+//! Lists the metrics that alert rules can check, with their names and units. The rule parser and the alert messages
+//! use this list, and `service::status` measures the values.
 
 use crate::primitives::unit::{show_bytes, show_seconds};
 
-/// A figure that alert rules compare with a threshold. If Prometheus has the same figure, it is named
-/// like this with `pgoutbox_` before it.
+/// A metric that alert rules compare with a threshold. If it is also exported to Prometheus, it has the same name
+/// there, with the prefix `pgoutbox_`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AlertMetric {
     WindowEvents,
     WindowBytes,
-    /// 1 while nothing more is read, since the window is full of events that cannot be delivered.
+    /// This is 1 while the relay has stopped reading, because the window is full of events that cannot be delivered.
     WindowFull,
-    /// Events in `pgoutbox.parked` that are to be sent.
+    /// The number of events in `pgoutbox.parked` that still have to be sent.
     ParkedEvents,
     ParkedBytes,
     ParkedKeys,
-    /// How full that table is, by the nearer of its limits.
+    /// How full `pgoutbox.parked` is, as a fraction of its limit on events or on bytes, whichever is closer.
     ParkedShare,
-    /// Events in memory that were refused, or wait behind such an event.
+    /// The number of events that are held in memory because they were rejected, or wait behind a rejected event.
     WaitingEvents,
-    /// Age of the oldest unsettled event's commit.
+    /// The time since the oldest unsettled event was committed.
     OldestUnacknowledgedSeconds,
     SlotConfirmedLagBytes,
     SlotRetainedWalBytes,
-    /// The retained WAL while `max_slot_wal_keep_size` does not limit it; 0 while it does.
+    /// The size of the retained WAL if `max_slot_wal_keep_size` does not limit it, and 0 otherwise.
     SlotUnlimitedWalBytes,
-    /// WAL that the relay has not read yet.
+    /// The size of the WAL that the relay has not read yet.
     SlotUnreadWalBytes,
-    /// Age of the oldest WAL that is not confirmed.
+    /// The age of the oldest WAL that is not confirmed.
     SlotLagSeconds,
-    /// How far a Cassandra group is behind, without its configured delay.
+    /// How far a relay that reads Cassandra is behind, not counting its configured `delay`.
     LagSeconds,
-    /// Cassandra buckets with rows that the relay does not read.
+    /// The number of buckets (partitions of a Cassandra outbox) that have rows but that the relay does not read.
     UnreadBuckets,
-    /// Rows that are not sent yet, where tables are polled.
+    /// The number of unprocessed rows, in polling mode.
     UnsentEvents,
-    /// What can still be written before the slot may be lost.
+    /// How much more WAL can be written before PostgreSQL may invalidate the slot.
     SlotSafeWalBytes,
+    /// The forecast time until PostgreSQL may invalidate the slot.
     SlotSecondsToExhaustion,
-    /// Until the WAL has filled its volume.
+    /// The forecast time until the WAL fills its volume.
     SlotSecondsToFullDisk,
-    /// Transactions since the oldest one that the slot keeps the catalogues for.
+    /// The age of the slot's `catalog_xmin`, in transactions.
     SlotCatalogXminAge,
+    /// The slot's `wal_status`, as an index into [`WAL_STATUSES`].
     SlotWalStatus,
     SlotActive,
-    /// Reachable standbys without a valid copy of the slot.
+    /// The number of reachable database standbys that lack a valid copy of the slot.
     SlotUnsynchronizedStandbys,
-    /// Other hosts of the URL that are primaries of the same cluster.
+    /// The number of other hosts in the connection URL that are also primaries of the same cluster.
     OtherPrimaries,
-    /// 1 while this relay streams, or another one of its name does.
+    /// This is 1 while this instance, or another instance of the same relay, is streaming.
     RelayActive,
-    /// How long no event has been acknowledged although some are waiting; 0 while none is.
+    /// How long events have been waiting without any being acknowledged. It is 0 while no event waits.
     SecondsSinceDelivery,
     /// How long the confirmed position has not moved although the WAL grew.
     SecondsSinceConfirm,
     SinksDisconnected,
-    /// Sinks that are connected but blocked, as a whole or for a destination.
+    /// The number of sinks that are connected but blocked, entirely or for one destination.
     SinksBlocked,
+    /// The number of deliveries that failed within the last minute.
     FailuresPerMinute,
-    /// Kafka topics whose number of partitions changed within the last ten minutes.
+    /// The number of Kafka topics whose partition count changed within the last ten minutes.
     PartitionsChanged,
-    /// Kafka topics that were recreated or truncated within the last hour.
+    /// The number of Kafka topics that were recreated or truncated within the last hour.
     TopicsRecreated,
-    /// Outbox tables in daily partitions that have none for tomorrow.
+    /// The number of outbox tables that are partitioned by day and have no partition for tomorrow.
     MissingPartitions,
     Halted,
-    /// 1 while commits wait for the relay.
+    /// This is 1 while PostgreSQL treats the relay as a synchronous standby, so that commits wait for it.
     WalsenderSynchronous,
+    /// This is 1 while the publication omits something that the relay needs.
     PublicationGap,
-    /// Gaps that wait for a backfill or an operator.
+    /// The number of gaps that wait for a backfill or an operator.
     TableGaps,
-    /// Gaps that the relay cannot repair automatically.
+    /// The number of gaps that the relay cannot repair automatically.
     ManualTableGaps,
-    /// Published rows without a receipt.
+    /// The number of processed rows without a receipt.
     UnaccountedRows,
-    /// Keys and tables that a resend may have left on an old event.
+    /// The number of keys, and of whole tables, whose resend may have stopped before their newest event.
     IncompleteKeys,
-    /// How far the audit is behind the published rows.
+    /// How far the audit is behind the processed rows.
     AuditLagSeconds,
     /// How long the oldest overdue scheduled event has been due.
     ScheduleOverdueSeconds,
-    /// Schedule tables that have failed rows or cannot be used.
+    /// The number of schedule tables that have failed rows or cannot be used.
     ScheduleErrors,
-    /// Age of the oldest transaction that holds the slot back.
+    /// The age of the oldest transaction that keeps the slot from advancing.
     HoldingTransactionSeconds,
-    /// 1 while the slot monitor can query the server.
+    /// This is 1 while the slot monitor can query the server.
     MonitorUp,
-    /// Shards of the set without a running relay.
+    /// The number of shards in the set that have no running relay.
     InactiveShards,
-    /// 1 while a reshard is unfinished.
+    /// This is 1 while a reshard is unfinished.
     Resharding,
 }
 
-/// How a metric's threshold is written.
+/// The unit of a metric, which determines how its thresholds are parsed and its values are displayed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unit {
     Count,
-    /// From 0 to 1.
+    /// A fraction from 0 to 1.
     Share,
-    /// `1GiB`.
+    /// A size, written like `1GiB`.
     Bytes,
-    /// `5m`.
+    /// A duration, written like `5m`.
     Seconds,
-    /// A word of [`WAL_STATUSES`].
+    /// One of the [`WAL_STATUSES`].
     WalStatus,
-    /// 0 or 1.
+    /// A boolean, written as 0 or 1.
     Flag,
 }
 
-/// `wal_status` from good to bad; a rule's threshold is the word's index.
+/// The values of a slot's `wal_status`, from best to worst. Rules compare them by their index.
 pub const WAL_STATUSES: [&str; 4] = ["reserved", "extended", "unreserved", "lost"];
 
 /// Every metric with its name and unit.
@@ -170,7 +175,7 @@ impl AlertMetric {
         METRICS.into_iter().map(|(metric, ..)| metric)
     }
 
-    /// The name in the configuration.
+    /// Returns the name by which the configuration refers to this metric.
     pub fn name(self) -> &'static str {
         self.entry().map_or("", |(_, name, _)| name)
     }
@@ -179,7 +184,7 @@ impl AlertMetric {
         self.entry().map_or(Unit::Count, |(.., unit)| unit)
     }
 
-    /// Whether a relay with this kind of source has the metric.
+    /// Whether the metric exists for the relay's source, which is Cassandra if `is_cassandra` and PostgreSQL otherwise.
     pub fn applies(self, is_cassandra: bool) -> bool {
         let needs_postgres = self.name().starts_with("slot_")
             || matches!(
@@ -211,7 +216,7 @@ impl AlertMetric {
         METRICS.iter().find(|(_, name, _)| *name == wanted).map(|(metric, ..)| *metric)
     }
 
-    /// A value of this metric as people write it.
+    /// Formats `value` in this metric's unit, such as `1.5GiB`. Counts are rounded to one decimal, and fractions to two.
     pub fn show(self, value: f64) -> String {
         match self.unit() {
             Unit::Count => format!("{}", (value * 10.0).round() / 10.0),
@@ -220,13 +225,15 @@ impl AlertMetric {
             Unit::Bytes => show_bytes(value),
             Unit::Seconds => show_seconds(value),
             Unit::WalStatus => {
-                let word =
-                    WAL_STATUSES.into_iter().zip(0_u8..).find(|(_, at)| f64::from(*at) >= value);
-                word.map_or("lost", |(word, _)| word).to_owned()
+                // The value is an index. It is rounded up, and one beyond the end counts as the worst status.
+                let mut indexed_statuses = WAL_STATUSES.into_iter().zip(0_u8..);
+                let found = indexed_statuses.find(|(_, index)| f64::from(*index) >= value);
+                found.map_or("lost", |(status, _)| status).to_owned()
             }
         }
     }
 
+    /// Returns this metric's row of [`METRICS`].
     fn entry(self) -> Option<(Self, &'static str, Unit)> {
         METRICS.into_iter().find(|(metric, ..)| *metric == self)
     }
@@ -245,7 +252,8 @@ mod tests {
 
     #[test]
     fn a_value_is_shown_as_it_would_be_written() {
-        assert_eq!(AlertMetric::SlotConfirmedLagBytes.show(1.5 * 1_073_741_824.0), "1.5GiB");
+        let gib = 1_073_741_824.0;
+        assert_eq!(AlertMetric::SlotConfirmedLagBytes.show(1.5 * gib), "1.5GiB");
         assert_eq!(AlertMetric::SlotSafeWalBytes.show(-2048.0), "-2KiB");
         assert_eq!(AlertMetric::SlotLagSeconds.show(300.0), "5m");
         assert_eq!(AlertMetric::SlotWalStatus.show(2.0), "unreserved");

@@ -1,4 +1,5 @@
-//! `alerts.alertmanager` and `alerts.webhook`.
+//! Parses the URL, credentials and TLS settings of an HTTP server. The alert receivers, `alerts.alertmanager` and
+//! `alerts.webhook`, share this format with the HTTP sink and the schema registries.
 //!
 //! Only the scheme, host and port of an address are ever shown: user, password, path and query may each
 //! be a secret.
@@ -9,50 +10,50 @@ use crate::config::field::{Field, Fields};
 use crate::config::tls::tls;
 use crate::config::{ConfigError, Secret, TlsFiles, percent_decode};
 
-/// Where alerts are sent by HTTP.
+/// An HTTP server that receives alerts.
 #[derive(Clone, Debug)]
 pub struct ReceiverConfig {
     pub kind: ReceiverKind,
-    /// `http://host:port/path`, without user and password.
+    /// The full URL, such as `http://host:port/path`, without the user and password.
     pub url: Secret,
-    /// `http://host:port`: the part that may be shown.
+    /// The part of the URL that is safe to show: `http://host:port`.
     pub address: String,
     pub credentials: Option<Credentials>,
-    /// Files for `https`; to be read at every connection.
+    /// The certificate files for `https`, which are read again for every connection.
     pub tls: TlsFiles,
 }
 
-/// An HTTP server, and how to be let in.
+/// An HTTP server, and the credentials with which the relay authenticates to it.
 #[derive(Clone, Debug)]
 pub struct EndpointConfig {
-    /// `http://host:port/path`, without user and password.
+    /// The full URL, such as `http://host:port/path`, without the user and password.
     pub url: Secret,
-    /// `http://host:port`: the part that may be shown.
+    /// The part of the URL that is safe to show: `http://host:port`.
     pub address: String,
     pub credentials: Option<Credentials>,
-    /// Files for `https`; to be read at every connection.
+    /// The certificate files for `https`.
     pub tls: TlsFiles,
 }
 
-/// What a receiver understands.
+/// The format in which a receiver accepts alerts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReceiverKind {
     Alertmanager,
-    /// JSON of our own.
+    /// The receiver accepts pgoutbox's own JSON format.
     Webhook,
 }
 
-/// What an HTTP request is authorized by.
+/// The credentials in the `Authorization` header of an HTTP request.
 #[derive(Clone, Debug)]
 pub enum Credentials {
-    /// `Authorization: Basic …`.
+    /// The request uses the `Basic` scheme.
     Password { username: String, password: Secret },
-    /// `Authorization: Bearer …`.
+    /// The request uses the `Bearer` scheme.
     Token(Secret),
 }
 
 impl ReceiverKind {
-    /// The name in the metrics and the log.
+    /// Returns the name that metrics and logs use.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Alertmanager => "alertmanager",
@@ -65,33 +66,36 @@ pub(super) fn receiver(
     field: &Field<'_>,
     kind: ReceiverKind,
 ) -> Result<ReceiverConfig, ConfigError> {
-    let endpoint = endpoint(field, "http://alertmanager:9093")?;
+    let example_url = "http://alertmanager:9093";
+    let endpoint = endpoint(field, example_url)?;
     let EndpointConfig { url, address, credentials, tls } = endpoint;
     Ok(ReceiverConfig { kind, url, address, credentials, tls })
 }
 
-/// A URL like the `example`, or a map with `url`, credentials and `tls`.
+/// Parses an endpoint, which is either a URL or a map with `url`, credentials and `tls`. The error for an invalid URL
+/// suggests `example_url`.
 pub(in crate::config) fn endpoint(
     field: &Field<'_>,
-    example: &str,
+    example_url: &str,
 ) -> Result<EndpointConfig, ConfigError> {
     if !field.is_map() {
-        let (url, address, credentials) = url(field, example)?;
+        let (url, address, credentials) = url(field, example_url)?;
         return Ok(EndpointConfig { url, address, credentials, tls: TlsFiles::default() });
     }
     endpoint_settings(
         &field.fields(&["url", "username", "password", "bearer_token", "tls"])?,
-        example,
+        example_url,
     )
 }
 
-/// The same keys in a map that may have others.
+/// Parses the keys of an endpoint from a map that may also have other keys. Explicit credentials override those in
+/// the URL.
 pub(in crate::config) fn endpoint_settings(
     fields: &Fields<'_>,
-    example: &str,
+    example_url: &str,
 ) -> Result<EndpointConfig, ConfigError> {
-    let (url, address, of_url) = url(fields.need("url")?, example)?;
-    let credentials = credentials(fields.field, fields)?.or(of_url);
+    let (url, address, url_credentials) = url(fields.need("url")?, example_url)?;
+    let credentials = credentials(fields.field, fields)?.or(url_credentials);
     let tls = fields.read("tls", tls)?.unwrap_or_default();
     if let Some(tls) = fields.get("tls")
         && !address.starts_with("https://")
@@ -101,6 +105,7 @@ pub(in crate::config) fn endpoint_settings(
     Ok(EndpointConfig { url, address, credentials, tls })
 }
 
+/// Parses `username` and `password`, or `bearer_token`, from `fields`, which are the entries of the map `field`.
 fn credentials(field: &Field<'_>, fields: &Fields<'_>) -> Result<Option<Credentials>, ConfigError> {
     let username = fields.read("username", Field::filled_text)?;
     let password = fields.read("password", Field::secret)?;
@@ -115,56 +120,63 @@ fn credentials(field: &Field<'_>, fields: &Fields<'_>) -> Result<Option<Credenti
     }
 }
 
-/// The URL without its credentials, the part of it that may be shown, and the credentials.
+/// Parses a URL, and returns the `url`, `address` and `credentials` of an [`EndpointConfig`], in that order.
 fn url(
     field: &Field<'_>,
-    example: &str,
+    example_url: &str,
 ) -> Result<(Secret, String, Option<Credentials>), ConfigError> {
     let text = field.text()?;
-    let wrong = || field.invalid(&format!("must be a URL such as `{example}`"));
-    let (scheme, rest) = text.split_once("://").ok_or_else(wrong)?;
+    let invalid = || field.invalid(&format!("must be a URL such as `{example_url}`"));
+    let (scheme, rest) = text.split_once("://").ok_or_else(invalid)?;
     let (authority, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
-    let (login, host) = match authority.rsplit_once('@') {
-        Some((login, host)) => (Some(login), host),
+    let (userinfo, host) = match authority.rsplit_once('@') {
+        Some((userinfo, host)) => (Some(userinfo), host),
         None => (None, authority),
     };
+
     let address = format!("{scheme}://{host}");
     let url = format!("{address}{path}");
-    let is_plain = url.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'#');
+    let has_valid_characters = url.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'#');
     let is_valid = url.parse().is_ok_and(|url| http_address(&url).is_some());
-    if !is_plain || !is_valid || !["http", "https"].contains(&scheme) {
-        return Err(wrong());
+    if !has_valid_characters || !is_valid || !["http", "https"].contains(&scheme) {
+        return Err(invalid());
     }
-    let credentials = login.map(|login| credentials_of_url(field, login)).transpose()?;
-    if url.trim_end_matches('/') != address || credentials.is_some() {
+
+    let credentials = userinfo.map(|userinfo| credentials_of_url(field, userinfo)).transpose()?;
+    let has_path_or_query = url.trim_end_matches('/') != address;
+    if has_path_or_query || credentials.is_some() {
+        // `config show` must print only the address.
         field.expander.notes.secret(field, &format!("{address}/"));
     }
     Ok((Secret::new(url), address, credentials))
 }
 
-fn credentials_of_url(field: &Field<'_>, login: &str) -> Result<Credentials, ConfigError> {
-    let wrong = || field.invalid("has credentials that are not a percent-encoded `user:password`");
-    let (username, password) = login.split_once(':').ok_or_else(wrong)?;
-    let username = percent_decode(username).map_err(|_| wrong())?;
-    let password = percent_decode(password).map_err(|_| wrong())?;
+/// Decodes the `user:password` part of the URL in `field`.
+fn credentials_of_url(field: &Field<'_>, userinfo: &str) -> Result<Credentials, ConfigError> {
+    let invalid =
+        || field.invalid("has credentials that are not a percent-encoded `user:password`");
+    let (username, password) = userinfo.split_once(':').ok_or_else(invalid)?;
+    let username = percent_decode(username).map_err(|_| invalid())?;
+    let password = percent_decode(password).map_err(|_| invalid())?;
     Ok(Credentials::Password { username, password: Secret::new(password) })
 }
 
-/// Whether `url` asks for TLS, and the host and port to connect to; `None` if these are not valid.
+/// Returns `(is_tls, host, port)` for a connection to `url`, or `None` if its host or port is invalid.
 pub(crate) fn http_address(url: &Uri) -> Option<(bool, &str, u16)> {
     let authority = url.authority()?;
     let host = url.host()?;
     let is_tls = url.scheme_str() == Some("https");
     let port = match url.port_u16() {
         Some(port) => port,
-        // What follows the host is not a port.
+        // The authority has more than a host, but no numeric port, as in `host:x`.
         None if authority != host => return None,
         None if is_tls => 443,
         None => 80,
     };
+    // An IPv6 address is in brackets.
     let host = host.trim_matches(['[', ']']);
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | '_' | ':');
-    let is_valid = port > 0 && !host.is_empty() && host.chars().all(is_plain);
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | '_' | ':');
+    let is_valid = port > 0 && !host.is_empty() && host.chars().all(is_allowed);
     is_valid.then_some((is_tls, host, port))
 }
 

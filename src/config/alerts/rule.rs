@@ -1,13 +1,17 @@
-//! `alerts.rules`: the default rules, and what the file changes in them or adds.
+//! Defines the default alert rules, and parses `alerts.rules`, whose entries override or disable them, or add new ones.
+//!
+//! A rule fires while its metric is beyond its *threshold*, on the side that its *bound* gives: above or below. The
+//! alert resolves once the metric has returned to the *clear threshold*, which is `clear` in the file.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::metric::{AlertMetric as M, Unit, WAL_STATUSES};
 use super::{AlertRule, Bound, Severity, is_name, labels};
-use crate::config::field::{Field, Fields};
+use crate::config::field::{EIB, Field, Fields};
 use crate::config::{ConfigError, did_you_mean, nearest};
 
+/// The YAML keys of one rule.
 const KEYS: [&str; 10] = [
     "name",
     "above",
@@ -21,20 +25,25 @@ const KEYS: [&str; 10] = [
     "enabled",
 ];
 
-/// More rules than any relay has a use for.
+/// The maximum number of entries in `alerts.rules`, which is far more than a relay needs.
 const MAX_RULES: usize = 200;
 
+/// How long a metric must stay healthy before its alert resolves, unless the rule sets `clear_after`.
 const CLEAR_AFTER: Duration = Duration::from_secs(10);
 
+// Thresholds are in bytes or seconds.
 const MIB: f64 = 1_048_576.0;
 const GIB: f64 = 1024.0 * MIB;
 const MINUTE: f64 = 60.0;
 const HOUR: f64 = 60.0 * MINUTE;
 
-/// Name, page in `docs/runbooks`, severity, metric, bound, threshold, `clear`, seconds before it fires.
+/// A row of [`DEFAULTS`]. Its columns are the rule's name, its page in `docs/runbooks`, the severity, the metric, the
+/// bound, the threshold, the clear threshold, and the seconds for which the condition must hold before the alert fires.
 type DefaultRule = (&'static str, &'static str, Severity, M, Bound, f64, f64, u64);
 
-/// `deploy/prometheus` has the same rules.
+/// The default rules, which must match those in `deploy/prometheus`.
+///
+/// A boolean metric is 0 or 1. For `SlotWalStatus`, 0 is `reserved` and 1 is `extended`.
 #[rustfmt::skip]
 const DEFAULTS: [DefaultRule; 41] = {
     use Bound::{Above, Below};
@@ -85,7 +94,7 @@ const DEFAULTS: [DefaultRule; 41] = {
 };
 
 impl AlertRule {
-    /// The rules that apply if the file says nothing about them.
+    /// Returns the default rules. `runbooks` is the directory or base URL of their runbook pages.
     pub fn defaults(runbooks: &str) -> Vec<Self> {
         let rule = |(name, page, severity, metric, bound, threshold, clear, seconds)| Self {
             name: str::to_owned(name),
@@ -103,73 +112,85 @@ impl AlertRule {
     }
 }
 
-/// The default rules, or those of the file that have taken their places, and then the file's others.
+/// Returns the effective rules of the `alerts` section. A configured rule that overrides a default takes its position,
+/// the other configured rules follow, and disabled rules are removed.
 pub(super) fn rules(fields: &Fields<'_>) -> Result<Vec<AlertRule>, ConfigError> {
     let runbooks = fields.read_or("runbooks", "docs/runbooks", Field::filled_text)?;
     let defaults = AlertRule::defaults(runbooks.trim_end_matches('/'));
-    let switch = [("on", true), ("off", false)];
-    let has_defaults = fields.read_or("defaults", "on", |f| f.choice(&switch))?;
+    let choices = [("on", true), ("off", false)];
+    let has_defaults = fields.read_or("defaults", "on", |field| field.choice(&choices))?;
     let mut rules = if has_defaults { defaults.clone() } else { Vec::new() };
+
     let Some(field) = fields.get("rules") else { return Ok(rules) };
     let items = field.list()?;
     if items.len() > MAX_RULES {
         return Err(field.invalid(&format!("can have at most {MAX_RULES} rules")));
     }
-    let mut is_enabled = BTreeMap::new();
+
+    let mut enabled_by_name = BTreeMap::new();
     for item in items {
-        let named = item.named()?;
-        let [(metric, settings)] = named.as_slice() else {
+        let entries = item.named()?;
+        let [(metric_name, settings)] = entries.as_slice() else {
             return Err(item.invalid(
                 "must map a metric name to a rule, as in `{slot_lag_seconds: {above: 10m}}`",
             ));
         };
-        let read = settings.recover(|it| rule(self::metric(metric, it)?, it, &defaults))?;
-        let Some((new, enabled)) = read else { continue };
-        let name = new.name.clone();
+        let parsed = settings.recover(|field| {
+            let metric = metric(metric_name, field)?;
+            rule(metric, field, &defaults)
+        })?;
+        // `config validate` records the error of an invalid rule, and continues with the next one.
+        let Some((configured, enabled)) = parsed else { continue };
+
+        let name = configured.name.clone();
         match rules.iter_mut().find(|rule| rule.name == name) {
-            Some(rule) => *rule = new,
-            None => rules.push(new),
+            Some(rule) => *rule = configured,
+            None => rules.push(configured),
         }
-        if is_enabled.insert(name.clone(), enabled).is_some() {
+        if enabled_by_name.insert(name.clone(), enabled).is_some() {
             let message =
                 format!("duplicate rule name `{name}`: set a different `name` on one of the rules");
             return Err(ConfigError::invalid(settings.key_location, message));
         }
     }
-    rules.retain(|rule| is_enabled.get(&rule.name) != Some(&false));
+    rules.retain(|rule| enabled_by_name.get(&rule.name) != Some(&false));
     Ok(rules)
 }
 
-/// A name may have Prometheus' prefix.
+/// Looks up the metric `name`, which may have the prefix that it has in Prometheus. An error points to `field`'s key.
 fn metric(name: &str, field: &Field<'_>) -> Result<M, ConfigError> {
-    let plain = name.strip_prefix("pgoutbox_").unwrap_or(name);
-    M::named(plain).ok_or_else(|| {
-        let meant = did_you_mean(nearest(plain, M::all().map(M::name)));
-        ConfigError::invalid(field.key_location, format!("unknown metric `{name}`{meant}"))
+    let unprefixed = name.strip_prefix("pgoutbox_").unwrap_or(name);
+    M::named(unprefixed).ok_or_else(|| {
+        let suggestion = did_you_mean(nearest(unprefixed, M::all().map(M::name)));
+        ConfigError::invalid(field.key_location, format!("unknown metric `{name}`{suggestion}"))
     })
 }
 
-/// One rule of the file, completed from the default whose place it takes, and whether it is enabled.
+/// Parses one rule, and returns it with whether it is enabled. If it overrides a default rule, it inherits the settings
+/// that it omits.
 fn rule(
     metric: M,
     field: &Field<'_>,
     defaults: &[AlertRule],
 ) -> Result<(AlertRule, bool), ConfigError> {
     let fields = field.fields(&KEYS)?;
-    let words = [Severity::Info, Severity::Warning, Severity::Critical].map(|s| (s.name(), s));
-    let severity = fields.read("severity", |f| f.choice(&words))?;
-    let must = "must be 1 to 100 letters, digits and `_`, and not begin with a digit";
-    let name = fields.read("name", |f| f.valid_text(must, is_name))?;
+    let severities =
+        [Severity::Info, Severity::Warning, Severity::Critical].map(|level| (level.name(), level));
+    let severity = fields.read("severity", |field| field.choice(&severities))?;
+    let requirement = "must be 1 to 100 letters, digits and `_`, and not begin with a digit";
+    let name = fields.read("name", |field| field.valid_text(requirement, is_name))?;
     let default = default_of(metric, name.as_deref(), severity, defaults);
-    let switch = [("true", true), ("false", false)];
-    let is_enabled = fields.read_or("enabled", "true", |f| f.choice(&switch))?;
+
+    let choices = [("true", true), ("false", false)];
+    let is_enabled = fields.read_or("enabled", "true", |field| field.choice(&choices))?;
     if default.is_none() && !is_enabled {
         return Err(field.invalid("is disabled, but matches no default rule"));
     }
+
     let (bound, threshold, clear) = limits(metric, field, &fields, default)?;
     let duration = |field: &Field<'_>| field.duration(Duration::ZERO);
     let rule = AlertRule {
-        // `SlotSafeWalBytes` gives `PgoutboxSlotSafeWalBytes`.
+        // A new rule without a name is named after its metric, as in `PgoutboxSlotSafeWalBytes`.
         name: name
             .or_else(|| default.map(|rule| rule.name.clone()))
             .unwrap_or_else(|| format!("Pgoutbox{metric:?}")),
@@ -185,43 +206,47 @@ fn rule(
             .read("runbook_url", Field::filled_text)?
             .or_else(|| default?.runbook_url.clone()),
     };
-    if let Some(other) = defaults.iter().find(|it| it.name == rule.name && it.metric != metric) {
+
+    if let Some(other) =
+        defaults.iter().find(|other| other.name == rule.name && other.metric != metric)
+    {
         let name = &rule.name;
-        let checked = other.metric.name();
-        let message = format!("`{name}` is the name of the default rule for `{checked}`");
+        let other_metric = other.metric.name();
+        let message = format!("`{name}` is the name of the default rule for `{other_metric}`");
         return Err(ConfigError::invalid(field.key_location, message));
     }
     Ok((rule, is_enabled))
 }
 
-/// The default whose place the rule takes: the one with its name, or else the one for its metric. If
-/// there are two, it is the one with the same severity.
+/// Finds the default rule for `metric` that a configured rule overrides. If the configured rule has a `name`, that must
+/// match. Otherwise, it overrides the metric's only default or, among several, the one with the same severity.
 fn default_of<'a>(
     metric: M,
     name: Option<&str>,
     severity: Option<Severity>,
     defaults: &'a [AlertRule],
 ) -> Option<&'a AlertRule> {
-    let alike: Vec<_> = defaults.iter().filter(|rule| rule.metric == metric).collect();
-    match (name, alike.as_slice()) {
-        (Some(name), _) => alike.into_iter().find(|rule| rule.name == name),
+    let candidates: Vec<_> = defaults.iter().filter(|rule| rule.metric == metric).collect();
+    match (name, candidates.as_slice()) {
+        (Some(name), _) => candidates.into_iter().find(|rule| rule.name == name),
         (None, [only]) => Some(only),
         (None, _) => {
             let severity = severity.unwrap_or(Severity::Warning);
-            alike.into_iter().find(|rule| rule.severity == severity)
+            candidates.into_iter().find(|rule| rule.severity == severity)
         }
     }
 }
 
-/// Bound, threshold and `clear`.
+/// Returns a rule's bound, threshold and clear threshold. Without `above` or `below`, they come from the `default` rule.
+/// With either, the clear threshold defaults to the threshold itself.
 fn limits(
     metric: M,
     field: &Field<'_>,
     fields: &Fields<'_>,
     default: Option<&AlertRule>,
 ) -> Result<(Bound, f64, f64), ConfigError> {
-    let read = |key| fields.read(key, |f: &Field<'_>| value(metric, f));
-    let (bound, threshold, usual) = match (read("above")?, read("below")?, default) {
+    let read = |key| fields.read(key, |field: &Field<'_>| value(metric, field));
+    let (bound, threshold, default_clear) = match (read("above")?, read("below")?, default) {
         (Some(_), Some(_), _) => {
             return Err(field.invalid("takes `above` or `below`, not both"));
         }
@@ -230,23 +255,24 @@ fn limits(
         (None, None, Some(rule)) => (rule.bound, rule.threshold, rule.clear),
         (None, None, None) => return Err(field.invalid("needs `above` or `below`")),
     };
-    let clear = read("clear")?.unwrap_or(usual);
+
+    let clear = read("clear")?.unwrap_or(default_clear);
     if bound.is_past(clear, threshold) {
         let side = bound.name();
         let message = format!(
             "`{}.clear` must not be {side} `{side}`: the alert would never resolve",
             field.path
         );
-        let place = fields.get("clear").map_or(field.key_location, |it| it.key_location);
-        return Err(ConfigError::invalid(place, message));
+        let location = fields.get("clear").map_or(field.key_location, |it| it.key_location);
+        return Err(ConfigError::invalid(location, message));
     }
     Ok((bound, threshold, clear))
 }
 
-/// A threshold, written in the metric's unit.
+/// Parses a threshold that is written in the metric's unit.
 fn value(metric: M, field: &Field<'_>) -> Result<f64, ConfigError> {
     match metric.unit() {
-        Unit::Bytes => field.size(0, 1 << 60).map(|size| size as f64),
+        Unit::Bytes => field.size(0, EIB).map(|size| size as f64),
         Unit::Seconds => field.duration(Duration::ZERO).map(|duration| duration.as_secs_f64()),
         Unit::Flag => field.choice(&[("0", 0.0), ("1", 1.0)]),
         Unit::WalStatus => {
