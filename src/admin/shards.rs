@@ -1,4 +1,5 @@
-//! What the database knows about a set of shards (`pgoutbox status`).
+//! Reads the stored state of a set of shards, and the server's replication slots, for `pgoutbox status`. Both come from
+//! the database, so no relay needs to be running.
 
 use super::connection;
 use crate::config::{Config, PostgresConfig};
@@ -9,11 +10,12 @@ use crate::postgres::store::relays;
 use crate::postgres::store::shards;
 use crate::primitives::failure::Failure;
 
-/// The set's status, and the number of parked events of each shard.
+/// Returns the set's status, and the number of parked events of each shard, in shard order.
 pub async fn overview(config: &Config<PostgresConfig>) -> Result<(SetStatus, Vec<u64>), Failure> {
     let session = connection::to_state(config, &Settings::of(config)?, "pgoutbox status").await?;
     let members = shards::verify_count(&session, &config.source).await?;
     let status = members.status().ok_or_else(|| shards::no_state(&config.source))?;
+
     let mut parked = Vec::new();
     for shard in config.all_shards() {
         let slot = shard.source.slot.unwrap_or_default();
@@ -22,7 +24,7 @@ pub async fn overview(config: &Config<PostgresConfig>) -> Result<(SetStatus, Vec
     Ok((status, parked))
 }
 
-/// The server's slots, or `None` if it does not answer promptly.
+/// Returns the statistics of the server's replication slots, or `None` if reading them fails or times out.
 pub async fn slots(config: &Config<PostgresConfig>) -> Option<Vec<SlotFigures>> {
     let read = async { read_slots(&Settings::of(config).ok()?).await.ok() };
     tokio::time::timeout(std::time::Duration::from_secs(5), read).await.ok().flatten()

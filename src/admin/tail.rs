@@ -1,4 +1,7 @@
-//! `pgoutbox tail`: reads changes through a temporary slot, or else through the read-only preview.
+//! Opens the source of `pgoutbox tail`, which prints events without advancing a relay's position.
+//!
+//! The source is a temporary replication slot where possible. Otherwise it is the *preview*, which polls the outbox
+//! tables and writes nothing.
 
 use std::sync::Arc;
 
@@ -18,7 +21,7 @@ use crate::primitives::metrics::Metrics;
 use crate::primitives::window::Window;
 use crate::relay::source::Batch;
 
-/// An open source, and its changes.
+/// An open source, and the channel on which it sends its batches of events.
 pub struct Tail {
     pub source: PostgresSource,
     pub changes: mpsc::Receiver<Batch>,
@@ -26,23 +29,27 @@ pub struct Tail {
     pub preview_reason: Option<Failure>,
 }
 
-/// Begins to read, from the relay's first unconfirmed event or from now on.
+/// Starts to read. If `unconfirmed` is set, it starts at the relay's first unconfirmed event, and otherwise it reads
+/// only new events.
 pub async fn start(config: &Config<PostgresConfig>, unconfirmed: bool) -> Result<Tail, Failure> {
     let relay_to_follow = if unconfirmed { config.source.slot.clone() } else { None };
     if unconfirmed && relay_to_follow.is_none() {
         return Err(Failure::configuration("`--unconfirmed` requires `source.postgres.slot`")
             .fix("omit `--unconfirmed`: without a slot, the relay also reads only new events"));
     }
-    let polls = config.source.mode == SourceMode::Table;
-    let streamed = config.with_source(config.source.without_position(TrialSource::Ordinary));
-    let preview_reason = if polls && unconfirmed {
+
+    let is_polling_relay = config.source.mode == SourceMode::Table;
+    // A source without a stored position streams from a temporary slot.
+    let temporary_slot_config =
+        config.with_source(config.source.without_position(TrialSource::Ordinary));
+    let preview_reason = if is_polling_relay && unconfirmed {
         Failure::fixable("a polling relay has no slot to copy")
-    } else if let Some(obstacle) = replication::obstacle(&streamed).await? {
+    } else if let Some(obstacle) = replication::obstacle(&temporary_slot_config).await? {
         obstacle
     } else {
-        match Box::pin(stream(streamed, relay_to_follow.clone())).await {
+        match Box::pin(stream(temporary_slot_config, relay_to_follow.clone())).await {
             // A polling relay usually has no publication.
-            Err(failure) if polls => failure,
+            Err(failure) if is_polling_relay => failure,
             started => return started,
         }
     };
@@ -55,20 +62,26 @@ pub async fn start(config: &Config<PostgresConfig>, unconfirmed: bool) -> Result
     Ok(Tail { source, changes, preview_reason: Some(preview_reason) })
 }
 
-/// Checks what `run` would, except for the relay's slot and state, and streams from a temporary
-/// slot. That starts at the position of the slot `copied`, if one is given.
-async fn stream(config: Config<PostgresConfig>, copied: Option<String>) -> Result<Tail, Failure> {
+/// Runs the checks of `pgoutbox run`, except those of the relay's slot and state, and streams from a temporary slot.
+/// That slot starts at the position of `slot_to_copy`, or else at the end of the WAL.
+async fn stream(
+    config: Config<PostgresConfig>,
+    slot_to_copy: Option<String>,
+) -> Result<Tail, Failure> {
     let settings = Settings::of(&config)?;
+    // As at a relay's start, a missing column is only a warning, because older rows in the WAL may still have it.
     let (report, _) = preflight(&config, &settings, Reading::Old).await?;
     if let Some(failure) = report.first_error() {
         return Err(failure);
     }
+
     let subscription = Subscription {
         budget: SlotBudget::default(),
         settings,
-        // Not like a relay's, which is how the holder of a slot is recognized.
+        // A relay that holds a slot is recognized by its application name, so this name must have another form.
         application_name: "pgoutbox tail".to_owned(),
-        copied,
+        copied: slot_to_copy,
+        // These are the columns of each table that must stay published.
         needed: report.needed,
         names: Default::default(),
         partitions: report.coverage.map(|it| it.partitions).unwrap_or_default(),
@@ -79,11 +92,14 @@ async fn stream(config: Config<PostgresConfig>, copied: Option<String>) -> Resul
         timeouts: Default::default(),
         protocol: Default::default(),
     };
+
     let metrics = Metrics::new(&config.name, []).map_err(|error| {
         Failure::configuration("cannot register metrics for this relay name").cause(error)
     })?;
     let window = Window::new(subscription.source.limits.window_bytes);
-    let (wal, changes) = Wal::start(subscription, None, window, Arc::new(metrics)).await?;
+    let resume_position = None;
+    let (wal, changes) =
+        Wal::start(subscription, resume_position, window, Arc::new(metrics)).await?;
     let source = PostgresSource::Wal(wal, UncomparedTables::default());
     Ok(Tail { source, changes, preview_reason: None })
 }

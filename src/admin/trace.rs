@@ -1,6 +1,10 @@
-//! `pgoutbox trace`: what happened to an event, according to its schedule, its row, the relay's memory, `pgoutbox.parked` and the receipts.
+//! Finds out what happened to an event, for `pgoutbox trace`.
 //!
-//! An event moves through these in that order, so reading them in that order cannot miss it.
+//! An event can be in a schedule table, in its outbox table, in the relay's memory, in `pgoutbox.parked` or in the
+//! receipts. It moves through these in that order, so reading them in the same order cannot miss it.
+//!
+//! A row is *unaccounted* if it is processed and needs a receipt, but has none. A *receipt source* is a table's OID
+//! and name, under which its receipts are stored. A table that was renamed or recreated can have several.
 
 mod answer;
 mod rows;
@@ -30,33 +34,43 @@ use crate::relay::control::ParkedAnswer;
 use crate::relay::parked::{Fate, ParkedFilter, qualified_name};
 use crate::relay::receipt::{Receipt, ReceiptKey};
 
-/// The most stored copies of one ID.
+/// The maximum number of parked events that are read for one ID from each shard.
 const MAX_PARKED: usize = 100;
 
+/// Selects the events to trace.
 pub enum TraceTarget {
+    /// The events with this ID.
     Id(String),
     /// The latest rows with this aggregate ID or ordering key.
     Key(String),
 }
 
+/// Looks up events in the relay's memory, in `pgoutbox.parked` and in the receipts.
 struct Tracer<'a, L> {
     session: SqlSession,
+    /// The name of the relay or set of shards that the receipts belong to.
     relay: &'a str,
-    /// One per shard.
+    /// The stored state and the table descriptions of each shard.
     views: Vec<View>,
     /// Limits the search to one table.
     table: Option<String>,
+    /// Asks the running relay how many matching events it has in memory. It yields `None` if no relay answers.
     locate: L,
     /// `None` if the receipts cannot be read.
     audit: Option<AuditResults>,
 }
 
+/// The stored results of the audit.
 struct AuditResults {
     unaccounted: Vec<UnaccountedRow>,
+    /// The time before which receipts have been deleted, or `None` if none have.
     expired_before: Option<Timestamp>,
 }
 
-/// One answer per table that has the event, or a single unknown one. `locate` asks the running relay, if there is one.
+/// Returns the state of each event that `target` selects, in `table` or else in all tables. An ID that is found
+/// nowhere gives a single event in the unknown state.
+///
+/// `locate` asks the running relay how many matching events it has in memory, and yields `None` if no relay answers.
 pub async fn trace<F>(
     config: &Config<PostgresConfig>,
     target: &TraceTarget,
@@ -69,13 +83,16 @@ where
     let Some(relay) = &config.source.sharding.set else {
         return Err(Failure::configuration("`trace` requires `source.postgres.slot`"));
     };
+
     let session = connection::to_state(config, &Settings::of(config)?, "pgoutbox trace").await?;
     let shards = config.all_shards();
     let mut views = Vec::new();
     for shard in &shards {
         views.push(View::require(&session, &shard.source).await?);
     }
+
     let mut audit = None;
+    // `None` checks the privileges of the current database role.
     if ReceiptAccess::read(&session, None).await?.may_read() {
         let findings = Findings { session: &session, relay };
         audit = Some(AuditResults {
@@ -83,18 +100,22 @@ where
             expired_before: findings.progress().await?.expired_before,
         });
     }
-    let selected = ParkedFilter { table: table.clone(), ..ParkedFilter::default() };
-    let scheduled = scheduled(&session, &config.source, target, &selected).await;
-    let rows = rows::find(&session, &shards, &views, target, &selected).await?;
+
+    let table_filter = ParkedFilter { table: table.clone(), ..ParkedFilter::default() };
+    let scheduled = scheduled(&session, &config.source, target, &table_filter).await;
+    let rows = rows::find(&session, &shards, &views, target, &table_filter).await?;
+
     let tracer = Tracer { session, relay, views, table, locate, audit };
     let mut events = Vec::new();
-    for rows in rows.chunk_by(|a, b| a.table.oid == b.table.oid) {
-        events.extend(tracer.of_rows(rows).await?);
+    for rows_of_table in rows.chunk_by(|a, b| a.table.oid == b.table.oid) {
+        events.extend(tracer.of_rows(rows_of_table).await?);
     }
     if let TraceTarget::Id(id) = target {
         events.extend(tracer.without_row(id, &rows).await?);
     }
-    let is_found = |it: &TracedEvent| it.state != EventState::Unknown || it.has_row;
+
+    // A failure to read the schedule tables is only a warning if the event was found elsewhere.
+    let is_found = |event: &TracedEvent| event.state != EventState::Unknown || event.has_row;
     let scheduled = match scheduled {
         Err(failure) if events.iter().any(is_found) => {
             warn!(%failure, "scheduled events are not listed");
@@ -102,15 +123,19 @@ where
         }
         other => other?,
     };
-    events.retain(|it| scheduled.is_empty() || is_found(it));
+    if !scheduled.is_empty() {
+        // The event is scheduled, so it must not also be reported as unknown.
+        events.retain(is_found);
+    }
     Ok([events, scheduled].concat())
 }
 
+/// Finds the target's events in the schedule tables. `table_filter` may name a schedule table or its outbox.
 async fn scheduled(
     session: &SqlSession,
     source: &PostgresConfig,
     target: &TraceTarget,
-    selected: &ParkedFilter,
+    table_filter: &ParkedFilter,
 ) -> Result<Vec<TracedEvent>, Failure> {
     let (role, value) = match target {
         TraceTarget::Id(id) => (Role::Id, id),
@@ -118,8 +143,8 @@ async fn scheduled(
     };
     let mut events = Vec::new();
     for table in ScheduleTable::all(source) {
-        if selected.includes_table(&table.outbox.schema, &table.outbox.table)
-            || selected.includes_table(&table.name.schema, &table.name.table)
+        if table_filter.includes_table(&table.outbox.schema, &table.outbox.table)
+            || table_filter.includes_table(&table.name.schema, &table.name.table)
         {
             let rows = table.find(session, role, value).await?;
             events.extend(rows.into_iter().map(|row| TracedEvent::scheduled(&table, row)));
@@ -129,36 +154,43 @@ async fn scheduled(
 }
 
 impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<'_, L> {
-    /// The answers for rows of one table, from one pass over its receipts.
+    /// Traces `rows`, which all belong to one table, with a single scan of that table's receipts.
     async fn of_rows(&self, rows: &[OutboxRow]) -> Result<Vec<TracedEvent>, Failure> {
         let Some(OutboxRow { table, state, .. }) = rows.first() else { return Ok(Vec::new()) };
+
         let mut found = Vec::new();
         for row in rows {
             let filter = ParkedFilter {
+                // The ID of a `char(n)` column may be stored with or without its padding.
                 ids: vec![row.id.trim_end_matches(' ').to_owned(), row.id.clone()],
                 table: Some(table.name.to_string()),
                 ..ParkedFilter::default()
             };
             let in_memory =
                 if row.is_published { None } else { (self.locate)(filter.clone()).await };
-            found.push((
-                row,
-                in_memory,
-                self.parked(&filter, Some(row)).await?.into_values().next(),
-            ));
+            let parked = self.parked(&filter, Some(row)).await?.into_values().next();
+            found.push((row, in_memory, parked));
         }
-        // Without a creation time, the parked event may be an earlier row with the same ID.
-        let is_open = |row: &OutboxRow, parked: &Option<TracedEvent>| {
+
+        // A parked row needs no receipt lookup, unless it has no creation time: the parked event may then belong to an
+        // earlier row with the same ID.
+        let needs_receipt_lookup = |row: &OutboxRow, parked: &Option<TracedEvent>| {
             parked.is_none() || row.created_at.is_none()
         };
-        let open = found.iter().filter(|(row, _, parked)| is_open(row, parked));
-        let wanted: Vec<_> = open.map(|(row, ..)| row.wanted()).collect();
+        let to_look_up = found.iter().filter(|(row, _, parked)| needs_receipt_lookup(row, parked));
+        let wanted: Vec<_> = to_look_up.map(|(row, ..)| row.wanted()).collect();
         let sources = ReceiptSource::of_table(&self.sources().await?, table, state);
         let mut receipts = latest_receipts(&self.session, &sources, &wanted).await?.into_iter();
+
+        // `receipts` has one entry for each row that was looked up, in the same order.
         let answers = found.into_iter().map(|(row, in_memory, parked)| {
-            let receipt = if is_open(row, &parked) { receipts.next().flatten() } else { None };
-            match parked.filter(|it| !receipt.as_ref().is_some_and(|receipt| it.precedes(receipt)))
-            {
+            let receipt =
+                if needs_receipt_lookup(row, &parked) { receipts.next().flatten() } else { None };
+            let current_parked = match (parked, &receipt) {
+                (Some(parked), Some(receipt)) if parked.precedes(receipt) => None,
+                (parked, _) => parked,
+            };
+            match current_parked {
                 Some(parked) => TracedEvent { created_at: row.created_at, has_row: true, ..parked },
                 None => self.of_row(row, in_memory, receipt),
             }
@@ -166,6 +198,7 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
         Ok(answers.collect())
     }
 
+    /// Determines the state of a row that is not parked. `in_memory` is the relay's answer, if it has given one.
     fn of_row(
         &self,
         row: &OutboxRow,
@@ -181,65 +214,84 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
         if let Some(receipt) = receipt {
             return event.with_receipt(receipt);
         }
-        let mut listed = self.audit.iter().flat_map(|it| &it.unaccounted);
-        let listed = listed
-            .find(|it| it.key.matches(row.wanted().key) && it.may_be_in(&row.table, &row.state));
-        let expired_before = self.audit.as_ref().and_then(|it| it.expired_before);
-        let needs_receipt =
-            self.audit.is_some() && row.needs_receipt && row.created_at >= expired_before;
-        match listed {
-            Some(listed) => event.unaccounted(Some(listed)),
+
+        let mut audit_findings = self.audit.iter().flat_map(|audit| &audit.unaccounted);
+        let audit_finding = audit_findings.find(|finding| {
+            finding.key.matches(row.wanted().key) && finding.may_be_in(&row.table, &row.state)
+        });
+        let expired_before = self.audit.as_ref().and_then(|audit| audit.expired_before);
+        let receipt_may_have_expired = expired_before
+            .is_some_and(|cutoff| row.created_at.is_none_or(|created_at| created_at < cutoff));
+        let needs_receipt = self.audit.is_some() && row.needs_receipt && !receipt_may_have_expired;
+
+        match audit_finding {
+            Some(finding) => event.unaccounted(Some(finding)),
             None if !row.is_event => event.excluded(),
             None if !row.is_published => {
-                event.unsettled(in_memory, row.state.pin_of(row.table.oid).map(|pin| &*pin.reason))
+                let gap_reason = row.state.pin_of(row.table.oid).map(|pin| &*pin.reason);
+                event.unsettled(in_memory, gap_reason)
             }
+            // The receipt is missing, but the audit has no finding for the row yet.
             None if needs_receipt => event.unaccounted(None),
             None if row.is_after_horizon && !row.needs_receipt => event.exempt(),
-            None => event.unknown(
-                self.receipts_since(row.state.horizon(row.table.oid, &row.table).map(|it| it.time)),
-            ),
+            None => {
+                let receipt_horizon = row.state.horizon(row.table.oid, &row.table);
+                event.unknown(self.receipts_since(receipt_horizon.map(|it| it.time)))
+            }
         }
     }
 
-    /// The events with this ID in the tables that have none of the `rows`.
+    /// Traces `id` in the tables that have none of the `rows` already found. An event can outlive its row as a parked
+    /// event, a receipt or a finding of the audit.
     async fn without_row(&self, id: &str, rows: &[OutboxRow]) -> Result<Vec<TracedEvent>, Failure> {
+        // IDs are stored as their column's type prints them, such as a UUID in lower case, so search for each form.
         let tables = self.views.iter().flat_map(|view| view.catalog.tables.values());
-        let spellings =
-            rows::spellings(&self.session, id, tables.filter_map(|it| it.id_type()).collect())
-                .await?;
-        let ids: BTreeSet<_> = spellings.values().cloned().chain([id.to_owned()]).collect();
+        let id_types = tables.filter_map(|table| table.id_type()).collect();
+        let id_by_type = rows::spellings(&self.session, id, id_types).await?;
+        let ids: BTreeSet<_> = id_by_type.values().cloned().chain([id.to_owned()]).collect();
         let filter = ParkedFilter {
             ids: ids.into_iter().collect(),
             table: self.table.clone(),
             ..ParkedFilter::default()
         };
+
+        // Search the relay's memory and the parked events. `events` holds one event per table name.
         let in_memory = if rows.is_empty() { (self.locate)(filter.clone()).await } else { None };
         let mut events = self.parked(&filter, None).await?;
         events.retain(|table, _| rows.iter().all(|row| row.table.name.to_string() != *table));
+
+        // The receipts of the tables that have a row were already searched.
         let mut sources = self.sources().await?;
         for row in rows {
             let searched = ReceiptSource::of_table(&sources, &row.table, &row.state);
             sources.retain(|it| !searched.contains(it));
         }
-        let mut tables: BTreeMap<String, (Vec<String>, Vec<ReceiptSource>)> = BTreeMap::new();
+
+        // Map each remaining table's name to the forms of the ID to look for, and to its receipt sources.
+        let mut searches: BTreeMap<String, (Vec<String>, Vec<ReceiptSource>)> = BTreeMap::new();
         for source in sources {
-            let current = self.views.iter().find_map(|view| view.catalog.get(source.oid));
-            let name = current.map_or(source.name.clone(), |table| table.name.to_string());
+            let current_table = self.views.iter().find_map(|view| view.catalog.get(source.oid));
+            let name = current_table.map_or(source.name.clone(), |table| table.name.to_string());
             let (schema, table) = name.split_once('.').unwrap_or(("", &name));
             if filter.includes_table(schema, table) {
-                // The ID type of a former table is unknown.
-                let spelling = |table: &Table| {
-                    table
-                        .id_type()
-                        .and_then(|it| spellings.get(it))
-                        .map_or(id, String::as_str)
-                        .to_owned()
+                let ids = match current_table {
+                    Some(table) => {
+                        let normalized_id =
+                            table.id_type().and_then(|id_type| id_by_type.get(id_type));
+                        vec![normalized_id.map_or(id, String::as_str).to_owned()]
+                    }
+                    // The ID type of a former table is unknown, so try every form.
+                    None => filter.ids.clone(),
                 };
-                let ids = current.map_or(filter.ids.clone(), |it| vec![spelling(it)]);
-                tables.entry(name).or_insert((ids, Vec::new())).1.push(source);
+                let (_, table_sources) = searches.entry(name).or_insert((ids, Vec::new()));
+                table_sources.push(source);
             }
         }
-        for (table, (ids, sources)) in tables {
+
+        // Use each table's latest receipt. It replaces a skipped event or dead letter only if it shows a later delivery,
+        // and never replaces an event that is still parked.
+        for (table, (ids, sources)) in searches {
+            // Without a row, there is no creation time to narrow the search.
             let keys = ids.iter().map(|id| ReceiptKey::new(id.as_bytes(), None));
             let wanted: Vec<_> =
                 keys.map(|key| WantedReceipt { key, created: None, not_before: None }).collect();
@@ -254,33 +306,41 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
                     .insert(table.clone(), TracedEvent::new(id, Some(&table)).with_receipt(latest));
             }
         }
-        let listed = self
-            .audit
-            .iter()
-            .flat_map(|it| &it.unaccounted)
-            .filter(|it| filter.ids.contains(&it.id) && rows.is_empty());
-        for row in listed {
-            events
-                .entry(row.table.clone())
-                .or_insert(TracedEvent::new(id, Some(&row.table)).unaccounted(Some(row)));
+
+        // The audit may have reported the row before it was deleted.
+        if rows.is_empty()
+            && let Some(audit) = &self.audit
+        {
+            for finding in audit.unaccounted.iter().filter(|it| filter.ids.contains(&it.id)) {
+                let event = TracedEvent::new(id, Some(&finding.table)).unaccounted(Some(finding));
+                events.entry(finding.table.clone()).or_insert(event);
+            }
         }
         if !events.is_empty() || !rows.is_empty() {
             return Ok(events.into_values().collect());
         }
+
+        // The database has no trace of the event, so its table is unknown.
         let event = TracedEvent::new(id, None);
-        let horizon = self
+        let receipts_complete_since = self
             .views
             .iter()
-            .filter_map(|it| it.state.registry.receipts)
-            .filter_map(|it| it.expired_before.max(Some(it.horizon.time)))
+            .filter_map(|view| view.state.registry.receipts)
+            .map(|period| match period.expired_before {
+                Some(expired_before) => expired_before.max(period.horizon.time),
+                None => period.horizon.time,
+            })
             .max();
-        Ok(vec![match in_memory.filter(|it| it.events + it.waiting > 0) {
-            Some(found) => event.unsettled(Some(found), None),
-            None => event.unknown(self.receipts_since(horizon)),
-        }])
+        let is_in_memory = in_memory.is_some_and(|counts| counts.events + counts.waiting > 0);
+        if is_in_memory {
+            let gap_reason = None;
+            return Ok(vec![event.unsettled(in_memory, gap_reason)]);
+        }
+        Ok(vec![event.unknown(self.receipts_since(receipts_complete_since))])
     }
 
-    /// The selected events in `pgoutbox.parked`, by table. With a `row`, only its own.
+    /// Returns each table's newest event in `pgoutbox.parked` that matches `filter`, by table name. If `row` is given,
+    /// the events of other rows with the same ID are left out.
     async fn parked(
         &self,
         filter: &ParkedFilter,
@@ -288,23 +348,27 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
     ) -> Result<BTreeMap<String, TracedEvent>, Failure> {
         let mut events = BTreeMap::new();
         for slot in self.views.iter().map(|view| &view.stored.row.slot) {
-            let fates = [Fate::Parked, Fate::Halted, Fate::Dead, Fate::Skipped];
-            for line in parked::find(&self.session, slot, filter, &fates, None, MAX_PARKED).await? {
+            let states = [Fate::Parked, Fate::Halted, Fate::Dead, Fate::Skipped];
+            for parked_event in
+                parked::find(&self.session, slot, filter, &states, None, MAX_PARKED).await?
+            {
                 if let Some(row) = row
-                    && !self.is_copy(slot, line.place(), row).await?
+                    && !self.is_copy(slot, parked_event.place(), row).await?
                 {
                     continue;
                 }
-                let ahead = parked::ahead_of(&self.session, slot, line.place()).await?;
+                let blocking_event =
+                    parked::ahead_of(&self.session, slot, parked_event.place()).await?;
                 events.insert(
-                    qualified_name(&line.schema, &line.table),
-                    TracedEvent::stored(line, ahead),
+                    qualified_name(&parked_event.schema, &parked_event.table),
+                    TracedEvent::stored(parked_event, blocking_event),
                 );
             }
         }
         Ok(events)
     }
 
+    /// Returns whether the event that the relay `slot` has parked at `place` was read from `row`.
     async fn is_copy(&self, slot: &str, place: Place, row: &OutboxRow) -> Result<bool, Failure> {
         let slots = [slot.to_owned()];
         let config = &row.table.config;
@@ -314,6 +378,7 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
         Ok(stored.iter().any(|it| row.wanted().matches(it.key, it.xmin)))
     }
 
+    /// Returns all receipt sources of the relay, or none if the receipts cannot be read.
     async fn sources(&self) -> Result<Vec<ReceiptSource>, Failure> {
         match self.audit {
             Some(_) => ReceiptSource::all(&self.session, self.relay).await,
@@ -321,8 +386,10 @@ impl<L: Fn(ParkedFilter) -> F, F: Future<Output = Option<ParkedAnswer>>> Tracer<
         }
     }
 
-    /// The time from which every event has a receipt.
-    fn receipts_since(&self, horizon: Option<Timestamp>) -> Option<Timestamp> {
-        horizon.max(self.audit.as_ref()?.expired_before)
+    /// Returns the time from which every event has a receipt: the later of the receipt horizon and the expiry cutoff.
+    /// Returns `None` if neither exists, or if the receipts cannot be read.
+    fn receipts_since(&self, receipt_horizon: Option<Timestamp>) -> Option<Timestamp> {
+        let expired_before = self.audit.as_ref()?.expired_before;
+        [receipt_horizon, expired_before].into_iter().flatten().max()
     }
 }

@@ -1,4 +1,7 @@
-//! Decides how `run --url` reads the database. It changes nothing itself.
+//! Decides how a trial (`pgoutbox run --url`) reads the database. Planning changes nothing in the database.
+//!
+//! A trial either *delivers* events to a broker, or only prints them. A *lasting relay* stores its position, so that it
+//! can resume later. The *preview* is a source that polls the outbox tables and writes nothing.
 //!
 //! People try a relay on the database that has their events, which is often production. So:
 //!
@@ -10,7 +13,7 @@
 //! |---|---|
 //! | Neither `--slot` nor `--poll` | A temporary slot, or else the preview |
 //! | `--slot` or `--poll`, with a broker | A lasting relay, after a warning if that affects others |
-//! | `--slot` or `--poll`, printing | The same, but read-only where it would break rule 1 or 2 |
+//! | `--slot` or `--poll`, printing | A lasting relay, or a read-only source if that would break rule 1 or 2 |
 
 use std::sync::Arc;
 
@@ -43,22 +46,22 @@ pub struct TrialPlan {
     /// The configuration to run.
     pub config: Config<PostgresConfig>,
     pub effect: TrialEffect,
-    /// What the user should have time to read before the trial starts.
+    /// Warnings that the user should have time to read before the trial starts.
     pub warnings: Vec<String>,
 }
 
 /// What a trial does to the database.
 #[derive(Debug)]
 pub enum TrialEffect {
-    /// It previews the tables or reads a copy of a slot. The failure says why.
+    /// The trial previews the tables or reads a copy of a slot. The failure says why it is read-only.
     ReadOnly(Failure),
-    /// It reads a temporary slot through a publication that it finds ready.
+    /// The trial reads a temporary slot through an existing publication, which needs no change.
     TemporarySlot,
-    /// The same, but it first creates the publication or adds to it.
+    /// The trial creates the publication or adds a table to it, and then reads a temporary slot.
     TemporarySlotAndPublication,
-    /// It stores a position under this name, for a relay that is its own.
+    /// The trial stores its position under this relay name, which is new or was created by an earlier trial.
     OwnRelay(String),
-    /// It advances a relay or a slot that may be another deployment's.
+    /// The trial advances a relay or a slot that may belong to another deployment.
     ExistingRelay,
 }
 
@@ -90,13 +93,14 @@ pub async fn create_missing_table(
     if Catalog::table(&session, &config.source, table).await?.is_some() {
         return Ok(None);
     }
-    live::create_table(&session, table, false).await?;
+    let is_partitioned = false;
+    live::create_table(&session, table, is_partitioned).await?;
     Ok(Some(TableName::from(table)))
 }
 
 struct Planner<'a> {
     context: Context<'a>,
-    /// The trial that is being planned.
+    /// The kind and the sinks of the planned trial, for comparison with those stored for an existing relay.
     deployment: Deployment,
     options: TrialOptions,
 }
@@ -110,6 +114,7 @@ impl Planner<'_> {
         Ok(match PublicationNeed::find(&self.context).await? {
             PublicationNeed::Nothing => self.as_requested(TrialEffect::TemporarySlot),
             PublicationNeed::Change => self.as_requested(TrialEffect::TemporarySlotAndPublication),
+            // The publication needs a change that could affect its other readers, or that the role may not make.
             PublicationNeed::SharedChange(obstacle) | PublicationNeed::Denied(obstacle) => {
                 self.preview(self.default_start(), obstacle)
             }
@@ -119,10 +124,13 @@ impl Planner<'_> {
     /// Plans a trial that would store its position as the relay `name`.
     async fn with_position(&self, name: &str) -> Result<TrialPlan, Failure> {
         let Context { config, settings, session } = self.context;
-        let server = preflight::suitable_server(session, settings, SourceMode::Table).await?;
-        if server.severity == Level::Error {
-            return Err(server.failure());
+        // Check only the requirements of polling here, which apply to any relay that stores a position.
+        let server_finding =
+            preflight::suitable_server(session, settings, SourceMode::Table).await?;
+        if server_finding.severity == Level::Error {
+            return Err(server_finding.failure());
         }
+
         let (plan, stored) = match NamedRelay::find(session, name).await? {
             NamedRelay::Absent => (self.new_relay(name).await?, None),
             NamedRelay::Unreadable(failure) if self.deployment.delivers() => return Err(failure),
@@ -136,6 +144,7 @@ impl Planner<'_> {
         if matches!(plan.effect, TrialEffect::ReadOnly(_)) {
             return Ok(plan);
         }
+
         match config.source.mode {
             SourceMode::Wal => self.protect_publication(plan, stored.as_deref()).await,
             SourceMode::Table => self.protect_status_columns(plan, stored.as_deref()).await,
@@ -151,6 +160,8 @@ impl Planner<'_> {
         if usable_slot(self.context.session, name).await?.is_some() {
             return self.foreign_slot(name).await;
         }
+
+        // Find out what, if anything, prevents logical replication.
         let obstacle = match replication::obstacle(self.context.config).await? {
             Some(obstacle) => obstacle,
             None => match PublicationNeed::find(&self.context).await? {
@@ -180,6 +191,7 @@ impl Planner<'_> {
             ));
             return Ok(plan);
         }
+
         let reason = Failure::fixable(format!("slot `{name}` was created by another client"))
             .fix("to store a position, choose another name with `--slot`");
         let publication = &self.context.config.source.publication;
@@ -209,7 +221,7 @@ impl Planner<'_> {
             {
                 return Ok(read_only(config, reason));
             }
-            // A set of shards has no single position.
+            // The stored slot name differs if `name` is a set of shards, which has no single position to start from.
             let start = if stored.row.slot == name {
                 PreviewStart::PositionOfRelay(name.to_owned())
             } else {
@@ -222,10 +234,11 @@ impl Planner<'_> {
             DeploymentKind::Trial => TrialEffect::OwnRelay(name.to_owned()),
             DeploymentKind::Configured | DeploymentKind::Unknown => TrialEffect::ExistingRelay,
         });
-        // A configured relay has its own routes, so even its own brokers would get other topics.
-        let continues_itself =
+        // Warn unless this only resumes an earlier run with the same sinks, or a trial that printed. A relay with a
+        // configuration file has its own routes, so the trial would use other topics even on the same brokers.
+        let resumes_earlier_run =
             owner.kind != DeploymentKind::Configured && owner.has_same_sinks(&self.deployment);
-        if !continues_itself && !owner.is_printing_trial() {
+        if !resumes_earlier_run && !owner.is_printing_trial() {
             let servers =
                 if owner.has_same_sinks(&self.deployment) { "the same" } else { "its own" };
             plan.warnings.push(format!(
@@ -240,6 +253,7 @@ impl Planner<'_> {
 
     /// Changes a `plan` that would add to a publication that others may read: a new trial that only
     /// prints becomes a preview, and any other gets a warning.
+    /// `stored` is the relay's stored state, or `None` for a new relay.
     async fn protect_publication(
         &self,
         mut plan: TrialPlan,
@@ -258,6 +272,7 @@ impl Planner<'_> {
 
     /// Changes a polling `plan` that would start to set a status column: it gets a warning if the
     /// user has asked for a lasting relay, and becomes a preview otherwise.
+    /// `stored` is the relay's stored state, or `None` for a new relay.
     async fn protect_status_columns(
         &self,
         mut plan: TrialPlan,
@@ -268,6 +283,8 @@ impl Planner<'_> {
         let Some((table, status_column)) = first_new_status_column(&catalog, stored)? else {
             return Ok(plan);
         };
+
+        // Another relay may already use this status column for the same rows.
         let relays = Stored::all(session).await?;
         let name = config.source.slot.as_deref().unwrap_or_default();
         let filter = table.filter.as_ref();
@@ -294,7 +311,7 @@ impl Planner<'_> {
         Ok(self.preview(self.default_start(), reason))
     }
 
-    /// The configuration that reads a temporary copy of the slot `name`, if that is possible.
+    /// Returns a configuration that reads a temporary copy of the slot `name`, or `None` if that is not possible.
     async fn copy_of_slot(
         &self,
         name: &str,
@@ -307,12 +324,14 @@ impl Planner<'_> {
         let mut copy = config.clone();
         copy.source = config.source.without_position(TrialSource::CopyOfSlot(name.to_owned()));
         publication.clone_into(&mut copy.source.publication);
+        // Logical replication must be available, and the publication must cover every table.
         let is_possible = replication::obstacle(&copy).await?.is_none()
             && preflight::coverage(session, &copy).await?.gaps.is_empty();
         Ok(is_possible.then_some(copy))
     }
 
-    /// A broker gets only new rows, because another poller may be about to send the unsent ones.
+    /// Returns where a preview starts unless it follows a relay. A broker gets only new rows, because another poller
+    /// may be about to send the unprocessed ones.
     fn default_start(&self) -> PreviewStart {
         if self.deployment.delivers() || self.options.skips_existing_rows {
             PreviewStart::NewRows
@@ -321,13 +340,14 @@ impl Planner<'_> {
         }
     }
 
+    /// Returns a plan that uses the preview. `reason` tells the user why the requested source is not used.
     fn preview(&self, start: PreviewStart, reason: Failure) -> TrialPlan {
         let mut config = self.context.config.clone();
         config.source = config.source.without_position(TrialSource::Preview(start));
         read_only(config, reason)
     }
 
-    /// A plan that reads the source that the options ask for.
+    /// Returns a plan that reads the source that the options ask for.
     fn as_requested(&self, effect: TrialEffect) -> TrialPlan {
         TrialPlan { config: self.context.config.clone(), effect, warnings: Vec::new() }
     }
@@ -337,13 +357,13 @@ fn read_only(config: Config<PostgresConfig>, reason: Failure) -> TrialPlan {
     TrialPlan { config, effect: TrialEffect::ReadOnly(reason), warnings: Vec::new() }
 }
 
-/// The `pgoutput` slot of this name in this database, unless it is invalidated.
+/// Returns the `pgoutput` slot of this name in this database, unless it is missing or invalidated.
 async fn usable_slot(session: &SqlSession, name: &str) -> Result<Option<SlotInfo>, Failure> {
     let found = slot::describe(session, name).await?;
     Ok(found.filter(|slot| slot.is_local() && !slot.is_lost()))
 }
 
-/// The first table whose status column polling would set for the first time, and that column.
+/// Returns the first table whose status column polling would set for the first time, and that column.
 /// Fails if a table cannot be polled at all, which `init` would find only after creating the schema.
 fn first_new_status_column<'a>(
     catalog: &'a Catalog,
@@ -352,6 +372,7 @@ fn first_new_status_column<'a>(
     for table in catalog.tables.values() {
         let status_column = match table.polling_mark() {
             Ok(Some(status_column)) => status_column,
+            // Only a table that is configured by name must be pollable. One that matches a pattern is skipped.
             Err(failure) if table.is_named => return Err(failure),
             Ok(None) | Err(_) => continue,
         };

@@ -1,4 +1,6 @@
-//! The answers of `trace`, as data and in words.
+//! Builds the result of `pgoutbox trace` for one event: its state, a one-sentence summary and the operator's next step.
+//!
+//! The parent module gathers the facts, and then calls the method of [`TracedEvent`] for the state that it has found.
 
 use serde::Serialize;
 
@@ -15,7 +17,7 @@ use crate::report::parked::ParkedLine;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum EventState {
-    /// It is in a schedule table, possibly with an error.
+    /// The event is in a schedule table. An attempt to move it to the outbox may have failed.
     Scheduled,
     NotRead,
     InFlight,
@@ -28,11 +30,13 @@ pub enum EventState {
     Accepted,
     /// A row filter excludes the row, so it is not an event of this relay.
     Excluded,
+    /// The row is processed and needs a receipt, but has none.
     Unaccounted,
     #[default]
     Unknown,
 }
 
+/// Everything that is known about one event. A field is `None` if it is unknown or does not apply to the state.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct TracedEvent {
     pub id: String,
@@ -41,6 +45,7 @@ pub struct TracedEvent {
     /// The state and its details in one sentence.
     pub summary: String,
     pub next_step: Option<String>,
+    /// Whether the event's row still exists, in an outbox table or a schedule table.
     pub has_row: bool,
     pub created_at: Option<Timestamp>,
     /// When the event reached its state.
@@ -49,21 +54,24 @@ pub struct TracedEvent {
     pub destination: Option<String>,
     pub partition: Option<u32>,
     pub offset: Option<u64>,
-    /// The route, setting or operator that decided.
+    /// The route, setting or operator that decided not to deliver the event normally.
     pub by: Option<String>,
+    /// The error that the event met, or the reason that was given for that decision.
     pub reason: Option<String>,
-    /// The ID of the parked event that it waits for.
+    /// The ID of the parked event that this one waits behind.
     pub behind: Option<String>,
-    /// For an unknown event: earlier events may have no receipt.
+    /// Events from before this time may have no receipt. It is set only in the unknown state.
     pub expired_before: Option<Timestamp>,
+    /// When a scheduled event is due.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deliver_at: Option<String>,
+    /// The Kafka record that the option `--record` has read back.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub record: Option<StoredRecord>,
-    /// Why `--record` has no record.
+    /// Why `--record` could not read the record.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub record_error: Option<String>,
-    /// The ID alone could select rows of other tables in the next step.
+    /// Whether the relay has several tables. A suggested command then needs `--table`, because tables can share IDs.
     #[serde(skip)]
     pub(super) has_other_tables: bool,
 }
@@ -75,7 +83,7 @@ impl TracedEvent {
 
     pub(super) fn scheduled(table: &ScheduleTable, row: ScheduledRow) -> Self {
         let ScheduledRow { id, deliver_at, error, has_failed } = row;
-        let what = match (&error, has_failed) {
+        let description = match (&error, has_failed) {
             (None, _) => format!("scheduled for {deliver_at}"),
             (_, false) => format!("scheduled for {deliver_at}, and retried after an error"),
             (_, true) => format!("scheduled for {deliver_at}, but the outbox rejected it"),
@@ -87,42 +95,51 @@ impl TracedEvent {
             next_step: has_failed.then(|| table.retry_fix()),
             ..Self::new(&id, Some(&table.name.to_string()))
         };
-        event.described(EventState::Scheduled, &what)
+        event.described(EventState::Scheduled, &description)
     }
 
-    /// An event in `pgoutbox.parked`. `ahead` is the ID of the first one in its queue, and why that was rejected.
-    pub(super) fn stored(line: ParkedLine, ahead: Option<(String, Option<String>)>) -> Self {
-        let table = qualified_name(&line.schema, &line.table);
-        let (behind, cause) = ahead.unzip();
-        let show = |id: &str| format!("`{}`", PARKED_SHOW.with([id]));
+    /// Describes an event in `pgoutbox.parked`. If it waits behind others, `blocking_event` is the ID of the first of
+    /// them, and the reason why that one was rejected.
+    pub(super) fn stored(
+        parked: ParkedLine,
+        blocking_event: Option<(String, Option<String>)>,
+    ) -> Self {
+        let table = qualified_name(&parked.schema, &parked.table);
+        let (behind, blocking_reason) = blocking_event.unzip();
+        let show_command = |id: &str| format!("`{}`", PARKED_SHOW.with([id]));
         let event = Self {
-            next_step: Some(show(behind.as_deref().unwrap_or(&line.id))),
-            at: line.skipped_at.or(Some(line.parked_at)),
-            sink: line.sink,
-            destination: Some(line.destination).filter(|it| !it.is_empty()),
-            by: line.skipped_by,
-            reason: line.skip_reason.or(cause.flatten()).or(line.reason),
+            next_step: Some(show_command(behind.as_deref().unwrap_or(&parked.id))),
+            at: parked.skipped_at.or(Some(parked.parked_at)),
+            sink: parked.sink,
+            destination: Some(parked.destination).filter(|it| !it.is_empty()),
+            by: parked.skipped_by,
+            reason: parked.skip_reason.or(blocking_reason.flatten()).or(parked.reason),
             behind,
-            ..Self::new(&line.id, Some(&table))
+            ..Self::new(&parked.id, Some(&table))
         };
-        match (line.fate, &event.behind) {
+
+        match (parked.fate, &event.behind) {
             (Fate::Skipped, _) => event.described(EventState::Skipped, "skipped"),
             (Fate::Dead, _) => {
                 event.described(EventState::DeadLettered, "dead-lettered in `pgoutbox.parked`")
             }
             (_, Some(first)) => {
-                let what = format!("parked behind event `{first}`");
-                event.described(EventState::Parked, &what)
+                let description = format!("parked behind event `{first}`");
+                event.described(EventState::Parked, &description)
             }
             (_, None) => event.described(EventState::Parked, "parked"),
         }
     }
 
+    /// Describes the event by the outcome in its receipt.
     pub(super) fn with_receipt(self, Receipt { disposition, at, record, .. }: Receipt) -> Self {
         let Disposition { outcome, sink, destination, by, reason, .. } = disposition;
-        let place = match (&destination, record) {
-            (Some(topic), Some(it)) => {
-                format!(" to topic `{topic}`, partition {}, offset {}", it.partition, it.offset)
+        let to_destination = match (&destination, record) {
+            (Some(topic), Some(record)) => {
+                format!(
+                    " to topic `{topic}`, partition {}, offset {}",
+                    record.partition, record.offset
+                )
             }
             (Some(name), None) if name.is_empty() => " to the default exchange".to_owned(),
             (Some(name), None) => format!(" to `{name}`"),
@@ -136,8 +153,10 @@ impl TracedEvent {
             FinalOutcome::Skipped => (EventState::Skipped, "skipped"),
             FinalOutcome::Accepted => (EventState::Accepted, "accepted as undelivered"),
         };
+
+        let next_step = if state == EventState::Delivered { None } else { self.resend_step() };
         let event = Self {
-            next_step: self.resend_step().filter(|_| state != EventState::Delivered),
+            next_step,
             at: Some(at),
             sink,
             destination,
@@ -147,10 +166,13 @@ impl TracedEvent {
             reason,
             ..self
         };
-        event.described(state, &format!("{verb}{place}{via}"))
+        event.described(state, &format!("{verb}{to_destination}{via}"))
     }
 
-    /// `in_memory` is `None` if the relay has not answered. `gap` is why the table awaits a backfill.
+    /// Describes an event that is in flight or not read yet.
+    ///
+    /// `in_memory` counts the matching events in the relay's memory, and is `None` if no relay has answered. `gap` is the
+    /// reason why the table awaits a backfill, if it does.
     pub(super) fn unsettled(self, in_memory: Option<ParkedAnswer>, gap: Option<&str>) -> Self {
         let event = Self {
             next_step: Some(format!("`{WAIT}`; if that times out, `{STATUS}` shows the cause")),
@@ -177,14 +199,16 @@ impl TracedEvent {
         }
     }
 
-    /// Whether this stored event was followed by the delivery of an event with its ID.
+    /// Returns whether `receipt` records a delivery that happened after this event was parked or skipped.
     pub(super) fn precedes(&self, receipt: &Receipt) -> bool {
-        receipt.disposition.outcome == FinalOutcome::Delivered && Some(receipt.at) > self.at
+        receipt.disposition.outcome == FinalOutcome::Delivered
+            && self.at.is_none_or(|at| receipt.at > at)
     }
 
-    pub(super) fn unaccounted(self, listed: Option<&UnaccountedRow>) -> Self {
-        let found_at = listed.map(|it| it.found_at);
-        let selection = self.selection(listed.map(|it| &it.table).or(self.table.as_ref()));
+    /// Describes a processed row that lacks its receipt. `audit_finding` is `None` until the audit has reported it.
+    pub(super) fn unaccounted(self, audit_finding: Option<&UnaccountedRow>) -> Self {
+        let found_at = audit_finding.map(|it| it.found_at);
+        let selection = self.selection(audit_finding.map(|it| &it.table).or(self.table.as_ref()));
         let resend = AUDIT.with(["--resend"].into_iter().chain(selection));
         let next_step = match found_at {
             Some(_) if self.has_row => format!("`{resend}`"),
@@ -198,6 +222,7 @@ impl TracedEvent {
         )
     }
 
+    /// Describes a processed row that is exempt from the audit, so that its outcome is unknown.
     pub(super) fn exempt(self) -> Self {
         Self { next_step: self.resend_step(), ..self }.described(
             EventState::Unknown,
@@ -212,9 +237,10 @@ impl TracedEvent {
         )
     }
 
-    /// `since` is the time from which events have receipts.
+    /// Describes an event that has no receipt and is not known to need one. `since` is the time from which every event
+    /// has a receipt, if there is such a time.
     pub(super) fn unknown(self, since: Option<Timestamp>) -> Self {
-        let what = match (since, self.has_row) {
+        let description = match (since, self.has_row) {
             (Some(since), false) => format!("unknown, or expired before {since}"),
             (None, false) => {
                 "unknown: it has neither a row nor a receipt, and not every event has a receipt"
@@ -229,23 +255,30 @@ impl TracedEvent {
             "check the ID; if the application deletes rows, run `{WAIT}` and trace it again"
         ));
         Self { expired_before: since, next_step: Some(next_step), ..self }
-            .described(EventState::Unknown, &what)
+            .described(EventState::Unknown, &description)
     }
 
-    /// The options that select this event.
+    /// Returns the command-line options that select this event: `--id`, and `--table` if that is needed.
     fn selection<'a>(&'a self, table: Option<&'a String>) -> Vec<&'a str> {
-        let table = table.filter(|_| self.has_other_tables).map(|it| ["--table", it]);
-        ["--id", &self.id].into_iter().chain(table.into_iter().flatten()).collect()
+        let mut options = vec!["--id", self.id.as_str()];
+        if self.has_other_tables
+            && let Some(table) = table
+        {
+            options.extend(["--table", table.as_str()]);
+        }
+        options
     }
 
+    /// Returns the advice to resend the event, or `None` if it has no row to resend.
     fn resend_step(&self) -> Option<String> {
         let resend = RESEND.with(self.selection(self.table.as_ref()));
         self.has_row.then(|| format!("to send it with the current routes: `{resend}`"))
     }
 
-    fn described(self, state: EventState, what: &str) -> Self {
+    /// Sets the state, and builds the summary from `description` and the fields `by` and `reason`.
+    fn described(self, state: EventState, description: &str) -> Self {
         let by = self.by.as_ref().map(|by| format!(" by {by}")).unwrap_or_default();
         let reason = self.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
-        Self { state, summary: format!("{what}{by}{reason}"), ..self }
+        Self { state, summary: format!("{description}{by}{reason}"), ..self }
     }
 }

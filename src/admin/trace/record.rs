@@ -1,4 +1,6 @@
-//! Reads a delivered record back from Kafka.
+//! Reads a delivered event's record back from Kafka, at the offset in its receipt, for `pgoutbox trace --record`.
+//!
+//! The record's ID header is checked where possible, because a recreated topic can have another event at that offset.
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -16,21 +18,24 @@ use crate::schema::RecordPart;
 use crate::sink::RecordOffset;
 use crate::sink::kafka::log::{TopicLogs, WholeRecord};
 
+/// A Kafka record in printable form. `None` stands for a null key, header value or value.
 #[derive(Clone, Debug, Serialize)]
 pub struct StoredRecord {
     pub key: Option<String>,
     pub headers: Vec<(String, Option<String>)>,
     pub value: Option<String>,
-    /// Set unless the key, the value and all header values are UTF-8. It then applies to all of them.
+    /// Whether the key, the value and all header values are in base64. They all are if any of them is not UTF-8.
     pub is_base64: bool,
-    /// Avro as JSON.
+    /// The key as JSON, if it could be decoded as Avro.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub decoded_key: Option<Box<RawValue>>,
+    /// The value as JSON, if it could be decoded as Avro.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub decoded_value: Option<Box<RawValue>>,
 }
 
-/// `None` if the event was not delivered to Kafka.
+/// Reads the event's record. Returns `None` if the event has no Kafka offset, and fails if the record is gone or
+/// belongs to another event.
 pub async fn read_record(
     config: &Config<PostgresConfig>,
     event: &TracedEvent,
@@ -51,6 +56,7 @@ pub async fn read_record(
             "the configuration no longer has the Kafka sink `{sink}`"
         )));
     };
+
     let logs = TopicLogs::find(kafka, "pgoutbox-trace").await?;
     let Some(record) =
         logs.record(topic, RecordOffset { partition: *partition, offset: *offset }).await?
@@ -59,19 +65,23 @@ pub async fn read_record(
             "topic `{topic}` no longer has offset {offset} of partition {partition}: retention or compaction has removed it, or the topic was recreated"
         )));
     };
+
     let ids = id_headers(&config.routes).filter_map(|name| record.header(name).flatten());
-    match ids.filter_map(|header| is_same_id(&event.id, header)).max() {
+    // One matching header is enough. The result is `None` if no header can be compared.
+    let has_event_id = ids.filter_map(|header| is_same_id(&event.id, header)).reduce(|a, b| a || b);
+    match has_event_id {
         Some(true) => {}
         Some(false) => {
             let failure = Failure::definite(format!(
                 "offset {offset} of partition {partition} holds another event: topic `{topic}` was recreated or truncated after this delivery"
             ));
-            let table = event
-                .table
-                .iter()
-                .filter(|_| event.has_other_tables)
-                .flat_map(|it| ["--table", it]);
-            let resend = RESEND.with(["--id", &event.id].into_iter().chain(table));
+            let mut options = vec!["--id", event.id.as_str()];
+            if event.has_other_tables
+                && let Some(table) = &event.table
+            {
+                options.extend(["--table", table.as_str()]);
+            }
+            let resend = RESEND.with(options);
             return Err(if event.has_row { failure.fix(format!("`{resend}`")) } else { failure });
         }
         None => warn!(
@@ -79,12 +89,14 @@ pub async fn read_record(
             "the record has no comparable ID header; if the topic was recreated, it is another event's"
         ),
     }
+
     let decoded_key = Box::pin(decode(config, topic, &record, RecordPart::Key)).await;
     let decoded_value = Box::pin(decode(config, topic, &record, RecordPart::Value)).await;
+
     let WholeRecord { key, value, headers, .. } = record;
-    let mut all =
+    let mut all_parts =
         key.iter().chain(&value).chain(headers.iter().filter_map(|(_, value)| value.as_ref()));
-    let is_base64 = all.any(|bytes| str::from_utf8(bytes).is_err());
+    let is_base64 = all_parts.any(|bytes| str::from_utf8(bytes).is_err());
     let text = |bytes: Vec<u8>| {
         if is_base64 {
             BASE64_STANDARD.encode(bytes)
@@ -103,26 +115,33 @@ pub async fn read_record(
     }))
 }
 
-/// The headers that hold the event's ID in every route that sets them.
+/// Returns the names of the routes' event ID headers, except those that another route uses for something else.
 fn id_headers(routes: &[RouteConfig]) -> impl Iterator<Item = &str> {
     routes.iter().filter_map(RouteConfig::id_header).filter(|name| {
-        routes.iter().all(|it| {
-            it.id_header() == Some(*name) || it.headers.iter().all(|(own, _)| own != *name)
+        routes.iter().all(|route| {
+            route.id_header() == Some(*name)
+                || route.headers.iter().all(|(header, _)| header != *name)
         })
     })
 }
 
-/// `None` if the header may have the ID in a binary encoding, as for `bytea` and `numeric`.
+/// Returns whether `header` holds `id`, ignoring padding and the quotes or schema of Kafka Connect's converters.
+/// Returns `None` if they differ but the header may hold the ID in a binary encoding, as for `bytea` and `numeric`.
 fn is_same_id(id: &str, header: &[u8]) -> Option<bool> {
-    let own = bare_id(id.as_bytes());
+    let expected = bare_id(id.as_bytes());
     let found = bare_id(header);
-    let is_same = own.trim_ascii_end() == found.trim_ascii_end();
+    let is_same = expected.trim_ascii_end() == found.trim_ascii_end();
     let is_number = |text: &[u8]| text.iter().all(|it| it.is_ascii_digit() || b"-.".contains(it));
-    let may_be_encoded = id.starts_with("\\x") || is_number(&own) && !is_number(&found);
-    (is_same || !may_be_encoded).then_some(is_same)
+    let is_bytea = id.starts_with("\\x");
+    let may_be_encoded = is_bytea || (is_number(&expected) && !is_number(&found));
+    if !is_same && may_be_encoded {
+        return None;
+    }
+    Some(is_same)
 }
 
-/// Tries each Avro route that can lead to `topic`.
+/// Decodes the record's key or value from Avro to JSON, trying each Avro route that can send to `topic`. Returns
+/// `None` if none of them can decode it.
 async fn decode(
     config: &Config<PostgresConfig>,
     topic: &str,
@@ -130,8 +149,11 @@ async fn decode(
     part: RecordPart,
 ) -> Option<Box<RawValue>> {
     for route in &config.routes {
-        let leads_here = matches!(&route.target, TargetConfig::Topic { topic: own, .. } if own.literal().is_none_or(|it| it == topic));
-        let Some(avro) = route.avro(part).filter(|_| leads_here) else { continue };
+        let TargetConfig::Topic { topic: template, .. } = &route.target else { continue };
+        if template.literal().is_some_and(|fixed_topic| fixed_topic != topic) {
+            continue;
+        }
+        let Some(avro) = route.avro(part) else { continue };
         match decode_with(route, avro, topic, record).await {
             Ok(Some(json)) => return RawValue::from_string(json).ok(),
             Ok(None) => {}
@@ -141,7 +163,8 @@ async fn decode(
     None
 }
 
-/// Uses the schema that the record names, which may be older than the route's.
+/// Decodes the key or value with one route's Avro settings, or returns `None` if it does not match them. It uses the
+/// schema whose ID is in the record, which may be older than the route's.
 async fn decode_with(
     route: &RouteConfig,
     avro: &AvroConfig,
@@ -149,18 +172,21 @@ async fn decode_with(
     record: &WholeRecord,
 ) -> Result<Option<String>, Failure> {
     let bytes = if avro.part == RecordPart::Key { &record.key } else { &record.value };
-    let [id_header, _] = avro.part.header_names(avro.id_type);
-    let Some((id, data)) =
-        bytes.as_ref().and_then(|it| avro.framing.split(it, record.header(&id_header).flatten()))
+    let [schema_id_header, _encoding_header] = avro.part.header_names(avro.id_type);
+    let header_value = record.header(&schema_id_header).flatten();
+    let Some((schema_id, data)) =
+        bytes.as_ref().and_then(|bytes| avro.framing.split(bytes, header_value))
     else {
         return Ok(None);
     };
-    if let Some((registry, id)) = avro.registry.as_ref().zip(id) {
-        return Ok(registry::avro_by_id(registry, avro.id_type, id).await?.decode(data));
+    if let Some((registry, schema_id)) = avro.registry.as_ref().zip(schema_id) {
+        return Ok(registry::avro_by_id(registry, avro.id_type, schema_id).await?.decode(data));
     }
+
+    // Without a registry or a schema ID, use the route's own schemas.
     let mut route = route.clone();
     registry::load(std::slice::from_mut(&mut route), registry::LoadPurpose::Command).await?;
-    Ok(route.avro(avro.part).and_then(|it| it.decode(topic, id, data)))
+    Ok(route.avro(avro.part).and_then(|it| it.decode(topic, schema_id, data)))
 }
 
 #[cfg(test)]
@@ -174,6 +200,7 @@ mod tests {
             ("a", "a  ", Some(true)),
             ("a", "b", Some(false)),
             ("7", "8", Some(false)),
+            // `Bw==` is the byte 7 in base64.
             ("7", "\"Bw==\"", None),
             ("\\x07", "Bw==", None),
         ] {

@@ -1,4 +1,5 @@
-//! Finds the outbox rows to trace, and what the stored state says about them.
+//! Finds the outbox rows for `pgoutbox trace`. The same query evaluates the relay's stored state against each row, to
+//! tell whether the row is processed and whether it needs a receipt.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,41 +24,41 @@ use crate::relay::parked::ParkedFilter;
 use crate::relay::receipt::ReceiptKey;
 use crate::routing::Router;
 
-/// The most rows per table.
+/// The maximum number of rows that are traced per table. The newest rows are chosen.
 const MAX_ROWS: usize = 20;
 
-/// The SQLSTATE class of a text that is no value of the ID's type.
+/// The SQLSTATE class "data exception", which the server returns for an ID that is invalid for the column's type.
 const INVALID_VALUE: &str = "22";
 
 pub(super) struct OutboxRow {
     pub(super) table: Arc<Table>,
-    /// That of the shard which the row belongs to.
+    /// The stored state of the shard that the row belongs to.
     pub(super) state: State,
     pub(super) id: String,
     pub(super) created_at: Option<Timestamp>,
-    /// No row filter excludes it.
+    /// Whether the row is an event of this relay, which means that no row filter excludes it.
     pub(super) is_event: bool,
     pub(super) is_published: bool,
-    /// It follows the table's horizon.
+    /// Whether the row was written after the table's receipt horizon.
     pub(super) is_after_horizon: bool,
-    /// It is not exempt either.
+    /// Whether the row must have a receipt once it is processed: it is after the receipt horizon, and is not exempt.
     pub(super) needs_receipt: bool,
     xmin: Option<u32>,
 }
 
 impl OutboxRow {
+    /// Returns the criteria by which this row's receipt is found.
     pub(super) fn wanted(&self) -> WantedReceipt {
         let key = ReceiptKey::new(self.id.as_bytes(), self.created_at);
-        // A published row may have been updated after its receipt.
-        WantedReceipt {
-            key,
-            created: self.created_at,
-            not_before: self.xmin.filter(|_| !self.is_published),
-        }
+        // A receipt from before the row's transaction belongs to an earlier row with the same ID. That does not hold for
+        // a processed row, because an update after its receipt may have changed its `xmin`.
+        let not_before = if self.is_published { None } else { self.xmin };
+        WantedReceipt { key, created: self.created_at, not_before }
     }
 }
 
-/// `id` as each of these types prints it. A type of which it is no value is omitted.
+/// Casts `id` to each of the SQL `types`, and returns the server's output by type name. A type for which `id` is
+/// invalid is omitted.
 pub(super) async fn spellings(
     session: &SqlSession,
     id: &str,
@@ -72,21 +73,25 @@ pub(super) async fn spellings(
             &format!("SELECT {}::{name}", literal(id)),
         )
         .await?;
-        found.extend(rows.first().and_then(|row| Some((name, row.get(0)?.to_owned()))));
+        if let Some(normalized) = rows.first().and_then(|row| row.get(0)) {
+            found.insert(name, normalized.to_owned());
+        }
     }
     Ok(found)
 }
 
-/// `views` belong to `shards`. Each table's rows are in the order of their inserts.
+/// Returns the rows that `target` selects in the tables that `table_filter` includes, each table's in insertion order.
+/// `views` holds the stored state and the table descriptions of each of the `shards`, in the same order.
 pub(super) async fn find(
     session: &SqlSession,
     shards: &[Config<PostgresConfig>],
     views: &[View],
     target: &TraceTarget,
-    selected: &ParkedFilter,
+    table_filter: &ParkedFilter,
 ) -> Result<Vec<OutboxRow>, Failure> {
     let mut rows = Vec::new();
     for (config, View { state, catalog, .. }) in shards.iter().zip(views) {
+        // Pair each table with the `WHERE` clause that selects the target.
         let queries: Vec<_> = match target {
             TraceTarget::Id(id) => {
                 let query = |table: &Arc<Table>| {
@@ -104,23 +109,33 @@ pub(super) async fn find(
             }
             TraceTarget::Key(key) => {
                 let filter = ResendFilter { key: Some(key.clone()), ..ResendFilter::default() };
-                let tables =
-                    ResendTable::all(session, config, &mut Router::new(config), &filter, true)
-                        .await?;
+                // Select the rows as `pgoutbox resend --key KEY --only` does.
+                let only_matching = true;
+                let tables = ResendTable::all(
+                    session,
+                    config,
+                    &mut Router::new(config),
+                    &filter,
+                    only_matching,
+                )
+                .await?;
                 tables.iter().map(|it| (Arc::clone(&it.table), it.rest())).collect()
             }
         };
         for (table, condition) in queries {
-            if selected.includes_table(&table.name.schema, &table.name.table) {
+            if table_filter.includes_table(&table.name.schema, &table.name.table) {
                 rows.extend(read(session, &table, state, &condition).await?);
             }
         }
     }
-    // The other shards exclude the row.
+
+    // Every shard's query can find a row, but the row is an event of only one shard. A single relay keeps its
+    // excluded rows, so that they can be reported as such.
     rows.retain(|row| row.is_event || shards.len() == 1);
     Ok(rows)
 }
 
+/// Reads the newest rows that match `condition`, a whole `WHERE` clause, and returns them oldest first.
 async fn read(
     session: &SqlSession,
     table: &Arc<Table>,
@@ -128,6 +143,9 @@ async fn read(
     condition: &str,
 ) -> Result<Vec<OutboxRow>, Failure> {
     let created = table.creation_time().map(|it| it.sql);
+    // The columns are: 0 the ID as text, 1 the creation time, 2 to 5 the flags of `OutboxRow`, and 6 `xmin`.
+    // `OFFSET 0` makes the server filter before it sorts. The sort key is the insertion order, or else the creation
+    // time, or else the ID.
     let sql = format!(
         "SELECT concat({}), {}, {} IS TRUE, {}, {}, {}, xmin FROM (SELECT *, xmin, tableoid FROM {} {condition} OFFSET 0) AS found
          ORDER BY {} DESC NULLS LAST LIMIT {MAX_ROWS}",
@@ -143,8 +161,9 @@ async fn read(
     let limits = Limits::SCAN.with_lock(Duration::from_secs(5));
     let found =
         query(session, &format!("looking for events in `{}`", table.name), limits, &sql).await?;
-    let row = |row: &SimpleQueryRow| {
-        let [is_event, is_published, is_after_horizon, needs_receipt] =
+
+    let parse_row = |row: &SimpleQueryRow| {
+        let [is_event, is_processed, is_after_receipt_horizon, needs_receipt] =
             [2, 3, 4, 5].map(|column| row.get(column) == Some("t"));
         OutboxRow {
             table: Arc::clone(table),
@@ -155,23 +174,24 @@ async fn read(
                 .and_then(|it| time_micros(it.as_bytes()))
                 .map(Timestamp::from_micros),
             is_event,
-            is_published,
-            is_after_horizon,
+            is_published: is_processed,
+            is_after_horizon: is_after_receipt_horizon,
             needs_receipt,
             xmin: row.get(6).and_then(|it| it.parse().ok()),
         }
     };
-    Ok(found.iter().rev().map(row).collect())
+    Ok(found.iter().rev().map(parse_row).collect())
 }
 
-/// An ID that is invalid for its type selects no row.
+/// Runs `sql`, and returns no rows instead of an error if an ID in it is invalid for its type. `activity` describes
+/// the query in error messages.
 async fn query(
     session: &SqlSession,
-    doing: &str,
+    activity: &str,
     limits: Limits,
     sql: &str,
 ) -> Result<Vec<SimpleQueryRow>, Failure> {
-    match session.texts(doing, limits, sql).await {
+    match session.texts(activity, limits, sql).await {
         Err(failure) if failure.peer_code().is_some_and(|code| code.starts_with(INVALID_VALUE)) => {
             Ok(Vec::new())
         }
