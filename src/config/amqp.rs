@@ -1,6 +1,6 @@
-//! AMQP URLs, as RabbitMQ's "AMQP URI Specification" has them.
+//! Parses the URLs of a RabbitMQ sink, according to RabbitMQ's "AMQP URI Specification".
 //!
-//! `amqp://user:password@host:port/vhost?parameter=value`, each part percent-encoded. A missing path
+//! The form is `amqp://user:password@host:port/vhost?parameter=value`, with each part percent-encoded. A missing path
 //! is the virtual host `/`; an empty one (`amqp://host/`) is the virtual host with the empty name.
 //! Nothing that could be part of a password is quoted in an error: a password with an unescaped `/`,
 //! `?` or `#` ends up in other parts of the URL.
@@ -9,27 +9,29 @@ use std::time::Duration;
 
 use super::{MAX_AMQP_NAME, Sasl, Secret, percent_decode};
 
-/// The user and the password that every fresh RabbitMQ has, for local connections only.
+/// The default username and password of a new RabbitMQ server, which accepts them only on local connections.
 const GUEST: &str = "guest";
 
-/// One server, and how to log in.
+/// The address of one RabbitMQ server, with the credentials for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AmqpUrl {
-    /// Host name or address, without brackets.
+    /// The host name or IP address, without the brackets of an IPv6 address.
     pub host: String,
-    /// By default 5672, or 5671 with TLS.
+    /// The port, which defaults to 5672, or to 5671 with TLS.
     pub port: u16,
     pub is_tls: bool,
     pub vhost: String,
     pub username: String,
     pub password: Secret,
-    /// What the URL's parameters ask for.
+    /// The SASL mechanism from the query parameter `auth_mechanism`, if it is present.
     pub sasl: Option<Sasl>,
+    /// The value of the query parameter `heartbeat`, if it is present.
     pub heartbeat: Option<Duration>,
 }
 
 impl AmqpUrl {
-    /// Reads a URL. The error completes "the URL …", and never holds a part that may be secret.
+    /// Parses a URL. An error is a phrase such as "has no host", which the caller appends to the name of the setting.
+    /// It never contains a part of the URL that may be secret.
     pub fn parse(url: &str) -> Result<Self, String> {
         let (scheme, rest) = url.split_once("://").unwrap_or_default();
         let is_tls = scheme.eq_ignore_ascii_case("amqps");
@@ -39,18 +41,22 @@ impl AmqpUrl {
         if rest.contains('#') {
             return Err("has a `#`, which must be written as `%23`".to_owned());
         }
+
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
-        let (authority, path) =
-            rest.split_once('/').map_or((rest, None), |(authority, path)| (authority, Some(path)));
+        let (authority, path) = match rest.split_once('/') {
+            Some((authority, path)) => (authority, Some(path)),
+            None => (rest, None),
+        };
         if path.is_some_and(|path| path.contains('@')) || query.contains('@') {
             let message = "has an `@` after the host: in the username and password, encode `/` as `%2F` \
                  and `?` as `%3F`";
             return Err(message.to_owned());
         }
-        // The last `@`: a host has none, so the rest can only be user and password.
-        let (login, place) = authority.rsplit_once('@').unwrap_or((GUEST, authority));
-        let (username, password) = login.split_once(':').unwrap_or((login, GUEST));
-        let (host, port) = host_and_port(place)?;
+
+        // Split at the last `@`. A host cannot contain one, so any earlier `@` belongs to the username or password.
+        let (userinfo, address) = authority.rsplit_once('@').unwrap_or((GUEST, authority));
+        let (username, password) = userinfo.split_once(':').unwrap_or((userinfo, GUEST));
+        let (host, port) = host_and_port(address)?;
         let mut url = Self {
             host: decoded("its host", host)?,
             port: port.unwrap_or(if is_tls { 5671 } else { 5672 }),
@@ -61,7 +67,8 @@ impl AmqpUrl {
             sasl: None,
             heartbeat: None,
         };
-        // SASL PLAIN has a NUL between user and password.
+
+        // SASL PLAIN uses a NUL byte to separate the username from the password.
         if url.username.contains('\0') || url.password.expose().contains('\0') {
             return Err("has a NUL byte in the username or password".to_owned());
         }
@@ -69,20 +76,21 @@ impl AmqpUrl {
         Ok(url)
     }
 
-    /// Reads those of RabbitMQ's "URI Query Parameters" that mean something here.
+    /// Applies the query parameters `auth_mechanism` and `heartbeat`, and rejects all others.
     fn take_parameters(&mut self, query: &str) -> Result<(), String> {
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').ok_or("has a parameter without a value")?;
-            let wrong = || format!("has an invalid value for the parameter `{name}`");
+            let invalid_value = || format!("has an invalid value for the parameter `{name}`");
             match name {
                 "auth_mechanism" => {
-                    let mut words = Sasl::WORDS.into_iter();
-                    let known = words.find(|(word, _)| value.eq_ignore_ascii_case(word));
-                    self.sasl = Some(known.ok_or_else(wrong)?.1);
+                    let mut mechanisms = Sasl::WORDS.into_iter();
+                    let found = mechanisms.find(|(known, _)| value.eq_ignore_ascii_case(known));
+                    let (_, mechanism) = found.ok_or_else(invalid_value)?;
+                    self.sasl = Some(mechanism);
                 }
                 "heartbeat" => {
                     let seconds = value.parse::<u16>().ok().filter(|seconds| *seconds > 0);
-                    let seconds = seconds.ok_or_else(wrong)?;
+                    let seconds = seconds.ok_or_else(invalid_value)?;
                     self.heartbeat = Some(Duration::from_secs(seconds.into()));
                 }
                 _ => {
@@ -100,28 +108,33 @@ impl AmqpUrl {
 const NO_PORT: &str = "has an invalid port (enclose an IPv6 address in `[…]`; in the username and password, encode \
      `/` as `%2F`, `?` as `%3F` and `#` as `%23`)";
 
-fn host_and_port(place: &str) -> Result<(&str, Option<u16>), String> {
-    let (host, port) = match place.strip_prefix('[') {
+/// Splits `host:port` or `[IPv6 address]:port`. The port is optional.
+fn host_and_port(address: &str) -> Result<(&str, Option<u16>), String> {
+    // `port` is all the text after the host, including the colon.
+    let (host, port) = match address.strip_prefix('[') {
         Some(rest) => {
-            let without_end = "is missing the closing `]` of an IPv6 address";
-            rest.split_once(']').ok_or(without_end)?
+            let unclosed_bracket = "is missing the closing `]` of an IPv6 address";
+            rest.split_once(']').ok_or(unclosed_bracket)?
         }
-        None => place.split_at(place.find(':').unwrap_or(place.len())),
+        None => address.split_at(address.find(':').unwrap_or(address.len())),
     };
     if host.is_empty() {
         return Err("has no host".to_owned());
     }
+
     // The grammar allows a colon without a number after it.
     if port.is_empty() || port == ":" {
         return Ok((host, None));
     }
-    let number = port.strip_prefix(':').filter(|it| it.bytes().all(|byte| byte.is_ascii_digit()));
+    let number =
+        port.strip_prefix(':').filter(|digits| digits.bytes().all(|byte| byte.is_ascii_digit()));
     match number.and_then(|number| number.parse().ok()) {
         Some(port) if port > 0 => Ok((host, Some(port))),
         _ => Err(NO_PORT.to_owned()),
     }
 }
 
+/// Decodes the virtual host from the URL's path, which is given without its leading `/`.
 fn vhost(path: Option<&str>) -> Result<String, String> {
     let Some(path) = path else { return Ok("/".to_owned()) };
     if path.contains('/') {
@@ -136,6 +149,7 @@ fn vhost(path: Option<&str>) -> Result<String, String> {
     Ok(vhost)
 }
 
+/// Percent-decodes `text`. `part` names that part of the URL in the error.
 fn decoded(part: &str, text: &str) -> Result<String, String> {
     percent_decode(text).map_err(|error| format!("{part}: {error}"))
 }
@@ -144,7 +158,7 @@ fn decoded(part: &str, text: &str) -> Result<String, String> {
 mod tests {
     use super::*;
 
-    /// (host, port, vhost, user, password)
+    /// Asserts that the URL `text` has the `expected` host, port, virtual host, username and password.
     #[track_caller]
     fn check(text: &str, expected: (&str, u16, &str, &str, &str)) {
         let url = AmqpUrl::parse(text).unwrap();
@@ -189,7 +203,8 @@ mod tests {
 
     #[test]
     fn broken_urls_are_refused_without_their_text() {
-        for (text, part) in [
+        // `hush` stands for a secret, which no error may contain.
+        for (text, expected_error) in [
             ("http://u:hush@host", "must begin with"),
             ("u:hush@host", "must begin with"),
             ("amqp://u:hush@/vhost", "no host"),
@@ -214,7 +229,7 @@ mod tests {
             ("amqp://u:hush@host?hush", "a parameter without a value"),
         ] {
             let error = AmqpUrl::parse(text).unwrap_err();
-            assert!(error.contains(part), "{text}: {error}");
+            assert!(error.contains(expected_error), "{text}: {error}");
             assert!(!error.contains("hush"), "{error}");
         }
         let long = format!("amqp://host/{}", "v".repeat(256));

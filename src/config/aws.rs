@@ -1,16 +1,18 @@
-//! `aws_iam`: logins to Amazon MSK or RDS with the credentials that AWS's own programs would find.
+//! Parses `aws_iam`, which configures IAM authentication for Amazon MSK or RDS. The credentials are not in the
+//! configuration: the relay finds them in the same places as the AWS CLI and SDKs.
 
 use super::field::Field;
 use super::{ConfigError, Secret};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AwsIam {
-    /// For servers whose names do not contain it; `None` is the region of the environment.
+    /// The region for servers whose host names do not contain one. `None` uses the region of the environment.
     pub region: Option<String>,
-    /// Assumed with those credentials.
+    /// The role to assume. With `None`, the credentials from the environment are used directly.
     pub role: Option<AwsRole>,
 }
 
+/// The parameters of an STS `AssumeRole` request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AwsRole {
     pub arn: String,
@@ -35,28 +37,30 @@ pub(super) fn aws_iam(field: &Field<'_>) -> Result<AwsIam, ConfigError> {
     Ok(AwsIam { region, role })
 }
 
-/// Refuses `field`, which asks for an IAM login, in a build that has none.
+/// Fails at `field`, which asks for IAM authentication, if this build lacks the Cargo feature `aws`.
 pub(super) fn need_feature(field: &Field<'_>) -> Result<(), ConfigError> {
-    let must = "uses AWS IAM, but this build lacks the Cargo feature `aws`: use a release binary, or \
+    let requirement = "uses AWS IAM, but this build lacks the Cargo feature `aws`: use a release binary, or \
                 build with `--features aws`";
-    if cfg!(feature = "aws") { Ok(()) } else { Err(field.invalid(must)) }
+    if cfg!(feature = "aws") { Ok(()) } else { Err(field.invalid(requirement)) }
 }
 
 fn region(field: &Field<'_>) -> Result<String, ConfigError> {
-    let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
-    field.valid_text("must be a region such as `eu-west-1`", |it| {
-        !it.is_empty() && it.chars().all(plain)
+    let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
+    field.valid_text("must be a region such as `eu-west-1`", |name| {
+        !name.is_empty() && name.chars().all(is_allowed)
     })
 }
 
 fn role_arn(field: &Field<'_>) -> Result<String, ConfigError> {
-    let must = "must be a role such as `arn:aws:iam::123456789012:role/relay`";
-    field.valid_text(must, |arn| arn.starts_with("arn:") && arn.contains(":role/"))
+    let requirement = "must be a role such as `arn:aws:iam::123456789012:role/relay`";
+    field.valid_text(requirement, |arn| arn.starts_with("arn:") && arn.contains(":role/"))
 }
 
-/// STS's rule for `RoleSessionName`.
+/// Parses a session name, which must be a valid `RoleSessionName` for STS.
 fn session_name(field: &Field<'_>) -> Result<String, ConfigError> {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "_+=,.@-".contains(c);
-    let must = "must be 2 to 64 letters, digits and `_+=,.@-`";
-    field.valid_text(must, |name| (2..=64).contains(&name.len()) && name.chars().all(plain))
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "_+=,.@-".contains(c);
+    let requirement = "must be 2 to 64 letters, digits and `_+=,.@-`";
+    field.valid_text(requirement, |name| {
+        (2..=64).contains(&name.len()) && name.chars().all(is_allowed)
+    })
 }

@@ -1,4 +1,8 @@
-//! `source.cassandra.buckets`: how a writer names the bucket of a row.
+//! Parses `source.cassandra.buckets`, and converts between times and bucket names for the Cassandra backend.
+//!
+//! A *bucket* is a part of an outbox row's partition key. The application derives it from the minute of the write, or
+//! picks it from a fixed pool, and the relay must generate the same names to find the rows. Minutes are counted from
+//! the Unix epoch. A *pattern* is a `strftime` format such as `%Y-%m-%dT%H:%M`.
 
 use std::fmt::Write as _;
 
@@ -7,14 +11,21 @@ use time::{Date, Month, OffsetDateTime};
 use super::ConfigError;
 use super::field::Field;
 
-/// The fields of a pattern, with their widths in digits.
+/// The letters that may follow `%` in a pattern, from year to minute, each with its width in digits.
 const FIELDS: [(char, usize); 5] = [('Y', 4), ('m', 2), ('d', 2), ('H', 2), ('M', 2)];
+/// The formats that name a bucket by its Unix time, each with the number of its units in a minute.
 const EPOCHS: [(&str, i64); 3] =
     [("epoch_minutes", 1), ("epoch_seconds", 60), ("epoch_millis", 60_000)];
 const MAX_POOL: usize = 256;
+const MAX_UTC_OFFSET_HOURS: u8 = 18;
+/// The arbitrary minute whose bucket name represents a format in [`Buckets::signature`]. It must not change, because
+/// signatures are stored.
+const SIGNATURE_MINUTE: i64 = 17_000_000;
 
+/// How the application chooses the bucket of a row.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Buckets {
+    /// Each minute has its own bucket.
     Minutes(MinuteFormat),
     /// A writer picks any of these names.
     Pool(Vec<String>),
@@ -23,14 +34,14 @@ pub enum Buckets {
 /// Converts between a minute, counted from 1970, and the name of its bucket.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MinuteFormat {
-    /// The minute times this factor.
+    /// The name is the Unix time at the start of the minute. The value is the units per minute, such as 60 for seconds.
     Epoch(i64),
-    /// `zone` is in minutes east of UTC.
+    /// The name is the local time, formatted with `pattern`. `zone` is the offset in minutes east of UTC.
     Pattern { pattern: String, zone: i64 },
 }
 
 impl Buckets {
-    /// The buckets that can have rows of this minute.
+    /// Returns the names of the buckets that can have rows of this minute.
     pub fn names(&self, minute: i64) -> Vec<String> {
         match self {
             Self::Minutes(format) => vec![format.name(minute)],
@@ -38,30 +49,38 @@ impl Buckets {
         }
     }
 
-    /// Changes whenever the names do. It is stored.
+    /// Returns a text that identifies the naming scheme. The backend stores it to detect a change of the scheme.
     pub fn signature(&self) -> String {
         match self {
-            Self::Minutes(format) => format!("minutes {}", format.name(17_000_000)),
+            Self::Minutes(format) => format!("minutes {}", format.name(SIGNATURE_MINUTE)),
             Self::Pool(names) => format!("pool {}", names.join(" ")),
         }
     }
 }
 
 impl MinuteFormat {
+    /// Returns the name of the bucket for `minute`.
     pub fn name(&self, minute: i64) -> String {
         let (pattern, zone) = match self {
-            Self::Epoch(factor) => return minute.saturating_mul(*factor).to_string(),
+            Self::Epoch(units_per_minute) => {
+                return minute.saturating_mul(*units_per_minute).to_string();
+            }
             Self::Pattern { pattern, zone } => (pattern, zone),
         };
+
         let time = OffsetDateTime::from_unix_timestamp((minute + zone).saturating_mul(60));
         let time = time.unwrap_or(OffsetDateTime::UNIX_EPOCH);
         let [month, day, hour, minute] =
             [time.month().into(), time.day(), time.hour(), time.minute()].map(i32::from);
+        // The values are in the order of `PATTERN_FIELDS`.
         let values = [time.year(), month, day, hour, minute];
+
         let mut name = String::new();
         for (field, literal) in parts(pattern) {
-            let value = field.and_then(|index| values.get(index).zip(FIELDS.get(index)));
-            if let Some((value, (_, width))) = value {
+            if let Some(index) = field
+                && let Some(value) = values.get(index)
+                && let Some((_, width)) = FIELDS.get(index)
+            {
                 write!(name, "{value:0width$}").ok();
             }
             name.push_str(literal);
@@ -69,37 +88,51 @@ impl MinuteFormat {
         name
     }
 
-    /// `None` unless [`MinuteFormat::name`] returns `name` for some minute.
+    /// Returns the minute whose bucket is `name`, or `None` if this format never produces exactly that name.
     pub fn minute(&self, name: &str) -> Option<i64> {
         let minute = match self {
-            Self::Epoch(factor) => name.parse::<i64>().ok()? / factor,
+            Self::Epoch(units_per_minute) => name.parse::<i64>().ok()? / units_per_minute,
             Self::Pattern { pattern, zone } => parse(pattern, name)? - zone,
         };
         (self.name(minute) == name).then_some(minute)
     }
 }
 
-/// Each field of the pattern, as an index of [`FIELDS`], with the text after it. `None` is the start or an unknown field.
+/// Splits a pattern at each `%`. Each item is a field, as an index into [`PATTERN_FIELDS`], and the literal text after
+/// it. The field is `None` for the text before the first `%`, and for an unknown letter.
 fn parts(pattern: &str) -> impl Iterator<Item = (Option<usize>, &str)> {
     pattern.split('%').enumerate().map(|(number, part)| {
-        let field = FIELDS.iter().position(|(letter, _)| number > 0 && part.starts_with(*letter));
-        (field, part.get(usize::from(field.is_some())..).unwrap_or_default())
+        let follows_percent = number > 0;
+        let field =
+            FIELDS.iter().position(|(letter, _)| follows_percent && part.starts_with(*letter));
+        let literal = match field {
+            // Skip the field's letter.
+            Some(_) => part.get(1..).unwrap_or_default(),
+            None => part,
+        };
+        (field, literal)
     })
 }
 
+/// Parses a bucket name with `pattern`, and returns its minute as if the time zone were UTC.
 fn parse(pattern: &str, mut name: &str) -> Option<i64> {
-    let mut values = [0_u16; 5];
+    let mut values = [0_u16; FIELDS.len()];
     for (field, literal) in parts(pattern) {
         if let Some(index) = field {
-            let (digits, rest) = name.split_at_checked(FIELDS.get(index)?.1)?;
+            let (_, width) = FIELDS.get(index)?;
+            let (digits, rest) = name.split_at_checked(*width)?;
             *values.get_mut(index)? = digits.parse().ok()?;
             name = rest;
         }
         name = name.strip_prefix(literal)?;
     }
-    let [_, month, day, hour, minute] = values.map(|value| u8::try_from(value).ok());
-    let date = Date::from_calendar_date(values[0].into(), Month::try_from(month?).ok()?, day?);
-    Some(date.ok()?.with_hms(hour?, minute?, 0).ok()?.assume_utc().unix_timestamp() / 60)
+
+    let [year, month, day, hour, minute] = values;
+    let to_u8 = |value: u16| u8::try_from(value).ok();
+    let month = Month::try_from(to_u8(month)?).ok()?;
+    let date = Date::from_calendar_date(year.into(), month, to_u8(day)?).ok()?;
+    let time = date.with_hms(to_u8(hour)?, to_u8(minute)?, 0).ok()?;
+    Some(time.assume_utc().unix_timestamp() / 60)
 }
 
 pub(super) fn buckets(field: &Field<'_>) -> Result<Buckets, ConfigError> {
@@ -110,28 +143,33 @@ pub(super) fn buckets(field: &Field<'_>) -> Result<Buckets, ConfigError> {
             None => pool(names),
         };
     }
-    let must = "must be `epoch_minutes`, `epoch_seconds`, `epoch_millis`, or a pattern with each of \
+
+    let requirement = "must be `epoch_minutes`, `epoch_seconds`, `epoch_millis`, or a pattern with each of \
                 `%Y`, `%m`, `%d`, `%H` and `%M` once";
-    let epoch = |text: &str| EPOCHS.into_iter().find(|(name, _)| *name == text);
+    let find_epoch_format = |text: &str| EPOCHS.into_iter().find(|(name, _)| *name == text);
     let pattern = fields.read_or("minutes", "'%Y-%m-%dT%H:%M'", |field| {
-        field.valid_text(must, |text| epoch(text).is_some() || is_pattern(text))
+        field.valid_text(requirement, |text| find_epoch_format(text).is_some() || is_pattern(text))
     })?;
-    Ok(Buckets::Minutes(match (epoch(&pattern), fields.get("time_zone")) {
+    Ok(Buckets::Minutes(match (find_epoch_format(&pattern), fields.get("time_zone")) {
         (Some(_), Some(zone)) => return Err(zone.invalid("applies only to a pattern")),
-        (Some((_, factor)), None) => MinuteFormat::Epoch(factor),
+        (Some((_, units_per_minute)), None) => MinuteFormat::Epoch(units_per_minute),
         (None, _) => {
             MinuteFormat::Pattern { pattern, zone: fields.read_or("time_zone", "UTC", zone)? }
         }
     }))
 }
 
+/// Whether `text` has each of the [`PATTERN_FIELDS`] exactly once, and no other `%`.
 fn is_pattern(text: &str) -> bool {
+    // The first item is the text before any `%`.
     let mut fields: Vec<_> = parts(text).skip(1).map(|(field, _)| field).collect();
     fields.sort_unstable();
-    fields.into_iter().eq((0..FIELDS.len()).map(Some))
+    let each_field_once = (0..FIELDS.len()).map(Some);
+    fields.into_iter().eq(each_field_once)
 }
 
-/// Only fixed offsets: with daylight saving time, two minutes share a name.
+/// Parses `time_zone` as minutes east of UTC. Only fixed offsets are allowed, because with daylight saving time, two
+/// minutes would share a bucket name.
 fn zone(field: &Field<'_>) -> Result<i64, ConfigError> {
     field.parsed("must be `UTC` or a fixed offset, as in `+03:00`", |text| {
         if text == "UTC" {
@@ -141,8 +179,15 @@ fn zone(field: &Field<'_>) -> Result<i64, ConfigError> {
         let (hours, minutes) = rest.split_once(':')?;
         let hours = hours.parse::<u8>().ok()?;
         let minutes = minutes.parse::<u8>().ok()?;
-        let sign = [("+", 1), ("-", -1)].into_iter().find(|(it, _)| *it == sign)?.1;
-        (hours <= 18 && minutes < 60).then(|| sign * (i64::from(hours) * 60 + i64::from(minutes)))
+        let sign: i64 = match sign {
+            "+" => 1,
+            "-" => -1,
+            _ => return None,
+        };
+        if hours > MAX_UTC_OFFSET_HOURS || minutes >= 60 {
+            return None;
+        }
+        Some(sign * (i64::from(hours) * 60 + i64::from(minutes)))
     })
 }
 
@@ -160,6 +205,7 @@ fn pool(field: &Field<'_>) -> Result<Buckets, ConfigError> {
 mod tests {
     use super::*;
 
+    /// This is 2026-01-02 03:04 UTC.
     const MINUTE: i64 = 1_767_323_040 / 60;
 
     fn pattern(pattern: &str, zone: i64) -> MinuteFormat {
@@ -171,6 +217,7 @@ mod tests {
     fn a_name_identifies_its_minute() {
         for (format, name) in [
             (pattern("%Y-%m-%dT%H:%M", 0), "2026-01-02T03:04"),
+            // The time zone is UTC-03:30.
             (pattern("b%d%m%Y %H%Mé", -210), "b01012026 2334é"),
             (MinuteFormat::Epoch(60_000), "1767323040000"),
         ] {
@@ -183,6 +230,7 @@ mod tests {
         for name in ["", "2026010203", "20260102030405", "202613020304", "2026+1020304"] {
             assert_eq!(pattern("%Y%m%d%H%M", 0).minute(name), None, "{name}");
         }
+        // This time is one second past a full minute.
         assert_eq!(MinuteFormat::Epoch(60).minute("1767323041"), None);
     }
 

@@ -1,4 +1,8 @@
-//! `source.cassandra`.
+//! Parses `source.cassandra`, the settings of the Cassandra backend.
+//!
+//! A Cassandra outbox imitates Kafka. Each row has a *topic*, a *partition* number and a time-based *offset*, and a
+//! consumer *group* keeps its offsets in the *lock table*. The rows of a topic and partition are divided into
+//! *buckets*, by default one per minute. A *sweep* reads a period again, to find rows that became visible late.
 
 use std::time::Duration;
 
@@ -42,48 +46,56 @@ const KEYS: [&str; 26] = [
 
 const MAX_PARTITIONS: u32 = 4096;
 const MAX_PAGE: u32 = 50_000;
-/// Longer times would overflow the arithmetic on offsets.
+/// The limit on configured durations, ten years. Longer ones would overflow the arithmetic on offsets.
 const LONGEST: Duration = Duration::from_secs(3650 * 24 * 60 * 60);
 
 #[derive(Clone, Debug)]
 pub struct CassandraConfig {
-    /// `host` or `host:port`.
+    /// The nodes to connect to first, each as `host` or `host:port`.
     pub contact_points: Vec<String>,
-    /// Only its nodes coordinate requests.
+    /// If this is set, only the nodes of this data center coordinate the relay's requests.
     pub datacenter: Option<String>,
+    /// The username and its password.
     pub login: Option<(String, PasswordSource)>,
     pub tls: Option<TlsFiles>,
-    /// A node's certificate must name its IP address.
+    /// Whether a node's certificate must name its IP address.
     pub verify_address: bool,
     pub keyspace: String,
     pub table: String,
     pub columns: OutboxColumns,
-    /// The roles of an event's columns, which have their default names whatever the table calls them.
+    /// The outbox table as routing sees it. It maps roles to the default column names, which events carry even if
+    /// `columns` has other names.
     pub events: TableConfig,
     pub lock_table: String,
-    /// Group, topic, partition, offset and expiry.
+    /// The names of the lock table's columns for the group, topic, partition, offset and lock expiry, in that order.
     pub lock_columns: [String; 5],
+    /// The name of the relay's consumer group.
     pub group: String,
-    /// Sorted.
+    /// The outbox topics to read, sorted and without duplicates.
     pub topics: Vec<String>,
+    /// The number of partitions of each outbox topic.
     pub partitions: u32,
     pub sharding: Sharding,
     pub buckets: Buckets,
-    /// How far reading stays behind the clock.
+    /// How old a row must be before the relay reads it.
     pub delay: Duration,
-    /// The time from the read of a row's bucket to each sweep, ascending. Never empty.
+    /// The time from the first read of a period to each of its sweeps, in ascending order. There is at least one.
     pub sweeps: Vec<Duration>,
     pub consistency: ReadConsistency,
+    /// The maximum number of rows in one page of a query.
     pub page_size: usize,
     pub poll_interval: Duration,
+    /// The limits on the window and on the size of an event.
     pub limits: SizeLimits,
+    /// How long the active instance may fail to renew its lease before a standby takes over.
     pub lease: Duration,
-    /// How long consumed rows are kept; `None` leaves them.
+    /// How long retention keeps processed rows. With `None`, they are never deleted.
     pub keep: Option<Duration>,
-    /// Whether a sweep adds a header to its events, so that a receiver does not discard them as duplicates.
+    /// Whether the events that a sweep sends get a header that keeps a receiver from discarding them as duplicates.
     pub marks_repeats: bool,
 }
 
+/// The names of the outbox table's columns. An optional one is `None` if the table does not have it.
 #[derive(Clone, Debug)]
 pub struct OutboxColumns {
     pub topic: String,
@@ -92,6 +104,7 @@ pub struct OutboxColumns {
     pub offset: String,
     pub key: String,
     pub value: String,
+    /// The column with the version of the payload's format.
     pub version: Option<String>,
     pub headers: Option<String>,
 }
@@ -105,7 +118,8 @@ pub enum ReadConsistency {
 }
 
 impl CassandraConfig {
-    /// Changes whenever the configuration names other buckets. It is stored.
+    /// Returns a text that identifies the partition count and the bucket naming scheme. The backend stores it to detect
+    /// that a changed configuration reads other buckets.
     pub fn layout(&self) -> String {
         format!("{} partitions, {}", self.partitions, self.buckets.signature())
     }
@@ -114,6 +128,7 @@ impl CassandraConfig {
         (0..self.partitions.into()).contains(&partition)
     }
 
+    /// Returns the shard that this process relays.
     pub fn shard(&self) -> Shard {
         self.sharding.own
     }
@@ -125,33 +140,40 @@ pub(super) fn cassandra(field: &Field<'_>) -> Result<CassandraConfig, ConfigErro
             "requires PostgreSQL: Cassandra cannot move a row to the outbox in one transaction",
         ));
     }
+
     let fields = &field.fields(&KEYS)?;
+    // The second argument of `require` is a placeholder, with which `config validate` continues after an error.
     let keyspace = fields.require("keyspace", "unset", identifier)?;
     let table = fields.read_or("table", "outbox_events", identifier)?;
-    let partitions = fields.require("partitions", "64", |it| bounded(it, MAX_PARTITIONS))?;
+    let partitions = fields.require("partitions", "64", |field| bounded(field, MAX_PARTITIONS))?;
     let consistencies = [
         ("each_quorum", ReadConsistency::EachQuorum),
         ("quorum", ReadConsistency::Quorum),
         ("local_quorum", ReadConsistency::LocalQuorum),
         ("all", ReadConsistency::All),
     ];
-    let is_group = |name: &str| !name.is_empty() && !name.contains('/');
+    let is_valid_group = |name: &str| !name.is_empty() && !name.contains('/');
     let second = Duration::from_secs(1);
+
     Ok(CassandraConfig {
+        // `config::root` sets this once it has parsed the sinks.
         marks_repeats: false,
         contact_points: fields.require("contact_points", "unset", contact_points)?,
         datacenter: fields.read("datacenter", Field::filled_text)?,
         login: login(fields)?,
         tls: fields.read("tls", tls)?,
-        verify_address: fields
-            .read_or("verify_address", "true", |f| f.choice(&[("true", true), ("false", false)]))?,
+        verify_address: fields.read_or("verify_address", "true", |field| {
+            field.choice(&[("true", true), ("false", false)])
+        })?,
         events: events(&keyspace, &table),
         keyspace,
         table,
         columns: fields.read_or("columns", "{}", columns)?,
         lock_table: fields.read_or("lock_table", "consumer_lock", identifier)?,
         lock_columns: fields.read_or("lock_columns", "{}", lock_columns)?,
-        group: fields.need("group")?.valid_text("must not be empty or contain `/`", is_group)?,
+        group: fields
+            .need("group")?
+            .valid_text("must not be empty or contain `/`", is_valid_group)?,
         topics: names(fields.need("topics")?).map(|mut topics| {
             topics.sort_unstable();
             topics.dedup();
@@ -162,19 +184,22 @@ pub(super) fn cassandra(field: &Field<'_>) -> Result<CassandraConfig, ConfigErro
         buckets: fields.read_or("buckets", "{}", buckets)?,
         delay: fields.read_or("delay", "10s", |field| duration(field, Duration::ZERO))?,
         sweeps: fields.read_or("sweeps", "[1m, 10m, 1h]", sweeps)?,
-        consistency: fields.read_or("consistency", "each_quorum", |f| f.choice(&consistencies))?,
+        consistency: fields
+            .read_or("consistency", "each_quorum", |field| field.choice(&consistencies))?,
         page_size: fields.read_or("page_size", "5000", |field| bounded(field, MAX_PAGE))? as usize,
-        poll_interval: fields.read_or("poll_interval", "1s", |f| f.duration(LEAST_POLL))?,
+        poll_interval: fields.read_or("poll_interval", "1s", |field| field.duration(LEAST_POLL))?,
         limits: SizeLimits::read(fields)?,
         lease: fields.read_or("lease", "15s", |field| duration(field, 2 * second))?,
-        keep: fields.read("retention", |it| {
-            duration(super::table::retention_fields(it, &["keep"])?.need("keep")?, 60 * second)
+        keep: fields.read("retention", |field| {
+            let retention = super::table::retention_fields(field, &["keep"])?;
+            duration(retention.need("keep")?, 60 * second)
         })?,
     })
 }
 
+/// Builds [`CassandraConfig::event_table`].
 fn events(keyspace: &str, table: &str) -> TableConfig {
-    let roles = [
+    let column_by_role = [
         ("id", "offset"),
         ("aggregate_type", "topic"),
         ("aggregate_id", "key"),
@@ -183,7 +208,9 @@ fn events(keyspace: &str, table: &str) -> TableConfig {
     TableConfig {
         schema: keyspace.to_owned(),
         table: table.to_owned(),
-        columns: roles.map(|(role, name)| (role.into(), ColumnConfig::Name(name.into()))).into(),
+        columns: column_by_role
+            .map(|(role, name)| (role.into(), ColumnConfig::Name(name.into())))
+            .into(),
         ..TableConfig::default()
     }
 }
@@ -200,6 +227,7 @@ fn columns(field: &Field<'_>) -> Result<OutboxColumns, ConfigError> {
     let keys =
         ["topic", "partition_id", "bucket", "offset", "key", "value", "payload_version", "headers"];
     let fields = field.fields(&keys)?;
+    // A column's name defaults to its YAML key, and `null` says that the table lacks an optional column.
     let name = |key: &'static str| fields.read_or(key, key, identifier);
     let optional = |key| match fields.get(key) {
         Some(field) if field.is_null() => Ok(None),
@@ -217,6 +245,7 @@ fn columns(field: &Field<'_>) -> Result<OutboxColumns, ConfigError> {
     })
 }
 
+/// Parses [`CassandraConfig::lock_columns`]. Each column's name defaults to its YAML key.
 fn lock_columns(field: &Field<'_>) -> Result<[String; 5], ConfigError> {
     let keys = ["group_id", "topic", "partition_id", "offset", "locked_till"];
     let fields = field.fields(&keys)?;
@@ -225,13 +254,14 @@ fn lock_columns(field: &Field<'_>) -> Result<[String; 5], ConfigError> {
     Ok([group?, topic?, partition?, offset?, until?])
 }
 
-/// As in CQL, a name is folded to lower case unless it is in double quotes.
+/// Parses a CQL identifier, which is folded to lower case unless it is in double quotes.
 fn identifier(field: &Field<'_>) -> Result<String, ConfigError> {
     field.parsed("must be letters, digits and `_`, or be in double quotes as in CQL", |text| {
-        let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+        let is_valid_unquoted = text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
         let name = match text.strip_prefix('"') {
             Some(rest) => rest.strip_suffix('"')?.replace("\"\"", "\""),
-            None => is_plain.then(|| text.to_ascii_lowercase())?,
+            None if is_valid_unquoted => text.to_ascii_lowercase(),
+            None => return None,
         };
         (!name.is_empty()).then_some(name)
     })
@@ -246,6 +276,7 @@ fn contact_points(field: &Field<'_>) -> Result<Vec<String>, ConfigError> {
     Ok(points)
 }
 
+/// Parses a single name or a non-empty list of names.
 fn names(field: &Field<'_>) -> Result<Vec<String>, ConfigError> {
     match field.one_or_more() {
         [] => Err(field.invalid("must not be empty")),
@@ -253,24 +284,28 @@ fn names(field: &Field<'_>) -> Result<Vec<String>, ConfigError> {
     }
 }
 
-fn bounded(field: &Field<'_>, most: u32) -> Result<u32, ConfigError> {
-    let must = format!("must be an integer from 1 to {most}");
-    field.parsed(&must, |text| text.parse().ok().filter(|count| (1..=most).contains(count)))
+fn bounded(field: &Field<'_>, max: u32) -> Result<u32, ConfigError> {
+    let requirement = format!("must be an integer from 1 to {max}");
+    field.parsed(&requirement, |text| text.parse().ok().filter(|count| (1..=max).contains(count)))
 }
 
-fn duration(field: &Field<'_>, least: Duration) -> Result<Duration, ConfigError> {
-    let duration = field.duration(least)?;
-    (duration <= LONGEST).then_some(duration).ok_or_else(|| field.invalid("must be at most 3650d"))
+/// Parses a duration from `min` to [`MAX_DURATION`].
+fn duration(field: &Field<'_>, min: Duration) -> Result<Duration, ConfigError> {
+    let duration = field.duration(min)?;
+    if duration > LONGEST {
+        return Err(field.invalid("must be at most 3650d"));
+    }
+    Ok(duration)
 }
 
 fn sweeps(field: &Field<'_>) -> Result<Vec<Duration>, ConfigError> {
-    let ages = field.one_or_more().iter().map(|age| duration(age, Duration::from_secs(1)));
-    let mut ages = ages.collect::<Result<Vec<_>, _>>()?;
-    ages.sort_unstable();
-    if ages.is_empty() {
+    let delays = field.one_or_more().iter().map(|item| duration(item, Duration::from_secs(1)));
+    let mut delays = delays.collect::<Result<Vec<_>, _>>()?;
+    delays.sort_unstable();
+    if delays.is_empty() {
         return Err(
             field.invalid("must not be empty: without a sweep, late rows are never delivered")
         );
     }
-    Ok(ages)
+    Ok(delays)
 }

@@ -1,9 +1,10 @@
-//! `routes[].cloudevents`: events as CloudEvents 1.0.
+//! Parses `routes[].cloudevents`, with which a route sends its events in the CloudEvents 1.0 format. Each attribute
+//! becomes a template, which the router renders from the event's row.
 
 use super::field::{Field, Fields};
 use super::{ConfigError, SinkConfig, TemplatePart, TemplateText};
 
-/// Names that an extension cannot have (CloudEvents, "Context Attributes").
+/// The names that CloudEvents reserves ("Context Attributes"), and that an extension attribute therefore cannot have.
 const CORE: [&str; 9] = [
     "specversion",
     "id",
@@ -16,32 +17,36 @@ const CORE: [&str; 9] = [
     "data",
 ];
 
-/// With the core attributes and the headers that a route may have, few enough to be numbered by a byte.
+/// The maximum number of extension attributes. A message's headers are indexed by a `u8`, so the extensions, the core
+/// attributes and the route's own headers must fit into that range together.
 const MAX_EXTENSIONS: usize = 20;
 
 #[derive(Clone, Debug)]
 pub struct CloudEventsConfig {
     pub mode: CloudEventsMode,
-    /// All but `time` and `datacontenttype`, in the order in which they are sent.
+    /// The attributes in the order in which they are sent, except for `time` and `datacontenttype`.
     pub attributes: Vec<AttributeConfig>,
-    /// `datacontenttype`, unless it is what the payload's column says.
+    /// The template of `datacontenttype`. With `None`, the content type is derived from the payload column.
     pub content_type: Option<TemplateText>,
 }
 
-/// Where a message has the attributes.
+/// The part of a message that carries the attributes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CloudEventsMode {
+    /// In binary mode, each attribute is a header.
     Headers(CloudEventsBinding),
-    /// In its value, which is a JSON object.
+    /// In structured mode, the message value is a JSON object with the attributes and the payload.
     Value,
 }
 
 /// How a protocol carries the attributes in headers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CloudEventsBinding {
+    /// The text that precedes an attribute's name in the name of its header.
     pub prefix: &'static str,
-    /// The header for `datacontenttype`.
+    /// The name of the header that carries `datacontenttype`.
     pub content_type: &'static str,
+    /// Whether the header values are percent-encoded.
     pub is_percent_encoded: bool,
 }
 
@@ -53,14 +58,14 @@ impl CloudEventsBinding {
 #[derive(Clone, Debug)]
 pub struct AttributeConfig {
     pub name: String,
-    /// Without a value, an attribute is left out.
+    /// The template of the value. An optional attribute is omitted if the row has no value for it.
     pub value: TemplateText,
-    /// An event without a value for it is no CloudEvent.
+    /// Whether the attribute must have a value for the event to be a valid CloudEvent.
     pub is_required: bool,
 }
 
 impl CloudEventsConfig {
-    /// Those whose columns must be there.
+    /// Returns the templates of all attributes, so that their columns can be checked against the outbox table.
     pub(super) fn templates(&self) -> impl Iterator<Item = &TemplateText> {
         let attributes = self.attributes.iter().map(|attribute| &attribute.value);
         attributes.chain(&self.content_type)
@@ -80,14 +85,17 @@ pub(super) fn cloudevents(
         "dataschema",
         "extensions",
     ])?;
-    let headers = CloudEventsMode::Headers(sink.cloudevents_binding());
-    let modes = [("binary", headers), ("structured", CloudEventsMode::Value)];
+    let binary_mode = CloudEventsMode::Headers(sink.cloudevents_binding());
+    let modes = [("binary", binary_mode), ("structured", CloudEventsMode::Value)];
+
     let source = fields.need("source")?.template()?;
     let mut event_type = fields.read_or("type", "${event_type}", Field::template)?;
     if fields.get("type").is_none() {
-        // The table may lack the column of a default: the place to say so is here.
+        // Only templates with a location in the file are checked for missing columns. `type` is required, so its
+        // default gets the location of this section, where a missing column is then reported.
         event_type.location = field.location;
     }
+
     let mut attributes = vec![
         required("specversion", constant("1.0")),
         required("id", role("id")),
@@ -107,22 +115,22 @@ pub(super) fn cloudevents(
 
 fn extensions(fields: &Fields<'_>) -> Result<Vec<AttributeConfig>, ConfigError> {
     let Some(field) = fields.get("extensions") else { return Ok(Vec::new()) };
-    let named = field.named()?;
-    if named.len() > MAX_EXTENSIONS {
+    let entries = field.named()?;
+    if entries.len() > MAX_EXTENSIONS {
         return Err(field.invalid(&format!("can have at most {MAX_EXTENSIONS} extensions")));
     }
     let extension = |(name, value): (&str, &Field<'_>)| {
         let is_legal = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
-        let wrong = if CORE.contains(&name) {
+        let problem = if CORE.contains(&name) {
             "is a core attribute, not an extension"
         } else if name.is_empty() || !name.chars().all(is_legal) {
             "is not a valid CloudEvents attribute name: use only lower-case letters and digits"
         } else {
             return Ok(optional(name, value.template()?));
         };
-        Err(ConfigError::invalid(value.key_location, format!("`{name}` {wrong}")))
+        Err(ConfigError::invalid(value.key_location, format!("`{name}` {problem}")))
     };
-    named.into_iter().map(extension).collect()
+    entries.into_iter().map(extension).collect()
 }
 
 fn required(name: &str, value: TemplateText) -> AttributeConfig {
@@ -133,6 +141,7 @@ fn optional(name: &str, value: TemplateText) -> AttributeConfig {
     AttributeConfig { name: name.to_owned(), value, is_required: false }
 }
 
+/// Returns the template `${name}`, without filters, which yields the value of the column with that role.
 fn role(name: &str) -> TemplateText {
     let parts = vec![TemplatePart::Placeholder(name.to_owned(), Vec::new())];
     TemplateText { parts, ..TemplateText::default() }

@@ -1,4 +1,8 @@
-//! Commands that print a secret: a password or token that lives for a short time only.
+//! Parses `password_command` and `token_command`. Each names a program that the relay runs to obtain a short-lived
+//! password or token, which the program prints.
+//!
+//! The parser normally warns that `$NAME` was probably meant as `${env:NAME}`. This module withdraws that warning
+//! wherever a shell will expand the variable.
 
 use super::field::{Field, Yaml};
 use super::{ConfigError, Secret};
@@ -12,13 +16,13 @@ pub struct SecretCommand {
     pub arguments: Vec<Secret>,
 }
 
-/// A list is run as it is, and a text by the shell.
+/// Parses a command. A list is a program with its arguments, and a string is a script for `sh -c`.
 pub(super) fn command(field: &Field<'_>) -> Result<SecretCommand, ConfigError> {
     let Yaml::List(words) = &field.yaml else {
-        let line = field.hidden().filled_text()?;
-        // The shell expands `$NAME` itself.
+        let script = field.hidden().filled_text()?;
+        // The shell expands `$NAME` itself, so that is not a mistake here.
         field.expander.mistakes.forget(field.location);
-        let arguments = vec![Secret::new("-c"), Secret::new(line)];
+        let arguments = vec![Secret::new("-c"), Secret::new(script)];
         return Ok(SecretCommand { program: "sh".to_owned(), arguments });
     };
     let Some((program, arguments)) = words.split_first() else {
@@ -30,7 +34,9 @@ pub(super) fn command(field: &Field<'_>) -> Result<SecretCommand, ConfigError> {
 
     // A shell in the list, as in `[bash, -c, SCRIPT]`, expands `$NAME` in its arguments.
     let is_shell = |word: &Field<'_>| {
-        word.scalar().is_ok_and(|name| SHELLS.contains(&name.rsplit('/').next().unwrap_or(name)))
+        let Ok(path) = word.scalar() else { return false };
+        let file_name = path.rsplit('/').next().unwrap_or(path);
+        SHELLS.contains(&file_name)
     };
     for argument in words.iter().skip_while(|word| !is_shell(word)) {
         field.expander.mistakes.forget(argument.location);

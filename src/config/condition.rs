@@ -1,36 +1,43 @@
-//! `routes[].match`: which events a route takes.
+//! Parses `routes[].match`, the conditions on column values by which the router selects a route for an event.
 
 use regex::Regex;
 
 use super::field::Field;
 use super::{ConfigError, Location, pattern, wildcard};
 
-/// The name that stands for the event's table.
+/// The pseudo-column whose value is the name of the event's table.
 const TABLE: &str = "@table";
 
 /// One entry of a route's `match`.
 #[derive(Clone, Debug)]
 pub struct Condition {
-    /// A role's name first, else a column's exact name; `@table` is the event's table.
+    /// The column to test. The name is looked up as a role first, and then as an exact column name. `@table` tests the
+    /// name of the event's table.
     pub column: String,
-    /// NULL is never accepted.
+    /// The values that satisfy the condition. NULL never does.
     pub accepts: MatchConfig,
+    /// The position of the entry in the configuration file, for error messages.
     pub location: Location,
 }
 
+/// The set of values that a condition accepts.
 #[derive(Clone, Debug)]
 pub enum MatchConfig {
-    /// One of these, which are sorted.
+    /// The value must equal one of these strings, which are sorted for binary search.
     Texts(Vec<String>),
-    /// Anchored at both ends: it matches a whole value.
+    /// The value must match this expression, which is anchored at both ends.
     Regex(Regex),
 }
 
 impl MatchConfig {
-    /// The same for a boolean column, where `True` is `true`, and `t` and `f` are deprecated spellings.
+    /// Adapts the condition to a boolean column, whose values are compared as `true` and `false`. The configuration may
+    /// list those in any letter case, or use the deprecated spellings `t` and `f`.
     pub fn for_boolean(&self) -> Self {
         let is_accepted = |(short, long): &(&str, &str)| {
-            let is_listed = matches!(self, Self::Texts(texts) if texts.iter().any(|it| it.eq_ignore_ascii_case(long)));
+            let is_listed = match self {
+                Self::Texts(texts) => texts.iter().any(|text| text.eq_ignore_ascii_case(long)),
+                Self::Regex(_) => false,
+            };
             is_listed || self.accepts(short.as_bytes()) || self.accepts(long.as_bytes())
         };
         let accepted = [("f", "false"), ("t", "true")].into_iter().filter(is_accepted);
@@ -39,13 +46,14 @@ impl MatchConfig {
 
     pub fn accepts(&self, value: &[u8]) -> bool {
         match self {
-            Self::Texts(texts) => texts.binary_search_by(|it| it.as_bytes().cmp(value)).is_ok(),
+            Self::Texts(texts) => texts.binary_search_by(|text| text.as_bytes().cmp(value)).is_ok(),
             Self::Regex(regex) => std::str::from_utf8(value).is_ok_and(|text| regex.is_match(text)),
         }
     }
 }
 
 impl Condition {
+    /// Whether the condition tests the name of the event's table instead of a column.
     pub fn is_for_table(&self) -> bool {
         self.column == TABLE
     }
@@ -73,15 +81,18 @@ pub(super) fn conditions(field: &Field<'_>) -> Result<Vec<Condition>, ConfigErro
     Ok(conditions)
 }
 
+/// Parses the right-hand side of a condition: a value, a list of values, or `{regex: …}`.
 fn accepts(value: &Field<'_>) -> Result<MatchConfig, ConfigError> {
     if value.is_map() {
-        let [whole, _] = pattern::regex(value.fields(&["regex"])?.need("regex")?)?;
-        return Ok(MatchConfig::Regex(whole));
+        let fields = value.fields(&["regex"])?;
+        let [anchored, _unanchored] = pattern::regex(fields.need("regex")?)?;
+        return Ok(MatchConfig::Regex(anchored));
     }
     let mut texts = value.texts()?;
     if texts.is_empty() {
         return Err(value.invalid("must list at least one value"));
     }
+    // Values are compared literally, so one that looks like a pattern or a comma-separated list gets a warning.
     if let Some(mistake) = wildcard::in_match(value, &texts) {
         value.expander.mistakes.record(value.location, mistake);
     }
@@ -95,7 +106,7 @@ mod tests {
 
     #[test]
     fn a_boolean_column_matches_in_any_case() {
-        let accepts = MatchConfig::Texts(vec!["True".to_owned()]).for_boolean();
-        assert!(accepts.accepts(b"true") && !accepts.accepts(b"false"));
+        let condition = MatchConfig::Texts(vec!["True".to_owned()]).for_boolean();
+        assert!(condition.accepts(b"true") && !condition.accepts(b"false"));
     }
 }

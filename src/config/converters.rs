@@ -1,4 +1,5 @@
-//! A route's `converters`: Kafka Connect's encodings of keys, values and headers.
+//! Parses `routes[].converters`, with which the router encodes keys, values and headers as Kafka Connect's converters
+//! do. Consumers then receive the same bytes as from Debezium.
 
 use super::field::Field;
 use super::{ConfigError, TemplateText};
@@ -17,59 +18,66 @@ const KEYS: [&str; 10] = [
     "raw_bytes",
 ];
 
-/// A part without a converter keeps pgoutbox's own format.
+/// The converters of one route. A key, value or header whose converter is `None` keeps pgoutbox's own format.
 #[derive(Clone, Debug, Default)]
 pub struct ConvertersConfig {
     pub key: Option<Converter>,
     pub value: Option<Converter>,
     pub headers: Option<Converter>,
+    /// If this is set, a JSON payload is sent as a structure instead of a string, as with Debezium's
     /// `table.expand.json.payload`.
     pub expand_payload: Option<Expansion>,
     pub types: TypeModes,
-    /// The name of an envelope's schema.
+    /// The schema name for a value that is an envelope, which is an object with the payload and other columns.
     pub schema_name: Option<TemplateText>,
-    /// The parts in which a `bytea` bypasses the converter, as with BinaryDataConverter and a delegate.
+    /// The parts, key or value, in which a `bytea` is sent as raw bytes instead of through the converter. This imitates
+    /// Debezium's `BinaryDataConverter` with a delegate converter.
     pub raw_bytes: Vec<RecordPart>,
 }
 
+/// The Kafka Connect converter to imitate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Converter {
-    /// StringConverter, or ByteArrayConverter for a `bytea`.
+    /// This is `StringConverter`, or `ByteArrayConverter` for a `bytea`.
     String,
-    /// SimpleHeaderConverter.
+    /// This is `SimpleHeaderConverter`, which applies only to headers.
     Simple,
-    /// JsonConverter with `schemas.enable=false`.
+    /// This is `JsonConverter` with `schemas.enable=false`.
     Json,
-    /// JsonConverter.
+    /// This is `JsonConverter` with `schemas.enable=true`.
     JsonWithSchema,
 }
 
-/// Which members an expanded payload keeps. Debezium drops both kinds by default.
+/// Which JSON members an expanded payload keeps. By default, Debezium drops nulls and empty arrays.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Expansion {
     pub keeps_nulls: bool,
     pub keeps_empty_arrays: bool,
 }
 
-/// Debezium's choice of a Kafka Connect type for a column type.
+/// The Debezium settings that decide how PostgreSQL's column types map to Kafka Connect types.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TypeModes {
     pub time_precision: TimePrecision,
     pub decimals: Decimals,
 }
 
-/// `time.precision.mode`.
+/// The encoding of dates and times, with the values of Debezium's `time.precision.mode`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TimePrecision {
+    /// The unit follows the precision of the column.
     #[default]
     Adaptive,
+    /// The unit follows the precision of the column, except that a `time` is always in microseconds.
     AdaptiveTimeMicroseconds,
+    /// Kafka Connect's own types are used, which have millisecond precision.
     Connect,
 }
 
-/// `decimal.handling.mode`.
+/// The encoding of `numeric` columns, with the values of Debezium's `decimal.handling.mode`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Decimals {
+    /// The value is Kafka Connect's binary `Decimal`, which JSON shows in Base64.
     #[default]
     Precise,
     Double,
@@ -77,6 +85,7 @@ pub enum Decimals {
 }
 
 impl ConvertersConfig {
+    /// Returns the converter of the key or of the value.
     pub fn of(&self, part: RecordPart) -> Option<Converter> {
         match part {
             RecordPart::Key => self.key,
@@ -84,13 +93,14 @@ impl ConvertersConfig {
         }
     }
 
+    /// Whether the key, the value or the headers have a converter.
     pub fn is_used(&self) -> bool {
-        self.key.or(self.value).or(self.headers).is_some()
+        self.key.is_some() || self.value.is_some() || self.headers.is_some()
     }
 }
 
 impl Converter {
-    /// Its name in the configuration.
+    /// Returns the name by which the configuration selects this converter.
     pub const fn name(self) -> &'static str {
         match self {
             Self::String => "string",
@@ -108,9 +118,9 @@ impl Converter {
 pub(super) fn converters(field: &Field<'_>) -> Result<ConvertersConfig, ConfigError> {
     let fields = field.fields(&KEYS)?;
     let all = [Converter::Simple, Converter::String, Converter::Json, Converter::JsonWithSchema];
-    let all = all.map(|converter| (converter.name(), converter));
-    let [_, not_for_headers @ ..] = all;
-    let flag = |key| {
+    let header_choices = all.map(|converter| (converter.name(), converter));
+    let [_simple, key_or_value_choices @ ..] = header_choices;
+    let read_flag = |key| {
         fields.read_or(key, "false", |field| field.choice(&[("true", true), ("false", false)]))
     };
     let precisions = [
@@ -123,23 +133,27 @@ pub(super) fn converters(field: &Field<'_>) -> Result<ConvertersConfig, ConfigEr
         ("double", Decimals::Double),
         ("string", Decimals::String),
     ];
-    let value = fields.read("value", |field| field.choice(&not_for_headers))?;
-    let expands = flag("expand_payload")?;
+
+    let value = fields.read("value", |field| field.choice(&key_or_value_choices))?;
+    let expands = read_flag("expand_payload")?;
     if expands && !value.is_some_and(Converter::is_json) {
-        let must = "requires `value: json` or `value: json_with_schema`";
-        return Err(fields.need("expand_payload")?.invalid(must));
+        let requirement = "requires `value: json` or `value: json_with_schema`";
+        return Err(fields.need("expand_payload")?.invalid(requirement));
     }
     let expansion = Expansion {
-        keeps_nulls: flag("keep_nulls")?,
-        keeps_empty_arrays: flag("keep_empty_arrays")?,
+        keeps_nulls: read_flag("keep_nulls")?,
+        keeps_empty_arrays: read_flag("keep_empty_arrays")?,
     };
-    let parts = [RecordPart::Key, RecordPart::Value].map(|it| (it.name(), it));
-    let raw_bytes = fields
-        .read("raw_bytes", |field| field.list()?.iter().map(|it| it.choice(&parts)).collect())?;
+
+    let parts = [RecordPart::Key, RecordPart::Value].map(|part| (part.name(), part));
+    let raw_bytes = fields.read("raw_bytes", |field| {
+        field.list()?.iter().map(|item| item.choice(&parts)).collect()
+    })?;
+
     Ok(ConvertersConfig {
-        key: fields.read("key", |field| field.choice(&not_for_headers))?,
+        key: fields.read("key", |field| field.choice(&key_or_value_choices))?,
         value,
-        headers: fields.read("headers", |field| field.choice(&all))?,
+        headers: fields.read("headers", |field| field.choice(&header_choices))?,
         expand_payload: expands.then_some(expansion),
         types: TypeModes {
             time_precision: fields

@@ -1,4 +1,6 @@
-//! Whole `alerts` sections, and the one error that each wrong one gets.
+//! Tests the parsing of whole `alerts` sections, and the error that each invalid section produces.
+//!
+//! Every secret in these tests contains `hush`, so that a leak is easy to detect.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -6,6 +8,7 @@ use std::time::Duration;
 use super::*;
 use crate::config::Config;
 
+/// Parses `alerts` as the body of the section, which begins on line 3 of a file named `/etc/pgoutbox.yaml`.
 fn parse(alerts: &str) -> Result<AlertsConfig, String> {
     let text =
         format!("source: {{postgres: {{url: postgres://localhost/shop}}}}\nalerts:\n{alerts}");
@@ -22,6 +25,7 @@ fn rule<'a>(alerts: &'a AlertsConfig, name: &str) -> &'a AlertRule {
 #[test]
 fn without_a_section_the_defaults_are_on_and_there_is_no_receiver() {
     let alerts = parse("  {}").unwrap();
+    // Of the 41 default rules, two apply only to Cassandra.
     assert_eq!(alerts.rules.len(), 39);
     assert!(alerts.receivers.is_empty());
     let lag = rule(&alerts, "PgoutboxSlotLagSeconds");
@@ -30,10 +34,11 @@ fn without_a_section_the_defaults_are_on_and_there_is_no_receiver() {
     assert_eq!(alerts.rules, postgres_defaults());
 }
 
+/// Returns the default rules without the two that apply only to Cassandra.
 fn postgres_defaults() -> Vec<AlertRule> {
     let all = AlertRule::defaults("docs/runbooks");
     all.into_iter()
-        .filter(|rule| !["PgoutboxLag", "PgoutboxUnreadBuckets"].contains(&&*rule.name))
+        .filter(|rule| !["PgoutboxLag", "PgoutboxUnreadBuckets"].contains(&rule.name.as_str()))
         .collect()
 }
 
@@ -43,14 +48,16 @@ fn every_default_is_a_rule_that_can_end_and_has_its_own_name() {
     for rule in &rules {
         assert!(!rule.bound.is_past(rule.clear, rule.threshold), "{}", rule.name);
         assert!(is_name(&rule.name) && rule.name.starts_with("Pgoutbox"), "{}", rule.name);
-        let same = |other: &&AlertRule| {
+        // An override selects its default by name, or by metric and severity, so both must be unique.
+        let has_same_identity = |other: &&AlertRule| {
             other.name == rule.name
                 || (other.metric == rule.metric && other.severity == rule.severity)
         };
-        assert_eq!(rules.iter().filter(same).count(), 1, "{}", rule.name);
+        assert_eq!(rules.iter().filter(has_same_identity).count(), 1, "{}", rule.name);
     }
 }
 
+/// A section with every kind of receiver and rule.
 const WHOLE: &str = r#"
   alertmanager:
     - http://alertmanager:9093
@@ -73,26 +80,33 @@ const WHOLE: &str = r#"
 #[test]
 fn every_key_is_read() {
     let alerts = parse(WHOLE).unwrap();
-    let shown: Vec<(&str, &str)> =
-        alerts.receivers.iter().map(|it| (it.kind.name(), &*it.address)).collect();
+    let receivers: Vec<(&str, &str)> = alerts
+        .receivers
+        .iter()
+        .map(|receiver| (receiver.kind.name(), &*receiver.address))
+        .collect();
     let expected = [
         ("alertmanager", "http://alertmanager:9093"),
         ("alertmanager", "https://[::1]:9093"),
         ("alertmanager", "https://two:9093"),
         ("webhook", "https://hooks.example.com"),
     ];
-    assert_eq!(shown, expected);
-    let [_, files, login, webhook] = &*alerts.receivers else { panic!("four") };
-    assert_eq!(files.url.expose(), "https://[::1]:9093/prefix");
-    assert_eq!(files.tls.ca_file, Some(PathBuf::from("/etc/ca.pem")));
-    let Some(Credentials::Password { username, password }) = &login.credentials else { panic!() };
+    assert_eq!(receivers, expected);
+
+    let [_, with_tls, with_url_credentials, webhook] = &*alerts.receivers else { panic!("four") };
+    assert_eq!(with_tls.url.expose(), "https://[::1]:9093/prefix");
+    assert_eq!(with_tls.tls.ca_file, Some(PathBuf::from("/etc/ca.pem")));
+    let Some(Credentials::Password { username, password }) = &with_url_credentials.credentials
+    else {
+        panic!()
+    };
     assert_eq!((&**username, password.expose()), ("us@er", "hush/word"));
     assert_eq!(webhook.url.expose(), "https://hooks.example.com/hush-path?key=hush-key");
     let Some(Credentials::Token(token)) = &webhook.credentials else { panic!() };
     assert_eq!(token.expose(), "hush-token");
     assert_eq!(alerts.repeat, Duration::from_secs(300));
 
-    // In a default's place, with what the file leaves out as it is there.
+    // A rule that overrides a default inherits the settings that it omits.
     let lag = rule(&alerts, "PgoutboxSlotLagBytes");
     let gib = 1_073_741_824.0;
     assert_eq!((lag.threshold, lag.clear, lag.wait), (gib, gib, Duration::from_secs(60)));
@@ -101,17 +115,20 @@ fn every_key_is_read() {
     let backlog = rule(&alerts, "PgoutboxBacklog");
     assert_eq!((backlog.threshold, backlog.clear), (10_000.0, 5_000.0));
     assert_eq!(backlog.wait, Duration::from_secs(600));
-    // Of two of one metric, the one of its severity.
-    let soon = rule(&alerts, "PgoutboxSlotExhaustionImminent");
-    assert_eq!((soon.threshold, soon.clear), (1800.0, 3600.0));
-    assert_eq!(soon.clear_after, Duration::from_secs(300));
+
+    // This metric has two defaults. The one with the same severity is overridden, and the other keeps its 6 hours.
+    let imminent = rule(&alerts, "PgoutboxSlotExhaustionImminent");
+    assert_eq!((imminent.threshold, imminent.clear), (1800.0, 3600.0));
+    assert_eq!(imminent.clear_after, Duration::from_secs(300));
     assert_eq!(rule(&alerts, "PgoutboxSlotExhaustion").threshold, 21_600.0);
-    // Beside the defaults.
-    let ours = rule(&alerts, "WalStatusOurs");
-    assert_eq!((ours.threshold, ours.labels["page"].as_str()), (1.0, "yes"));
+
+    // Rules that match no default are added. The WAL status `extended` has the value 1.
+    let custom = rule(&alerts, "WalStatusOurs");
+    assert_eq!((custom.threshold, custom.labels["page"].as_str()), (1.0, "yes"));
     assert_eq!(rule(&alerts, "PgoutboxSlotSafeWalBytes").severity, Severity::Warning);
     let halted = rule(&alerts, "PgoutboxHalted");
     assert_eq!(halted.runbook_url.as_deref(), Some("https://wiki/halted"));
+    // One rule was disabled and two were added.
     assert!(alerts.rules.iter().all(|rule| rule.name != "PgoutboxSlotLagSeconds"));
     assert_eq!(alerts.rules.len(), postgres_defaults().len() + 1);
 }
@@ -124,6 +141,7 @@ fn a_rule_keeps_the_place_of_the_default_that_it_replaces() {
     let mut expected = names(&parse("  {}").unwrap());
     expected.retain(|name| name != "PgoutboxSlotLagSeconds");
     expected.push("Ours".to_owned());
+    // The list has a new rule, two overrides and a disabled default. `format!` adds the outer braces of `rules`.
     let rules =
         "halted: {for: 1s}}, {window_events: {for: 10m}}, {slot_lag_seconds: {enabled: false}";
     let alerts = format!("  rules: [{{halted: {{above: 0, name: Ours}}}}, {{{rules}}}]");
@@ -143,6 +161,7 @@ fn nothing_secret_is_shown() {
     assert!(!shown.contains("hush"), "{shown}");
 }
 
+/// Asserts that the section is rejected with `error`, which begins with the line and column.
 #[track_caller]
 fn check(alerts: &str, error: &str) {
     let found = parse(alerts).expect_err(alerts);
@@ -201,7 +220,7 @@ fn a_wrong_rule_is_an_error_with_its_place() {
 
 #[test]
 fn a_wrong_receiver_is_an_error_without_its_secrets() {
-    let must = "must be a URL such as `http://alertmanager:9093`";
+    let requirement = "must be a URL such as `http://alertmanager:9093`";
     for url in [
         "hush:9093",
         "ftp://hush",
@@ -210,7 +229,7 @@ fn a_wrong_receiver_is_an_error_without_its_secrets() {
         "http://a:0/hush",
         "http://a#hush",
     ] {
-        check(&format!("  webhook: \"{url}\""), &format!("3:12: `alerts.webhook` {must}"));
+        check(&format!("  webhook: \"{url}\""), &format!("3:12: `alerts.webhook` {requirement}"));
     }
     check(
         "  webhook: http://hush@host/",
