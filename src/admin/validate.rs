@@ -1,4 +1,8 @@
-//! `pgoutbox config validate`: everything that can be checked without servers or secrets.
+//! Checks a configuration file for `pgoutbox config validate`, without contacting servers or requiring secrets.
+//!
+//! The input is an [`Inspection`], the result of a parse that continues after errors. A value is *unresolved* if it
+//! refers to an unavailable environment variable or file. The inspection replaces invalid and unresolved values with
+//! *substitutes*, which must not cause findings of their own.
 
 use std::path::Path;
 
@@ -9,46 +13,53 @@ use crate::primitives::failure::Failure;
 use crate::report::finding::Finding;
 use crate::sink::kafka::validate::{UNKNOWN_PROPERTY, invalid_settings};
 
-/// The errors in the order of the file, then the warnings, then the values that could not be checked.
+/// Returns the findings for `file`: errors in file order, then warnings, then the values that could not be checked.
 pub fn validate(file: &Path, inspection: &Inspection) -> Vec<Finding> {
     let Inspection { config, errors, unresolved, locations } = inspection;
     let mut errors =
         Vec::from_iter(errors.iter().map(|it| (it.location, Failure::configuration(&it.message))));
-    let is_complete = errors.is_empty();
-    for (path, failure) in
-        config.iter().flat_map(|it| client_errors(it).into_iter().chain(certificate_error(it)))
-    {
+    let parsed_without_errors = errors.is_empty();
+
+    let setting_errors = config
+        .iter()
+        .flat_map(|config| client_errors(config).into_iter().chain(certificate_error(config)));
+    for (path, failure) in setting_errors {
         let location = locations.get(&path).copied().unwrap_or_default();
-        if failure.peer_code() == Some(UNKNOWN_PROPERTY)
-            || unresolved.iter().all(|it| it.path != path)
-        {
+        // An error about a substitute means nothing, but an unknown Kafka property is wrong whatever its value.
+        let is_resolved = unresolved.iter().all(|value| value.path != path);
+        if failure.peer_code() == Some(UNKNOWN_PROPERTY) || is_resolved {
             errors.push((location, failure));
         }
     }
+
     errors.sort_by_key(|(location, _)| *location);
     let mut findings = Vec::from_iter(
         errors.iter().map(|(at, failure)| Finding::from_failure(place(file, *at), failure)),
     );
+
     if let Some(config) = config {
+        // The tables and their columns are unknown without a database, hence the empty lists.
         findings.extend(warnings(config, &[]));
         // A substitute in a route would cause false warnings.
-        if is_complete && unresolved.iter().all(|it| !it.path.starts_with("routes")) {
+        if parsed_without_errors && unresolved.iter().all(|it| !it.path.starts_with("routes")) {
             findings.extend(super::check::of_routes(config, &[]));
         }
     }
-    findings.extend(unresolved.iter().map(|it| {
+
+    findings.extend(unresolved.iter().map(|value| {
         Finding::ok(
-            place(file, it.location),
-            format!("`{}` is not checked: {}", it.path, it.reason),
+            place(file, value.location),
+            format!("`{}` is not checked: {}", value.path, value.reason),
         )
     }));
     findings
 }
 
-/// The settings that a client library would reject, each with its path.
+/// Returns the path and the error of each setting that the PostgreSQL or Kafka client library would reject.
 pub fn client_errors(config: &Config) -> Vec<(String, Failure)> {
-    let url = config.postgres().and_then(|it| Settings::of(&it).err());
-    let mut errors = Vec::from_iter(url.map(|failure| ("source.postgres.url".to_owned(), failure)));
+    let url_error = config.postgres().and_then(|it| Settings::of(&it).err());
+    let mut errors =
+        Vec::from_iter(url_error.map(|failure| ("source.postgres.url".to_owned(), failure)));
     for (name, sink) in &config.sinks {
         if let SinkConfig::Kafka(kafka) = sink {
             errors.extend(
@@ -61,21 +72,24 @@ pub fn client_errors(config: &Config) -> Vec<(String, Failure)> {
     errors
 }
 
-/// The files are secrets, so they need not exist.
+/// Returns the setting's path and the error if the HTTP endpoint's TLS files cannot be loaded. Missing files are not
+/// an error, because they are secrets and need not be available during validation.
 fn certificate_error(config: &Config) -> Option<(String, Failure)> {
     let files =
-        config.http_tls.as_ref().filter(|it| it.cert_file.is_file() && it.key_file.is_file())?;
+        config.http_tls.as_ref().filter(|tls| tls.cert_file.is_file() && tls.key_file.is_file())?;
     Some(("http.tls".to_owned(), server_config(files).err()?))
 }
 
-/// [`Config::warnings`] as findings.
+/// Returns the configuration's warnings as findings. `columns` are the outbox tables' column names, if they are known.
 pub fn warnings(config: &Config, columns: &[&str]) -> Vec<Finding> {
     let file = config.file.as_deref().unwrap_or(Path::new("configuration"));
-    let finding =
-        |it: ConfigWarning| Finding::warning(place(file, it.location), it.message).fix(it.fix);
+    let finding = |warning: ConfigWarning| {
+        Finding::warning(place(file, warning.location), warning.message).fix(warning.fix)
+    };
     config.warnings(columns).into_iter().map(finding).collect()
 }
 
+/// Formats a location as `file:line:column`, or as the file alone for line 0, which means that the line is unknown.
 fn place(file: &Path, Location { line, column }: Location) -> String {
     if line == 0 {
         file.display().to_string()
@@ -89,7 +103,8 @@ mod tests {
     use super::*;
     use crate::report::finding::Level;
 
-    /// Each line of `text` that ends in `#: WORDS` must get one finding of this level with these words, and no other line any.
+    /// Validates `text` without environment variables. Each line that ends in `#: WORDS` must get one finding of `level`
+    /// that contains those words, and the other lines must get none.
     #[track_caller]
     fn check(level: Level, text: &str) {
         let file = Path::new("f");
@@ -166,7 +181,7 @@ routes:
 
     #[test]
     fn payloads_beyond_loopback_need_a_token() {
-        for (http, count) in
+        for (http, expected_warnings) in
             [("listen: ':1'", 1), ("listen: ':1', token: a", 0), ("listen: '[::1]:1'", 0)]
         {
             let text = format!(
@@ -174,7 +189,7 @@ routes:
             );
             assert_eq!(
                 warnings(&Config::parse(&text, None, &|_| None).unwrap(), &[]).len(),
-                count,
+                expected_warnings,
                 "{http}"
             );
         }

@@ -1,8 +1,11 @@
-//! Compares the outbox tables with the topics that their events go to (`pgoutbox verify`). It only reads.
+//! Compares the outbox tables with the Kafka topics that their events go to, for `pgoutbox verify`. It only reads.
 //!
-//! First comes what the relay says of itself, then the rows, and the topics last: so whatever counted as published by then has to
-//! be there. Where a row belongs is asked of the relay's own routes. An event that is not there is judged by its receipts,
-//! because an earlier configuration may have sent it elsewhere.
+//! It reads the relay's stored state first, then the rows, and the topics last. Every row that the state counts as
+//! processed must therefore be in its topic by the time that is read. The relay's own routes decide which topic that
+//! is. An event that is not there is judged by its receipts, because an earlier configuration may have sent it elsewhere.
+//!
+//! A row and its record are matched by their *identity*, a hash of the sink, topic, key and event ID. If the events do
+//! not fit in memory, the comparison takes several *passes*. Each reads all rows and records, but compares only some keys.
 
 mod encoding;
 mod sinks;
@@ -45,7 +48,7 @@ use crate::routing::{Destination, EventPlace, Placed, RESENT, Router, TARGET};
 use crate::sink::kafka::log::{TopicLogs, TopicRecord, WantedHeaders};
 use crate::sink::start::literal_destinations;
 
-/// What is compared: events that were written in this time, of one topic or of all.
+/// Selects the events to compare, by their creation time and topic. A field that is `None` does not restrict them.
 #[derive(Clone, Debug, Default)]
 pub struct VerifyWish {
     pub since: Option<Timestamp>,
@@ -53,6 +56,7 @@ pub struct VerifyWish {
     pub topic: Option<String>,
 }
 
+/// The state of one run of `pgoutbox verify`.
 struct Comparison<'a> {
     config: &'a Config<PostgresConfig>,
     session: &'a SqlSession,
@@ -61,23 +65,28 @@ struct Comparison<'a> {
     router: Router,
     notes: Arc<RelayNotes>,
     tables: Vec<ComparedTable>,
-    /// By the index of their sink.
+    /// The topic reader of each Kafka sink, by the sink's index.
     logs: HashMap<usize, TopicLogs>,
+    /// The headers to extract from each record.
     headers: WantedHeaders,
+    /// Whether no record's timestamp is much earlier than its row's creation time, so that the two can be compared.
     has_row_times: bool,
+    /// Gives each partition of the compared topics an index.
     partitions: PartitionTable,
+    /// The events of the current pass.
     events: ComparedEvents,
+    /// Numbers the combinations of table and aggregate type, by which a suggested resend selects events.
     groups: EventGroups,
-    /// Records of which no row is known yet.
+    /// The records that matched no event and await a lookup by ID, each with its topic and identity.
     strange: Vec<(ComparedTopic, TopicRecord, u64)>,
-    /// Everything is read once more for each further share of the events.
+    /// Whether this is the first pass. Rows and records that every pass sees are counted only in the first.
     is_first: bool,
-    /// Topics whose records do not say which event they are.
+    /// The topics that cannot be verified, because one of their routes sets no event ID header.
     nameless: BTreeSet<Arc<str>>,
     report: VerifyReport,
 }
 
-/// An open session and the events to compare.
+/// An open SQL session, and the filter for the events to compare.
 pub struct VerifyPlan {
     session: SqlSession,
     wish: VerifyWish,
@@ -96,42 +105,48 @@ pub async fn plan(
     Ok(VerifyPlan { session, wish: VerifyWish { since, until, topic } })
 }
 
-/// Compares; `tell` hears what it does, and how much of that is done.
+/// Runs the comparison. `on_progress` receives a description of the current step, and its completed fraction.
 pub async fn verify(
     config: &Config<PostgresConfig>,
-    VerifyPlan { session, wish }: &VerifyPlan,
-    tell: &mut dyn FnMut(&str, f64),
+    VerifyPlan { session, wish: filter }: &VerifyPlan,
+    on_progress: &mut dyn FnMut(&str, f64),
 ) -> Result<VerifyReport, Failure> {
-    config.source.slot.as_deref().ok_or_else(|| {
-        Failure::configuration(
+    if config.source.slot.is_none() {
+        return Err(Failure::configuration(
             "`verify` requires `source.postgres.slot` to determine which events are published",
-        )
-    })?;
+        ));
+    }
+
     let logs = topic_logs(config).await?;
-    // Records are matched by their encoded keys.
-    let mut encoding = config.clone();
-    Box::pin(registry::load(&mut encoding.routes, registry::LoadPurpose::Command)).await?;
-    let began = Timestamp::now();
-    let router = Router::new(&encoding);
-    let notes = RelayNotes::read(session, config).await?;
-    let span = (wish.since, wish.until);
-    let tables = ComparedTable::all(session, config, &router, &notes, span).await?;
-    if let Some(table) = tables.iter().find(|it| !it.has_time && span != (None, None)) {
+    // Records are matched by their encoded keys, so the routes need their schemas.
+    let mut config_with_schemas = config.clone();
+    Box::pin(registry::load(&mut config_with_schemas.routes, registry::LoadPurpose::Command))
+        .await?;
+
+    let started_at = Timestamp::now();
+    let router = Router::new(&config_with_schemas);
+    let relay_state = RelayNotes::read(session, config).await?;
+    let time_range = (filter.since, filter.until);
+    let tables = ComparedTable::all(session, config, &router, &relay_state, time_range).await?;
+    let has_time_filter = filter.since.is_some() || filter.until.is_some();
+    if has_time_filter && let Some(table) = tables.iter().find(|table| !table.has_time) {
         let message = format!("table `{}` has no creation time column", table.name());
         return Err(Failure::fixable(message).fix("omit `--since` and `--until`"));
     }
-    let ids: BTreeSet<_> = config.routes.iter().filter_map(RouteConfig::id_header).collect();
+
+    let id_headers: BTreeSet<_> = config.routes.iter().filter_map(RouteConfig::id_header).collect();
     let comparison = Comparison {
         config,
         session,
-        wish,
-        began,
+        wish: filter,
+        began: started_at,
         router,
-        notes: Arc::new(notes),
+        notes: Arc::new(relay_state),
         tables,
         logs,
         headers: WantedHeaders {
-            ids: ids.into_iter().map(str::to_owned).collect(),
+            ids: id_headers.into_iter().map(str::to_owned).collect(),
+            // These headers identify a resent record, and a dead letter's original topic. `records` relies on their order.
             marks: vec![RESENT, TARGET],
         },
         has_row_times: has_row_times(config),
@@ -143,11 +158,12 @@ pub async fn verify(
         nameless: BTreeSet::new(),
         report: VerifyReport::default(),
     };
-    comparison.run(tell).await
+    comparison.run(on_progress).await
 }
 
-fn identity_of(place: &EventPlace) -> u64 {
-    let EventPlace { sink, destination, key, header_id, .. } = place;
+/// Returns the identity of the record that the routes produce for an event.
+fn identity_of(location: &EventPlace) -> u64 {
+    let EventPlace { sink, destination, key, header_id, .. } = location;
     identity(
         usize::from(sink.0),
         &destination.name(),
@@ -156,7 +172,8 @@ fn identity_of(place: &EventPlace) -> u64 {
     )
 }
 
-/// Whether a record is never much older than its row.
+/// Returns whether no record's timestamp can be much earlier than its row's creation time. That holds unless a route
+/// takes the timestamp from a column other than `created_at`.
 fn has_row_times(config: &Config<PostgresConfig>) -> bool {
     config.routes.iter().all(|route| match &route.message.timestamp {
         TimestampConfig::Commit | TimestampConfig::Broker => true,
@@ -167,39 +184,46 @@ fn has_row_times(config: &Config<PostgresConfig>) -> bool {
 }
 
 impl Comparison<'_> {
-    async fn run(mut self, tell: &mut dyn FnMut(&str, f64)) -> Result<VerifyReport, Failure> {
+    async fn run(
+        mut self,
+        on_progress: &mut dyn FnMut(&str, f64),
+    ) -> Result<VerifyReport, Failure> {
         self.add_named_topics()?;
         loop {
-            self.read_rows(tell).await?;
+            self.read_rows(on_progress).await?;
             self.events.complete();
             if self.is_first {
                 self.find_compacted().await?;
             }
-            let nameless = &self.nameless;
+
+            let topics_without_ids = &self.nameless;
             let mut topics = self.partitions.topics();
-            topics.retain(|topic| !nameless.contains(&topic.name));
+            topics.retain(|topic| !topics_without_ids.contains(&topic.name));
             for topic in topics {
-                self.read_topic(&topic, tell).await?;
+                self.read_topic(&topic, on_progress).await?;
             }
-            Box::pin(self.consult_receipts(tell)).await?;
+            Box::pin(self.consult_receipts(on_progress)).await?;
+
             let report = &mut self.report;
             let partitions = &self.partitions;
-            let is_more = self.events.judge(&partitions.kept, |event, verdict| {
+            let needs_another_pass = self.events.judge(&partitions.kept, |event, verdict| {
                 report.take(event, verdict, partitions);
             });
             self.is_first = false;
-            if !is_more {
+            if !needs_another_pass {
                 break;
             }
         }
-        self.name_examples(tell).await?;
+
+        self.name_examples(on_progress).await?;
         let table_names: Vec<_> = self.tables.iter().map(ComparedTable::name).collect();
         self.report.finish(&self.groups, &table_names);
         self.add_notes();
         Ok(self.report)
     }
 
-    /// Those that are there whether or not a row goes there, and those of dead letters, whichever topic they were for.
+    /// Adds the existing topics that the routes name literally, so that they are read even if no row maps to them.
+    /// With `--topic`, it adds only that topic and the dead-letter topics, and fails if that topic does not exist.
     fn add_named_topics(&mut self) -> Result<(), Failure> {
         let routes = self.config.routes.iter();
         let dead_letters: Vec<String> =
@@ -212,9 +236,11 @@ impl Comparison<'_> {
             }
             for name in names.into_iter().filter(|name| logs.partitions(name) > 0) {
                 let topic = ComparedTopic { sink: *sink, name: name.into() };
+                // Asking for the index of one partition registers the whole topic.
                 self.partitions.lane(&topic, 0, logs);
             }
         }
+
         match &self.wish.topic {
             Some(topic) if self.logs.values().all(|logs| logs.partitions(topic) == 0) => {
                 Err(Failure::fixable(format!(
@@ -225,6 +251,7 @@ impl Comparison<'_> {
         }
     }
 
+    /// Asks the brokers which of the compared topics are compacted, and records that in `partitions`.
     async fn find_compacted(&mut self) -> Result<(), Failure> {
         for (sink, kafka) in kafka_sinks(self.config) {
             let topics = self.partitions.topics().into_iter().filter(|topic| topic.sink == sink);
@@ -236,52 +263,68 @@ impl Comparison<'_> {
         Ok(())
     }
 
-    async fn read_rows(&mut self, tell: &mut dyn FnMut(&str, f64)) -> Result<(), Failure> {
+    /// Scans all tables, and collects the events of the current pass.
+    async fn read_rows(&mut self, on_progress: &mut dyn FnMut(&str, f64)) -> Result<(), Failure> {
+        // The tables are moved out and put back, because the callback borrows all of `self`.
         for (index, table) in std::mem::take(&mut self.tables).into_iter().enumerate() {
-            let what = format!("reading `{}`", table.name());
+            let activity = format!("reading `{}`", table.name());
             let session = self.session;
-            let notes = Arc::clone(&self.notes);
-            let take = |row| self.take_row(index, &row).map(|()| true);
-            table.each(session, &notes, &mut |done| tell(&what, done), take).await?;
+            let relay_state = Arc::clone(&self.notes);
+            // The callback returns `true` to continue the scan.
+            let on_row = |row| self.take_row(index, &row).map(|()| true);
+            table
+                .each(session, &relay_state, &mut |done| on_progress(&activity, done), on_row)
+                .await?;
             self.tables.push(table);
         }
         Ok(())
     }
 
-    fn take_row(&mut self, table: usize, row: &ComparedRow) -> Result<(), Failure> {
+    /// Routes a row and adds its event to the comparison. A row that has no record to look for is at most counted.
+    fn take_row(&mut self, table_index: usize, row: &ComparedRow) -> Result<(), Failure> {
         let placed = self.router.place(&row.event, &Transaction::default());
-        let (place, topic) = match placed {
-            Placed::At(place) => match self.topic(&place) {
-                Some(topic) => (place, topic),
+        let (location, topic) = match placed {
+            Placed::At(location) => match self.topic(&location) {
+                Some(topic) => (location, topic),
                 None => return Ok(()),
             },
             Placed::Dropped => {
-                self.report.absent.dropped += u64::from(self.is_first);
+                if self.is_first {
+                    self.report.absent.dropped += 1;
+                }
                 return Ok(());
             }
+            // The event cannot be routed.
             Placed::Nowhere => {
-                self.report.absent.add(row.doing, u64::from(self.is_first));
+                if self.is_first {
+                    self.report.absent.add(row.doing, 1);
+                }
                 return Ok(());
             }
         };
+
         let Some(logs) = self.logs.get(&topic.sink) else { return Ok(()) };
-        let identity = identity_of(&place);
-        let EventPlace { id, header_id, key, partition, ordering_key, .. } = place;
-        let of_key = || logs.partition_of(&topic.name, key.as_ref().unwrap_or(&id));
-        let lane = self.partitions.lane(&topic, partition.unwrap_or_else(of_key), logs);
+        let identity = identity_of(&location);
+        let EventPlace { id, header_id, key, partition, ordering_key, .. } = location;
+        let partition_of_key = || logs.partition_of(&topic.name, key.as_ref().unwrap_or(&id));
+        let partition_index =
+            self.partitions.lane(&topic, partition.unwrap_or_else(partition_of_key), logs);
+
         let created = row.written.map(Timestamp::from_micros).or_else(|| row.event.receipt_time());
         let event = ComparedEvent {
             place: row.place,
-            written: row.written.unwrap_or(i64::MIN),
+            written: row.written.unwrap_or(compared::UNKNOWN_TIME),
             doing: row.doing,
             is_blank: row.is_blank,
             receipt: ReceiptKey::new(&id, created),
             id_hash: id_hash(&bare_id(&header_id)),
-            group: self.groups.add(table, &row.event),
+            group: self.groups.add(table_index, &row.event),
             evidence: row.evidence,
-            ..ComparedEvent::new(identity, ordering_key, lane)
+            ..ComparedEvent::new(identity, ordering_key, partition_index)
         };
-        if self.events.add(event) {
+
+        let has_room = self.events.add(event);
+        if has_room {
             return Ok(());
         }
         let key = String::from_utf8_lossy(key.as_deref().unwrap_or_default()).into_owned();
@@ -291,12 +334,16 @@ impl Comparison<'_> {
         .fix("use a shorter time range, such as `--since 2h`"))
     }
 
-    /// The event's topic, if it is to be compared.
-    fn topic(&mut self, place: &EventPlace) -> Option<ComparedTopic> {
-        let sink = usize::from(place.sink.0);
-        let Destination::Topic(name) = &place.destination else {
+    /// Returns the event's topic, or `None` if the event is not compared. It also records, for the report, the events of
+    /// other sinks than Kafka and the topics without an ID header.
+    fn topic(&mut self, location: &EventPlace) -> Option<ComparedTopic> {
+        let sink = usize::from(location.sink.0);
+        let Destination::Topic(name) = &location.destination else {
             let name = self.config.sinks.get(sink).map(|(name, _)| name.clone())?;
-            *self.report.not_read.entry(name).or_default() += u64::from(self.is_first);
+            let unread_events = self.report.not_read.entry(name).or_default();
+            if self.is_first {
+                *unread_events += 1;
+            }
             return None;
         };
         if !self.logs.contains_key(&sink)
@@ -304,7 +351,7 @@ impl Comparison<'_> {
         {
             return None;
         }
-        let route = self.config.routes.get(usize::from(place.route.0))?;
+        let route = self.config.routes.get(usize::from(location.route.0))?;
         if route.id_header().is_none() {
             self.nameless.insert(Arc::clone(name));
             return None;
@@ -312,30 +359,37 @@ impl Comparison<'_> {
         Some(ComparedTopic { sink, name: Arc::clone(name) })
     }
 
-    /// Reads the tables once more for what is only known by a hash.
-    async fn name_examples(&mut self, tell: &mut dyn FnMut(&str, f64)) -> Result<(), Failure> {
-        let Self { report, router, tables, notes, session, .. } = self;
-        let mut unnamed = report.unnamed();
+    /// Scans the tables again to find the IDs and keys of the reported events, of which only the identity was kept.
+    async fn name_examples(
+        &mut self,
+        on_progress: &mut dyn FnMut(&str, f64),
+    ) -> Result<(), Failure> {
+        let Self { report, router, tables, notes: relay_state, session, .. } = self;
+        let mut unresolved = report.unnamed();
         for table in tables {
-            if unnamed.is_empty() {
+            if unresolved.is_empty() {
                 break;
             }
-            let what = format!("looking up event IDs in `{}`", table.name());
-            let take = |row: ComparedRow| {
-                let Placed::At(place) = router.place(&row.event, &Transaction::default()) else {
+            let activity = format!("looking up event IDs in `{}`", table.name());
+            // The callback returns whether to continue the scan.
+            let on_row = |row: ComparedRow| {
+                let Placed::At(location) = router.place(&row.event, &Transaction::default()) else {
                     return Ok(true);
                 };
-                let identity = identity_of(&place);
-                if unnamed.remove(&identity) {
-                    report.name(identity, &place);
+                let identity = identity_of(&location);
+                if unresolved.remove(&identity) {
+                    report.name(identity, &location);
                 }
-                Ok(!unnamed.is_empty())
+                Ok(!unresolved.is_empty())
             };
-            table.each(session, notes, &mut |done| tell(&what, done), take).await?;
+            table
+                .each(session, relay_state, &mut |done| on_progress(&activity, done), on_row)
+                .await?;
         }
         Ok(())
     }
 
+    /// Adds the compared topics to the report, and a note for each topic or table that could not be fully verified.
     fn add_notes(&mut self) {
         let topics = self.partitions.topics().into_iter();
         self.report.topics = topics.map(|topic| topic.name.to_string()).collect();
@@ -345,7 +399,7 @@ impl Comparison<'_> {
         let absent = self.partitions.topics().into_iter().filter(|topic| !exists(topic));
         let absent = absent
             .map(|it| format!("topic `{}` does not exist or access to it is denied", it.name));
-        let nameless = self.nameless.iter().map(|topic| {
+        let without_ids = self.nameless.iter().map(|topic| {
             format!(
                 "topic `{topic}` was not verified: its records have no event ID header; add one \
                  to its route: `headers: {{id: '${{id}}'}}`"
@@ -357,6 +411,6 @@ impl Comparison<'_> {
                 table.name()
             )
         });
-        self.report.notes = absent.chain(nameless).chain(unordered).collect();
+        self.report.notes = absent.chain(without_ids).chain(unordered).collect();
     }
 }

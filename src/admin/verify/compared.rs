@@ -1,7 +1,12 @@
-//! What the topics must have, in memory, and what came of it. Pure.
+//! Holds the events that `pgoutbox verify` expects in Kafka, matches records to them, and gives each a verdict. It does
+//! no I/O.
 //!
-//! An event takes 88 bytes, whatever its size: it is known by a hash of its topic, key and id. Where there are more events than
-//! may be held at once, they are split by a hash of their keys, and each share is compared by itself.
+//! An event takes 88 bytes, whatever its size, because it is known only by its *identity*: a hash of its sink, topic,
+//! key and ID. If the events do not fit in memory, they are split into ranges of their keys' hashes, and each range is
+//! compared in a *pass* of its own. A pass calls `add` for every row, then `finish_adding`, then `match_record` for
+//! every record, and finally `finish_pass`.
+//!
+//! An event's *current topic* is the one that the current routes choose for it.
 
 use std::collections::VecDeque;
 use std::hash::BuildHasher as _;
@@ -11,26 +16,32 @@ use foldhash::quality::FixedState;
 use crate::primitives::timestamp::Timestamp;
 use crate::relay::receipt::ReceiptKey;
 
-/// Events that are held at once: half a gigabyte.
+/// The maximum number of events in one pass, which keeps them within 512 MiB.
 pub(super) const MOST: usize = 6_000_000;
 const _: () = assert!(MOST * size_of::<ComparedEvent>() <= 512 << 20);
 
-/// Bits of an identity that come from the key.
+/// The number of leading bits of an identity that depend only on the key. They keep a key's events in one pass.
 const KEY_BITS: u32 = 8;
+
+/// The creation time of a row that has none. Like [`NO_OFFSET`], it saves the memory that an `Option` would take.
+pub(super) const UNKNOWN_TIME: i64 = i64::MIN;
+
+/// The offset of an event for which no record has been read.
+const NO_OFFSET: i64 = -1;
 
 /// What the relay has done with an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Doing {
-    /// It counts as published.
+    /// The stored state counts the row as processed, so a record is expected.
     Published,
-    /// It was there before the relay, which may have sent it or not.
+    /// The row existed before the relay was set up, so it may or may not have been sent.
     Earlier,
     Waiting,
     Parked,
     GivenUp,
 }
 
-/// What is known about a published event that today's topic lacks.
+/// What is known about a processed event that is not in its current topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Evidence {
     NoReceipt,
@@ -40,7 +51,7 @@ pub(super) enum Evidence {
     MaybeBeforeSetup,
     /// Its only receipt is that of a relay that printed it.
     Printed,
-    /// Today's cluster acknowledged it for today's topic.
+    /// The configured cluster acknowledged it for its current topic.
     LostFromTopic,
     /// Its receipt names another topic, which does not have it either.
     LostFromEarlierTopic,
@@ -52,76 +63,85 @@ pub(super) enum Evidence {
     Explained,
 }
 
-/// An event that a row of a table stands for.
+/// The event of one outbox row, and the records that have been found for it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ComparedEvent {
     pub(super) identity: u64,
-    /// Hash of the ordering key; 0 without one.
+    /// The hash of the ordering key, or 0 if the event has none.
     pub(super) line: u64,
-    /// Grows with each row that is inserted.
+    /// A number that grows with each inserted row.
     pub(super) place: i64,
-    /// When the row was written, in microseconds.
+    /// The row's creation time since the Unix epoch, or [`UNKNOWN_TIME`].
     pub(super) written: i64,
-    /// Index of the partition that has it, or should.
+    /// The index, among the partitions of all compared topics, of the one that has the event's first record. Until a
+    /// record is found, it is the partition in which one is expected.
     pub(super) lane: u32,
     pub(super) doing: Doing,
-    /// Its value may be null, for which a compacted topic forgets its key.
+    /// Whether the payload is NULL. The record may then be a tombstone, which compaction eventually removes.
     pub(super) is_blank: bool,
-    /// Its first record is one that was sent again.
+    /// Whether the event's first record was written by `pgoutbox resend`.
     pub(super) is_late: bool,
-    /// Offsets of its first and its last record; negative without one.
+    /// The offsets of the event's first and last record, or [`NO_OFFSET`]. They differ if there are duplicates.
     pub(super) first: i64,
     pub(super) last: i64,
-    /// The first record's time, in milliseconds.
+    /// The Kafka timestamp of the first record.
     pub(super) recorded: i64,
     pub(super) receipt: ReceiptKey,
     /// The [`id_hash`] of its ID header, which identifies its record under any topic and key.
     pub(super) id_hash: u32,
-    /// The number of its table and aggregate type.
+    /// The number that `EventGroups` has assigned to the event's combination of table and aggregate type.
     pub(super) group: u32,
     pub(super) evidence: Evidence,
 }
 
-/// Events of some keys: those whose identities begin with these bits.
+/// The events of one pass: those whose identity starts with the `prefix_bits` bits of `prefix`. By default, all.
 #[derive(Clone, Copy, Debug, Default)]
 struct KeyShare {
     bits: u32,
     first: u64,
 }
 
-/// What is known of the partitions.
+/// Describes which records Kafka may have removed from a partition.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct PartitionRest {
-    /// What was written by then (in milliseconds) may have been deleted.
+    /// Records up to this Unix time may have been deleted. `None` if no record of the compared period was deleted.
     pub(super) deleted_until: Option<i64>,
-    /// Only the last record of each key is sure to be there.
+    /// Whether the topic is compacted, so that only the last record of each key is sure to remain.
     pub(super) is_compacted: bool,
 }
 
+/// The result of matching a record with the events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Met {
+    /// The record is the first one of its event.
     First,
     Copy,
-    /// No row stands for it.
+    /// No event has the record's identity.
     Unknown,
-    /// It is for another share.
+    /// The record's key is compared in another pass.
     Other,
 }
 
+/// The result of the comparison for one event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Found,
+    /// The event should have a record, but has none.
     Missing,
-    /// Its topic has it after a later event of its key, which did not come once more behind it.
+    /// The event's record follows that of a later event of its key, and the later event was not redelivered after it.
     OutOfOrder,
-    /// Its topic has it once more behind the newest event of its key.
+    /// The key's last record is a duplicate or resend of this event, although the key has a newer event. This verdict is
+    /// given in addition to `Found` or `OutOfOrder`.
     Stale,
+    /// The event has no record, and needs none because of this status.
     Absent(Doing),
-    /// It may have been deleted with all that was so old.
+    /// The event has no record, but is so old that the topic's retention may have deleted it.
     Deleted,
+    /// The event has no record, but compaction may have removed it.
     Compacted,
 }
 
+/// The events of the current pass, and the key ranges that remain for later passes.
 #[derive(Debug)]
 pub(super) struct ComparedEvents {
     events: Vec<ComparedEvent>,
@@ -130,11 +150,12 @@ pub(super) struct ComparedEvents {
     left: VecDeque<KeyShare>,
 }
 
-/// What a record and its row have in common.
+/// Returns the hash by which a record is matched with its row. `sink` is the sink's index in the configuration.
 pub(super) fn identity(sink: usize, topic: &str, key: Option<&[u8]>, id: &[u8]) -> u64 {
     let state = FixedState::with_seed(0);
-    let key_hash = state.hash_one(key.unwrap_or(id)) >> (64 - KEY_BITS) << (64 - KEY_BITS);
-    key_hash | state.hash_one((sink, topic, key, id)) >> KEY_BITS
+    let key_prefix = state.hash_one(key.unwrap_or(id)) >> (64 - KEY_BITS);
+    let remaining_bits = state.hash_one((sink, topic, key, id)) >> KEY_BITS;
+    (key_prefix << (64 - KEY_BITS)) | remaining_bits
 }
 
 #[expect(clippy::cast_possible_truncation, reason = "any 32 bits of the hash will do")]
@@ -143,18 +164,18 @@ pub(super) fn id_hash(id: &[u8]) -> u32 {
 }
 
 impl ComparedEvent {
-    pub(super) fn new(identity: u64, line: Option<u64>, lane: u32) -> Self {
+    pub(super) fn new(identity: u64, ordering_key_hash: Option<u64>, partition_index: u32) -> Self {
         Self {
             identity,
-            line: line.unwrap_or_default(),
+            line: ordering_key_hash.unwrap_or_default(),
             place: 0,
-            written: i64::MIN,
-            lane,
+            written: UNKNOWN_TIME,
+            lane: partition_index,
             doing: Doing::Published,
             is_blank: false,
             is_late: false,
-            first: -1,
-            last: -1,
+            first: NO_OFFSET,
+            last: NO_OFFSET,
             recorded: 0,
             receipt: ReceiptKey::default(),
             id_hash: 0,
@@ -163,18 +184,22 @@ impl ComparedEvent {
         }
     }
 
-    /// The creation time of its row.
+    /// Returns the creation time of the event's row, if it has one.
     pub(super) fn created(&self) -> Option<Timestamp> {
-        (self.written != i64::MIN).then(|| Timestamp::from_micros(self.written))
+        (self.written != UNKNOWN_TIME).then(|| Timestamp::from_micros(self.written))
     }
 
-    /// Whether it counts as published, although no record of it was read.
+    pub(super) fn has_record(&self) -> bool {
+        self.first >= 0
+    }
+
+    /// Returns whether the row is processed, although no record of it was read.
     fn is_absent(&self) -> bool {
-        self.doing == Doing::Published && self.first < 0
+        self.doing == Doing::Published && !self.has_record()
     }
 
-    /// Whether it was written before `other`, as far as that is known. Rows that were inserted by transactions at the same time
-    /// may be committed in the other order, which the times of their records show.
+    /// Returns whether this event is known to precede `other`. The insert order alone does not prove that, because
+    /// concurrent transactions can commit in the opposite order. The records' timestamps must therefore agree with it.
     fn is_before(&self, other: &Self) -> bool {
         let is_same_time = self.recorded == other.recorded && self.written == other.written;
         self.place < other.place && (self.recorded < other.recorded || is_same_time)
@@ -183,29 +208,36 @@ impl ComparedEvent {
 
 impl KeyShare {
     fn has(self, identity: u64) -> bool {
+        // With an empty prefix, the shift overflows and gives 0, so every identity matches.
         identity.checked_shr(64 - self.bits).unwrap_or_default() == self.first
     }
 
     fn halves(self) -> [Self; 2] {
-        [0, 1].map(|half| Self { bits: self.bits + 1, first: self.first << 1 | half })
+        [0, 1].map(|next_bit| Self { bits: self.bits + 1, first: self.first << 1 | next_bit })
     }
 }
 
 impl ComparedEvents {
-    pub(super) fn new(most: usize) -> Self {
-        Self { events: Vec::new(), most, share: KeyShare::default(), left: VecDeque::new() }
+    pub(super) fn new(max_events: usize) -> Self {
+        Self {
+            events: Vec::new(),
+            most: max_events,
+            share: KeyShare::default(),
+            left: VecDeque::new(),
+        }
     }
 
-    /// Adds one if it is of this share; `false` if there is no room, though all others have other keys.
+    /// Adds the event if it belongs to the current pass. When memory is full, half of the key range is deferred to a
+    /// later pass. Returns `false` if there is no room and the range cannot be split any further.
     pub(super) fn add(&mut self, event: ComparedEvent) -> bool {
         while self.share.has(event.identity) && self.events.len() >= self.most {
             if self.share.bits == KEY_BITS {
                 return false;
             }
-            let [share, other] = self.share.halves();
-            self.left.push_front(other);
-            self.share = share;
-            self.events.retain(|event| share.has(event.identity));
+            let [kept_half, deferred_half] = self.share.halves();
+            self.left.push_front(deferred_half);
+            self.share = kept_half;
+            self.events.retain(|event| kept_half.has(event.identity));
         }
         if self.share.has(event.identity) {
             self.events.push(event);
@@ -213,45 +245,50 @@ impl ComparedEvents {
         true
     }
 
-    /// No more are to be added. A row that was moved while the table was read may have come twice.
+    /// Sorts the events by identity, so that records can be matched, and removes duplicates. A table scan can return a
+    /// row twice if an update has moved it.
     pub(super) fn complete(&mut self) {
         self.events.sort_unstable_by_key(|it| (it.identity, it.line, it.place, it.doing));
         self.events.dedup_by_key(|it| (it.identity, it.line, it.place));
     }
 
-    /// Notes a record at this offset of a partition.
+    /// Assigns a record to its event. `is_resent` says whether `pgoutbox resend` wrote the record.
     pub(super) fn meet(
         &mut self,
         identity: u64,
-        (lane, offset): (u32, i64),
-        time: i64,
-        is_again: bool,
+        (partition_index, offset): (u32, i64),
+        timestamp_ms: i64,
+        is_resent: bool,
     ) -> Met {
         if !self.share.has(identity) {
             return Met::Other;
         }
-        let alike = self.alike(identity);
-        let new = alike.iter().position(|event| event.first < 0);
-        let Some(event) = alike.get_mut(new.unwrap_or_default()) else { return Met::Unknown };
+
+        // The record belongs to the first candidate that has none yet. If all have one, it is a duplicate of the first.
+        let candidates = self.alike(identity);
+        let first_unmatched = candidates.iter().position(|event| !event.has_record());
+        let Some(event) = candidates.get_mut(first_unmatched.unwrap_or(0)) else {
+            return Met::Unknown;
+        };
         event.last = offset;
-        if new.is_none() {
+        if first_unmatched.is_none() {
             return Met::Copy;
         }
         event.first = offset;
-        event.lane = lane;
-        event.recorded = time;
-        event.is_late = is_again;
+        event.lane = partition_index;
+        event.recorded = timestamp_ms;
+        event.is_late = is_resent;
         Met::First
     }
 
-    /// Notes that it was refused for good, and has gone elsewhere.
+    /// Records that an event with this identity was found in a dead-letter topic, so that it is not reported as missing.
     pub(super) fn give_up(&mut self, identity: u64) {
-        if let Some(event) = self.alike(identity).iter_mut().find(|event| event.first < 0) {
+        if let Some(event) = self.alike(identity).iter_mut().find(|event| !event.has_record()) {
             event.doing = Doing::GivenUp;
         }
     }
 
-    /// Events of several tables may look alike: then there are as many records.
+    /// Returns the events with this identity. Rows of several tables can share one, and each then needs its own record.
     fn alike(&mut self, identity: u64) -> &mut [ComparedEvent] {
         let start = self.events.partition_point(|event| event.identity < identity);
         let rest = self.events.get_mut(start..).unwrap_or_default();
@@ -259,8 +296,8 @@ impl ComparedEvents {
         rest.get_mut(..count).unwrap_or_default()
     }
 
-    /// Moves the published events without a record to the first indexes, in the order of their tables and creation times, and
-    /// returns their number. No more records can be matched afterwards.
+    /// Moves the processed events without a record to the front, sorted by table and creation time, and returns their
+    /// number. `table_of` gives an event's table index. No more records can be matched afterwards.
     pub(super) fn gather_absent(&mut self, table_of: impl Fn(&ComparedEvent) -> usize) -> usize {
         let count = self.events.iter().filter(|event| event.is_absent()).count();
         if count > 0 {
@@ -285,17 +322,20 @@ impl ComparedEvents {
         self.events.retain(|event| event.evidence != Evidence::Explained);
     }
 
-    /// Says what came of each event, and goes on to the next share; `false` if that was the last.
+    /// Reports each event's verdict, discards the events, and selects the next key range. Returns whether another pass
+    /// is needed. `retentions` is indexed by partition index.
     pub(super) fn judge(
         &mut self,
-        kept: &[PartitionRest],
-        mut tell: impl FnMut(&ComparedEvent, Verdict),
+        retentions: &[PartitionRest],
+        mut on_verdict: impl FnMut(&ComparedEvent, Verdict),
     ) -> bool {
         self.events.sort_unstable_by_key(|it| (it.line, it.lane, it.first, it.place));
-        for key in self.events.chunk_by(|a, b| (a.line, a.lane) == (b.line, b.lane)) {
-            let kept = key.first().and_then(|it| kept.get(it.lane as usize)).copied();
-            judge_key(key, kept.unwrap_or_default(), &mut tell);
+        for key_events in self.events.chunk_by(|a, b| (a.line, a.lane) == (b.line, b.lane)) {
+            let retention =
+                key_events.first().and_then(|event| retentions.get(event.lane as usize)).copied();
+            judge_key(key_events, retention.unwrap_or_default(), &mut on_verdict);
         }
+
         self.events.clear();
         let next = self.left.pop_front();
         self.share = next.unwrap_or_default();
@@ -303,51 +343,68 @@ impl ComparedEvents {
     }
 }
 
-/// `key` are the events of one ordering key in one partition, in the order of their first records.
+/// Reports the verdicts for the `events` of one ordering key in one partition, which are sorted by their first offset.
 fn judge_key(
-    key: &[ComparedEvent],
-    kept: PartitionRest,
-    tell: &mut impl FnMut(&ComparedEvent, Verdict),
+    events: &[ComparedEvent],
+    retention: PartitionRest,
+    on_verdict: &mut impl FnMut(&ComparedEvent, Verdict),
 ) {
-    let is_ordered = key.first().is_some_and(|event| event.line != 0);
-    let newest_there = key.iter().filter(|event| event.first >= 0).map(|event| event.place).max();
+    let has_ordering_key = events.first().is_some_and(|event| event.line != 0);
+    let newest_found_order = if has_ordering_key {
+        events.iter().filter(|event| event.has_record()).map(|event| event.place).max()
+    } else {
+        None
+    };
+
+    // `newest` is the most recently inserted event so far, ignoring those that only a resend has delivered.
     let mut newest: Option<&ComparedEvent> = None;
-    for event in key {
-        if event.first < 0 {
-            tell(event, absent(event, kept, newest_there.filter(|_| is_ordered)));
+    for event in events {
+        if !event.has_record() {
+            on_verdict(event, absent(event, retention, newest_found_order));
             continue;
         }
-        let overtook = newest.filter(|newest| event.is_before(newest));
-        // As after `pgoutbox resend`: who applies the records in their order ends with the newest state.
-        let is_late = overtook.is_some_and(|newest| newest.last < event.last);
-        let is_out_of_order = is_ordered && is_late && !event.is_late;
-        tell(event, if is_out_of_order { Verdict::OutOfOrder } else { Verdict::Found });
+        let overtaken_by = newest.filter(|newest| event.is_before(newest));
+        // The order is repaired if the newer event is repeated afterwards, as by `pgoutbox resend`: a consumer that
+        // applies the records in order then ends with the newest state.
+        let is_unrepaired = overtaken_by.is_some_and(|newer| newer.last < event.last);
+        let is_out_of_order = has_ordering_key && is_unrepaired && !event.is_late;
+        on_verdict(event, if is_out_of_order { Verdict::OutOfOrder } else { Verdict::Found });
         if !event.is_late && newest.is_none_or(|newest| newest.place < event.place) {
             newest = Some(event);
         }
     }
-    let last = key.iter().filter(|event| event.last >= 0).max_by_key(|event| event.last);
-    if let (true, Some(last), Some(newest)) = (is_ordered, last, newest)
-        && (last.last > last.first || last.is_late)
-        && last.is_before(newest)
+
+    // The key is stale if its last record is a duplicate or resend of an older event.
+    let last_in_topic =
+        events.iter().filter(|event| event.last >= 0).max_by_key(|event| event.last);
+    if has_ordering_key
+        && let Some(event) = last_in_topic
+        && let Some(newest) = newest
+        && (event.last > event.first || event.is_late)
+        && event.is_before(newest)
     {
-        tell(last, Verdict::Stale);
+        on_verdict(event, Verdict::Stale);
     }
 }
 
-fn absent(event: &ComparedEvent, kept: PartitionRest, newest_there: Option<i64>) -> Verdict {
-    let is_old = |until: i64| event.written.div_euclid(1000) <= until;
+/// Returns the verdict for an event that has no record. `newest_found_order` is the highest insert order among the
+/// events of its ordering key that have one.
+fn absent(
+    event: &ComparedEvent,
+    retention: PartitionRest,
+    newest_found_order: Option<i64>,
+) -> Verdict {
+    let is_old = |until_ms: i64| event.written.div_euclid(1000) <= until_ms;
+    let is_superseded = newest_found_order.is_some_and(|newest| newest > event.place);
     match event.doing {
         Doing::Published if event.evidence == Evidence::BeforeSetup => {
             Verdict::Absent(Doing::Earlier)
         }
-        Doing::Published if kept.deleted_until.is_some_and(is_old) => Verdict::Deleted,
-        Doing::Published if kept.is_compacted && event.is_blank => Verdict::Compacted,
-        Doing::Published if kept.is_compacted && newest_there > Some(event.place) => {
-            Verdict::Compacted
-        }
+        Doing::Published if retention.deleted_until.is_some_and(is_old) => Verdict::Deleted,
+        Doing::Published if retention.is_compacted && event.is_blank => Verdict::Compacted,
+        Doing::Published if retention.is_compacted && is_superseded => Verdict::Compacted,
         Doing::Published => Verdict::Missing,
-        doing => Verdict::Absent(doing),
+        status => Verdict::Absent(status),
     }
 }
 

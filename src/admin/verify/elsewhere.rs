@@ -1,13 +1,15 @@
-//! The part of the report about events that are not where today's routes would send them, because their receipts show that an
-//! earlier configuration handled them. They are not failures.
+//! Counts the events that an earlier configuration sent elsewhere or dropped, for the report of `pgoutbox verify`.
+//!
+//! Such an event is not where the current routes would send it, but its receipt explains why, so it is not a failure.
 
 use serde::Serialize;
 
 use crate::relay::receipt::Disposition;
 
-/// The most destinations that are listed. A templated path or topic can differ for every event.
+/// The maximum number of listed destinations. A templated path or topic can differ for every event.
 const MAX_DESTINATIONS: usize = 100;
 
+/// The events that an earlier configuration handled, in total and by destination.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct EventsElsewhere {
     pub count: u64,
@@ -29,6 +31,7 @@ pub struct EarlierDestination {
     pub count: u64,
 }
 
+/// The result of looking for an event at the destination in its receipt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ElsewhereResult {
@@ -47,6 +50,7 @@ pub enum ElsewhereResult {
 }
 
 impl EventsElsewhere {
+    /// Counts one event. `disposition` is the part of its receipt that names the sink, destination and cluster.
     pub(super) fn add(&mut self, disposition: &Disposition, result: ElsewhereResult) {
         self.count += 1;
         match result {

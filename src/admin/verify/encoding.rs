@@ -1,4 +1,6 @@
 //! Recognizes and removes the encodings of Kafka Connect's converters.
+//!
+//! `pgoutbox verify` and `pgoutbox trace` use this to compare a record with its row, whichever converter wrote it.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -16,19 +18,23 @@ pub(super) enum WireFormat {
     JsonString,
     /// An object or array.
     Json {
+        /// Whether there is whitespace outside strings.
         has_spaces: bool,
     },
     /// `{"schema": …, "payload": …}`.
     WithSchema {
+        /// Whether the payload is a JSON object.
         is_struct: bool,
     },
     /// Confluent's wire format: a zero byte and a schema ID.
     Registry,
     /// What `StringConverter` prints for a struct.
     JavaStruct,
+    /// Any other text or bytes.
     Plain,
 }
 
+/// The wrapper that `JsonConverter` writes with `schemas.enable=true`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct WithSchema<'a> {
@@ -39,6 +45,7 @@ struct WithSchema<'a> {
 }
 
 impl WireFormat {
+    /// Detects the format of a key, value or header, which is `None` if it is null.
     pub(super) fn of(bytes: Option<&[u8]>) -> Self {
         let Some(bytes) = bytes else { return Self::Null };
         if let Some(WithSchema { payload, .. }) = with_schema(bytes) {
@@ -49,7 +56,8 @@ impl WireFormat {
             [0, _, _, _, _, ..] => Self::Registry,
             [b'"', ..] if is_json(bytes) => Self::JsonString,
             [b'{' | b'[', ..] if is_json(bytes) => {
-                Self::Json { has_spaces: respaced(bytes, b"").len() < bytes.len() }
+                let compact = respaced(bytes, b"");
+                Self::Json { has_spaces: compact.len() < bytes.len() }
             }
             _ if bytes.starts_with(b"Struct{") => Self::JavaStruct,
             _ => Self::Plain,
@@ -72,14 +80,19 @@ impl WireFormat {
     }
 }
 
-/// The content without `JsonConverter`'s schema and quotes.
+/// Returns the content without `JsonConverter`'s schema wrapper and string quoting. Other bytes are left unchanged.
 pub(super) fn decoded(bytes: &[u8]) -> Cow<'_, [u8]> {
     let json = without_schema(bytes);
-    let text = json.starts_with(b"\"").then(|| serde_json::from_slice::<String>(json).ok());
-    text.flatten().map_or(Cow::Borrowed(json), |text| Cow::Owned(text.into_bytes()))
+    if json.starts_with(b"\"")
+        && let Ok(text) = serde_json::from_slice::<String>(json)
+    {
+        return Cow::Owned(text.into_bytes());
+    }
+    Cow::Borrowed(json)
 }
 
-/// An event ID in a form that is the same under every converter, even if the ID itself looks encoded.
+/// Returns an event ID in a form that is the same under every converter. It strips encodings until none is left,
+/// because the ID itself may look encoded.
 pub(in crate::admin) fn bare_id(header: &[u8]) -> Cow<'_, [u8]> {
     let mut id = Cow::Borrowed(header);
     loop {
@@ -91,7 +104,7 @@ pub(in crate::admin) fn bare_id(header: &[u8]) -> Cow<'_, [u8]> {
     }
 }
 
-/// The members of a JSON object, with or without a schema.
+/// Returns the members of a JSON object, ignoring a schema wrapper. Returns `None` for anything but an object.
 pub(super) fn members(bytes: &[u8]) -> Option<BTreeMap<String, &RawValue>> {
     serde_json::from_slice(without_schema(bytes)).ok()
 }
@@ -100,19 +113,21 @@ pub(super) fn is_json(bytes: &[u8]) -> bool {
     serde_json::from_slice::<IgnoredAny>(bytes).is_ok()
 }
 
-/// JSON with `space` after each colon and comma, and no other whitespace outside strings.
+/// Returns the JSON with `space` after each colon and comma, and no other whitespace outside strings.
 pub(super) fn respaced(json: &[u8], space: &[u8]) -> Vec<u8> {
     let mut text = Vec::with_capacity(json.len());
-    let mut is_quoted = false;
+    let mut is_in_string = false;
     let mut is_escaped = false;
     for &byte in json {
-        if is_quoted || !byte.is_ascii_whitespace() {
+        if is_in_string || !byte.is_ascii_whitespace() {
             text.push(byte);
         }
-        if !is_quoted && matches!(byte, b':' | b',') {
+        if !is_in_string && matches!(byte, b':' | b',') {
             text.extend_from_slice(space);
         }
-        is_quoted ^= byte == b'"' && !is_escaped;
+        if byte == b'"' && !is_escaped {
+            is_in_string = !is_in_string;
+        }
         is_escaped = byte == b'\\' && !is_escaped;
     }
     text
@@ -123,8 +138,12 @@ fn without_schema(bytes: &[u8]) -> &[u8] {
 }
 
 fn with_schema(bytes: &[u8]) -> Option<WithSchema<'_>> {
-    let found = bytes.starts_with(b"{\"schema\":").then(|| serde_json::from_slice(bytes).ok());
-    found.flatten().filter(|it: &WithSchema<'_>| it.schema.get().starts_with(['{', 'n']))
+    if !bytes.starts_with(b"{\"schema\":") {
+        return None;
+    }
+    let wrapper: WithSchema<'_> = serde_json::from_slice(bytes).ok()?;
+    let schema_is_object_or_null = wrapper.schema.get().starts_with(['{', 'n']);
+    schema_is_object_or_null.then_some(wrapper)
 }
 
 #[cfg(test)]

@@ -1,4 +1,6 @@
 //! Numbers the combinations of table and aggregate type, so that an event in memory needs only four bytes for both.
+//!
+//! `pgoutbox verify` uses these *groups* to suggest `resend` commands that select few unaffected events.
 
 use std::collections::HashMap;
 
@@ -15,9 +17,11 @@ const FIRST_USER_TYPE: u32 = 16_384;
 pub(super) struct EventGroup {
     /// An index into the compared tables.
     pub(super) table: usize,
+    /// `None` if the events can be selected only by their table.
     pub(super) aggregate_type: Option<String>,
 }
 
+/// All groups seen so far. A group's number is its index in `groups`.
 #[derive(Debug, Default)]
 pub(super) struct EventGroups {
     groups: Vec<EventGroup>,
@@ -25,7 +29,7 @@ pub(super) struct EventGroups {
 }
 
 impl EventGroups {
-    /// The number of the event's group.
+    /// Returns the number of the event's group, and creates the group if it is new. `table` is the table's index.
     pub(super) fn add(&mut self, table: usize, event: &OutboxEvent) -> u32 {
         let mut group = EventGroup { table, aggregate_type: selectable_aggregate_type(event) };
         if self.groups.len() >= MAX_GROUPS && !self.numbers.contains_key(&group) {
@@ -40,6 +44,7 @@ impl EventGroups {
         number
     }
 
+    /// Returns the table index of the group with this number.
     pub(super) fn table(&self, number: u32) -> usize {
         self.groups.get(number as usize).map_or(0, |group| group.table)
     }
@@ -49,7 +54,7 @@ impl EventGroups {
     }
 }
 
-/// The event's aggregate type, if `resend --aggregate-type` with this text is sure to select the event.
+/// Returns the event's aggregate type, if `resend --aggregate-type` with this text is sure to select the event.
 fn selectable_aggregate_type(event: &OutboxEvent) -> Option<String> {
     let RoleSource::Column(index) = event.shape.role(Role::AggregateType) else { return None };
     // `resend` compares the column's cast to text, which for types such as `char(n)` differs from its output.
@@ -57,7 +62,9 @@ fn selectable_aggregate_type(event: &OutboxEvent) -> Option<String> {
     if ![types::TEXT, types::VARCHAR].contains(&type_oid) && type_oid < FIRST_USER_TYPE {
         return None;
     }
+
     let text = str::from_utf8(event.text(Role::AggregateType)?).ok()?;
-    let survives_printing = !text.starts_with('-') && !text.contains(char::is_control);
-    survives_printing.then(|| text.to_owned())
+    // In a printed command, a leading hyphen would start an option, and control characters would be escaped.
+    let is_usable_as_argument = !text.starts_with('-') && !text.contains(char::is_control);
+    is_usable_as_argument.then(|| text.to_owned())
 }

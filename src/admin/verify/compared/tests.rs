@@ -1,10 +1,21 @@
+//! Tests how `pgoutbox verify` matches Kafka records with outbox events, and which verdicts it gives.
+//!
+//! Events are numbered in insertion order. Event `n` is created at second `n`, and all records are in one partition.
+//! Events that do not fit in memory are compared in several passes, each for some of the keys.
+
 use super::*;
 
 const KEPT: PartitionRest = PartitionRest { deleted_until: None, is_compacted: false };
+const PARTITION: u32 = 0;
+const MAX_EVENTS_PER_PASS: usize = 100;
 
-/// Events 1 to `count` of key `k`, written a second after each other.
+// These say whether a record was written by `pgoutbox resend`.
+const RESENT: bool = true;
+const NOT_RESENT: bool = false;
+
+/// Returns the processed events 1 to `count` of key `k`, ready to be matched with records.
 fn events(count: i64) -> ComparedEvents {
-    let mut events = ComparedEvents::new(100);
+    let mut events = ComparedEvents::new(MAX_EVENTS_PER_PASS);
     for n in 1..=count {
         assert!(events.add(event("k", n)));
     }
@@ -13,33 +24,38 @@ fn events(count: i64) -> ComparedEvents {
 }
 
 fn event(key: &str, n: i64) -> ComparedEvent {
-    let line = Some(FixedState::with_seed(1).hash_one(key));
-    ComparedEvent { place: n, written: n * 1_000_000, ..ComparedEvent::new(id(key, n), line, 0) }
+    let ordering_key_hash = Some(FixedState::with_seed(1).hash_one(key));
+    ComparedEvent {
+        place: n,
+        written: n * 1_000_000,
+        ..ComparedEvent::new(id(key, n), ordering_key_hash, PARTITION)
+    }
 }
 
+/// Returns the hash by which event `n` is matched with its records in topic `t` of sink 0.
 fn id(key: &str, n: i64) -> u64 {
     identity(0, "t", Some(key.as_bytes()), n.to_string().as_bytes())
 }
 
-/// Records with these numbers come one after the other, each with the time of its event's row.
+/// Matches a record for each of these events of key `k`, at consecutive offsets and with the event's creation time.
 fn meet(events: &mut ComparedEvents, numbers: &[i64]) {
     for (offset, n) in (0..).zip(numbers) {
-        events.meet(id("k", *n), (0, offset), n * 1000, false);
+        events.meet(id("k", *n), (PARTITION, offset), n * 1000, NOT_RESENT);
     }
 }
 
-/// What is not as it should be, by the numbers of the events.
-fn judged(events: &mut ComparedEvents, kept: PartitionRest) -> Vec<(i64, Verdict)> {
-    let mut told = Vec::new();
-    events.judge(&[kept], |event, verdict| told.push((event.place, verdict)));
-    told.retain(|(_, verdict)| *verdict != Verdict::Found);
-    told
+/// Finishes the pass, and returns every verdict other than `Found` with the number of its event.
+fn judged(events: &mut ComparedEvents, retention: PartitionRest) -> Vec<(i64, Verdict)> {
+    let mut verdicts = Vec::new();
+    events.judge(&[retention], |event, verdict| verdicts.push((event.place, verdict)));
+    verdicts.retain(|(_, verdict)| *verdict != Verdict::Found);
+    verdicts
 }
 
 #[test]
 fn records_that_are_there_in_order_are_found() {
     let mut events = events(4);
-    // As after a restart.
+    // Events 2 and 3 are redelivered, as after a restart.
     meet(&mut events, &[1, 2, 3, 2, 3, 4]);
     assert_eq!(judged(&mut events, KEPT), []);
 }
@@ -62,8 +78,8 @@ fn what_came_after_a_later_event_is_out_of_order() {
 fn rows_that_were_committed_in_another_order_are_in_order() {
     let mut events = events(3);
     for (offset, n) in [(0, 1), (1, 3), (2, 2)] {
-        // Commit times.
-        events.meet(id("k", n), (0, offset), offset * 1000, false);
+        let commit_time_ms = offset * 1000;
+        events.meet(id("k", n), (PARTITION, offset), commit_time_ms, NOT_RESENT);
     }
     assert_eq!(judged(&mut events, KEPT), []);
 }
@@ -77,32 +93,36 @@ fn an_old_event_must_not_be_the_last_record_of_its_key() {
 
 #[test]
 fn what_is_sent_again_ends_with_the_newest_event() {
-    for last in [2, 3] {
+    for last_resent in [2, 3] {
         let mut events = events(3);
-        // The first was missing, and the second came late.
+        // Event 1 is missing, and event 2 is out of order.
         meet(&mut events, &[3, 2]);
-        for (offset, n) in (7..).zip(1..=last) {
-            let met = events.meet(id("k", n), (0, offset), n * 1000, true);
-            assert_eq!(met, if n == 1 { Met::First } else { Met::Copy });
+
+        // The resend starts at an arbitrary later offset.
+        for (offset, n) in (7..).zip(1..=last_resent) {
+            let matched = events.meet(id("k", n), (PARTITION, offset), n * 1000, RESENT);
+            assert_eq!(matched, if n == 1 { Met::First } else { Met::Copy });
         }
+
         let expected = [(2, Verdict::OutOfOrder), (2, Verdict::Stale)];
-        let expected = if last == 2 { &expected[..] } else { &[] };
+        let expected = if last_resent == 2 { &expected[..] } else { &[] };
         assert_eq!(judged(&mut events, KEPT), expected);
     }
 }
 
 #[test]
 fn records_of_others_are_told_apart() {
-    assert_eq!(events(1).meet(id("k", 9), (0, 9), 9000, false), Met::Unknown);
+    // Only event 1 exists, and the record is that of event 9.
+    assert_eq!(events(1).meet(id("k", 9), (PARTITION, 9), 9000, NOT_RESENT), Met::Unknown);
 }
 
 #[test]
 fn a_topic_may_have_forgotten_what_is_old() {
     let mut events = events(4);
     meet(&mut events, &[3]);
-    let kept = PartitionRest { deleted_until: Some(2000), ..KEPT };
+    let retention = PartitionRest { deleted_until: Some(2000), ..KEPT };
     let expected = [(1, Verdict::Deleted), (2, Verdict::Deleted), (4, Verdict::Missing)];
-    assert_eq!(judged(&mut events, kept), expected);
+    assert_eq!(judged(&mut events, retention), expected);
 }
 
 #[test]
@@ -112,60 +132,73 @@ fn a_compacted_topic_has_the_newest_event_of_each_key() {
     meet(&mut with_newest, &[3]);
     let expected = [(1, Verdict::Compacted), (2, Verdict::Compacted)];
     assert_eq!(judged(&mut with_newest, compacted), expected);
-    let mut without = events(3);
-    meet(&mut without, &[2]);
+
+    let mut without_newest = events(3);
+    meet(&mut without_newest, &[2]);
     let expected = [(1, Verdict::Compacted), (3, Verdict::Missing)];
-    assert_eq!(judged(&mut without, compacted), expected);
+    assert_eq!(judged(&mut without_newest, compacted), expected);
 }
 
 #[test]
 fn events_that_look_alike_need_as_many_records() {
-    let mut events = ComparedEvents::new(9);
-    for table in [1, 2] {
-        events.add(ComparedEvent::new(id("k", 7), Some(table), 0));
+    // Two tables have an event with the same key and ID. Only their ordering keys differ.
+    let mut events = ComparedEvents::new(MAX_EVENTS_PER_PASS);
+    for ordering_key_hash in [1, 2] {
+        events.add(ComparedEvent::new(id("k", 7), Some(ordering_key_hash), PARTITION));
     }
     events.complete();
-    assert_eq!(events.meet(id("k", 7), (0, 0), 0, false), Met::First);
-    assert_eq!(events.meet(id("k", 7), (0, 1), 0, false), Met::First);
-    assert_eq!(events.meet(id("k", 7), (0, 2), 0, false), Met::Copy);
+
+    let timestamp_ms = 0;
+    let mut match_at_offset =
+        |offset| events.meet(id("k", 7), (PARTITION, offset), timestamp_ms, NOT_RESENT);
+    assert_eq!(match_at_offset(0), Met::First);
+    assert_eq!(match_at_offset(1), Met::First);
+    assert_eq!(match_at_offset(2), Met::Copy);
 }
 
 #[test]
 fn more_events_than_fit_are_compared_key_by_key() {
+    // 200 keys with 5 events each need at least 10 passes. Event 4 of every key has no record.
     let keys: Vec<String> = (0..200).map(|key| format!("key {key}")).collect();
-    let mut events = ComparedEvents::new(100);
+    let mut events = ComparedEvents::new(MAX_EVENTS_PER_PASS);
     let mut missing = 0;
     let mut found = 0;
-    let mut shares = 0;
+    let mut passes = 0;
     loop {
         for key in &keys {
-            (1..=5).for_each(|n| assert!(events.add(event(key, n))));
-        }
-        events.complete();
-        for (offset, key) in (0..).zip(&keys) {
-            for n in [1, 2, 3, 5] {
-                events.meet(id(key, n), (0, offset * 10 + n), n * 1000, false);
+            for n in 1..=5 {
+                assert!(events.add(event(key, n)));
             }
         }
-        shares += 1;
-        let is_more = events.judge(&[KEPT], |event, verdict| match verdict {
+        events.complete();
+        for (key_index, key) in (0..).zip(&keys) {
+            for n in [1, 2, 3, 5] {
+                let offset = key_index * 10 + n;
+                events.meet(id(key, n), (PARTITION, offset), n * 1000, NOT_RESENT);
+            }
+        }
+        passes += 1;
+        let needs_another_pass = events.judge(&[KEPT], |event, verdict| match verdict {
             Verdict::Missing if event.place == 4 => missing += 1,
             Verdict::Found => found += 1,
             other => panic!("{other:?}"),
         });
-        if !is_more {
+        if !needs_another_pass {
             break;
         }
     }
+
     assert_eq!((missing, found), (200, 800));
-    assert!(shares >= 10, "{shares}");
+    assert!(passes >= 10, "{passes}");
 }
 
 #[test]
 fn a_single_key_cannot_be_split() {
     let mut events = ComparedEvents::new(3);
-    // Its share may come last.
+    // Four events of one key exceed the limit of three, so `add` must eventually fail and end the loop. Until then,
+    // each pass defers the key, so it has no events and another pass follows.
     while (1..=4).all(|n| events.add(event("k", n))) {
-        assert!(events.judge(&[KEPT], |event, _| panic!("{event:?}")));
+        let needs_another_pass = events.judge(&[KEPT], |event, _| panic!("{event:?}"));
+        assert!(needs_another_pass);
     }
 }
